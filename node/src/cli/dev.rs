@@ -2,6 +2,8 @@
 //!
 //! The peers stop when their standard input ends, so they also stop if this process is killed.
 
+mod ports;
+
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
@@ -17,10 +19,11 @@ use ipfs_cluster_control::config::{
     init::{self, InitOptions, IpfsKind},
 };
 use ipfs_cluster_protocol::api::time;
-use ipfs_cluster_runtime::env::{Addr, Disk, Env};
+use ipfs_cluster_runtime::env::{Disk, Env, OpenMode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use self::ports::Ports;
 use super::{
     CommandContext, CommandError, ROUTING_VARIABLE, addresses::Addresses, args::Dev,
     daemon::Signals, fetch,
@@ -38,6 +41,8 @@ const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the metrics of a peer, in bytes.
 const METRICS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Size of the part of a log that is shown after a failed start.
+const LOG_END_BYTES: usize = 2048;
 
 /// Directory with an introduction to IPFS. Each new Kubo node pins and announces it.
 const PUBLIC_CID: &str = "QmQPeNsJPyVWPFDVHb77w8G42Fvo15z4bG2X8D2GhfbSXc";
@@ -106,12 +111,14 @@ impl CommandContext {
     ) -> Result<(), CommandError> {
         let grace = time::parse_go_duration(&args.repair_grace);
         grace.map_err(|e| CommandError::new("parsing --repair-grace", e))?;
+        let mut ports = Ports::new(&self.env);
         for number in 1..=args.peers {
             let secret = peers.first().and_then(|first| first.secret.clone());
-            peers.push(self.prepare(args, dir, number, secret).await?);
+            peers.push(self.prepare(args, dir, number, secret, &mut ports).await?);
         }
-        link_gateway(peers, self.free_port(0).await?);
+        link_gateway(peers, ports.claim_any().await?);
         let addresses = self.start_peers(peers).await?;
+        drop(ports);
         if args.json {
             print_json(&addresses, dir);
             return std::future::pending().await;
@@ -136,16 +143,15 @@ impl CommandContext {
         dir: &Path,
         number: u8,
         secret: Option<String>,
+        ports: &mut Ports,
     ) -> Result<Peer, CommandError> {
         let failed = |e: config::ConfigError| CommandError::new("preparing the cluster", e);
         let disk = &*self.env.disk;
         let name = format!("peer{number}");
         let dir = dir.join(&name);
-        let listen = format!("/ip4/127.0.0.1/tcp/{}", self.free_port(0).await?);
-        let rest_port = match self.free_port(REST_PORT).await {
-            Ok(port) if number == 1 => port,
-            _ => 0,
-        };
+        let listen = format!("/ip4/127.0.0.1/tcp/{}", ports.claim_any().await?);
+        let has_default_port = number == 1 && ports.claim(REST_PORT).await.is_ok();
+        let rest_port = if has_default_port { REST_PORT } else { 0 };
         let vars = env_vars(&name, &listen, rest_port, args);
         if !disk.exists(&dir.join(init::CONFIG_FILE)) {
             let options = InitOptions {
@@ -167,17 +173,6 @@ impl CommandContext {
             address: format!("{listen}/p2p/{}", config.identity.peer_id),
             process: None,
         })
-    }
-
-    /// Returns this port, or any port for 0, if it is free.
-    async fn free_port(&self, port: u16) -> Result<u16, CommandError> {
-        let address = Addr::Tcp("127.0.0.1".to_owned(), port);
-        let listener = self.env.listen.listen(address).await;
-        let listener = listener.map_err(|e| CommandError::new("choosing ports", e))?;
-        match listener.local_addr() {
-            Addr::Tcp(_, port) => Ok(port),
-            Addr::Unix(_) => Ok(0),
-        }
     }
 
     /// Starts all processes and waits until their APIs listen. The first peer forms the cluster.
@@ -272,6 +267,17 @@ impl Peer {
         self.dir.join("peer.log")
     }
 
+    /// Returns the last complete lines of the log.
+    fn end_of_log(&self, disk: &dyn Disk) -> io::Result<String> {
+        let file = disk.open(&self.log_path(), OpenMode::Read)?;
+        let start = file.len()?.saturating_sub(LOG_END_BYTES as u64);
+        let mut end = [0; LOG_END_BYTES];
+        let len = file.read_at(start, &mut end)?;
+        let end = String::from_utf8_lossy(&end[..len]);
+        let lines: Vec<_> = end.lines().skip(usize::from(start > 0)).collect();
+        Ok(lines.join("\n"))
+    }
+
     async fn wait_until_started(
         &mut self,
         disk: &dyn Disk,
@@ -292,8 +298,9 @@ impl Peer {
                     continue;
                 }
             };
-            let log = self.log_path();
-            let text = format!("{}: {problem}; see {}", self.name, log.display());
+            // The log is deleted with a temporary directory.
+            let log = self.end_of_log(disk).unwrap_or_else(|e| e.to_string());
+            let text = format!("{}: {problem}; its log ends with:\n{log}", self.name);
             return Err(CommandError::new("starting a peer", text));
         }
     }

@@ -1,8 +1,8 @@
 //! Runs `ipfs-cluster-service dev`.
 
-use std::{fs, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
-use ipfs_cluster_tests::{DevCluster, http, wait_until};
+use ipfs_cluster_tests::{DevCluster, binary, http, wait_until};
 
 use crate::run_test;
 
@@ -48,4 +48,16 @@ fn dev_starts_and_stops_on_signal() {
     });
     assert!(dev.interrupt().success());
     assert!(!dev.directory().join("peer1/addresses.json").exists());
+}
+
+#[test]
+fn failed_start_shows_the_error_of_the_peer() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir_all(dir.path().join("peer1/cluster.lock")).unwrap();
+    let mut dev = Command::new(binary::service());
+    dev.args(["dev", "--peers", "1", "--folder"]);
+    let output = dev.arg(dir.path()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{error}");
+    assert!(error.contains("error obtaining execution lock"), "{error}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_tests::{LinkCondition, NetworkConditions, Relay};
+use ipfs_cluster_tests::{LinkCondition, NetworkConditions, Relay, cluster::free_port};
 use libp2p::Multiaddr;
 use tokio::sync::watch;
 
@@ -112,7 +112,7 @@ async fn behind(relay: &Relay, bootstrap: &[&Net]) -> (Net, Multiaddr) {
         ..config(&KeyPair::generate())
     };
     // The relay needs the port before the peer starts.
-    let free = free_port().await;
+    let free = free_port();
     let listen = loopback(free);
     relay.set_target(free);
     let cfg = NetConfig {
@@ -124,11 +124,6 @@ async fn behind(relay: &Relay, bootstrap: &[&Net]) -> (Net, Multiaddr) {
 
 fn loopback(port: u16) -> Multiaddr {
     format!("/ip4/127.0.0.1/tcp/{port}").parse().unwrap()
-}
-
-async fn free_port() -> u16 {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 #[tokio::test]
