@@ -137,6 +137,7 @@ struct Shared {
     streams: Arc<dyn PeerStreams>,
     sessions: CommandNumbers,
     status: watch::Sender<RaftStatus>,
+    leader: watch::Sender<Option<PeerId>>,
     /// Reason why openraft stopped unexpectedly.
     failure: watch::Sender<Option<String>>,
     members: MemberPublisher,
@@ -193,6 +194,12 @@ impl Consensus {
     #[must_use]
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.0.status.subscribe()
+    }
+
+    /// Returns a watch of the leader. Unlike the status, it does not change with each log entry.
+    #[must_use]
+    pub fn leader(&self) -> watch::Receiver<Option<PeerId>> {
+        self.0.leader.subscribe()
     }
 
     /// Waits until Raft stops unexpectedly, and returns the reason. The peer must restart, because
@@ -356,6 +363,7 @@ impl Consensus {
                 sessions: CommandNumbers::new(streams.local(), boot),
                 streams,
                 status: watch::Sender::default(),
+                leader: watch::Sender::default(),
                 failure: watch::Sender::new(None),
                 state_check: StateCheck::new(members.subscribe()),
                 events: EventLog::new(applied.index, applied.log_time),

@@ -19,6 +19,12 @@ pub trait PeerStreams: Send + Sync + 'static {
     /// Opens a stream. The call has its own time limit.
     fn open(&self, peer: &PeerId, protocol: Protocol)
     -> BoxFuture<'static, io::Result<PeerStream>>;
+    /// Starts to open streams for the next calls of `open`.
+    fn open_early(&self, peer: &PeerId, protocols: &[Protocol]);
+    /// Connects to a member. Returns `false` as soon as its known addresses have failed.
+    fn reconnect<'a>(&'a self, member: &'a PeerId) -> BoxFuture<'a, bool>;
+    /// Resolves when this peer has no connection to `peer`.
+    fn disconnected<'a>(&'a self, peer: &'a PeerId) -> BoxFuture<'a, ()>;
     /// Returns the streams that other peers open.
     fn accept(&self, protocol: Protocol) -> mpsc::Receiver<PeerStream>;
     /// Returns whether this peer has a connection to `peer`.
@@ -51,6 +57,29 @@ impl PeerStreams for Net {
             Self::open(&net, &peer, protocol)
                 .await
                 .map_err(io::Error::other)
+        })
+    }
+
+    fn open_early(&self, peer: &PeerId, protocols: &[Protocol]) {
+        Self::open_early(self, peer, protocols);
+    }
+
+    fn reconnect<'a>(&'a self, member: &'a PeerId) -> BoxFuture<'a, bool> {
+        Box::pin(async {
+            // Before `open` fails, it searches for other addresses, which takes several round trips.
+            tokio::select! {
+                biased;
+                opened = Self::open(self, member, Protocol::Raft) => opened.is_ok(),
+                () = self.wait_until_unreachable(member) => false,
+            }
+        })
+    }
+
+    fn disconnected<'a>(&'a self, peer: &'a PeerId) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            let mut connections = self.connections();
+            // The sender exists as long as this handle.
+            let _ = connections.wait_for(|all| !all.contains_key(peer)).await;
         })
     }
 

@@ -25,7 +25,10 @@ use super::{
     Consensus, Shared, fence,
     membership::{self, membership_check},
     raft::{
-        self, NodeId, Raft, compaction, election, full_disk,
+        self, NodeId, Raft,
+        commit_notice::RecentWriters,
+        compaction, election, full_disk,
+        known_entries::KnownEntries,
         network::NetworkFactory,
         proposer::{Committed, Proposer, not_running},
         server,
@@ -228,6 +231,8 @@ impl Consensus {
         let factory = NetworkFactory {
             streams: shared.streams.clone(),
             incarnation: identity.incarnation,
+            writers: RecentWriters::default(),
+            known_entries: KnownEntries::default(),
         };
         let config = Arc::new(raft::config().map_err(io::Error::other)?);
         let machine = StateMachine {
@@ -251,7 +256,7 @@ impl Consensus {
         }
         let running = Arc::new(RunningRaft {
             shared: shared.clone(),
-            proposer: Proposer::start(raft.clone(), shared.clone()),
+            proposer: Proposer::start(raft.clone(), shared.clone(), factory.writers.clone()),
             raft,
             node_id,
             factory,

@@ -152,9 +152,13 @@ pub(super) async fn run(running: Arc<RunningRaft>) {
             last_membership = membership;
             (from_metrics(&m), members, m.running_state.clone())
         };
+        let leader = new.leader.clone();
         running
             .status
             .send_if_modified(|status| status.update(new, members));
+        if *running.leader.borrow() != leader {
+            running.leader.send_replace(leader);
+        }
         if running_state.is_err() || metrics.changed().await.is_err() {
             running.status.send_modify(|s| s.role = Role::Stopped);
             if let Err(e @ (Fatal::StorageError(_) | Fatal::Panicked)) = running_state {

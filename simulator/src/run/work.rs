@@ -1,8 +1,10 @@
-//! Counts the operations of the peers. The numbers of a run do not depend on the machine, so a
-//! scenario can limit them.
+//! Measures the operations of the peers and the gaps between writes. The numbers of a run do not
+//! depend on the machine, so a scenario can limit them.
+
+use std::time::Duration;
 
 use super::{Run, violated};
-use crate::{invariants::Violation, scenario::WorkLimits};
+use crate::{history::Response, invariants::Violation, scenario::WorkLimits};
 
 /// Operations of all peers since the start of the run.
 #[derive(Debug, Clone, Copy)]
@@ -25,6 +27,25 @@ impl Run {
             disk_syncs,
             packets: self.sim.world().lock().network.sent_packets(),
         }
+    }
+
+    /// Compares the longest time without an acknowledged write with the limit of the scenario.
+    pub(super) fn check_write_gap(&mut self, max: Duration) -> Result<(), Violation> {
+        let mut times = vec![self.sim.now()];
+        for request in self.workload.history().lock().iter() {
+            if let Some((at, Response::Acknowledged { .. })) = request.response {
+                times.push(at);
+            }
+        }
+        times.sort_unstable();
+        let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+        let gap = Duration::from_micros(gaps.max().unwrap_or(self.sim.now()));
+        self.report_event(&format!("longest gap of writes: {gap:?}"));
+        if gap > max {
+            let message = format!("no write succeeded for {gap:?}, longer than {max:?}");
+            return Err(violated("write-gap-limited", message));
+        }
+        Ok(())
     }
 
     /// Compares the operations since `before` with the limits of the scenario.

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{peer_streams::PeerStreams, running::RunningRaft};
 
-/// Pause between two checks of the connection to the leader.
+/// Pause between two checks while the cluster has no leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Pause between two heartbeats. A follower receives the next one only after it confirmed the last.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,6 +48,15 @@ const RECONNECT_ROUND_TRIPS: u32 = 6;
 const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(150);
 /// Time limit for the response of another voter.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Streams to another voter during a change of the leader: for the support, the vote, entries and
+/// heartbeats, or for the writes of clients if the other voter wins.
+const ELECTION_STREAMS: [Protocol; 5] = [
+    Protocol::Raft,
+    Protocol::Raft,
+    Protocol::RaftAppend,
+    Protocol::RaftAppend,
+    Protocol::Forward,
+];
 
 /// The leader from the point of view of this peer.
 #[derive(Debug, Clone)]
@@ -86,6 +95,10 @@ impl LeaderView {
             return SILENCE_MAX + reconnect;
         }
         (ELECTION_TIMEOUT + reconnect) * self.failed_elections().clamp(1, ELECTION_TIMEOUTS_MAX)
+    }
+
+    fn silence_left(&self, streams: &dyn PeerStreams) -> Duration {
+        self.silence_max(streams).saturating_sub(self.silence())
     }
 
     /// Number of elections since the last leader. Each leader writes an entry, so later terms are
@@ -129,12 +142,11 @@ impl LeaderView {
         if !self.seems_lost(own, streams) {
             return false;
         }
-        let remaining = self.silence_max(streams).saturating_sub(self.silence());
+        let remaining = self.silence_left(streams);
         if remaining.is_zero() || !self.is_disconnected(own, streams) {
             return true;
         }
-        let opened = streams.open(self.leader().peer(), Protocol::Raft);
-        !matches!(timeout(remaining, opened).await, Ok(Ok(_)))
+        timeout(remaining, streams.reconnect(self.leader().peer())).await != Ok(true)
     }
 
     /// Responds to a candidate that asks for support before its election. This peer supports every
@@ -155,38 +167,30 @@ fn reconnect_time(streams: &dyn PeerStreams, peer: &NodeId) -> Duration {
 /// Sends heartbeats while this peer leads, and checks the leader otherwise. Runs until Raft stops.
 pub(crate) async fn run(running: Arc<RunningRaft>) {
     let (own, streams) = (&running.node_id, &*running.streams);
-    let mut next_heartbeat = Instant::now();
-    let mut last_view: Option<LeaderView> = None;
+    let mut server = running.raft.server_metrics();
     loop {
-        sleep(CHECK_INTERVAL).await;
-        let (vote, role) = {
-            let metrics = running.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            if metrics.running_state.is_err() {
+        if server.borrow_and_update().state.is_leader() {
+            if running.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            (metrics.vote.clone(), metrics.state)
+            sleep(HEARTBEAT_INTERVAL).await;
+            continue;
+        }
+        let Some(view) = LeaderView::load(&running.raft).await else {
+            return;
         };
-        if role.is_leader() {
-            if next_heartbeat <= Instant::now() {
-                next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-                // An error means that openraft has stopped, which ends the next iteration.
-                let _ = running.raft.trigger().heartbeat().await;
+        if view.seems_lost(own, streams) {
+            replace_lost_leader(&running, &view).await;
+        } else if view.vote.committed && view.leader() != own {
+            tokio::select! {
+                biased;
+                _ = server.changed() => {}
+                () = streams.disconnected(view.leader().peer()) => {}
+                () = sleep(view.silence_left(streams) + Duration::from_millis(1)) => {}
             }
             continue;
         }
-        // An outdated view overestimates the silence. While even this view shows a live leader,
-        // openraft need not provide a new one.
-        let is_alive = last_view.as_ref().is_some_and(|view| {
-            view.vote == vote && view.role == role && !view.seems_lost(own, streams)
-        });
-        if is_alive {
-            continue;
-        }
-        last_view = LeaderView::load(&running.raft).await;
-        if let Some(view) = &last_view {
-            replace_lost_leader(&running, view).await;
-        }
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -196,11 +200,17 @@ async fn replace_lost_leader(running: &RunningRaft, view: &LeaderView) {
     let (own, streams) = (&running.node_id, &*running.streams);
     // openraft elects a single voter.
     let may_elect = voters.all.contains(own) && voters.all.len() > 1;
-    if !may_elect || !view.is_lost(own, streams).await {
+    if !may_elect {
         return;
     }
     let others = voters.all.iter();
     let others = others.filter(|voter| *voter != own && *voter != view.leader());
+    for voter in others.clone() {
+        streams.open_early(voter.peer(), &ELECTION_STREAMS);
+    }
+    if !view.is_lost(own, streams).await {
+        return;
+    }
     let reconnect = others.map(|voter| reconnect_time(streams, voter)).max();
     let reconnect = reconnect.unwrap_or_default();
     sleep((view.candidate_delay() + reconnect) * voters.rank(own, view)).await;

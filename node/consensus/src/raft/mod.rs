@@ -3,9 +3,11 @@
 //! This module defines openraft's type parameters and its configuration. The other modules
 //! of the consensus use the aliases of this module, never those of openraft.
 
+pub(super) mod commit_notice;
 pub(super) mod compaction;
 pub(super) mod election;
 pub(super) mod full_disk;
+pub(super) mod known_entries;
 pub(super) mod log_store;
 pub(super) mod network;
 pub(super) mod proposer;

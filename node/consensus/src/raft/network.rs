@@ -36,6 +36,8 @@ use tracing::info;
 
 use super::{
     NodeId, TypeConfig, Vote,
+    commit_notice::{RecentWriters, skip_needless},
+    known_entries::KnownEntries,
     state_machine::SnapshotData,
     wire::{
         AppendRequest, AppendResponse, RaftMessage, RaftRequest, RaftResponse, SnapshotMessage,
@@ -61,6 +63,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) streams: Arc<dyn PeerStreams>,
     /// Incarnation of this peer.
     pub(crate) incarnation: Incarnation,
+    pub(crate) writers: RecentWriters,
+    pub(crate) known_entries: KnownEntries,
 }
 
 /// Connection to one node. openraft creates separate connections for entries, heartbeats, votes and
@@ -225,6 +229,7 @@ where
         // The other side closes the stream after a rejection.
         if !matches!(out, Ok(Ok(_))) {
             *self.stream = None;
+            self.factory.known_entries.forget(self.target);
         }
         Some(out.map_err(|e| network_error(&e)))
     }
@@ -254,10 +259,11 @@ where
                 },
                 request = request, if requests => request,
             };
-            let Some(request) = request else {
+            let Some(mut request) = request else {
                 self.requests = None;
                 continue;
             };
+            self.factory.known_entries.omit(self.target, &mut request);
             let request = AppendRequest::from(request);
             let request = self.factory.message(self.target, request);
             if let Err(e) = stream.send(&request).await {
@@ -305,6 +311,9 @@ impl Connection {
                 last,
             } => {
                 let last = last.map(super::wire::to_log_id);
+                if let Some(last) = last.filter(|_| granted && !dry) {
+                    self.factory.known_entries.add(&self.target, rpc, last);
+                }
                 Ok(VoteResponse::new(Vote::from(vote), last, granted))
             }
             _ => Err(network_error(&unexpected_response())),
@@ -388,7 +397,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
-            let input = stream::iter([first]).chain(input);
+            let (writers, follower) = (self.factory.writers.clone(), self.target.peer().clone());
+            let input = skip_needless(input, move |request: &AppendEntriesRequest<TypeConfig>| {
+                request.entries.is_empty() && !writers.contains(&follower)
+            });
+            let input = stream::iter([first]).chain(input).boxed();
             let slot = self
                 .append
                 .get_mut()

@@ -32,7 +32,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{EncodedBatch, Raft, TypeConfig};
+use super::{EncodedBatch, Raft, TypeConfig, commit_notice::RecentWriters};
 use crate::Shared;
 
 /// Maximum number of commands in the queue.
@@ -83,6 +83,7 @@ struct QueuedCommand {
 pub(crate) struct Proposer {
     raft: Raft,
     shared: Arc<Shared>,
+    writers: RecentWriters,
     queue: mpsc::Sender<QueuedCommand>,
     task: JoinHandle<()>,
 }
@@ -103,7 +104,7 @@ fn unknown_outcome() -> WriteError {
 }
 
 impl Proposer {
-    pub(crate) fn start(raft: Raft, shared: Arc<Shared>) -> Self {
+    pub(crate) fn start(raft: Raft, shared: Arc<Shared>, writers: RecentWriters) -> Self {
         let (queue, commands) = mpsc::channel(QUEUED_COMMANDS_MAX);
         let log_clock = LogClock {
             last: shared.state.applied().borrow().log_time,
@@ -119,6 +120,7 @@ impl Proposer {
         Self {
             raft,
             shared,
+            writers,
             queue,
             task: tokio::spawn(task.run(commands)),
         }
@@ -142,6 +144,9 @@ impl Proposer {
         }
         if self.has_lost_quorum() {
             return Err(WriteError::NotLeader { leader: None });
+        }
+        if command.session.origin != *self.raft.node_id().peer() {
+            self.writers.add(&command.session.origin);
         }
         let (response, outcome) = oneshot::channel();
         let queued = QueuedCommand {

@@ -130,12 +130,17 @@ impl StoreState {
 
     pub(super) fn publish_flush_status(&self, failed: Option<StoreError>) {
         let bytes = self.overlay.read().bytes();
+        let mut before = 0;
         self.flush_status.send_modify(|status| {
-            status.bytes = bytes;
+            before = std::mem::replace(&mut status.bytes, bytes);
             if failed.is_some() {
                 status.failed = failed;
             }
         });
+        // The flusher waits only for the first change, and then for a full batch.
+        if before == 0 || bytes >= self.options.flush_bytes {
+            self.flusher_wakeup.notify_one();
+        }
     }
 
     fn publish_applied(&self, position: &Position) {
@@ -267,7 +272,6 @@ impl StateStore {
             let position = shared.overlay.read().position.clone();
             shared.publish_applied(&position);
             shared.publish_flush_status(done.as_ref().err().cloned());
-            shared.flusher_wakeup.notify_one();
             done
         });
         Ok(out.await??)

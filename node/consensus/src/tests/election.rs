@@ -1,10 +1,10 @@
 //! Elections after the loss of a leader. openraft's own election timeout is longer than the limits
 //! here.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures::future::join_all;
-use ipfs_cluster_runtime::env::real;
+use ipfs_cluster_runtime::{env::real, net::Protocol};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{TestCluster, deadline, leader, must_pin};
@@ -54,6 +54,29 @@ async fn crashed_leader_is_replaced_promptly() {
     old.stop().await;
     wait_for_other_leader(&peers, &old).await;
     must_pin(leader(&peers), 1).await;
+}
+
+#[tokio::test]
+async fn new_leader_omits_entries_that_followers_have() {
+    let cluster = TestCluster::new();
+    let mut peers = cluster.start(3).await;
+    for batch in 0..40 {
+        join_all((1..=100).map(|n| must_pin(leader(&peers), batch * 100 + n))).await;
+    }
+    let old = take_leader(&mut peers).await;
+    let sent = || {
+        let ids = peers.iter().map(|p| p.0.streams.local());
+        let meters = ids.map(|id| cluster.net.meter(&id, Protocol::RaftAppend));
+        meters.map(|m| m.written.load(Relaxed)).sum::<usize>()
+    };
+    let log_bytes = sent() / 2;
+    old.0.accept_tasks.lock().abort_all();
+    old.stop().await;
+    let before = sent();
+    wait_for_other_leader(&peers, &old).await;
+    must_pin(leader(&peers), 1).await;
+    let again = sent() - before;
+    assert!(again < log_bytes / 10, "{again} of {log_bytes} bytes");
 }
 
 /// The connections to a frozen leader remain open.

@@ -147,6 +147,20 @@ impl PeerStreams for MemoryStreams {
         })
     }
 
+    fn open_early(&self, _peer: &PeerId, _protocols: &[Protocol]) {}
+
+    fn reconnect<'a>(&'a self, member: &'a PeerId) -> BoxFuture<'a, bool> {
+        Box::pin(async { self.open(member, Protocol::Raft).await.is_ok() })
+    }
+
+    fn disconnected<'a>(&'a self, peer: &'a PeerId) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            while self.is_connected(peer) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+    }
+
     fn accept(&self, protocol: Protocol) -> mpsc::Receiver<PeerStream> {
         let (sender, streams) = mpsc::channel(16);
         let mut state = self.net.0.lock();

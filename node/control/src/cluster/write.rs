@@ -93,7 +93,9 @@ impl Cluster {
             if Instant::now() + pause >= deadline {
                 return Err(attempts.time_out());
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let replaced = self.wait_for_other_leader(&leader);
+            let _ = tokio::time::timeout(pause - RETRY_INTERVAL, replaced).await;
             pause = RETRY_INTERVAL_MAX.min(pause * 2);
         }
     }
@@ -126,15 +128,15 @@ impl Cluster {
     }
 
     async fn wait_for_leader(&self, deadline: Instant) -> Option<PeerId> {
-        let mut status = self.0.consensus.status();
-        let elected = tokio::time::timeout_at(deadline, status.wait_for(|s| s.leader.is_some()));
-        elected.await.ok()?.ok()?.leader.clone()
+        let mut leader = self.0.consensus.leader();
+        let elected = tokio::time::timeout_at(deadline, leader.wait_for(Option::is_some));
+        elected.await.ok()?.ok()?.clone()
     }
 
     /// Waits until a peer other than `leader` leads.
     async fn wait_for_other_leader(&self, leader: &PeerId) {
-        let mut status = self.0.consensus.status();
-        let other = status.wait_for(|s| s.leader.as_ref().is_some_and(|l| l != leader));
+        let mut current = self.0.consensus.leader();
+        let other = current.wait_for(|current| current.as_ref().is_some_and(|l| l != leader));
         if other.await.is_err() {
             std::future::pending().await
         }

@@ -161,6 +161,7 @@ impl EventLoop {
     }
 
     fn on_tick(&mut self) {
+        self.shared.early_streams.close_expired();
         self.dial_missing_peers();
         self.local_search.update(&self.shared.own_addresses.lock());
         if Instant::now() >= self.next_address_record {

@@ -111,6 +111,8 @@ impl EventLoop {
     fn on_connected(&mut self, peer: &PeerId) {
         self.schedule_address_record();
         if let Some(peer) = from_libp2p_id(peer) {
+            let unreachable = &self.shared.unreachable;
+            unreachable.send_if_modified(|all| all.remove(&peer));
             let connected = &self.shared.connected;
             connected.send_modify(|all| {
                 all.insert(peer, Instant::now());
@@ -125,6 +127,7 @@ impl EventLoop {
             connected.send_modify(|all| {
                 all.remove(&peer);
             });
+            self.shared.early_streams.close_to(&peer);
         }
     }
 
@@ -135,6 +138,12 @@ impl EventLoop {
         error: &SwarmDialError,
     ) {
         self.mark_addresses_failed(peer, error);
+        let disconnected = peer.filter(|peer| !self.swarm.is_connected(peer));
+        if matches!(error, SwarmDialError::Transport(_))
+            && let Some(peer) = disconnected.as_ref().and_then(from_libp2p_id)
+        {
+            self.shared.record_unreachable(peer);
+        }
         let shared = self.shared.clone();
         let book = shared.address_book.lock();
         let given_up = self

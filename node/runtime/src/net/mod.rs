@@ -14,6 +14,7 @@ mod bandwidth;
 pub mod connections;
 mod dht;
 mod dialer;
+mod early_streams;
 mod error;
 mod event_loop;
 mod events;
@@ -154,7 +155,13 @@ impl Net {
         proto: Protocol,
     ) -> Result<PeerStream, StreamOpenError> {
         let place = self.0.shared.stream_limits.acquire(peer, proto).await;
-        let opened = timeout(OPEN_TIMEOUT, self.open_without_timeout(peer, proto)).await;
+        let opening = async {
+            match self.0.shared.early_streams.take(peer, proto).await {
+                Some(stream) => Ok(stream),
+                None => self.open_new(peer, proto).await,
+            }
+        };
+        let opened = timeout(OPEN_TIMEOUT, opening).await;
         let stream = opened.unwrap_or_else(|_| {
             Err(StreamOpenError::TimedOut {
                 peer: peer.clone(),
@@ -164,7 +171,7 @@ impl Net {
         Ok(stream?.with_place(place))
     }
 
-    async fn open_without_timeout(
+    async fn open_new(
         &self,
         peer: &PeerId,
         proto: Protocol,
@@ -294,6 +301,13 @@ impl Net {
     #[must_use]
     pub fn is_connected(&self, peer: &PeerId) -> bool {
         self.0.shared.connected.borrow().contains_key(peer)
+    }
+
+    /// Resolves as soon as the known addresses of a member have failed since its last connection.
+    pub async fn wait_until_unreachable(&self, member: &PeerId) {
+        let mut unreachable = self.0.shared.unreachable.subscribe();
+        // The sender exists as long as this handle.
+        let _ = unreachable.wait_for(|all| all.contains(member)).await;
     }
 
     /// Returns the transferred bytes by protocol.

@@ -3,7 +3,7 @@
 //! Each lock is held for one lookup or change, and never across an await.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem::{Discriminant, discriminant},
     sync::{Arc, atomic::AtomicU64},
 };
@@ -22,6 +22,7 @@ use tokio::{
 use super::{
     address_book::AddressBook,
     bandwidth::BandwidthMeters,
+    early_streams::EarlyStreams,
     gossip::GossipMessage,
     liveness::PingTimes,
     protocols::{Protocol, Topic},
@@ -41,6 +42,8 @@ pub(super) struct NetState {
     pub(super) cluster_to_join: Mutex<Option<ClusterId>>,
     /// Connected peers, each with the time of its first open connection.
     pub(super) connected: watch::Sender<BTreeMap<PeerId, Instant>>,
+    /// Members whose known addresses have failed since their last connection.
+    pub(super) unreachable: watch::Sender<BTreeSet<PeerId>>,
     /// Advertised addresses of this peer, with `/p2p/`.
     pub(super) own_addresses: Mutex<Vec<Multiaddr>>,
     pub(super) address_book: Mutex<AddressBook>,
@@ -53,6 +56,7 @@ pub(super) struct NetState {
     /// Lets the event loop dial peers with new addresses.
     pub(super) addresses_changed: Notify,
     pub(super) stream_limits: StreamLimits,
+    pub(super) early_streams: EarlyStreams,
     pub(super) acceptors: Mutex<BTreeMap<Protocol, mpsc::Sender<PeerStream>>>,
     pub(super) subscribers: Mutex<BTreeMap<Topic, mpsc::Sender<GossipMessage>>>,
     pub(super) gossip_published: AtomicU64,
@@ -71,6 +75,7 @@ impl NetState {
             members,
             cluster_to_join: Mutex::default(),
             connected: watch::Sender::default(),
+            unreachable: watch::Sender::default(),
             own_addresses: Mutex::default(),
             address_book: Mutex::new(AddressBook::new(local_libp2p)),
             meters: BandwidthMeters::default(),
@@ -78,6 +83,7 @@ impl NetState {
             later_incarnation: watch::Sender::new(None),
             addresses_changed: Notify::new(),
             stream_limits: StreamLimits::default(),
+            early_streams: EarlyStreams::default(),
             acceptors: Mutex::default(),
             subscribers: Mutex::default(),
             gossip_published: AtomicU64::new(0),
@@ -89,6 +95,15 @@ impl NetState {
 
     pub(super) fn members(&self) -> Arc<MemberList> {
         self.members.borrow().clone()
+    }
+
+    /// Records a failed dial of a disconnected peer, if the peer is a member.
+    pub(super) fn record_unreachable(&self, peer: PeerId) {
+        let list = self.members();
+        self.unreachable.send_modify(|all| {
+            all.insert(peer);
+            all.retain(|peer| list.members.contains_key(peer));
+        });
     }
 
     /// Records the epoch in the `Hello` of another peer of the same cluster.

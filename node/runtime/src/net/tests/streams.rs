@@ -251,3 +251,19 @@ async fn simultaneous_dials_allow_streams_both_ways() {
         assert!(from_a.is_some() && from_b.is_some());
     }
 }
+
+#[tokio::test]
+async fn early_streams_are_used_or_closed() {
+    let (a, b) = pair().await;
+    let mut served = a.accept(Protocol::Rpc);
+    b.open_early(a.local_peer(), &[Protocol::Rpc]);
+    let mut far = within("an early stream", served.recv()).await.unwrap();
+    let mut near = b.open(a.local_peer(), Protocol::Rpc).await.unwrap();
+    near.send("early").await.unwrap();
+    assert_eq!(far.recv().await.unwrap().unwrap(), "early");
+
+    b.open_early(a.local_peer(), &[Protocol::Rpc]);
+    let mut unused = within("another stream", served.recv()).await.unwrap();
+    let end = within("the end of the stream", unused.recv()).await;
+    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+}
