@@ -52,6 +52,7 @@ use ipfs_cluster_protocol::{
     id::{Epoch, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
     rpc::WriteError,
+    site::Site,
 };
 use ipfs_cluster_runtime::{
     env::Env,
@@ -144,6 +145,7 @@ struct Shared {
     state_check: StateCheck,
     events: EventLog,
     tokens: TokenPublisher,
+    sites: watch::Sender<Arc<[Site]>>,
     /// Highest epoch of the cluster that this peer knows.
     highest_known_epoch: watch::Sender<Epoch>,
     /// Later epoch that a member claims although this peer has a quorum.
@@ -239,6 +241,11 @@ impl Consensus {
     /// Returns the tokens of the cluster.
     pub fn tokens(&self) -> Arc<TokenList> {
         self.0.tokens.borrow().clone()
+    }
+
+    /// Returns the websites in the applied state, in the order of their hosts.
+    pub fn sites(&self) -> watch::Receiver<Arc<[Site]>> {
+        self.0.sites.subscribe()
     }
 
     /// Returns a watch of the cluster and its members.
@@ -360,6 +367,7 @@ impl Consensus {
                 state_check: StateCheck::new(members.subscribe()),
                 events: EventLog::new(applied.index, applied.log_time),
                 tokens: TokenPublisher::default(),
+                sites: watch::Sender::default(),
                 members,
                 clock_check: OnceLock::new(),
                 highest_known_epoch: watch::Sender::new(files.highest_known_epoch),

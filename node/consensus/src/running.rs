@@ -237,10 +237,12 @@ impl Consensus {
             state_check: shared.state_check.clone(),
             events: shared.events.clone(),
             tokens: shared.tokens.clone(),
+            sites: shared.sites.clone(),
         };
         // The server must know the members before it accepts the first stream.
         machine.publish_members().await?;
         machine.publish_tokens().await?;
+        machine.publish_sites().await?;
         let log = shared.log_store.clone();
         let raft = Raft::new(node_id.clone(), config, factory.clone(), log, machine).await;
         let raft = raft.map_err(io::Error::other)?;

@@ -23,6 +23,7 @@ pub mod pin;
 pub mod pinning_service;
 pub mod query;
 pub mod selection;
+pub mod site;
 pub mod status;
 pub mod token;
 

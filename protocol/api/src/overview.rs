@@ -367,6 +367,8 @@ pub enum ProblemCode {
     ClockOff,
     /// The last attempt to pin content failed.
     PinsFailing,
+    /// The content of a website is not pinned.
+    SiteUnpinned,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -374,7 +376,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -388,6 +390,7 @@ impl ProblemCode {
         Self::RepairPaused,
         Self::ClockOff,
         Self::PinsFailing,
+        Self::SiteUnpinned,
     ];
 
     /// Returns the name in the API.
@@ -407,6 +410,7 @@ impl ProblemCode {
             Self::RepairPaused => "repair_paused",
             Self::ClockOff => "clock_off",
             Self::PinsFailing => "pins_failing",
+            Self::SiteUnpinned => "site_unpinned",
             Self::Unknown => "unknown",
         }
     }

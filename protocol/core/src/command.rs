@@ -28,8 +28,10 @@ pub const LEVEL_SIZES: u32 = 3;
 pub const LEVEL_OPERATIONS: u32 = 4;
 /// Feature level from which restored pins can have names that are longer than those of clients.
 pub const LEVEL_LONG_NAMES: u32 = 5;
+/// Feature level from which the cluster has websites.
+pub const LEVEL_SITES: u32 = 7;
 /// Highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = LEVEL_LONG_NAMES;
+pub const FEATURE_LEVEL_MAX: u32 = LEVEL_SITES;
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -349,6 +351,15 @@ pub enum Command {
         #[serde(rename = "n")]
         name: String,
     },
+    /// Creates, changes or removes a website.
+    SetSite {
+        /// Host name of the website.
+        #[serde(rename = "h")]
+        host: String,
+        /// Path of the content, or `None` to remove the website.
+        #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+        target: Option<String>,
+    },
 }
 
 /// Maintenance of a member.
@@ -422,6 +433,7 @@ impl Command {
             | Self::RestorePin { .. }
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. } => LEVEL_OPERATIONS,
+            Self::SetSite { .. } => LEVEL_SITES,
         }
     }
 

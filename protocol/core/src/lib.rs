@@ -20,6 +20,7 @@ pub mod reconcile;
 pub mod repair;
 pub mod request;
 mod schema;
+pub mod site;
 pub mod stable_hash;
 pub mod state;
 pub mod state_hashes;

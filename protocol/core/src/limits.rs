@@ -24,6 +24,14 @@ pub const EXPIRED_PINS_MAX: usize = 1024;
 pub const TOKENS_MAX: usize = 1000;
 /// Maximum length of the name of a token in bytes.
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
+/// Maximum number of websites.
+pub const SITES_MAX: usize = 10_000;
+/// Maximum length of a host name in bytes (RFC 1035).
+pub const HOST_BYTES_MAX: usize = 253;
+/// Maximum length of a label in a host name in bytes (RFC 1035).
+pub const HOST_LABEL_BYTES_MAX: usize = 63;
+/// Maximum length of the target of a website in bytes.
+pub const SITE_TARGET_BYTES_MAX: usize = 4096;
 /// Maximum number of labels of a member.
 pub const LABELS_MAX: usize = 64;
 /// Maximum length of a member name, a label key or a label value in bytes.

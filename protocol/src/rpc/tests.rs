@@ -274,6 +274,10 @@ impl Sample {
             WriteRequest::RevokeToken {
                 name: self.text.clone(),
             },
+            WriteRequest::SetSite {
+                host: self.text.clone(),
+                target: self.maybe(self.text.clone()),
+            },
         ]
     }
 
@@ -329,6 +333,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         WriteRequest::PauseRepair { .. } | WriteRequest::ResumeRepair { .. } => {}
         WriteRequest::PinIfAbsent { .. } | WriteRequest::RestorePin { .. } => {}
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}
+        WriteRequest::SetSite { .. } => {}
     }
 }
 

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
     id::{LogIndex, PeerId, PinSeq, Rev},
     limits,
     mutation::{Mutation, is_injected},
+    site::Site,
     state::{self, StateHeader, query, tx::StoreError},
     state_hashes::StateHash,
 };
@@ -17,6 +18,7 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
+use tokio::sync::watch;
 
 use super::{
     CommandOutcomes, EncodedBatch, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, wire,
@@ -43,6 +45,7 @@ pub(crate) struct StateMachine {
     pub(crate) state_check: StateCheck,
     pub(crate) events: EventLog,
     pub(crate) tokens: TokenPublisher,
+    pub(crate) sites: watch::Sender<Arc<[Site]>>,
 }
 
 /// Content of a snapshot.
@@ -80,6 +83,13 @@ impl StateMachine {
         let tokens = self.store.read(|state| query::tokens(state)).await;
         let list = TokenList::new(tokens.map_err(io_error)?);
         self.tokens.send_replace(Arc::new(list));
+        Ok(())
+    }
+
+    /// Publishes the websites in the applied state.
+    pub(crate) async fn publish_sites(&self) -> io::Result<()> {
+        let sites = self.store.read(|state| query::sites(state)).await;
+        self.sites.send_replace(sites.map_err(io_error)?.into());
         Ok(())
     }
 
@@ -136,6 +146,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if changes.tokens_changed {
                 self.publish_tokens().await?;
             }
+            if changes.sites_changed {
+                // After a crash, a peer without a quorum serves the websites of its state file.
+                self.store.sync().await.map_err(io_error)?;
+                self.publish_sites().await?;
+            }
             if changes.members_changed {
                 self.publish_members().await?;
             }
@@ -179,6 +194,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.store.changes().add_everything(position.rev);
         let applied = AppliedPosition::from(&position);
         self.publish_tokens().await?;
+        self.publish_sites().await?;
         self.events.reset(applied.index, applied.log_time);
         self.publish_members().await
     }
@@ -215,6 +231,7 @@ pub(crate) struct AppliedChanges {
     /// Events of the entries that have some.
     events: Vec<EntryEvents>,
     tokens_changed: bool,
+    sites_changed: bool,
 }
 
 /// Applies consecutive entries to the state.
@@ -266,6 +283,7 @@ fn apply_entry(
                 position.log_time = applied.log_time;
                 changes.members_changed |= applied.members_changed;
                 changes.tokens_changed |= applied.tokens_changed;
+                changes.sites_changed |= applied.sites_changed;
                 if !applied.events.is_empty() {
                     changes.events.push(EntryEvents {
                         index: applied.index,

@@ -142,6 +142,6 @@ mod tests {
     fn table_numbers_match_older_versions() {
         let names: Vec<String> = all_tables().map(|(_, t)| t.name().to_owned()).collect();
         assert_eq!(names[0], "system");
-        assert_eq!(names[10..], ["requested", "sets", "token"]);
+        assert_eq!(names[10..], ["requested", "sets", "token", "site"]);
     }
 }

@@ -37,6 +37,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Files {
             state_check,
             events: EventLog::new(LogIndex(0), Timestamp(0)),
             tokens: watch::Sender::default(),
+            sites: watch::Sender::default(),
         };
         Ok((dir, store, machine))
     }

@@ -31,6 +31,7 @@ mod repo;
 mod request_lists;
 pub mod rpc;
 pub mod selection;
+pub mod sites;
 mod stalls;
 mod status;
 mod tokens;
@@ -131,6 +132,7 @@ struct Inner {
     replica_counts: replicas::ReplicaCounting,
     observer: overview::Observer,
     pending_checks: stalls::PendingChecks,
+    site_status: sites::SiteStatus,
 }
 
 impl Deref for Inner {
@@ -153,6 +155,7 @@ impl Cluster {
             replica_counts: replicas::ReplicaCounting::default(),
             observer: overview::Observer::default(),
             pending_checks: stalls::PendingChecks::default(),
+            site_status: sites::SiteStatus::default(),
             parts,
         }))
     }

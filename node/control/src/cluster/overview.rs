@@ -253,10 +253,11 @@ impl Cluster {
         let started = Instant::now();
         let consensus = &self.0.consensus;
         let raft = consensus.status().borrow().clone();
-        let (is_confirmed, repair, stored) = tokio::join!(
+        let (is_confirmed, repair, stored, unpinned) = tokio::join!(
             consensus.has_quorum(Instant::now() + LEADER_TIMEOUT),
             self.leader_report(raft.leader.clone()),
             self.stored_members(),
+            timeout(LEADER_TIMEOUT, self.unpinned_sites()),
         );
         if is_confirmed {
             observer.quorum_at = Instant::now();
@@ -266,10 +267,8 @@ impl Cluster {
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
-        let members = stored.members.iter();
-        let members: Vec<(&Member, MemberSituation)> = members
-            .map(|member| (member, self.member_situation(member, quorum, &clocks, now)))
-            .collect();
+        let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
+        let members: Vec<_> = stored.members.iter().map(observed).collect();
         let names: BTreeMap<&PeerId, &MemberSituation> =
             members.iter().map(|(m, found)| (&m.peer, found)).collect();
         let voter = |peer: &PeerId| match names.get(peer) {
@@ -303,6 +302,7 @@ impl Cluster {
             counts,
             repair,
             paused_until: stored.paused_until,
+            unpinned_sites: unpinned.ok().and_then(Result::ok).unwrap_or_default(),
         };
         let problems = observer.problems.update(&situation, consensus.events());
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);

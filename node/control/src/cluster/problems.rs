@@ -7,7 +7,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use ipfs_cluster_consensus::events::{EventLog, ProblemEvent};
 use ipfs_cluster_protocol::{
@@ -53,6 +58,8 @@ pub(super) struct Situation {
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.
     pub(super) paused_until: Option<Timestamp>,
+    /// Hosts of the websites whose content has no pin.
+    pub(super) unpinned_sites: Arc<BTreeSet<String>>,
 }
 
 /// State of a member.
@@ -160,6 +167,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
         detector.check_member(member);
     }
     detector.check_pins();
+    detector.check_sites();
     detector.check_repair();
     let mut found = detector.found;
     found.sort_by_key(|problem| (Reverse(problem.severity), key(problem)));
@@ -241,6 +249,21 @@ impl Detector<'_> {
             let texts = Texts::new(message, hint);
             self.add_general(ProblemCode::Fenced, Severity::Critical, texts);
         }
+    }
+
+    fn check_sites(&mut self) {
+        let hosts = &self.situation.unpinned_sites;
+        let Some(first) = hosts.first() else {
+            return;
+        };
+        let sites = match hosts.len() {
+            1 => format!("site {first}"),
+            n => format!("{n} sites, such as {first},"),
+        };
+        let message = format!("the content of {sites} is not pinned, so peers may delete it");
+        let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
+        let texts = Texts::new(message, hint);
+        self.add_general(ProblemCode::SiteUnpinned, Severity::Warning, texts);
     }
 
     fn check_quorum(&mut self) {

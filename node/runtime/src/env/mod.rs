@@ -11,10 +11,10 @@ use std::{
     fmt,
     future::Future,
     io,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use futures::{future::BoxFuture, stream::BoxStream};
@@ -321,6 +321,25 @@ pub trait Connect: Send + Sync {
         let parsed = host.parse().map(|ip| vec![ip]).map_err(io::Error::other);
         Box::pin(std::future::ready(parsed))
     }
+
+    /// Returns the TXT records of a name from these DNS servers, or from those of the machine if the
+    /// list is empty. The default implementation finds no records.
+    fn txt_records(
+        &self,
+        _name: String,
+        _servers: Vec<SocketAddr>,
+    ) -> BoxFuture<'static, io::Result<TxtRecords>> {
+        Box::pin(std::future::ready(Ok(TxtRecords::default())))
+    }
+}
+
+/// TXT records of a name in DNS.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TxtRecords {
+    /// Texts of the records. Empty if the name does not exist.
+    pub texts: Vec<String>,
+    /// Time for which the records are valid.
+    pub ttl: Duration,
 }
 
 /// Finds peers on the same network segment with mDNS.

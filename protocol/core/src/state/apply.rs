@@ -8,7 +8,7 @@ use super::{
     pin_commands::CommandContext,
     query,
     sessions::Sessions,
-    tokens,
+    sites, tokens,
     tx::{StateTx, StoreError},
 };
 use crate::{
@@ -40,6 +40,8 @@ pub struct EntryResult {
     pub members_changed: bool,
     /// Whether the entry created or deleted tokens.
     pub tokens_changed: bool,
+    /// Whether the entry changed websites.
+    pub sites_changed: bool,
     /// Events for operators, in the order of the changes.
     pub events: Vec<StateEvent>,
     /// Rolling hash of all writes and outcomes up to this entry. It is the same on every peer. 0 if
@@ -113,6 +115,7 @@ pub fn apply(
         changes: Vec::new(),
         members_changed: false,
         tokens_changed: false,
+        sites_changed: false,
         events: Vec::new(),
     };
     run.record_ended_pauses(earlier);
@@ -138,6 +141,7 @@ pub fn apply(
         changes: run.changes,
         members_changed: run.members_changed,
         tokens_changed: run.tokens_changed,
+        sites_changed: run.sites_changed,
         events: run.events,
         hash,
     })
@@ -153,6 +157,7 @@ struct EntryRun<'a> {
     changes: Vec<PinChange>,
     members_changed: bool,
     tokens_changed: bool,
+    sites_changed: bool,
     events: Vec<StateEvent>,
 }
 
@@ -307,6 +312,10 @@ impl EntryRun<'_> {
             Command::RevokeToken { name } => {
                 tokens::revoke(&mut self.tx, name)?;
                 self.tokens_changed = true;
+                return Ok(Vec::new());
+            }
+            Command::SetSite { host, target } => {
+                self.sites_changed |= sites::set(&mut self.tx, host, target.as_deref(), log_time)?;
                 return Ok(Vec::new());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,

@@ -132,7 +132,8 @@ impl Converter {
             | Table::Meta
             | Table::Expiry
             | Table::Requested
-            | Table::Token => Ok(value.to_vec()),
+            | Table::Token
+            | Table::Site => Ok(value.to_vec()),
         }
     }
 

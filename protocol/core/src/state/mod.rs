@@ -32,6 +32,7 @@ pub mod restore;
 pub(crate) mod rows;
 pub mod search;
 pub(crate) mod sessions;
+pub(crate) mod sites;
 pub(crate) mod tokens;
 pub mod tx;
 

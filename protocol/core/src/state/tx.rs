@@ -36,11 +36,13 @@ pub enum Table {
     Requested = 10,
     /// Name of a token → token.
     Token = 11,
+    /// Host name → website.
+    Site = 12,
 }
 
 impl Table {
     /// All tables, in the order of their ordinals.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::System,
         Self::Pin,
         Self::Cid,
@@ -53,6 +55,7 @@ impl Table {
         Self::Request,
         Self::Requested,
         Self::Token,
+        Self::Site,
     ];
 }
 

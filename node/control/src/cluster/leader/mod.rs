@@ -23,7 +23,7 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::with_hint,
-    command::{Command, LEVEL_OPERATIONS, LEVEL_SIZES, Session},
+    command::{Command, LEVEL_OPERATIONS, LEVEL_SITES, LEVEL_SIZES, Session},
     hello,
     id::LogIndex,
     rpc::{WriteError, WriteRequest, Written},
@@ -102,6 +102,7 @@ impl Leader {
     }
 
     /// Decides a write and commits it. `session` identifies the write across retries.
+    #[expect(clippy::too_many_lines, reason = "one arm per request")]
     pub(crate) async fn execute(
         &self,
         session: Session,
@@ -163,6 +164,10 @@ impl Leader {
                 self.ensure_feature_level(LEVEL_OPERATIONS, deadline)
                     .await?;
                 Command::RevokeToken { name }
+            }
+            WriteRequest::SetSite { host, target } => {
+                self.ensure_feature_level(LEVEL_SITES, deadline).await?;
+                Command::SetSite { host, target }
             }
             WriteRequest::ReportRemoved { as_of, seqs } => Command::ReportRemoved {
                 peer: session.origin.clone(),

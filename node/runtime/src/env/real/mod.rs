@@ -12,6 +12,7 @@
 //! `machine` reports disks, ports and limits to the command `doctor`.
 
 mod disk;
+mod dns;
 mod executor;
 mod lock_holder;
 mod machine;

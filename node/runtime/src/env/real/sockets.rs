@@ -10,7 +10,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream, lookup_host};
 
-use crate::env::{Addr, ByteStream, Connect, Listen, Listener};
+use crate::env::{Addr, ByteStream, Connect, Listen, Listener, TxtRecords};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
@@ -62,6 +62,14 @@ impl Connect for Sockets {
             Ok(found.map(|addr| addr.ip()).collect())
         }
         .boxed()
+    }
+
+    fn txt_records(
+        &self,
+        name: String,
+        servers: Vec<SocketAddr>,
+    ) -> BoxFuture<'static, io::Result<TxtRecords>> {
+        super::dns::txt_records(name, servers).boxed()
     }
 }
 

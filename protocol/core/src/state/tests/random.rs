@@ -187,6 +187,8 @@ fn any_operation() -> impl Strategy<Value = Command> {
         }),
         "[ab]{0,1}".prop_map(move |name| Command::CreateToken { token: token(name) }),
         "[ab]{0,1}".prop_map(|name| Command::RevokeToken { name }),
+        ("[ab]{0,1}", prop::option::of("[ab]"))
+            .prop_map(|(host, target)| Command::SetSite { host, target }),
     ]
 }
 

@@ -1,0 +1,152 @@
+//! Websites, and their hosts and targets as people type them.
+
+use ipfs_cluster_core::limits::{HOST_BYTES_MAX, HOST_LABEL_BYTES_MAX, SITE_TARGET_BYTES_MAX};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{link::ContentLink, time::Time};
+
+/// Website that the gateways of the cluster serve.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteInfo {
+    /// Host name in lower-case ASCII.
+    pub host: String,
+    /// Content: `/ipfs/CID` or `/ipns/NAME`, optionally followed by a path.
+    pub target: String,
+    /// Target before the last change, or `null`.
+    pub previous: Option<String>,
+    /// Time of the last change of the target.
+    pub updated_at: Time,
+    /// Whether the target starts with a CID that has no recursive pin.
+    pub unpinned: bool,
+    /// Address for browsers, or `null` if the contacted peer has no gateway.
+    pub url: Option<String>,
+}
+
+/// Request to create or change a website.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetSiteRequest {
+    /// CID, `/ipfs/CID/PATH`, or `/ipns/NAME` with the host of a website or of a DNSLink.
+    pub target: String,
+    /// Whether to accept content that is not pinned or not available.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// Returns whether a text is a domain in lower-case ASCII with at least two labels. IP addresses are
+/// not domains.
+#[must_use]
+pub fn is_domain(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_allowed = |b: u8| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+        (1..=HOST_LABEL_BYTES_MAX).contains(&label.len())
+            && label.bytes().all(is_allowed)
+            && label.trim_matches('-') == label
+    };
+    let last = name.rsplit_once('.').map_or("", |(_, last)| last);
+    name.len() <= HOST_BYTES_MAX
+        && !last.bytes().all(|b| b.is_ascii_digit())
+        && name.split('.').all(is_label)
+}
+
+/// Converts a domain or its URL to the name that browsers send.
+pub fn parse_host(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let lower = text.to_ascii_lowercase();
+    let name = lower
+        .trim_start_matches("https://")
+        .trim_start_matches("http://");
+    let name = name.trim_end_matches('/');
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let cause = match idna::domain_to_ascii(name) {
+        Ok(host) if is_domain(&host) => return Ok(host),
+        _ if name.contains('*') => "wildcards are not supported; set each name",
+        _ if name.contains([':', '/']) => "use a domain without a port and a path",
+        _ => "use a domain such as example.org, or blog.localhost on this machine",
+    };
+    let text = &text[..text.floor_char_boundary(HOST_BYTES_MAX)];
+    Err(format!("invalid host {text:?}: {cause}"))
+}
+
+/// Converts a CID, a path or a link to the target of a website.
+pub fn parse_target(text: &str) -> Result<String, String> {
+    if text.len() > SITE_TARGET_BYTES_MAX {
+        return Err(format!(
+            "invalid target: the limit is {SITE_TARGET_BYTES_MAX} bytes"
+        ));
+    }
+    let invalid = |cause: &str| format!("invalid target {:?}: {cause}", text.trim());
+    let link = text.parse::<ContentLink>();
+    let link = link.map_err(|e| invalid(&format!("{e}; use a CID or /ipns/DOMAIN")))?;
+    let path = link.to_string();
+    if path.starts_with("/ipld/") || path.contains(char::is_control) {
+        return Err(invalid("use a CID, /ipfs/CID/PATH or /ipns/DOMAIN"));
+    }
+    let Some((name, rest)) = split_name(&path) else {
+        return Ok(path);
+    };
+    if !name.contains('.') {
+        return Err(invalid("IPNS keys are not supported; use /ipns/DOMAIN"));
+    }
+    Ok(format!("/ipns/{}{rest}", parse_host(name)?))
+}
+
+/// Splits `/ipns/NAME/PATH` into `NAME` and `/PATH`. Returns `None` for other paths.
+#[must_use]
+pub fn split_name(path: &str) -> Option<(&str, &str)> {
+    let path = path.strip_prefix("/ipns/")?;
+    Some(path.split_at(path.find('/').unwrap_or(path.len())))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn typed_hosts_are_cleaned_or_rejected() {
+        for text in [
+            " Example.ORG.\r\n",
+            "HTTPS://example.org/",
+            "\u{feff}example.org",
+        ] {
+            assert_eq!(parse_host(text).unwrap(), "example.org", "{text:?}");
+        }
+        assert_eq!(parse_host("Bücher.de").unwrap(), "xn--bcher-kva.de");
+        for (text, cause) in [
+            ("", "such as"),
+            ("localhost", "such as"),
+            ("127.0.0.1", "such as"),
+            ("a..org", "such as"),
+            ("a b.org", "such as"),
+            ("*.example.org", "wildcards"),
+            ("example.org:8080", "port"),
+            ("example.org/blog", "path"),
+        ] {
+            assert!(parse_host(text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+
+    #[test]
+    fn typed_targets_become_paths() {
+        for (text, path) in [
+            (" bafkqaaa\n", "/ipfs/bafkqaaa"),
+            ("ipfs://bafkqaaa/a%20b/", "/ipfs/bafkqaaa/a b"),
+            ("/ipns/Example.org/Docs/", "/ipns/example.org/Docs"),
+        ] {
+            assert_eq!(parse_target(text).unwrap(), path);
+        }
+        for text in ["", "./public", "/ipns/k51", "/ipld/bafkqaaa"] {
+            assert!(parse_target(text).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn garbage_never_panics(text in "(/ipns/)?\\PC{0,300}") {
+            let _ = (parse_host(&text), parse_target(&text));
+        }
+    }
+}
