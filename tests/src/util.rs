@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt, fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
@@ -17,6 +17,11 @@ use serde_json::Value;
 /// Returns the root directory of the repository.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Returns a file in `tests/fixtures/tls`.
+pub fn tls_fixture(name: &str) -> PathBuf {
+    repository().join("tests/fixtures/tls").join(name)
 }
 
 /// Data of a cluster that an earlier version has written.

@@ -54,6 +54,12 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
             let _ = writeln!(out, "next:  {}", printable(&discovery.hint));
         }
     }
+    if let Some(browsers) = &explained.browsers {
+        let _ = writeln!(out, "browsers: {}", printable(&browsers.message));
+        if !browsers.hint.is_empty() {
+            let _ = writeln!(out, "next:  {}", printable(&browsers.hint));
+        }
+    }
     out.push('\n');
     out.push_str(&peers(explained, now));
     out

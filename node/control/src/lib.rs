@@ -3,10 +3,11 @@
 //! [`cluster`] answers the requests of all APIs, and its leader places pins on peers. [`tracker`]
 //! makes the IPFS node hold the pins of this peer, [`status`] tells the other peers about it,
 //! [`monitor`] watches them, and [`repair`] moves the pins of lost peers. [`config`] contains the
-//! settings of a peer.
+//! settings of a peer, and [`https`] its certificates.
 
 pub mod cluster;
 pub mod config;
+pub mod https;
 pub mod monitor;
 pub mod repair;
 pub mod status;

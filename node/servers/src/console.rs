@@ -110,17 +110,19 @@ fn has_current_copy(request: &HeaderMap) -> bool {
 /// Returns the URL of the console for a browser on this machine, or `None` if the REST API has no
 /// TCP address.
 pub fn console_url(listen: &[Addr], has_tls: bool) -> Option<String> {
-    let scheme = if has_tls { "https" } else { "http" };
     listen.iter().find_map(|addr| {
-        let Addr::Tcp(host, port) = addr else {
-            return None;
+        let scheme = if has_tls || addr.is_tls() {
+            "https"
+        } else {
+            "http"
         };
-        let host = match host.as_str() {
+        let (host, port) = addr.host_and_port()?;
+        let host = match host {
             "0.0.0.0" => "127.0.0.1",
             "::" => "::1",
             host => host,
         };
-        let addr = Addr::Tcp(host.to_owned(), *port);
+        let addr = Addr::Tcp(host.to_owned(), port);
         Some(format!("{scheme}://{addr}/console"))
     })
 }

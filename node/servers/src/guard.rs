@@ -65,7 +65,7 @@ impl KnownHosts {
     /// Accepts the names of the listen addresses and `allowed`.
     pub(crate) fn new(listen: &[Addr], allowed: &[String]) -> Self {
         let listen = listen.iter().filter_map(|addr| match addr {
-            Addr::Tcp(host, _) => Some(host.to_ascii_lowercase()),
+            Addr::Tcp(host, _) | Addr::Tls(host, _) => Some(host.to_ascii_lowercase()),
             Addr::Unix(_) => None,
         });
         Self {

@@ -25,6 +25,7 @@ mod error;
 mod filters;
 mod gateway;
 mod guard;
+mod https;
 mod ipfs_rpc;
 mod login;
 mod middleware;
@@ -75,7 +76,7 @@ pub use self::{
 };
 pub use ipfs_cluster_runtime::http::{
     server::{IncomingConnections, ListenError, Server, ServerLimits},
-    tls::{TlsError, TlsServer},
+    tls::TlsServer,
 };
 
 /// Configuration of the REST API or the Pinning Service API.
@@ -227,13 +228,14 @@ async fn serve_api(
 /// Serves only the metrics.
 pub async fn serve_metrics(
     listen: &[Addr],
+    tls: Option<TlsServer>,
     env: &Env,
     metrics: &Metrics,
 ) -> Result<Server, ListenError> {
     let metrics = metrics.clone();
     let pages = [("/metrics", ())];
     let respond = move |(), _: &Query| rest::prometheus_metrics(&metrics);
-    serve_pages(listen, env, &pages, "use /metrics", respond).await
+    serve_pages(listen, tls, env, &pages, "use /metrics", respond).await
 }
 
 /// Serves only the checks of this peer, to supervisors without credentials.
@@ -242,6 +244,7 @@ pub async fn serve_health(
     env: &Env,
     cluster: Cluster,
 ) -> Result<Server, ListenError> {
+    let tls = cluster.https().server();
     let pages = [("/health/live", false), ("/health/ready", true)];
     let respond = move |is_ready, query: &Query| match is_ready {
         true => rest::health::ready(&cluster, query),
@@ -249,6 +252,7 @@ pub async fn serve_health(
     };
     serve_pages(
         listen,
+        tls,
         env,
         &pages,
         "use /health/live or /health/ready",
@@ -260,6 +264,7 @@ pub async fn serve_health(
 /// Serves a few pages without login.
 async fn serve_pages<T: Copy + Send + Sync + 'static>(
     listen: &[Addr],
+    tls: Option<TlsServer>,
     env: &Env,
     pages: &[(&'static str, T)],
     hint: &'static str,
@@ -292,7 +297,7 @@ async fn serve_pages<T: Copy + Send + Sync + 'static>(
         },
     );
     let service = Arc::new(filter::service(response.boxed()));
-    Server::listen(env, listen, None, service, ServerLimits::default()).await
+    Server::listen(env, listen, tls, service, ServerLimits::default()).await
 }
 
 /// Error of a configured header.

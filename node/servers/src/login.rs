@@ -35,7 +35,11 @@ impl Access {
     /// Returns the host names under which browsers may call the server.
     pub(crate) fn known_hosts(&self, listen: &[Addr], allowed: &[String]) -> KnownHosts {
         // The certificate or the login already prevents DNS rebinding.
-        match self.tls.is_none() && self.login.is_none() {
+        let has_tls = self
+            .tls
+            .as_ref()
+            .is_some_and(|tls| listen.iter().all(|addr| tls.secures(addr)));
+        match !has_tls && self.login.is_none() {
             true => KnownHosts::new(listen, allowed),
             false => KnownHosts::default(),
         }

@@ -175,7 +175,7 @@ impl CommandContext {
         let listener = self.env.listen.listen(address).await;
         let listener = listener.map_err(|e| CommandError::new("choosing ports", e))?;
         match listener.local_addr() {
-            Addr::Tcp(_, port) => Ok(port),
+            Addr::Tcp(_, port) | Addr::Tls(_, port) => Ok(port),
             Addr::Unix(_) => Ok(0),
         }
     }

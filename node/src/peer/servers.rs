@@ -65,7 +65,7 @@ pub(super) async fn start(
                 hosts.push(host);
                 streams = stream::select(streams, own).boxed();
             }
-            let rest = rest_config(rest, config, env, ipfs).await?;
+            let rest = rest_config(rest, config, env, cluster, ipfs).await?;
             let served = api::serve_rest(rest, env, cluster.clone(), &metrics, Some(streams));
             let server = served.await?;
             tracing::info!(addresses = ?server.addresses(), "REST API listens");
@@ -80,7 +80,7 @@ pub(super) async fn start(
                 hosts.push(host);
                 streams
             });
-            let pinning = api_config(pinning, "api.pinsvcapi", config, env).await?;
+            let pinning = api_config(pinning, "api.pinsvcapi", config, cluster).await?;
             let served = api::serve_pinning(pinning, env, cluster.clone(), &metrics, streams);
             let server = served.await?;
             tracing::info!(addresses = ?server.addresses(), "Pinning Service API listens");
@@ -88,12 +88,16 @@ pub(super) async fn start(
         }
         None => None,
     };
-    let access = ipfs_access(config, env, cluster).await?;
+    let access = ipfs_access(config, cluster).await?;
     let proxy = serve_proxy(config, access.clone(), env, cluster, ipfs, &metrics).await?;
     let embedded = serve_embedded_ipfs(config, access, env, cluster, ipfs, &metrics);
     let (gateway, ipfs_rpc) = embedded.await?;
     let metrics = if config.metrics.enable_stats {
-        let server = api::serve_metrics(&config.metrics.prometheus_endpoint, env, &metrics).await?;
+        let (listen, tls) = (
+            &config.metrics.prometheus_endpoint,
+            cluster.https().server(),
+        );
+        let server = api::serve_metrics(listen, tls, env, &metrics).await?;
         tracing::info!(addresses = ?server.addresses(), "metrics server listens");
         Some(server)
     } else {
@@ -187,12 +191,12 @@ fn ipfs_node(config: &Config, env: &Env, ipfs: &LocalIpfs) -> Result<ProxyTarget
 }
 
 /// Returns the login and the certificate of the IPFS proxy and of the RPC API.
-async fn ipfs_access(config: &Config, env: &Env, cluster: &Cluster) -> Result<Access, StartError> {
+async fn ipfs_access(config: &Config, cluster: &Cluster) -> Result<Access, StartError> {
     let api = &config.api;
     let users = api.basic_auth_credentials.iter().flatten();
     let users = users.map(|(user, password)| (user.clone(), password.expose().clone()));
     Ok(Access {
-        tls: load_tls("api", &api.ssl_cert_file, &api.ssl_key_file, env).await?,
+        tls: load_tls("api", &api.ssl_cert_file, &api.ssl_key_file, cluster).await?,
         login: Login::for_ipfs(cluster, &Users::new(users.collect())),
     })
 }
@@ -266,9 +270,10 @@ async fn rest_config(
     rest: &ApiServer,
     config: &Config,
     env: &Env,
+    cluster: &Cluster,
     ipfs: &LocalIpfs,
 ) -> Result<ApiConfig, StartError> {
-    let mut api = api_config(rest, "api.restapi", config, env).await?;
+    let mut api = api_config(rest, "api.restapi", config, cluster).await?;
     if has_users(&rest.basic_auth_credentials) || is_local(rest) {
         api.ipfs_node = Some(ipfs_node(config, env, ipfs)?);
     }
@@ -280,23 +285,30 @@ async fn api_config(
     server: &ApiServer,
     section: &str,
     config: &Config,
-    env: &Env,
+    cluster: &Cluster,
 ) -> Result<ApiConfig, StartError> {
-    let tls = load_tls(section, &server.ssl_cert_file, &server.ssl_key_file, env).await?;
+    let tls = load_tls(
+        section,
+        &server.ssl_cert_file,
+        &server.ssl_key_file,
+        cluster,
+    )
+    .await?;
     let api = ApiConfig::new(server, &config.api.allowed_hosts, tls);
     api.map_err(|e| StartError::Config(e.to_string()))
 }
 
+/// Returns the own certificate of an API, or those of the section `tls`.
 async fn load_tls(
     section: &str,
     certificates: &Option<PathBuf>,
     key: &Option<PathBuf>,
-    env: &Env,
+    cluster: &Cluster,
 ) -> Result<Option<TlsServer>, StartError> {
     let (Some(certificates), Some(key)) = (certificates, key) else {
-        return Ok(None);
+        return Ok(cluster.https().server());
     };
-    let loaded = TlsServer::load(env, certificates, key).await;
+    let loaded = cluster.https().server_with_files(certificates, key).await;
     let loaded = loaded.map_err(|e| {
         let hint = "set ssl_cert_file and ssl_key_file to a PEM certificate and its key, which \
                     the user of the peer can read";

@@ -16,6 +16,7 @@ use ipfs_cluster_control::{
         tracker_reports::{report_removals, report_sizes},
     },
     config::{Config, IpfsConnector},
+    https::Https,
     monitor::{self, Monitor, Sampler},
     repair,
     status::{self, StatusTables},
@@ -68,6 +69,9 @@ pub async fn start(
 ) -> Result<RunningPeer, StartError> {
     let env = env.with_reserves(data_directories(&config));
     let mut workers = Tasks::new();
+    let https = Https::open(&config, &env)
+        .await
+        .map_err(StartError::Config)?;
     let net = net::start(net_config(&config, &env, &options).await?, &env).await?;
     let addresses = net.listen_addresses();
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -92,7 +96,7 @@ pub async fn start(
         incarnation = %identity.incarnation, "joined cluster"
     );
 
-    let (components, inbox) = Components::new(config, env, net, consensus, &ipfs, identity)?;
+    let (components, inbox) = Components::new(config, env, net, consensus, &ipfs, identity, https)?;
     components.serve_peers(&mut workers);
     components.observe(&mut workers);
     let acting = components.clone();
@@ -105,6 +109,10 @@ pub async fn start(
         acting.act(inbox, &failed, stop).await;
     });
     let servers = servers::start(&components, &ipfs, options.process).await?;
+    let cluster = &components.cluster;
+    cluster
+        .https()
+        .start(cluster, ipfs.embedded.clone(), &mut workers);
     Ok(RunningPeer::new(
         workers, servers, components, ipfs, failures,
     ))
@@ -144,6 +152,7 @@ impl Components {
         consensus: Consensus,
         ipfs: &LocalIpfs,
         identity: ClusterIdentity,
+        https: Https,
     ) -> Result<(Self, Inbox), StartError> {
         let settings = Arc::new(cluster_settings(&config)?);
         let ping_ttl = 2 * config.cluster.monitor_ping_interval;
@@ -176,6 +185,7 @@ impl Components {
             tracker,
             repair: repair_report.subscribe(),
             leader: leader.clone(),
+            https,
         });
         let components = Self {
             config: Arc::new(config),
@@ -264,6 +274,7 @@ impl Components {
             self.tables.clone(),
             monitor::pin_sizes(self.consensus.state()),
         );
+        let sampler = sampler.with_certificates(self.cluster.https().clone());
         monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_tracker(inbox, &mut workers);
         workers.spawn("replica index", self.cluster.clone().run_replica_index());

@@ -142,7 +142,7 @@ impl Client {
 
     fn port(&self) -> u16 {
         match self.0.addr() {
-            Addr::Tcp(_, port) => *port,
+            Addr::Tcp(_, port) | Addr::Tls(_, port) => *port,
             Addr::Unix(_) => panic!("expected TCP address"),
         }
     }

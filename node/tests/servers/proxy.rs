@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{
     env::{Addr, Connect, real},
-    http::{client::HttpClient, tls::TlsConnect},
+    http::{certificates::CertificateFiles, client::HttpClient, tls::TlsConnect},
     metrics::Metrics,
 };
 use ipfs_cluster_servers::{
@@ -157,7 +157,8 @@ async fn https_node_needs_trusted_certificate() {
         let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/tls");
         tls.join(name)
     };
-    let tls = TlsServer::load(&env, &file("node.crt"), &file("node.key")).await;
+    let files = CertificateFiles::load(&env, &file("node.crt"), &file("node.key")).await;
+    let tls = files.map(TlsServer::everywhere);
     let (_kubo, addr) = start_kubo(Some(tls.unwrap())).await;
     let trusting = |name: &str| {
         let mut roots = RootCertStore::empty();

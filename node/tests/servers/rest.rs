@@ -243,7 +243,7 @@ async fn metrics_contain_raft_and_requests() {
     }
 
     let registry = Metrics::default();
-    let server = serve_metrics(&local(), &real::env(), &registry)
+    let server = serve_metrics(&local(), None, &real::env(), &registry)
         .await
         .unwrap();
     let client = Client::new(server.addresses());

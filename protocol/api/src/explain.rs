@@ -32,6 +32,9 @@ pub struct PinExplanation {
     /// Whether IPFS nodes outside the cluster can find the content. `null` if the CID is not pinned.
     #[serde(default)]
     pub discovery: Option<PinDiscovery>,
+    /// Whether web pages can load the content from the peers. `null` if no live peer has the content.
+    #[serde(default)]
+    pub browsers: Option<BrowserAccess>,
     /// Peers that should store the content.
     pub peers: Vec<ExplainedPeer>,
     /// Other peers.
@@ -44,6 +47,17 @@ pub struct PinDiscovery {
     /// Best status of all peers with the content.
     pub status: DiscoveryStatus,
     /// Description of the status in one sentence, with the names of the peers.
+    pub message: String,
+    /// Next step. A command comes last, after a colon. Empty if no action is necessary.
+    pub hint: String,
+}
+
+/// Whether IPFS clients in web pages can find and load a pin, with the next step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrowserAccess {
+    /// Number of peers that have announced the pin, and whose gateway responds over HTTPS.
+    pub providers: usize,
+    /// `yes`, `no` or `unknown`, followed by the reason.
     pub message: String,
     /// Next step. A command comes last, after a colon. Empty if no action is necessary.
     pub hint: String,

@@ -369,6 +369,8 @@ pub enum ProblemCode {
     PinsFailing,
     /// The content of a website is not pinned.
     SiteUnpinned,
+    /// A TLS certificate of a peer is missing, invalid or about to expire.
+    Certificate,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -376,7 +378,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -391,6 +393,7 @@ impl ProblemCode {
         Self::ClockOff,
         Self::PinsFailing,
         Self::SiteUnpinned,
+        Self::Certificate,
     ];
 
     /// Returns the name in the API.
@@ -411,6 +414,7 @@ impl ProblemCode {
             Self::ClockOff => "clock_off",
             Self::PinsFailing => "pins_failing",
             Self::SiteUnpinned => "site_unpinned",
+            Self::Certificate => "certificate",
             Self::Unknown => "unknown",
         }
     }

@@ -89,6 +89,18 @@ impl Sample {
             },
             RpcRequest::Alerts,
             RpcRequest::Announcement { cid: self.cid() },
+            RpcRequest::Acme(AcmeRequest::Certificate {
+                directory: self.text.clone(),
+                name: self.text.clone(),
+                is_site: true,
+            }),
+            RpcRequest::Acme(AcmeRequest::Challenge {
+                token: self.text.clone(),
+                response: self.text.clone(),
+            }),
+            RpcRequest::Acme(AcmeRequest::Issued {
+                name: self.text.clone(),
+            }),
         ]
     }
 
@@ -113,6 +125,10 @@ impl Sample {
                 age_ms: self.maybe(self.number),
                 error: self.text.clone(),
             })),
+            RpcResponse::Certificate(SharedCertificate {
+                pem: self.maybe(SecretPem(self.text.clone())),
+                ..SharedCertificate::default()
+            }),
         ]
     }
 
@@ -315,14 +331,14 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Recover { .. } | RpcRequest::RecoverAll | RpcRequest::Repair => {}
         RpcRequest::RepoGc | RpcRequest::RepoStat | RpcRequest::IpfsPeers => {}
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
-        RpcRequest::Announcement { .. } => {}
+        RpcRequest::Announcement { .. } | RpcRequest::Acme(_) => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
         RpcResponse::Repair(_) | RpcResponse::RepoGc(_) | RpcResponse::IpfsPeers(_) => {}
         RpcResponse::RepoStat { .. } | RpcResponse::Error(_) | RpcResponse::Metrics(_) => {}
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) => {}
-        RpcResponse::Announcement(_) => {}
+        RpcResponse::Announcement(_) | RpcResponse::Certificate(_) => {}
     }
     match w {
         WriteRequest::Pin { .. } | WriteRequest::Update { .. } | WriteRequest::Unpin { .. } => {}

@@ -205,7 +205,7 @@ impl SimSockets {
                 host: self.host,
                 port: Port::Unix(path),
             },
-            Addr::Tcp(name, port) => ListenAddress {
+            Addr::Tcp(name, port) | Addr::Tls(name, port) => ListenAddress {
                 host: resolve(self.host, &name).ok_or_else(|| {
                     io::Error::new(io::ErrorKind::NotFound, format!("unknown host {name}"))
                 })?,

@@ -2,8 +2,9 @@
 //!
 //! This peer knows the state, the metrics and the status tables. It asks only the peers that still
 //! lack the content for the details of their attempts, and only the others for their announcements.
-//! [`cause`] and [`discovery`] derive the texts and the next steps.
+//! [`cause`], [`discovery`] and [`browsers`] derive the texts and the next steps.
 
+mod browsers;
 mod cause;
 mod discovery;
 
@@ -13,8 +14,8 @@ use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     api::{
         explain::{
-            DiscoveryStatus, ExplainedPeer, PinCandidate, PinDiscovery, PinExplanation,
-            ReplicaStatus,
+            BrowserAccess, DiscoveryStatus, ExplainedPeer, PinCandidate, PinDiscovery,
+            PinExplanation, ReplicaStatus,
         },
         pin::Pin as ApiPin,
         time::Time,
@@ -78,11 +79,12 @@ impl Cluster {
         let size = pin.as_ref().map_or(0, |pin| pin.spec.size);
         let candidates = self.candidates_of(&others, size).await?;
         let (mut holders, mut peers, mut discovery) = (Vec::new(), Vec::new(), None);
+        let mut browsers = None;
         if let Some(pin) = &pin {
             let found = self.discovery(pin, &holding, deadline);
             let (attempts, found) =
                 tokio::join!(self.attempts(pin, holding.clone(), deadline), found);
-            discovery = Some(found);
+            (discovery, browsers) = (Some(found.0), found.1);
             for (member, attempts) in attempts {
                 let (facts, peer) = self.explain_holder(pin, &member, attempts, now);
                 holders.push(facts);
@@ -128,6 +130,7 @@ impl Cluster {
             message: explained.message,
             hint: explained.hint,
             discovery,
+            browsers,
             peers,
             candidates: candidates.collect(),
         })
@@ -176,13 +179,18 @@ impl Cluster {
         queries.buffered(CONCURRENT_REQUESTS).collect().await
     }
 
-    /// Returns whether IPFS nodes outside the cluster can find a pin. Requests the announcements of
+    /// Returns whether other IPFS nodes and browsers can find a pin. Requests the announcements of
     /// the members that have the content.
-    async fn discovery(&self, pin: &Pin, members: &[Member], deadline: Instant) -> PinDiscovery {
+    async fn discovery(
+        &self,
+        pin: &Pin,
+        members: &[Member],
+        deadline: Instant,
+    ) -> (PinDiscovery, Option<BrowserAccess>) {
         let cid = pin.spec.cid;
         if pin.spec.pin_type != PinType::Data {
             let sharded = DiscoveryStatus::Sharded.into();
-            return discovery::explain(cid, &[(String::new(), sharded)]);
+            return (discovery::explain(cid, &[(String::new(), sharded)]), None);
         }
         let has_content = |member: &&Member| {
             self.0.monitor.availability(member) != Availability::Down
@@ -194,9 +202,16 @@ impl Cluster {
                 Ok(Ok(RpcResponse::Announcement(announcement))) => *announcement,
                 _ => DiscoveryStatus::Unknown.into(),
             };
-            (label(member), announcement)
+            let access = self
+                .browser_access(&member.peer, announcement.status, deadline)
+                .await;
+            ((label(member), announcement), (label(member), access))
         });
-        discovery::explain(cid, &join_all(queries).await)
+        let (announcements, access): (Vec<_>, Vec<_>) = join_all(queries).await.into_iter().unzip();
+        (
+            discovery::explain(cid, &announcements),
+            browsers::explain(&access),
+        )
     }
 
     /// Returns the phase of a pin in the status table of a peer.

@@ -57,11 +57,12 @@ use ipfs_cluster_protocol::{
     state::{StateRead, StoreError},
     units::format_count,
 };
-use ipfs_cluster_runtime::net::Net;
+use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
 
 use self::{forward::Forwarder, leader::Leader};
 use crate::{
+    https::Https,
     monitor::Monitor,
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
@@ -112,6 +113,7 @@ pub struct ClusterParts {
     pub tracker: Tracker,
     pub repair: watch::Receiver<RepairReport>,
     pub leader: Leader,
+    pub https: Https,
 }
 
 /// Operations on the cluster. Cheap to clone.
@@ -170,6 +172,16 @@ impl Cluster {
     #[must_use]
     pub fn status_tables(&self) -> &StatusTables {
         &self.0.tables
+    }
+
+    /// Returns the certificates of this peer.
+    #[must_use]
+    pub fn https(&self) -> &Https {
+        &self.0.https
+    }
+
+    pub(crate) fn member_watch(&self) -> MemberWatch {
+        self.0.consensus.members()
     }
 
     pub(crate) fn leader(&self) -> &Leader {

@@ -376,6 +376,9 @@ impl Cluster {
                 Some(Maintenance::Cordoned { until }) => until.filter(|until| *until > now),
                 _ => None,
             },
+            certificate: ping
+                .as_ref()
+                .and_then(|ping| ping.certificate_problem.clone()),
             ipfs_error: ping.and_then(|ping| ping.ipfs_error),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
             free_bytes: free_bytes.filter(|_| is_up),

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
+use ipfs_cluster_ipfs::embedded::is_http_address;
 use ipfs_cluster_protocol::{
     api::{
         pinning_service::{PinStatus, RequestStatus, RequestedPin},
@@ -231,6 +232,8 @@ impl Cluster {
             .iter()
             .filter_map(|peer| self.0.monitor.last_ping(peer));
         let addresses = pings.flat_map(|ping| ping.ipfs_addresses);
+        // Clients connect to the delegates in order to send blocks.
+        let addresses = addresses.filter(|address| !is_http_address(address));
         addresses.take(limits::PING_ADDRESSES_MAX).collect()
     }
 }

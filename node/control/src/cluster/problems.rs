@@ -27,7 +27,9 @@ use ipfs_cluster_protocol::{
 };
 
 use super::ClusterError;
-use crate::{monitor::CLOCK_OFFSET_MAX_MS, status::replicas::ReplicaCounts};
+use crate::{
+    https::CertificateProblem, monitor::CLOCK_OFFSET_MAX_MS, status::replicas::ReplicaCounts,
+};
 
 /// Free space in bytes below which a disk is full.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -74,6 +76,7 @@ pub(super) struct MemberSituation {
     /// End of a cordon during which the repair waits for the member.
     pub(super) awaited_until: Option<Timestamp>,
     pub(super) ipfs_error: Option<String>,
+    pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
     pub(super) free_bytes: Option<u64>,
@@ -165,6 +168,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     detector.check_quorum();
     for member in &situation.members {
         detector.check_member(member);
+        detector.check_certificate(member);
     }
     detector.check_pins();
     detector.check_sites();
@@ -353,6 +357,14 @@ impl Detector<'_> {
             let code = ProblemCode::ClockOff;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, texts);
+        }
+    }
+
+    fn check_certificate(&mut self, member: &MemberSituation) {
+        if let Some(CertificateProblem { message, hint }) = &member.certificate {
+            let (code, peer) = (ProblemCode::Certificate, member.peer.as_ref());
+            let texts = Texts::new(format!("{}: {message}", member.name), hint);
+            self.add(code, Severity::Warning, peer, self.since(code, peer), texts);
         }
     }
 

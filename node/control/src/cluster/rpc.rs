@@ -96,6 +96,7 @@ impl Cluster {
                 Some(attempts) => RpcResponse::PinAttempts(Box::new(attempts)),
                 None => RpcResponse::Error("the tracker is not running".to_owned()),
             },
+            RpcRequest::Acme(request) => self.0.https.respond(request),
             RpcRequest::Announcement { cid } => {
                 RpcResponse::Announcement(Box::new(self.0.ipfs.announcement(&cid)))
             }

@@ -275,6 +275,7 @@ mod tests {
             tables,
             monitor,
             tracker: Tracker::new().0,
+            https: crate::https::Https::disabled(&env),
             repair: watch::Sender::default().subscribe(),
             leader,
         })

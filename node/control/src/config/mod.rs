@@ -15,6 +15,7 @@ mod sections;
 pub mod source;
 #[cfg(test)]
 mod tests;
+mod tls;
 pub mod values;
 mod variables;
 
@@ -35,7 +36,7 @@ pub use self::{
     sections::{
         Allocator, Api, ApiServer, Cluster, ConnectionManager, Console, DiskInformer, DiskMetric,
         EmbeddedIpfs, KuboConnector, Metrics, Monitor, PinQueueInformer, Proxy, Raft, Repair,
-        TagsInformer, TraceExport, Tracker,
+        TagsInformer, Tls, TraceExport, Tracker,
     },
     values::{PreSharedKey, Secret, SecretBytes},
 };
@@ -64,6 +65,8 @@ pub struct Config {
     pub pinning: Option<ApiServer>,
     /// IPFS proxy, unless disabled.
     pub proxy: Option<Proxy>,
+    /// Section `tls`.
+    pub tls: Tls,
     /// IPFS node of the peer.
     pub ipfs: IpfsConnector,
     /// Section `pin_tracker.stateless`.
@@ -218,7 +221,8 @@ impl LoadedConfig {
             .into_iter()
             .map(|(reason, paths)| format!("keys without effect, {reason}: {}", paths.join(", ")));
         let reader = Reader { document, dir };
-        let config = reader.config(identity, host, &mut warnings)?;
+        let mut config = reader.config(identity, host, &mut warnings)?;
+        reader.apply_tls(&mut config, &mut warnings)?;
         if config.cluster.disable_repinning {
             warnings.push(
                 "cluster.disable_repinning is true: pins on lost peers are not copied to other \
@@ -264,6 +268,7 @@ impl Reader<'_> {
             rest,
             pinning,
             proxy: self.proxy()?,
+            tls: self.tls()?,
             ipfs: self.ipfs(warnings)?,
             tracker: self.section("pin_tracker.stateless")?,
             monitor: self.section("monitor.pubsubmon")?,

@@ -181,8 +181,7 @@ section! {
         ssl_cert_file: Option<PathBuf> = "",
         /// File with the private key of the certificate in PEM format.
         ssl_key_file: Option<PathBuf> = "",
-        /// Addresses for supervisors, which serve `/health/live` and `/health/ready` without login
-        /// and TLS.
+        /// Addresses for supervisors, which serve `/health/live` and `/health/ready` without login.
         health_listen_multiaddress: Vec<Addr> = [],
     }
 }
@@ -236,12 +235,35 @@ section! {
 }
 
 section! {
+    /// Certificates for all listen addresses that end in `/tls`.
+    pub struct Tls {
+        /// Host name of this peer. The IPFS node announces its gateway under this name.
+        domain: Option<String> = "",
+        /// File with the certificate chain in PEM format. Requires `key_file`.
+        cert_file: Option<PathBuf> = "",
+        /// File with the private key of the certificate in PEM format.
+        key_file: Option<PathBuf> = "",
+        /// Whether to order certificates for `domain` and all sites. This accepts the terms of the
+        /// certificate authority.
+        acme: bool = false,
+        /// Email address for messages of the authority.
+        acme_email: Option<String> = "",
+        /// URL of the authority.
+        acme_directory: String = "https://acme-v02.api.letsencrypt.org/directory",
+        /// File with the root certificates of a private authority in PEM format.
+        acme_ca_file: Option<PathBuf> = "",
+        /// Port at which the authority contacts the gateway. Public authorities use only 80.
+        acme_http_port: u16 = 80 => positive,
+    }
+}
+
+section! {
     /// IPFS proxy: the Kubo RPC API, with pins managed by the cluster.
     pub struct Proxy {
         /// Addresses of the proxy.
         listen_multiaddress: Vec<Addr> = "/ip4/127.0.0.1/tcp/9095",
         /// RPC address of the Kubo node that executes all other commands.
-        node_multiaddress: Addr = "/ip4/127.0.0.1/tcp/5001",
+        node_multiaddress: Addr = "/ip4/127.0.0.1/tcp/5001" => without_tls,
         /// Whether to connect to the Kubo node over HTTPS.
         node_https: bool = false,
         /// File for the access log. The default is the log of the peer.
@@ -269,7 +291,7 @@ section! {
     /// Kubo node that stores the pins of the peer.
     pub struct KuboConnector {
         /// RPC address of the Kubo node.
-        node_multiaddress: Addr = "/ip4/127.0.0.1/tcp/5001",
+        node_multiaddress: Addr = "/ip4/127.0.0.1/tcp/5001" => without_tls,
         /// Timeout for requests without a timeout of their own.
         ipfs_request_timeout: Duration = "5m0s" => positive,
         /// Time without progress after which a pin fails.
@@ -320,7 +342,8 @@ section! {
         "Provide.Enabled" provide: bool = true,
         /// Interval at which the node repeats each announcement, at most 48 hours.
         "Provide.DHT.Interval" provide_interval: Duration = "22h0m0s" => provide_interval,
-        /// Public addresses to announce instead of the detected addresses.
+        /// Public addresses to announce instead of the detected addresses. An address that ends in
+        /// `/tls/http` replaces that of the gateway.
         "Addresses.Announce" announce: Vec<Multiaddr> = [] => tcp_addresses,
         /// Address ranges in which the node contacts only members and the origins of pins.
         "Swarm.AddrFilters" address_filters: Vec<Multiaddr> = ADDRESS_FILTERS => address_ranges,
@@ -533,6 +556,7 @@ pub(super) const SECTIONS: &[SectionInfo] = &[
     optional::<Proxy>("api.ipfsproxy", "CLUSTER_IPFSPROXY"),
     optional::<ApiServer>(PINNING_SERVICE, "CLUSTER_PINSVCAPI"),
     optional::<ApiServer>("api.restapi", "CLUSTER_RESTAPI"),
+    always::<Tls>("tls", "CLUSTER_TLS"),
     optional::<KuboConnector>("ipfs_connector.ipfshttp", "CLUSTER_IPFSHTTP"),
     optional::<EmbeddedIpfs>("ipfs_connector.embedded", "CLUSTER_EMBEDDED"),
     always::<Tracker>("pin_tracker.stateless", "CLUSTER_STATELESS"),
@@ -575,6 +599,10 @@ fn require(valid: bool, instead: &'static str) -> Check {
 
 fn positive<T: Default + PartialOrd>(value: &T) -> Check {
     require(*value > T::default(), "use a value above 0")
+}
+
+fn without_tls(value: &Addr) -> Check {
+    require(!value.is_tls(), "use an address without /tls")
 }
 
 fn header_bytes(value: &usize) -> Check {
@@ -629,10 +657,15 @@ fn peer_addresses(value: &[Multiaddr]) -> Check {
 
 fn tcp_addresses(value: &[Multiaddr]) -> Check {
     let valid = |address: &Multiaddr| {
-        let mut parts = address.iter().skip(1);
-        matches!((parts.next(), parts.next()), (Some(Protocol::Tcp(_)), None))
+        let parts: Vec<_> = address.iter().skip(1).collect();
+        matches!(
+            parts[..],
+            [Protocol::Tcp(_)]
+                | [Protocol::Tcp(_), Protocol::Tls, Protocol::Http]
+                | [Protocol::Tcp(_), Protocol::Https]
+        )
     };
-    let instead = "use addresses such as /ip4/192.0.2.1/tcp/4001 or /dns4/HOST/tcp/4001";
+    let instead = "use addresses such as /ip4/192.0.2.1/tcp/4001 or /dns4/HOST/tcp/443/tls/http";
     require(value.iter().all(valid), instead)
 }
 

@@ -97,7 +97,7 @@ macro_rules! integers {
     )*};
 }
 
-integers!(i32, u32, u64, usize);
+integers!(i32, u16, u32, u64, usize);
 
 impl ConfigValue for f64 {
     fn accepted() -> String {
@@ -257,7 +257,7 @@ fn comma_list(text: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-/// Parses the address of an HTTP server: `/ip4|ip6|dns|dns4|dns6/…/tcp/…` or `/unix/…`.
+/// Parses the address of an HTTP server: `/ip4|ip6|dns|dns4|dns6/…/tcp/…[/tls]` or `/unix/…`.
 #[must_use]
 pub fn parse_address(text: &str) -> Option<Addr> {
     // The parser of multiaddrs does not accept slashes in a path.
@@ -276,6 +276,9 @@ pub fn parse_address(text: &str) -> Option<Addr> {
         _ => return None,
     };
     match (parts.next()?, parts.next()) {
+        (Protocol::Tcp(port), Some(Protocol::Tls)) => {
+            matches!(parts.next(), None | Some(Protocol::Http)).then_some(Addr::Tls(host, port))
+        }
         (Protocol::Tcp(port), None | Some(Protocol::Http | Protocol::Https)) => {
             Some(Addr::Tcp(host, port))
         }
@@ -288,6 +291,7 @@ pub fn parse_address(text: &str) -> Option<Addr> {
 pub fn to_multiaddr(addr: &Addr) -> String {
     match addr {
         Addr::Unix(path) => format!("/unix{}", path.display()),
+        Addr::Tls(host, port) => to_multiaddr(&Addr::Tcp(host.clone(), *port)) + "/tls",
         Addr::Tcp(host, port) => match host.parse() {
             Ok(std::net::IpAddr::V4(ip)) => format!("/ip4/{ip}/tcp/{port}"),
             Ok(std::net::IpAddr::V6(ip)) => format!("/ip6/{ip}/tcp/{port}"),
@@ -307,6 +311,7 @@ mod tests {
                 "/ip4/127.0.0.1/tcp/9094",
                 Addr::Tcp("127.0.0.1".into(), 9094),
             ),
+            ("/ip6/::/tcp/443/tls", Addr::Tls("::".into(), 443)),
             ("/ip6/::1/tcp/0", Addr::Tcp("::1".into(), 0)),
             ("/dns4/localhost/tcp/80", Addr::Tcp("localhost".into(), 80)),
             ("/unix/run/api.sock", Addr::Unix("/run/api.sock".into())),
@@ -324,6 +329,7 @@ mod tests {
             "/ip4/1.2.3.4/udp/1/quic-v1",
             "/ip4/1.2.3.4",
             "/tcp/1",
+            "/ip4/1.2.3.4/tcp/1/tls/ws",
         ] {
             assert_eq!(parse_address(text), None, "{text}");
         }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ipfs_cluster_ipfs::SharedIpfs;
+use ipfs_cluster_ipfs::{SharedIpfs, embedded::is_http_address};
 use ipfs_cluster_protocol::id::PeerId;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -48,7 +48,10 @@ async fn connect_missing(ipfs: &SharedIpfs, monitor: &Monitor) {
         }
     };
     for (id, addresses) in nodes.into_iter().filter(|(id, _)| !connected.contains(id)) {
-        for address in addresses.into_iter().take(SWARM_ADDRESSES_MAX) {
+        let addresses = addresses
+            .into_iter()
+            .filter(|address| !is_http_address(address));
+        for address in addresses.take(SWARM_ADDRESSES_MAX) {
             let error = match timeout(CONNECT_TIMEOUT, ipfs.swarm_connect(address.clone())).await {
                 Ok(Ok(())) => break,
                 Ok(Err(e)) => e.to_string(),

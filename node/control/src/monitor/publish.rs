@@ -43,6 +43,7 @@ use tokio::{
 use super::{Monitor, PING, REPO_SIZE, ipfs_peering};
 use crate::{
     config::{DiskInformer, DiskMetric, PinQueueInformer, TagsInformer},
+    https::{CertificateProblem, Https},
     status::StatusTables,
 };
 
@@ -210,6 +211,7 @@ pub struct Sampler {
     last_number: AtomicU64,
     /// Maximum size of the IPFS repository in bytes, or 0 if unknown.
     storage_max: AtomicU64,
+    https: Option<Https>,
 }
 
 impl fmt::Debug for Sampler {
@@ -236,7 +238,15 @@ impl Sampler {
             sizes,
             last_number: AtomicU64::new(0),
             storage_max: AtomicU64::new(0),
+            https: None,
         }
+    }
+
+    /// Adds the problems with these certificates to the pings.
+    #[must_use]
+    pub fn with_certificates(mut self, https: Https) -> Self {
+        self.https = Some(https);
+        self
     }
 
     fn metric(&self, name: &str, value: String, weight: i64, ttl: Duration) -> Metric {
@@ -274,6 +284,7 @@ impl Sampler {
             peer_name: self.settings.peer_name.clone(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             storage_max: Some(self.storage_max.load(Ordering::Relaxed)).filter(|max| *max > 0),
+            certificate_problem: self.https.as_ref().and_then(Https::problem),
             ..Ping::default()
         };
         // The peer is alive without its IPFS node, and the previous ping must not expire.
@@ -392,6 +403,9 @@ pub struct Ping {
     /// Maximum size of the IPFS repository in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_max: Option<u64>,
+    /// First problem with a TLS certificate of the peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_problem: Option<CertificateProblem>,
 }
 
 impl Ping {

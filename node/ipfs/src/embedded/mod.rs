@@ -68,6 +68,7 @@ use super::{
 pub use self::{
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
+    retrieval::{is_http_address, server_url},
     verify::VerifyEvent,
     wanted::WantedPins,
 };
@@ -310,6 +311,11 @@ impl Embedded {
             }
         }
         addresses
+    }
+
+    /// Starts or ends the announcement of the gateway as an address of this node.
+    pub async fn announce_gateway(&self, address: multiaddr::Multiaddr, is_announced: bool) {
+        self.swarm.set_public(address, is_announced).await;
     }
 
     /// Stops the node: closes the swarm, fails pending fetches, and waits for running writes.

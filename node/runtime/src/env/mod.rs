@@ -273,6 +273,8 @@ impl SerialExecutor {
 pub enum Addr {
     /// Host name or IP address, and port.
     Tcp(String, u16),
+    /// TCP address at which a server uses TLS. Sockets treat it like [`Self::Tcp`].
+    Tls(String, u16),
     /// Path of a Unix socket.
     Unix(PathBuf),
 }
@@ -282,15 +284,33 @@ impl Addr {
     #[must_use]
     pub fn is_public(&self) -> bool {
         let is_loopback = |host: &str| host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        matches!(self, Self::Tcp(host, _) if host != "localhost" && !is_loopback(host))
+        self.host_and_port()
+            .is_some_and(|(host, _)| host != "localhost" && !is_loopback(host))
+    }
+
+    /// Returns the parts of a TCP address.
+    #[must_use]
+    pub fn host_and_port(&self) -> Option<(&str, u16)> {
+        match self {
+            Self::Tcp(host, port) | Self::Tls(host, port) => Some((host, *port)),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// Returns whether the address requires TLS.
+    #[must_use]
+    pub fn is_tls(&self) -> bool {
+        matches!(self, Self::Tls(..))
     }
 }
 
 impl fmt::Display for Addr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) if host.contains(':') => write!(f, "[{host}]:{port}"),
-            Self::Tcp(host, port) => write!(f, "{host}:{port}"),
+            Self::Tcp(host, port) | Self::Tls(host, port) if host.contains(':') => {
+                write!(f, "[{host}]:{port}")
+            }
+            Self::Tcp(host, port) | Self::Tls(host, port) => write!(f, "{host}:{port}"),
             Self::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }

@@ -125,7 +125,7 @@ impl HttpClient {
     /// disables the limit.
     pub fn with_connections(connect: Arc<dyn Connect>, addr: Addr, max: usize) -> Self {
         let host = match &addr {
-            Addr::Tcp(..) => HeaderValue::from_str(&addr.to_string()).ok(),
+            Addr::Tcp(..) | Addr::Tls(..) => HeaderValue::from_str(&addr.to_string()).ok(),
             Addr::Unix(_) => None,
         };
         Self(Arc::new(Pool {

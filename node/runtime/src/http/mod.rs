@@ -1,9 +1,11 @@
 //! HTTP server and client over any byte stream, without knowledge of endpoints.
 
 pub mod access_log;
+pub mod certificates;
 pub mod client;
 mod connection;
 pub mod filter;
+mod http2;
 pub mod server;
 pub mod tls;
 pub mod url;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{HeaderName, HeaderValue, Request, StatusCode, Version, header};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
@@ -18,10 +18,13 @@ use tokio::{
 use super::{
     Response,
     connection::{ClientConnection, HEAD_BYTES_MAX},
-    full_body,
+    full_body, http2,
     tls::TlsServer,
 };
 use crate::env::{Addr, ByteStream, Env, Listener};
+
+/// Header with the scheme of a request. A server with TLS sets it, like a reverse proxy.
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Limits of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +75,7 @@ pub type IncomingConnections = BoxStream<'static, (ByteStream, String)>;
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// The address is in use, or not permitted.
-    #[error("failed to listen on {addr}: {source}")]
+    #[error("failed to listen on {addr}: {source}{}", listen_hint(addr, source))]
     Listen {
         /// Configured address.
         addr: Addr,
@@ -89,6 +92,15 @@ pub enum ListenError {
         #[source]
         source: io::Error,
     },
+}
+
+fn listen_hint(addr: &Addr, error: &io::Error) -> &'static str {
+    match (addr.host_and_port(), error.kind()) {
+        (Some((_, 1..1024)), io::ErrorKind::PermissionDenied) => {
+            "; give the program the capability CAP_NET_BIND_SERVICE, or use a port above 1023"
+        }
+        _ => "",
+    }
 }
 
 /// Running server. Dropping the value closes all connections.
@@ -108,7 +120,7 @@ impl fmt::Debug for Server {
 }
 
 impl Server {
-    /// Listens on `addrs`, with TLS if a certificate is given.
+    /// Listens on `addrs`, with TLS on those that `tls` secures.
     pub async fn listen(
         env: &Env,
         addrs: &[Addr],
@@ -116,36 +128,36 @@ impl Server {
         service: HttpService,
         limits: ServerLimits,
     ) -> Result<Self, ListenError> {
-        let mut listeners = Vec::new();
-        for addr in addrs {
-            let listener = env.listen.listen(addr.clone()).await;
-            listeners.push(listener.map_err(|source| ListenError::Listen {
-                addr: addr.clone(),
-                source,
-            })?);
-        }
-        let settings = ConnectionSettings {
-            service,
-            tls,
-            limits,
-        };
         let mut server = Self {
-            addresses: listeners.iter().map(|l| l.local_addr()).collect(),
+            addresses: Vec::new(),
             stop: watch::Sender::new(false),
             tasks: JoinSet::new(),
-            settings: settings.clone(),
+            settings: ConnectionSettings::new(service, limits),
         };
         let slots = Arc::new(Semaphore::new(limits.connections_max));
-        for listener in listeners {
-            server.spawn_accept_loop(incoming(listener), settings.clone(), slots.clone());
+        for addr in addrs {
+            let failed = |source| ListenError::Listen {
+                addr: addr.clone(),
+                source,
+            };
+            let mut settings = server.settings.clone();
+            settings.tls = tls.clone().filter(|tls| tls.secures(addr));
+            if addr.is_tls() && settings.tls.is_none() {
+                return Err(failed(io::Error::other("the server has no certificate")));
+            }
+            let listener = env.listen.listen(addr.clone()).await.map_err(failed)?;
+            server.addresses.push(match listener.local_addr() {
+                Addr::Tcp(host, port) if addr.is_tls() => Addr::Tls(host, port),
+                local => local,
+            });
+            server.spawn_accept_loop(incoming(listener), settings, slots.clone());
         }
         Ok(server)
     }
 
     /// Serves further connections, without TLS.
     pub fn add_connections(&mut self, connections: IncomingConnections) {
-        let mut settings = self.settings.clone();
-        settings.tls = None;
+        let settings = self.settings.clone();
         let slots = Arc::new(Semaphore::new(settings.limits.connections_max));
         self.spawn_accept_loop(connections, settings, slots);
     }
@@ -207,6 +219,18 @@ struct ConnectionSettings {
     service: HttpService,
     tls: Option<TlsServer>,
     limits: ServerLimits,
+    http2_slots: Arc<Semaphore>,
+}
+
+impl ConnectionSettings {
+    fn new(service: HttpService, limits: ServerLimits) -> Self {
+        Self {
+            service,
+            tls: None,
+            limits,
+            http2_slots: Arc::new(Semaphore::new(http2::SHARED_STREAMS_MAX)),
+        }
+    }
 }
 
 async fn accept_loop(
@@ -255,26 +279,39 @@ async fn serve_connection(
         service,
         tls,
         limits,
+        http2_slots,
     } = settings;
-    let stream = match tls {
+    let (stream, version) = match &tls {
         Some(tls) => match tls.accept(stream, limits.read_header_timeout).await {
-            Some(stream) => stream,
+            Some(accepted) => accepted,
             None => return,
         },
-        None => stream,
+        None => (stream, Version::HTTP_11),
     };
+    let respond = move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(client.clone());
+        if tls.is_some() {
+            request
+                .headers_mut()
+                .insert(FORWARDED_PROTO, HeaderValue::from_static("https"));
+        }
+        let response = AssertUnwindSafe(service(request)).catch_unwind();
+        response.map(|result| result.unwrap_or_else(|_| internal_error()))
+    };
+    if version == Version::HTTP_2 {
+        let service = Arc::new(move |request| respond(request).boxed());
+        return Box::pin(http2::serve(stream, service, limits, http2_slots, stop)).await;
+    }
     let connection = ClientConnection::new(stream, limits.into());
     let body_length = connection.body_length();
-    let handler = service_fn(move |mut request: Request<Incoming>| {
+    let handler = service_fn(move |request: Request<Incoming>| {
         body_length.report(request.body());
-        request.extensions_mut().insert(client.clone());
-        let response = AssertUnwindSafe(service(request)).catch_unwind();
+        let response = respond(request);
         async move {
-            let result = match limits.write_timeout {
+            Ok::<_, io::Error>(match limits.write_timeout {
                 Some(limit) => timeout(limit, response).await?,
                 None => response.await,
-            };
-            Ok::<_, io::Error>(result.unwrap_or_else(|_| internal_error()))
+            })
         }
     });
     let mut builder = http1::Builder::new();
@@ -305,7 +342,7 @@ fn internal_error() -> Response {
 #[cfg(test)]
 mod tests {
     use futures::stream;
-    use http::{HeaderMap, HeaderName};
+    use http::HeaderMap;
     use http_body::Frame;
     use http_body_util::{BodyExt, StreamBody};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -405,11 +442,8 @@ mod tests {
              \r\nPUT /c HTTP/1.1\nTransfer-Encoding: chunked\n\n\
              3;x=y\r\na\n\n\r\nA\r\n0123456789\r\n0\r\nT: u\r\n\r\n\
              GET /d HTTP/1.1\r\nConnection: close\r\n\r\n";
-        let settings = ConnectionSettings {
-            service: Arc::new(|request| echo(request).boxed()),
-            tls: None,
-            limits: ServerLimits::default(),
-        };
+        let service = Arc::new(|request| echo(request).boxed());
+        let settings = ConnectionSettings::new(service, ServerLimits::default());
         let (stop, slots) = (watch::Sender::new(false), Arc::new(Semaphore::new(1)));
         for step in 1..requests.len() {
             // The server reads at most `step` bytes at once.

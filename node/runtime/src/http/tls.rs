@@ -1,23 +1,18 @@
 //! TLS for accepted connections ([`TlsServer`]) and outgoing connections ([`TlsConnect`]): rustls
-//! with ring, HTTP/1.1 only.
+//! with ring.
 //!
 //! The client of Go IPFS Cluster does not offer X25519, and offers only RSA suites for TLS 1.2.
 //! Servers therefore support P-256 and P-384. With an ECDSA certificate, that client connects over
 //! TLS 1.3.
 
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use ipfs_cluster_protocol::{api::input::decode_file, limits};
-use parking_lot::Mutex;
+use http::Version;
+use ipfs_cluster_protocol::api::input::decode_file;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, join, split},
-    time::{Instant, timeout},
+    time::timeout,
 };
 use tokio_rustls::{
     TlsAcceptor, TlsConnector,
@@ -30,13 +25,16 @@ use tokio_rustls::{
             verify_server_name,
         },
         crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+        pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
         server::ParsedCertificate,
     },
 };
 
-use super::connection::HEAD_BYTES_MAX;
-use crate::env::{Addr, ByteStream, Connect, Disk, Env, SerialExecutor};
+use super::{
+    certificates::{CertificateFiles, Certificates},
+    connection::HEAD_BYTES_MAX,
+};
+use crate::env::{Addr, ByteStream, Connect};
 
 /// Response to plain HTTP, byte for byte that of Go.
 const PLAIN_HTTP_RESPONSE: &[u8] =
@@ -47,28 +45,16 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// First byte of a TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// Minimum time between two checks whether the files of a certificate have changed.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// Names of the HTTP versions in a handshake.
+const ALPN_HTTP2: &[u8] = b"h2";
+const ALPN_HTTP1: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
 
-/// Certificate and key of a server. Cheap to clone.
-///
-/// The server uses a renewed certificate without a restart: a connection causes the check of the files
-/// if the last one is older than a minute.
+/// TLS settings of a server. Cheap to clone.
 #[derive(Clone)]
-pub struct TlsServer(Arc<Certificate>);
-
-struct Certificate {
-    disk: Arc<dyn Disk>,
-    executor: SerialExecutor,
-    /// File with the chain, and that with the key.
-    files: [PathBuf; 2],
-    loaded: Mutex<LoadedCertificate>,
-}
-
-struct LoadedCertificate {
-    acceptor: TlsAcceptor,
-    content: [Vec<u8>; 2],
-    checked_at: Instant,
+pub struct TlsServer {
+    config: Arc<ServerConfig>,
+    /// Whether all addresses of the server use TLS, and not only each [`Addr::Tls`].
+    is_everywhere: bool,
 }
 
 impl fmt::Debug for TlsServer {
@@ -77,68 +63,40 @@ impl fmt::Debug for TlsServer {
     }
 }
 
-/// Error of loading a certificate or key.
-#[derive(Debug, thiserror::Error)]
-#[error("{file}: {reason}")]
-pub struct TlsError {
-    file: String,
-    reason: String,
-}
-
-impl TlsError {
-    fn new(path: &Path, reason: impl ToString) -> Self {
-        Self {
-            file: path.display().to_string(),
-            reason: reason.to_string(),
-        }
-    }
-}
-
 impl TlsServer {
-    /// Loads a chain of certificates and the key of the first one, both in PEM format.
-    pub async fn load(env: &Env, certificates: &Path, key: &Path) -> Result<Self, TlsError> {
-        let disk = env.disk.clone();
-        let executor = env.executors.serial_executor("certificates");
-        let files = [certificates, key].map(Path::to_owned);
-        let read = {
-            let (disk, files) = (disk.clone(), files.clone());
-            executor.run(move || {
-                let content = read_files(&*disk, &files)?;
-                Ok((acceptor(&files, &content)?, content))
-            })
-        };
-        let read = read.await.map_err(|e| TlsError::new(certificates, e));
-        let (acceptor, content) = read.flatten()?;
-        Ok(Self(Arc::new(Certificate {
-            disk,
-            executor,
-            files,
-            loaded: Mutex::new(LoadedCertificate {
-                acceptor,
-                content,
-                checked_at: Instant::now(),
-            }),
-        })))
+    /// Uses the certificates for each [`Addr::Tls`] of a server.
+    pub fn new(certificates: Arc<Certificates>) -> Self {
+        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(certificates);
+        Self {
+            config: Arc::new(config),
+            is_everywhere: false,
+        }
     }
 
-    /// Returns the current certificate. After a failure to read the files, it is the former one.
-    async fn acceptor(&self) -> TlsAcceptor {
-        let is_due = {
-            let mut loaded = self.0.loaded.lock();
-            let is_due = loaded.checked_at.elapsed() >= RELOAD_INTERVAL;
-            if is_due {
-                loaded.checked_at = Instant::now();
-            }
-            is_due
-        };
-        if is_due {
-            let certificate = self.0.clone();
-            let reloaded = self.0.executor.run(move || certificate.reload()).await;
-            if let Ok(Err(error)) = reloaded {
-                tracing::warn!(%error, "failed to load changed certificate; using the former one");
-            }
+    /// Uses one certificate for all addresses of a server.
+    pub fn everywhere(files: Arc<CertificateFiles>) -> Self {
+        Self {
+            is_everywhere: true,
+            ..Self::new(Arc::new(Certificates::new(Some(files), None)))
         }
-        self.0.loaded.lock().acceptor.clone()
+    }
+
+    /// Also offers HTTP/2.
+    #[must_use]
+    pub fn with_http2(mut self) -> Self {
+        let versions = [ALPN_HTTP2].into_iter().chain(ALPN_HTTP1);
+        Arc::make_mut(&mut self.config).alpn_protocols = versions.map(Vec::from).collect();
+        self
+    }
+
+    /// Returns whether a listen address uses TLS.
+    #[must_use]
+    pub fn secures(&self, addr: &Addr) -> bool {
+        self.is_everywhere || addr.is_tls()
     }
 
     /// Performs the handshake with a client. Returns `None` if the handshake fails or takes too
@@ -147,7 +105,7 @@ impl TlsServer {
         &self,
         mut stream: ByteStream,
         handshake_timeout: Duration,
-    ) -> Option<ByteStream> {
+    ) -> Option<(ByteStream, Version)> {
         let handshake = async move {
             let first = stream.read_u8().await.ok()?;
             if first.is_ascii_uppercase() {
@@ -158,8 +116,15 @@ impl TlsServer {
             }
             let (reader, writer) = split(stream);
             let reader = io::Cursor::new([first]).chain(reader);
-            match self.acceptor().await.accept(join(reader, writer)).await {
-                Ok(stream) => Some(Ok(Box::new(stream) as ByteStream)),
+            let acceptor = TlsAcceptor::from(self.config.clone());
+            match acceptor.accept(join(reader, writer)).await {
+                Ok(stream) => {
+                    let version = match stream.get_ref().1.alpn_protocol() {
+                        Some(ALPN_HTTP2) => Version::HTTP_2,
+                        _ => Version::HTTP_11,
+                    };
+                    Some(Ok((Box::new(stream) as ByteStream, version)))
+                }
                 Err(error) => {
                     tracing::debug!(%error, "TLS handshake with client failed");
                     None
@@ -174,51 +139,6 @@ impl TlsServer {
             }
         }
     }
-}
-
-impl Certificate {
-    /// Loads the files if they have changed.
-    fn reload(&self) -> Result<(), TlsError> {
-        let content = read_files(&*self.disk, &self.files)?;
-        if self.loaded.lock().content == content {
-            return Ok(());
-        }
-        let acceptor = acceptor(&self.files, &content)?;
-        tracing::info!(file = %self.files[0].display(), "loaded changed certificate");
-        let mut loaded = self.loaded.lock();
-        (loaded.acceptor, loaded.content) = (acceptor, content);
-        Ok(())
-    }
-}
-
-fn read_files(disk: &dyn Disk, files: &[PathBuf; 2]) -> Result<[Vec<u8>; 2], TlsError> {
-    let read = |path: &PathBuf| {
-        let read = disk.read(path, limits::CONFIG_BYTES_MAX);
-        let read = read.map_err(|e| TlsError::new(path, e))?;
-        Ok::<_, TlsError>(decode_file(&read).into_owned())
-    };
-    let [chain, key] = files;
-    Ok([read(chain)?, read(key)?])
-}
-
-fn acceptor(files: &[PathBuf; 2], content: &[Vec<u8>; 2]) -> Result<TlsAcceptor, TlsError> {
-    let ([certificates, key], [chain, secret]) = (files, content);
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(chain)
-        .collect::<Result<_, _>>()
-        .map_err(|e| TlsError::new(certificates, format!("invalid PEM certificate: {e}")))?;
-    if chain.is_empty() {
-        return Err(TlsError::new(certificates, "no PEM certificate found"));
-    }
-    let secret = PrivateKeyDer::from_pem_slice(secret)
-        .map_err(|e| TlsError::new(key, format!("invalid PEM key: {e}")))?;
-    let provider = Arc::new(ring::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| TlsError::new(certificates, e))?
-        .with_no_client_auth()
-        .with_single_cert(chain, secret)
-        .map_err(|e| TlsError::new(key, e))?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 async fn reject_plain_http(mut stream: ByteStream) {
@@ -255,6 +175,15 @@ impl TlsConnect {
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         Self::with_verifier(connect, verifier.build().map_err(|e| e.to_string())?)
+    }
+
+    /// Trusts the certificates in the content of a PEM file.
+    pub fn with_pem_roots(connect: Arc<dyn Connect>, pem: &[u8]) -> Result<Self, String> {
+        let roots = CertificateDer::pem_slice_iter(&decode_file(pem))
+            .map_while(Result::ok)
+            .collect();
+        let trusted = TrustedCertificates::new(roots).map_err(|_| "no PEM certificate found")?;
+        Self::with_verifier(connect, Arc::new(trusted))
     }
 
     fn with_verifier(
@@ -384,39 +313,5 @@ impl Connect for TlsConnect {
             Ok(Box::new(stream) as ByteStream)
         }
         .boxed()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::env::real;
-
-    #[tokio::test(start_paused = true)]
-    async fn renewed_certificate_needs_no_restart() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/tls");
-        let dir = tempfile::tempdir().unwrap();
-        let [certificate, key] = ["server.crt", "server.key"].map(|name| dir.path().join(name));
-        let renew = |name: &str| {
-            for (extension, to) in [("crt", &certificate), ("key", &key)] {
-                fs::copy(fixtures.join(format!("{name}.{extension}")), to).unwrap();
-            }
-        };
-        renew("node");
-        let server = TlsServer::load(&real::env(), &certificate, &key).await;
-        let server = server.unwrap();
-        let first = server.acceptor().await;
-        let is_first = |now: &TlsAcceptor| Arc::ptr_eq(now.config(), first.config());
-
-        fs::write(&certificate, "cut short").unwrap();
-        tokio::time::advance(RELOAD_INTERVAL).await;
-        assert!(is_first(&server.acceptor().await));
-
-        renew("rsa");
-        assert!(is_first(&server.acceptor().await));
-        tokio::time::advance(RELOAD_INTERVAL).await;
-        assert!(!is_first(&server.acceptor().await));
     }
 }

@@ -37,10 +37,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{
     env::Env,
-    http::{
-        access_log::LogComponent,
-        server::{ListenError, Server},
-    },
+    http::server::{ListenError, Server},
     metrics::Metrics,
 };
 use tokio::time::timeout;
@@ -53,7 +50,6 @@ use self::{
 use super::{
     error::ApiError,
     filters::{Matched, RequestBody, always, by_path, recovered, request},
-    middleware::ServerConfig,
     response::{self, Body, BoxError, Response, empty_body},
     routing::{RESOURCES, Resource, RoutingApi},
 };
@@ -541,8 +537,7 @@ pub async fn serve_gateway(
             }
         });
     let listen = &config.gateway_listen_multiaddress;
-    let server = ServerConfig::new(LogComponent::Gateway, listen);
-    server.serve(env, metrics, filter.boxed()).await
+    crate::https::serve(filter.boxed(), listen, env, cluster, metrics).await
 }
 
 #[derive(Clone)]

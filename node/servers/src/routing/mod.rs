@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_ipfs::{IpfsNode, NodeInfo, embedded::Embedded};
+use ipfs_cluster_ipfs::{
+    IpfsNode, NodeInfo,
+    embedded::{Embedded, is_http_address},
+};
 use ipfs_cluster_protocol::{
     api::{
         error::{parse_cid, parse_peer},
@@ -81,12 +84,15 @@ impl PeerRecord {
             let address = address.parse::<Multiaddr>();
             address.is_ok_and(|address| private_networks.iter().any(|n| matches_rule(n, &address)))
         };
-        let (private, public): (Vec<String>, Vec<String>) = node
+        let (gateways, others): (Vec<String>, Vec<String>) = node
             .addresses
             .iter()
             .map(|address| address.strip_suffix(&suffix).unwrap_or(address).to_owned())
-            .partition(is_private);
-        let addrs = if public.is_empty() { private } else { public };
+            .partition(|address| is_http_address(address));
+        let (private, public): (Vec<String>, Vec<String>) =
+            others.into_iter().partition(is_private);
+        let mut addrs = if public.is_empty() { private } else { public };
+        addrs.extend(gateways);
         Self::new(node.id, addrs, BITSWAP)
     }
 
@@ -188,8 +194,26 @@ impl RoutingApi {
         };
         // The gateway also serves the pins of other members.
         let gateway = gateway.and_then(PeerRecord::gateway);
-        let nodes = nodes.into_iter().map(|node| self.record(node));
-        Ok(nodes.chain(gateway).collect())
+        let mut records: Vec<_> = nodes.into_iter().map(|node| self.record(node)).collect();
+        // Clients use one protocol for each record, so each gateway has its own record.
+        let mut gateways = Vec::new();
+        for record in &mut records {
+            gateways.extend(
+                record
+                    .addrs
+                    .extract_if(.., |address| is_http_address(address)),
+            );
+        }
+        for record in gateways
+            .into_iter()
+            .filter_map(PeerRecord::gateway)
+            .chain(gateway)
+        {
+            if !records.contains(&record) {
+                records.push(record);
+            }
+        }
+        Ok(records)
     }
 
     fn record(&self, node: NodeInfo) -> PeerRecord {

@@ -327,7 +327,7 @@ async fn read_names(
 ) -> Names {
     const PATH: &str = "/overview";
     let rest = config.rest.as_ref();
-    let own = process.addresses().and_then(|found| found.rest.first());
+    let own = process.addresses().and_then(|found| found.plain_rest());
     if let Some(address) = own
         && let Ok(response) = fetch::get(&context.env, address, PATH, rest).await
         && let Ok(list) = response.json(OVERVIEW_BYTES_MAX).await

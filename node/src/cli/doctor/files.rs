@@ -1,17 +1,14 @@
-//! Checks whether the peer can use its certificates, and the files that commands as root have written.
+//! Checks whether the peer can read its certificates, and the files that commands as root have written.
 
 use std::path::{Path, PathBuf};
 
-use ipfs_cluster_control::config::{Config, init};
-use ipfs_cluster_runtime::{
-    env::{Env, real},
-    http::tls::TlsServer,
-};
+use ipfs_cluster_control::config::Config;
+use ipfs_cluster_runtime::env::real;
 
 use super::Finding;
 
 /// Directories that contain files of the peer.
-const DIRECTORIES: [&str; 4] = ["", "state", "state/log", "ipfs"];
+const DIRECTORIES: [&str; 5] = ["", "state", "state/log", "ipfs", "tls"];
 /// Maximum number of files that are examined in a directory.
 const EXAMINED_FILES_MAX: usize = 1000;
 
@@ -38,27 +35,11 @@ pub(super) fn check_owners(config_dir: &Path, config: &Config) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Loads the certificates of the APIs.
-pub(super) async fn check_certificates(config: &Config, env: &Env) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (section, [certificate, key]) in certificates(config) {
-        let text = match TlsServer::load(env, &certificate, &key).await {
-            Ok(_) => continue,
-            Err(e) => format!("{section}: {e}"),
-        };
-        let next = format!(
-            "correct ssl_cert_file and ssl_key_file in {}",
-            init::CONFIG_FILE
-        );
-        findings.push(Finding::failure("tls", text, next));
-    }
-    findings
-}
-
 /// Returns each configured certificate once with its key, and the section that names them.
-fn certificates(config: &Config) -> Vec<(&'static str, [PathBuf; 2])> {
+pub(super) fn certificates(config: &Config) -> Vec<(&'static str, [PathBuf; 2])> {
     let (api, rest, pinning) = (&config.api, &config.rest, &config.pinning);
     let sections = [
+        ("tls", Some((&config.tls.cert_file, &config.tls.key_file))),
         ("api", Some((&api.ssl_cert_file, &api.ssl_key_file))),
         (
             "api.restapi",

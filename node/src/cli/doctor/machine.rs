@@ -189,14 +189,14 @@ fn repo_finding(address: &str, stat: RepoStat) -> Finding {
 
 /// The embedded node runs in the process of the peer, so only the peer can report its state.
 async fn check_embedded_ipfs(config: &Config, env: &Env, process: &PeerProcess) -> Finding {
-    let rest = process.addresses().and_then(|found| found.rest.first());
-    let Some(rest) = rest else {
+    let Some(addresses) = process.addresses() else {
         return Finding::ok("ipfs", "the embedded IPFS node starts with the peer");
     };
     // A certificate for a public name is not valid for the local address.
-    if config.rest.iter().any(|rest| rest.ssl_cert_file.is_some()) {
+    let has_tls = config.rest.iter().any(|rest| rest.ssl_cert_file.is_some());
+    let Some(rest) = addresses.plain_rest().filter(|_| !has_tls) else {
         return Finding::ok("ipfs", "the embedded IPFS node runs in the peer");
-    }
+    };
     let info = async {
         let response = fetch::get(env, rest, "/id", config.rest.as_ref()).await?;
         response.json::<PeerInfo>(RESPONSE_BYTES_MAX).await
@@ -285,7 +285,7 @@ pub(super) async fn check_ports(config: &Config, env: &Env, process: &PeerProces
     for server in servers(config) {
         for address in server.addresses {
             // A test of a Unix socket would replace the file. The system selects port 0.
-            let Addr::Tcp(_, port @ 1..) = address else {
+            let Some((_, port @ 1..)) = address.host_and_port() else {
                 continue;
             };
             let Err(e) = env.listen.listen(address.clone()).await else {
@@ -297,6 +297,10 @@ pub(super) async fn check_ports(config: &Config, env: &Env, process: &PeerProces
                 let owner = owner.unwrap_or_else(|| "another process".to_owned());
                 let text = format!("port {port} ({name}) is used by {owner}");
                 Finding::failure("ports", text, format!("stop it, or change {key}"))
+            } else if e.kind() == io::ErrorKind::PermissionDenied && port < 1024 {
+                let text = format!("this user cannot listen on port {port} ({name})");
+                let next = "start the peer with its systemd unit, which has CAP_NET_BIND_SERVICE";
+                Finding::warning("ports", text, next)
             } else {
                 let text = format!("cannot listen on {address} ({name}): {e}");
                 Finding::failure("ports", text, format!("change {key}"))
@@ -336,7 +340,7 @@ pub(super) fn check_exposure(config: &Config) -> Vec<Finding> {
                 .key
                 .rsplit_once('.')
                 .map_or("", |(section, _)| section);
-            let (problem, next) = match (server.api, has_users, has_tls) {
+            let (problem, next) = match (server.api, has_users, has_tls || address.is_tls()) {
                 (_, true, true) => continue,
                 (api, true, false) => {
                     let section = if api.is_some() { section } else { "api" };

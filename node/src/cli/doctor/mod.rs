@@ -2,10 +2,11 @@
 //!
 //! The command works while the peer runs and while it is stopped. It has a temporary peer ID and
 //! changes nothing. `machine` and `files` contain the checks of this machine, and `cluster` those that
-//! contact other peers.
+//! contact other peers. `https` checks the certificates and the gateway.
 
 mod cluster;
 mod files;
+mod https;
 mod machine;
 
 use std::{
@@ -172,7 +173,7 @@ impl CommandContext {
             return report.exit_code();
         };
         report.add(files::check_owners(&self.config_dir, &config));
-        report.add(files::check_certificates(&config, &self.env).await);
+        report.add(https::check(&config, &self.env, &process).await);
         report.add([machine::check_ipfs(&config, &self.env, &process).await]);
         report.add(machine::check_ports(&config, &self.env, &process).await);
         report.add(machine::check_exposure(&config));

@@ -19,6 +19,7 @@ An empty variable empties a list, and has no effect on other keys. The log warns
 
 - **Durations** have the units `ms`, `s`, `m`, `h`, `d` and `w`, as in `\"1h30m\"`.
 - **Addresses** are multiaddrs, such as `/ip4/127.0.0.1/tcp/9094`, `/dns4/example.org/tcp/9094` or `/unix/run/api.sock`.
+  An HTTP server uses [HTTPS](https.md) on addresses that end in `/tls`.
 - **Paths** are relative to the configuration directory.
 
 A missing section marked as optional turns its component off. Use exactly one of the sections `ipfs_connector.ipfshttp` and

@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{id::Cid, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::ProvideError;
+use crate::embedded::is_http_address;
 
 /// Maximum number of announced pins. Each announcement takes 10 to 20 s, and each interval must
 /// have enough time for all of them.
@@ -124,16 +125,25 @@ impl Schedule {
         self.outcomes
     }
 
-    /// Updates the public addresses. If all of them are new, the records have only outdated ones,
-    /// and every pin is due.
+    /// Updates the public addresses. If all addresses for HTTP or for libp2p are new, the records have
+    /// only outdated ones, and every pin is due.
+    ///
+    /// After a start, one kind is known before the other one. A missing kind is therefore no change.
     pub(super) fn set_addresses(&mut self, addresses: Vec<String>, now: Timestamp) {
-        if !addresses.iter().any(|new| self.addresses.contains(new)) {
-            for root in self.pins.values_mut() {
-                root.announced_at = None;
-                root.due = now;
+        let (http, libp2p): (Vec<_>, _) = addresses.into_iter().partition(|a| is_http_address(a));
+        for (is_http, addresses) in [(true, http), (false, libp2p)] {
+            if addresses.is_empty() {
+                continue;
             }
+            if !addresses.iter().any(|new| self.addresses.contains(new)) {
+                for root in self.pins.values_mut() {
+                    root.announced_at = None;
+                    root.due = now;
+                }
+            }
+            self.addresses.retain(|old| is_http_address(old) != is_http);
+            self.addresses.extend(addresses);
         }
-        self.addresses = addresses;
     }
 
     /// Adds a pin. Returns false if the schedule is full.
@@ -358,6 +368,22 @@ mod tests {
         pins.remove(&cid(1));
         pins.complete(&cid(1), Ok(()), at(0));
         assert_eq!(pins.announcements().pins, []);
+    }
+
+    #[test]
+    fn new_gateway_repeats_announcements_once() {
+        let mut pins = schedule(&[(1, 0)], at(1));
+        for (addresses, due) in [
+            ("a /tls/http", Some(cid(1))),
+            ("a", None),
+            ("/tls/http", None),
+            ("a /tls/http", None),
+            ("b /tls/http", Some(cid(1))),
+        ] {
+            pins.set_addresses(addresses.split(' ').map(str::to_owned).collect(), at(1));
+            assert_eq!(pins.begin_next(at(1)), due, "{addresses}");
+            pins.complete(&cid(1), Ok(()), at(1));
+        }
     }
 
     #[test]

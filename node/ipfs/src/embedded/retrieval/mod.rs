@@ -25,13 +25,10 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
-use self::{
-    connect::FilteredConnect,
-    server::{Server, server_url},
-};
+use self::{connect::FilteredConnect, server::Server};
 use super::{routing::Provider, swarm::AddressFilter};
 
-pub(super) use self::server::is_http_address;
+pub use self::server::{is_http_address, server_url};
 
 /// Maximum number of registered providers. A new provider replaces the oldest one.
 const PROVIDERS_MAX: usize = 128;

@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Returns the URL of a trustless gateway at a multiaddr. Plain HTTP is permitted only for IP
 /// addresses of private networks.
-pub(super) fn server_url(address: &str) -> Option<HttpUrl> {
+pub fn server_url(address: &str) -> Option<HttpUrl> {
     let address: Multiaddr = address.parse().ok()?;
     let mut parts = address.iter();
     let (host, ip) = match parts.next()? {
@@ -52,6 +52,7 @@ pub(super) fn server_url(address: &str) -> Option<HttpUrl> {
     let Protocol::Tcp(port) = parts.next()? else {
         return None;
     };
+    let parts = parts.filter(|part| !matches!(part, Protocol::P2p(_)));
     let url = match parts.collect::<Vec<_>>().as_slice() {
         [Protocol::Https] | [Protocol::Tls, Protocol::Http] => format!("https://{host}:{port}"),
         [Protocol::Tls, Protocol::Sni(name), Protocol::Http] => format!("https://{name}:{port}"),
@@ -62,7 +63,7 @@ pub(super) fn server_url(address: &str) -> Option<HttpUrl> {
 }
 
 /// Returns whether a multiaddr belongs to an HTTP server, to which libp2p cannot connect.
-pub(in crate::embedded) fn is_http_address(address: &str) -> bool {
+pub fn is_http_address(address: &str) -> bool {
     let mut parts = address.split('/');
     parts.any(|part| part == "http" || part == "https")
 }

@@ -45,6 +45,8 @@ pub(super) enum Command {
     OpenDht(PeerId, StreamReply<DhtProtocol>),
     StartLookup(Lookup),
     SetMembers(BTreeSet<PeerId>),
+    /// Adds or removes a public address.
+    SetPublic(Multiaddr, bool),
 }
 
 /// Request for a connection.
@@ -114,6 +116,13 @@ impl EventLoop {
                 streams.open(peer, self.dht_protocol, reply);
             }
             Command::StartLookup(lookup) => self.start_lookup(lookup),
+            Command::SetPublic(address, is_public) => {
+                match is_public {
+                    true => self.swarm.add_external_address(address),
+                    false => self.swarm.remove_external_address(&address),
+                }
+                self.update_public_addresses();
+            }
             Command::SetMembers(members) => {
                 self.swarm.behaviour_mut().connections.set_members(members);
             }

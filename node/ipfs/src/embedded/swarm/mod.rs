@@ -63,6 +63,7 @@ use self::{
 use super::{
     PublicNetwork, RoutingType,
     bitswap::{StreamOpener, Version},
+    is_http_address,
     routing::Provider,
 };
 
@@ -330,6 +331,13 @@ impl IpfsSwarm {
         public.iter().map(ToString::to_string).collect()
     }
 
+    pub(super) async fn set_public(&self, address: Multiaddr, is_public: bool) {
+        let _ = self
+            .commands
+            .send(Command::SetPublic(address, is_public))
+            .await;
+    }
+
     /// Replaces the list of the members' IPFS nodes. Callers repeat the call, so that a full queue
     /// only delays it.
     pub(super) fn set_members(&self, members: &[PeerId]) {
@@ -457,7 +465,7 @@ fn build(
     // On the public network, other nodes learn no addresses of the local network.
     let identify = identify::Config::new("ipfs/0.1.0".into(), key.public())
         .with_hide_listen_addrs(public.routing != RoutingType::None);
-    let checks_addresses = uses_dht && public.provide && public.announce.is_empty();
+    let checks_addresses = public.announces() && public.announce.iter().all(|a| is_http_address(a));
     let behaviour = Behaviour {
         connections: connections::Behaviour::new(CONNECTION_LIMITS),
         identify: identify::Behaviour::new(identify.with_agent_version(agent)),

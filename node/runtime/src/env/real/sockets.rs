@@ -23,7 +23,7 @@ impl Listen for Sockets {
     fn listen(&self, addr: Addr) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         async move {
             Ok(match addr {
-                Addr::Tcp(host, port) => {
+                Addr::Tcp(host, port) | Addr::Tls(host, port) => {
                     let socket = bind(&host, port).await?;
                     let local = socket.local_addr()?;
                     Box::new(TcpServer {
@@ -45,8 +45,8 @@ impl Connect for Sockets {
     fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
         async move {
             Ok(match addr {
-                Addr::Tcp(host, port) => {
-                    let stream = TcpStream::connect((host.as_str(), port)).await?;
+                Addr::Tcp(host, port) | Addr::Tls(host, port) => {
+                    let stream = TcpStream::connect((lookup_name(&host), port)).await?;
                     stream.set_nodelay(true)?;
                     Box::new(stream) as ByteStream
                 }
@@ -58,7 +58,7 @@ impl Connect for Sockets {
 
     fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         async move {
-            let found = lookup_host((host.as_str(), 0)).await?;
+            let found = lookup_host((lookup_name(&host), 0)).await?;
             Ok(found.map(|addr| addr.ip()).collect())
         }
         .boxed()
@@ -70,6 +70,15 @@ impl Connect for Sockets {
         servers: Vec<SocketAddr>,
     ) -> BoxFuture<'static, io::Result<TxtRecords>> {
         super::dns::txt_records(name, servers).boxed()
+    }
+}
+
+/// Returns the name for the resolver. Subdomains of `localhost` are this machine (RFC 6761), but the
+/// C library would send them to a DNS server.
+fn lookup_name(host: &str) -> &str {
+    match host.ends_with(".localhost") {
+        true => "localhost",
+        false => host,
     }
 }
 
