@@ -10,6 +10,8 @@ const LIMIT = 60_000
 const PROGRAMS = ['chromium', 'chromium-browser', 'google-chrome']
 /** Prevents connections to servers of the vendor. */
 const OFFLINE = ['--disable-background-networking', '--disable-component-update', '--disable-quic', '--disable-sync']
+/** Fails all connections to other machines, without a DNS lookup. */
+export const ONLY_LOCALHOST = '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice']
 
 /** Returns the path of Chromium. */
@@ -22,7 +24,7 @@ function findChromium() {
   return found
 }
 
-export const launch = () => chromium.launch({ executablePath: findChromium(), args: OFFLINE })
+export const launch = (args = []) => chromium.launch({ executablePath: findChromium(), args: [...OFFLINE, ...args] })
 
 /** Opens a page that collects its errors in `page.errors`. A failed request is no error of the page. */
 export async function open(browser, url, options = {}) {

@@ -9,7 +9,7 @@ use crate::{run_test, single_peer};
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the exit code and the lines of the command.
-fn doctor(peer: &Peer) -> (Option<i32>, String) {
+pub(crate) fn doctor(peer: &Peer) -> (Option<i32>, String) {
     let output = peer.command(&["doctor"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(stderr, "");

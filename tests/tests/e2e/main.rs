@@ -22,6 +22,7 @@ mod hostile_ipfs_peers;
 mod hostile_memory;
 mod hostile_peers;
 mod hostile_providers;
+mod https;
 mod import;
 mod kept_content;
 mod leader_crash;

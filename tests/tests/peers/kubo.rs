@@ -9,7 +9,7 @@ use std::{
 
 use ipfs_cluster_ipfs::kubo::{Kubo, KuboTimeouts};
 use ipfs_cluster_runtime::env::{Addr, real};
-use ipfs_cluster_tests::util::{repository, tcp_port};
+use ipfs_cluster_tests::util::{repository, tcp_port, tls_fixture};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -31,6 +31,7 @@ fn command(repo: &Path) -> Command {
     let mut command = Command::new(repository().join(KUBO));
     command.env_clear().env("IPFS_PATH", repo);
     command.env("IPFS_TELEMETRY", "off");
+    command.env("SSL_CERT_FILE", tls_fixture("authority.crt"));
     command
 }
 

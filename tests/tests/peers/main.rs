@@ -5,14 +5,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
+mod acme;
 mod clients;
 mod console;
 mod foreign;
+mod https;
 mod import;
 mod js_ipfs;
 mod kubo;
 mod kubo_cli;
 mod libkubo;
+mod pebble;
 mod public_network;
 mod unixfs_importer;
 
@@ -38,12 +41,14 @@ const HTTP_CLIENTS: &str = "tests/peers/http-clients/node_modules";
 const JS_IPFS: &str = "tests/peers/js-ipfs/node_modules";
 const HELIA: &str = "tests/peers/helia/node_modules";
 const UNIXFS_IMPORTER: &str = "tests/peers/unixfs-importer/node_modules";
+const VERIFIED_FETCH: &str = "target/peers/verified-fetch/dist/index.min.js";
+const PEBBLE: &str = "target/peers/pebble/pebble";
 const PYTHON: &str = "target/peers/py/bin/python";
 /// Current version of Kubo. Its installation requires micromamba or conda.
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
 
 /// Name, required file, and function of each test.
-const TESTS: [(&str, &str, fn()); 20] = [
+const TESTS: &[(&str, &str, fn())] = &[
     ("javascript_clients", HTTP_CLIENTS, clients::javascript),
     ("python_clients", PYTHON, clients::python),
     (
@@ -116,6 +121,19 @@ const TESTS: [(&str, &str, fn()); 20] = [
         KUBO,
         public_network::search_through_kubo,
     ),
+    (
+        "https_serves_verified_fetch_despite_dead_provider",
+        VERIFIED_FETCH,
+        https::verified_fetch,
+    ),
+    ("https_serves_kubo_with_http2", KUBO, https::kubo),
+    (
+        "acme_renews_after_ordering_peer_dies",
+        PEBBLE,
+        acme::renewal,
+    ),
+    ("acme_secures_new_sites", PEBBLE, acme::sites),
+    ("acme_reports_failures_and_recovers", PEBBLE, acme::failures),
 ];
 
 fn main() -> ExitCode {
@@ -129,7 +147,7 @@ fn main() -> ExitCode {
         };
         Trial::test(name, run).with_ignored_flag(!installed && (!required || file == KUBO))
     };
-    let trials = TESTS.into_iter().map(trial).collect();
+    let trials = TESTS.iter().copied().map(trial).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 

@@ -102,7 +102,7 @@ pub(crate) fn helia_in_dht() {
 }
 
 /// Waits until an HTTP router returns a provider.
-async fn wait_for_provider(port: u16, cid: &str) {
+pub(crate) async fn wait_for_provider(port: u16, cid: &str) {
     let path = format!("/routing/v1/providers/{cid}");
     wait_until("provider at the router", LIMIT, || async {
         let response = http::ok(http::request(port, "GET", &path).await)?;
@@ -146,7 +146,7 @@ pub(crate) fn kubo_uses_routing_api() {
     });
 }
 
-fn router_url(port: u16) -> String {
+pub(crate) fn router_url(port: u16) -> String {
     format!("http://127.0.0.1:{port}/routing/v1/providers")
 }
 
