@@ -207,6 +207,7 @@ impl Sample {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one sample per request")]
     fn writes(&self) -> Vec<WriteRequest> {
         let (cid, peer, id) = (self.cid(), self.peer(), PinRequestId(self.number));
         let (seq, rev) = (PinSeq(self.number), Rev(self.number));

@@ -339,6 +339,11 @@ impl Embedded {
         Arc::new(LocalBlocks(self.store.clone()))
     }
 
+    /// Returns the number of blocks that were removed since the start. Caches of content compare it.
+    pub fn removed_blocks(&self) -> u64 {
+        self.store.removals()
+    }
+
     /// Returns the connected peers.
     pub fn connected_peers(&self) -> Vec<ConnectedPeer> {
         self.swarm.connected_peers()

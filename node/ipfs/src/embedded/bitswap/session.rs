@@ -129,7 +129,12 @@ impl Session {
     /// A session for members returns [`IpfsError::NotFound`] if no member has the block.
     pub(in super::super) async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         check_supported(cid)?;
-        match self.bitswap.store.get(cid).await {
+        let store = &self.bitswap.store;
+        let stored = match self.kind {
+            SessionKind::Read | SessionKind::Members => store.get_for_client(cid).await,
+            SessionKind::Pin => store.get(cid).await,
+        };
+        match stored {
             Ok(Some(data)) => return Ok(data),
             Ok(None) => {}
             Err(error @ StoreError::Corrupt { .. }) => {

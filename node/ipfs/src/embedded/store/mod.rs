@@ -15,6 +15,7 @@ mod scan;
 mod sizes;
 #[cfg(test)]
 mod tests;
+mod verified;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,6 +50,7 @@ use self::{
     files::{BlockFiles, DirectoryState},
     leaves::LeafCache,
     packs::{Packs, pack_key},
+    verified::VerifiedBlocks,
 };
 use super::gc_guard::{GcGuard, cid_key};
 use crate::IpfsError;
@@ -82,6 +84,9 @@ struct BlockStoreShared {
     storage_max: u64,
     gc_guard: GcGuard,
     leaves: LeafCache,
+    verified: VerifiedBlocks,
+    /// Number of blocks that were removed since the start.
+    removals: AtomicU64,
     /// Time of the last write that failed because the disk was full, until another write succeeds.
     disk_full_since: Mutex<Option<Instant>>,
     write_errors: WriteErrors,
@@ -133,6 +138,8 @@ impl BlockStore {
             storage_max: max,
             gc_guard: GcGuard::default(),
             leaves: LeafCache::default(),
+            verified: VerifiedBlocks::default(),
+            removals: AtomicU64::new(0),
             disk_full_since: Mutex::default(),
             write_errors: WriteErrors::default(),
             grown: Notify::new(),
@@ -186,6 +193,10 @@ impl BlockStore {
     /// Returns the configured maximum size in bytes.
     pub(super) fn storage_max(&self) -> u64 {
         self.0.storage_max
+    }
+
+    pub(super) fn removals(&self) -> u64 {
+        self.0.removals.load(Ordering::Acquire)
     }
 
     pub(super) fn gc_guard(&self) -> &GcGuard {
@@ -278,6 +289,20 @@ impl BlockStore {
     /// Returns a block, or `None` if it does not exist. A corrupt block is moved to `corrupt/` and
     /// returns an error.
     pub(super) async fn get(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
+        self.get_checked(cid, |_, cid, data| verify(cid, data).is_ok())
+            .await
+    }
+
+    /// Returns a block like [`Self::get`]. Repeated reads are faster, see [`verified`].
+    pub(super) async fn get_for_client(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
+        self.get_checked(cid, VerifiedBlocks::is_valid).await
+    }
+
+    async fn get_checked(
+        &self,
+        cid: &Cid,
+        check: fn(&VerifiedBlocks, &Cid, &[u8]) -> bool,
+    ) -> Result<Option<Bytes>, StoreError> {
         if let Some(data) = inline_data(cid) {
             return Ok(Some(Bytes::copy_from_slice(data)));
         }
@@ -285,7 +310,9 @@ impl BlockStore {
         let (store, cid) = (self.0.clone(), *cid);
         let read = self.read_executor().run(move || {
             let data = store.read(&cid)?;
-            let is_valid = data.as_ref().is_none_or(|d| verify(&cid, d).is_ok());
+            let is_valid = data
+                .as_ref()
+                .is_none_or(|d| check(&store.verified, &cid, d));
             Ok::<_, StoreError>(is_valid.then_some(data))
         });
         match read.await?? {
@@ -429,6 +456,7 @@ impl BlockStoreShared {
     }
 
     fn subtract_used(&self, bytes: u64) {
+        self.removals.fetch_add(1, Ordering::Release);
         let subtract = |used: u64| Some(used.saturating_sub(bytes));
         let order = Ordering::Relaxed;
         let _ = self.used_bytes.fetch_update(order, order, subtract);
