@@ -1,5 +1,7 @@
 //! `backup` and `restore`: write all pins of a running cluster to a file, and read them again.
 
+mod sites;
+
 use std::{
     ffi::OsString,
     fs::File,
@@ -29,6 +31,9 @@ use crate::{
 pub(crate) struct BackupArgs {
     /// Write the pins to this file or pipe, or to standard output (-)
     file: PathBuf,
+    /// Write the websites to this file [default: FILE.sites]
+    #[arg(long)]
+    sites: Option<PathBuf>,
 }
 
 /// Arguments of `restore`.
@@ -36,7 +41,10 @@ pub(crate) struct BackupArgs {
 pub(crate) struct RestoreArgs {
     /// Read the pins from this file, or from standard input (-)
     file: PathBuf,
-    /// Reset pins that differ from those in the file, too
+    /// Read the websites from this file [default: FILE.sites]
+    #[arg(long)]
+    sites: Option<PathBuf>,
+    /// Reset pins and websites that differ from those in the file, too
     #[arg(long)]
     overwrite: bool,
     /// Show the number of changes without making them
@@ -65,22 +73,37 @@ impl Text for BackupReport {
     }
 }
 
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(suffix);
+    name.into()
+}
+
+/// Returns whether a path stands for standard output, a pipe, a device or a link.
+fn is_stream(path: &Path) -> bool {
+    path == Path::new("-") || std::fs::symlink_metadata(path).is_ok_and(|found| !found.is_file())
+}
+
 impl CommandContext {
-    /// Writes a backup. A regular file with the final name is always complete.
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
+        // A site follows its pin, so this order includes the pins of all sites.
+        let sites = self.site_targets().await?;
+        self.backup_pins(&args).await?;
+        sites::write_backup(&sites, &args)
+    }
+
+    /// Writes the pins. A regular file with the final name is always complete.
+    async fn backup_pins(&self, args: &BackupArgs) -> Result<(), CommandError> {
         if args.file == Path::new("-") {
             let output = BufWriter::new(io::stdout());
-            let (report, _) = self.write_backup(output, args.file).await?;
+            let (report, _) = self.write_backup(output, args.file.clone()).await?;
             eprint!("{}", report.text());
             return Ok(());
         }
-        let existing = std::fs::symlink_metadata(&args.file);
-        if existing.is_ok_and(|existing| !existing.is_file()) {
-            return self.backup_into(args.file).await;
+        if is_stream(&args.file) {
+            return self.backup_into(args.file.clone()).await;
         }
-        let mut partial = OsString::from(&args.file);
-        partial.push(".partial");
-        let partial = PathBuf::from(partial);
+        let partial = with_suffix(&args.file, ".partial");
         let failed = |e: io::Error| {
             CommandError::local("writing the backup", format!("{}: {e}", partial.display()))
         };
@@ -147,6 +170,7 @@ impl CommandContext {
     }
 
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
+        let sites = sites::read_backup(&args)?;
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),
@@ -157,9 +181,13 @@ impl CommandContext {
             },
         };
         let input = PinSource::File {
-            path: args.file,
+            path: args.file.clone(),
             columns: None,
         };
-        self.change_pins(job, input.into()).await
+        let exit = self.change_pins(job, input.into()).await?;
+        if exit != ExitReason::Cancelled {
+            self.restore_sites(sites, &args).await?;
+        }
+        Ok(exit)
     }
 }

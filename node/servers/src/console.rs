@@ -29,7 +29,7 @@ const REFERRER_POLICY: HeaderValue = HeaderValue::from_static("same-origin");
 const INDEX: &str = "index.html";
 
 /// Names, content types and contents.
-const FILES: [(&str, &str, &[u8]); 5] = [
+const FILES: [(&str, &str, &[u8]); 6] = [
     (
         INDEX,
         "text/html; charset=utf-8",
@@ -44,6 +44,11 @@ const FILES: [(&str, &str, &[u8]); 5] = [
         "api.js",
         "text/javascript; charset=utf-8",
         include_bytes!("console/api.js"),
+    ),
+    (
+        "sites.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("console/sites.js"),
     ),
     (
         "style.css",

@@ -163,6 +163,7 @@ pub(crate) fn required_scope(method: &Method, path: &str) -> TokenScope {
         "tokens" | "backup" => TokenScope::Admin,
         _ if method.is_safe() => TokenScope::Read,
         "add" | "pins" => TokenScope::Pin,
+        "sites" if method == Method::POST => TokenScope::Pin,
         _ => TokenScope::Admin,
     }
 }

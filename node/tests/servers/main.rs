@@ -90,6 +90,7 @@ impl Peer {
             ("CLUSTER_EMBEDDED_RPCLISTENMULTIADDRESS", any_port),
             ("CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS", any_port),
             ("CLUSTER_EMBEDDED_GATEWAYTIMEOUT", "2s"),
+            ("CLUSTER_EMBEDDED_GATEWAY_NODNSLINK", "true"),
             ("CLUSTER_EMBEDDED_PINTIMEOUT", "5s"),
         ];
         let variables = variables.iter().chain(further);

@@ -457,7 +457,8 @@ async fn gateway_serves_each_root_on_subdomain() {
     for (path, status) in [
         ("/", 404),
         ("/api/v0/id", 404),
-        ("/ipns/example.org", 501),
+        ("/ipns/example.test", 404),
+        ("/ipns/k51", 501),
         (&format!("/ipfs/{missing}"), 404),
     ] {
         assert_eq!(get("127.0.0.1", path).await.status, status, "{path}");

@@ -38,13 +38,13 @@ export async function open(browser, url, options = {}) {
   return page
 }
 
-/** Drops files and directories on the middle of the page, as a file manager does. */
-export async function drop(page, files) {
+/** Drops files and directories on the middle of an element or of the page, as a file manager does. */
+export async function drop(page, files, element) {
   const session = await page.context().newCDPSession(page)
-  const { width, height } = page.viewportSize()
+  const { x = 0, y = 0, width, height } = await element?.boundingBox() ?? page.viewportSize()
   const data = { items: [], files, dragOperationsMask: 1 }
   for (const type of ['dragEnter', 'dragOver', 'drop']) {
-    await session.send('Input.dispatchDragEvent', { type, x: width / 2, y: height / 2, data })
+    await session.send('Input.dispatchDragEvent', { type, x: x + width / 2, y: y + height / 2, data })
   }
   await session.detach()
 }

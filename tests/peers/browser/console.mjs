@@ -195,6 +195,47 @@ const tests = {
     assert(after.length === 2 && !after.includes(lost) && !after.includes(spare), `${after}`)
   },
 
+  /** Deploys two versions of a website, returns to the first one, and removes the site. */
+  async sites(page, dir) {
+    const root = join(dir, 'public')
+    await mkdir(root)
+    await writeFile(join(root, 'index.html'), '<h1>First</h1>')
+    await writeFile(join(root, '.env'), 'secret')
+    await view(page, 'Sites')
+    await see(page, 'No sites yet')
+    await drop(page, [dir])
+    await see(page, 'index.html is missing')
+    await checkAccessibility(page, 'deploy dialog')
+    await drop(page, [root])
+    await page.getByLabel('Domain').fill(' https://Blog.localhost/ ')
+    await click(page, 'Deploy')
+    const opened = page.context().waitForEvent('page')
+    await click(page, 'Open site', 'link')
+    const site = await opened
+    await heading(site, 'First')
+    assert.equal(await site.evaluate(async () => (await fetch('/.env')).status), 404)
+    await click(page, 'Close')
+
+    await writeFile(join(root, 'index.html'), '<h1>Second</h1>')
+    await drop(page, [join(root, 'index.html')], page.getByRole('link', { name: 'blog.' }))
+    await see(page, 'Deploy to blog.localhost')
+    await click(page, 'Deploy')
+    await click(page, 'Close')
+    await site.reload()
+    await heading(site, 'Second')
+    await click(page, 'Roll back…')
+    await click(page, 'Roll back')
+    await see(page, 'shows its previous version')
+    await site.reload()
+    await heading(site, 'First')
+    await checkAccessibility(page, 'sites')
+
+    await click(page, 'Remove…')
+    await click(page, 'Remove')
+    await see(page, 'No sites yet')
+    assert.equal((await site.reload()).status(), 404)
+  },
+
   /** Signs in with a password, then with a token that permits only reads. */
   async login(page, dir, user, password) {
     await heading(page, 'Sign in')

@@ -31,6 +31,10 @@ pub(crate) fn peers() {
     run_with_peers("peers", "4");
 }
 
+pub(crate) fn sites() {
+    run_with_peers("sites", "2");
+}
+
 pub(crate) fn login() {
     run_test(async {
         let setup = Setup::with_peers(1).with_closed_api();

@@ -43,7 +43,7 @@ const PYTHON: &str = "target/peers/py/bin/python";
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
 
 /// Name, required file, and function of each test.
-const TESTS: [(&str, &str, fn()); 20] = [
+const TESTS: [(&str, &str, fn()); 21] = [
     ("javascript_clients", HTTP_CLIENTS, clients::javascript),
     ("python_clients", PYTHON, clients::python),
     (
@@ -58,6 +58,7 @@ const TESTS: [(&str, &str, fn()); 20] = [
         console::peers,
     ),
     ("console_requires_login", BROWSER, console::login),
+    ("console_deploys_sites", BROWSER, console::sites),
     (
         "js_ipfs_exchanges_blocks_with_embedded_node",
         JS_IPFS,

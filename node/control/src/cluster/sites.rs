@@ -47,6 +47,17 @@ pub enum SiteError {
     Cluster(#[from] ClusterError),
 }
 
+/// Result of [`Cluster::check_site`].
+#[derive(Debug)]
+pub struct SiteChange {
+    host: String,
+    /// Path of the new content.
+    pub target: String,
+    /// Whether no website has the host yet.
+    pub is_new: bool,
+    unpinned: bool,
+}
+
 /// Scheme and port at which browsers reach a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GatewayPort {
@@ -114,12 +125,12 @@ impl Cluster {
         Ok(self.sites().iter().map(describe).collect())
     }
 
-    /// Creates a website or changes its target.
-    pub async fn set_site(
+    /// Checks the host and the target of a website.
+    pub async fn check_site(
         &self,
         host: &str,
         request: &SetSiteRequest,
-    ) -> Result<SiteInfo, SiteError> {
+    ) -> Result<SiteChange, SiteError> {
         let host = parse_host(host).map_err(SiteError::InvalidRequest)?;
         let target = parse_target(&request.target).map_err(SiteError::InvalidRequest)?;
         self.wait_for_latest_writes().await?;
@@ -134,6 +145,18 @@ impl Cluster {
         if !request.force {
             self.check_target(&target, unpinned).await?;
         }
+        let is_new = find_site(&self.sites(), &host).is_none();
+        Ok(SiteChange {
+            host,
+            target,
+            is_new,
+            unpinned,
+        })
+    }
+
+    /// Creates a website or changes its target.
+    pub async fn set_site(&self, change: SiteChange) -> Result<SiteInfo, ClusterError> {
+        let SiteChange { host, target, .. } = change;
         self.write_site(host.clone(), Some(target.clone())).await?;
         let applied = find_site(&self.sites(), &host).cloned();
         // This peer can be slow, or another client has already changed the site again.
@@ -144,7 +167,7 @@ impl Cluster {
             previous: None,
             updated_at: wall_clock(),
         });
-        Ok(self.site_info(site, unpinned))
+        Ok(self.site_info(site, change.unpinned))
     }
 
     /// Removes a website. Its content stays pinned.

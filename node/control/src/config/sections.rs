@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -296,6 +297,8 @@ section! {
         gateway_hosts: Vec<String> = ["localhost"] => host_names,
         /// Time within which the gateway starts to respond.
         gateway_timeout: Duration = "1m0s" => positive,
+        /// IP addresses of the DNS servers for DNSLink. By default, those of the machine.
+        gateway_dns_servers: Vec<SocketAddr> = [],
         /// Directory for blocks, pins and the key of the node.
         repo_folder: PathBuf = "ipfs",
         /// Maximum size of all blocks, in bytes.
@@ -330,6 +333,8 @@ section! {
         "HTTPRetrieval.NumWorkers" http_retrieval_workers: usize = 16 => positive,
         /// Whether the gateway serves only content of the cluster.
         "Gateway.NoFetch" gateway_no_fetch: bool = true,
+        /// Whether the gateway ignores DNSLink and never looks up names in DNS.
+        "Gateway.NoDNSLink" gateway_no_dnslink: bool = false,
         /// Whether the gateway reports to other IPFS nodes which peers store a CID, at
         /// `/routing/v1`. `init` writes `true`.
         "Gateway.ExposeRoutingAPI" gateway_routing_api: bool = false,

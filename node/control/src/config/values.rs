@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -150,6 +151,19 @@ impl ConfigValue for Addr {
 
     fn from_json(value: &Value, _: &Path) -> Option<Self> {
         parse_address(value.as_str()?)
+    }
+}
+
+/// Address of a DNS server.
+impl ConfigValue for SocketAddr {
+    fn accepted() -> String {
+        "an IP address with an optional port, such as 192.0.2.1 or [2001:db8::1]:53".to_owned()
+    }
+
+    fn from_json(value: &Value, _: &Path) -> Option<Self> {
+        let text = value.as_str()?.trim();
+        let with_default_port = |_| text.parse().map(|ip| Self::new(ip, 53));
+        text.parse().or_else(with_default_port).ok()
     }
 }
 

@@ -97,6 +97,10 @@
     unpin: (cids) => each(cids, (cid) => object('DELETE', `/pins/${cid}`)),
     retry: (cids) => each(cids, (cid) => object('POST', `/pins/${cid}/recover`)),
 
+    sites: () => object('GET', '/sites'),
+    setSite: (host, target, force = false) => object('POST', `/sites/${encodeURIComponent(host)}`, {}, JSON.stringify({ target, force })),
+    removeSite: (host) => object('DELETE', `/sites/${encodeURIComponent(host)}`),
+
     impact: (id) => object('GET', `/peers/${id}/impact`),
     cordon: (id, duration) => object('POST', `/peers/${id}/cordon`, { for: duration }),
     uncordon: (id) => object('POST', `/peers/${id}/uncordon`),

@@ -182,6 +182,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair }) {
 
 /** The page on which a problem can be examined. */
 const problemLink = ({ code, peer }) => {
+  if (code === 'site_unpinned') return html`<a class="button" href="#/sites">Show sites</a>`;
   const filter = { pins_unavailable: 'unavailable', pins_failing: 'failing', no_target: 'under_replicated' }[code];
   const [to, label] = peer ? [link(`peer/${peer}`), `Open ${peerOf(peer).name}`] : filter ? [link('pins', { show: filter }), 'Show pins'] : [];
   return to && html`<a class="button" href="${to}">${label}</a>`;
@@ -286,6 +287,8 @@ const views = {
       </div>`];
   },
 
+  sites: sitesView,
+
   async events(_, query) {
     const events = await api.events(query);
     const types = [['', 'Cluster events'], ['peer', 'Peers'], ['repair', 'Repair'], ['problem', 'Problems'], ['pin', 'Pins']];
@@ -352,6 +355,7 @@ function notify(message, undo) {
 const notifyError = (error) => notify(html`Failed: ${error.message}. ${nextStep(error.hint)}`);
 
 const actions = {
+  ...siteActions,
   skip: () => main.focus(),
   async copy({ dataset: { value } }) {
     if (!navigator.clipboard) return prompt('Copy this:', value); // missing on plain HTTP from another machine
@@ -470,8 +474,9 @@ function showUploads() {
   const busy = uploads.some((u) => !u.cid && !u.error), failed = uploads.filter((u) => u.error), others = uploads.filter((u) => !u.error);
   // Thousands of files can be dropped at once.
   const next = busy ? others.findIndex((u) => !u.cid) : others.length, shown = [...failed.slice(0, 10), ...others.slice(Math.max(next - 5, 0)).slice(0, 10)];
-  const result = (u) => u.error ? html`<b class="bad">${u.error}</b>` : u.cid ? html`<a href="${link(`pin/${u.cid}`)}">Open pin</a>`
-    : html`<small>${bytes(u.sent)} of ${bytes(u.size)}</small><progress max="${u.size}" value="${u.sent}" aria-label="${u.name}"></progress>`;
+  const result = (u) => u.error ? html`<b class="bad">${u.error}</b>` : u.url ? html`<a href="${u.url}" target="_blank" rel="noreferrer">Open site</a>`
+    : u.cid ? html`<a href="${link(`pin/${u.cid}`)}">Open pin</a>`
+    : html`<small>${u.step ?? `${bytes(u.sent)} of ${bytes(u.size)}`}</small><progress max="${u.size}" value="${u.sent}" aria-label="${u.name}"></progress>`;
   $('#uploads').innerHTML = text(uploads.length > 0 && html`<h2>${busy ? 'Uploading' : 'Uploaded'}</h2>
     <ul>${shown.map((u) => html`<li><span>${u.name}</span>${result(u)}</li>`)}</ul>
     ${uploads.length > shown.length && html`<p>${number(next + failed.length)} of ${number(uploads.length)} done${failed.length > 0 && `, ${number(failed.length)} failed`}</p>`}
@@ -480,14 +485,18 @@ function showUploads() {
 }
 
 let lastUpload = Promise.resolve();
-/** Uploads one root after the other, so that the first pin exists early. */
-function upload(roots, options) {
+/** Uploads one root after the other, so that the first pin exists early. `finish` is a further step for each. */
+function upload(roots, options, finish) {
   for (const root of roots) {
     const item = { ...root, sent: 0, options: { name: root.name, ...options } };
     const onProgress = (sent) => { item.sent = Math.min(sent, item.size); showUploads(); };
     uploads.push(item);
     lastUpload = lastUpload.then(async () => {
-      try { item.cid = (await api.upload(item, onProgress)).cid; } catch (error) { item.error = error.message; }
+      try {
+        const { cid } = await api.upload(item, onProgress);
+        await finish?.(cid, item);
+        item.cid = cid;
+      } catch (error) { item.error = error.message; }
       item.files = null;
       showUploads();
     });
@@ -627,7 +636,7 @@ addEventListener('keydown', async (event) => {
     $('[type=search]').focus();
   } else if (next) {                                  // in a table the arrows move between rows
     event.preventDefault();
-    $(at.type === 'checkbox' ? 'input' : 'a', next).focus();
+    $(at.type === 'checkbox' ? 'input' : 'a', next)?.focus();
   } else if (row && event.key === ' ' && at.tagName === 'A' && $('input', row)) {
     event.preventDefault();
     $('input', row).click();
@@ -645,11 +654,13 @@ dialog.addEventListener('change', ({ target }) => target.files && dialog.take(gr
 addEventListener('drop', async (event) => {
   event.preventDefault();
   const { files, items } = event.dataTransfer, plain = [...files];
+  const site = event.target.closest('tr')?.querySelector('[data-site]')?.dataset.site;
   const entries = [...items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
   const all = await Promise.all(entries.map((entry) => filesOf(entry))).catch(() => plain); // file:// cannot read directories
   if (dialog.take) dialog.take(grouped(all.flat()));
   else if (!plain.length || dialog.open) return;
   else if ($('.top [data-do=add]').disabled || cluster.scope === 'read') notify('Nothing can be added now.');
+  else if (location.hash === '#/sites') actions.deploy({ dataset: { value: site } }, grouped(all.flat())).catch(notifyError);
   else actions.add(null, grouped(all.flat())).catch(notifyError);
 });
 render();

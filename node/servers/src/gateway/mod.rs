@@ -6,27 +6,36 @@
 //!
 //! [`request`] parses a request and resolves its path. [`content_type`] detects the types of files.
 //! [`directory`] renders directory listings.
-//! [`subdomain`] serves each root under its own host name, where [`redirects`] apply.
+//!
+//! [`service`] routes a request by its host. The host contains a root ([`subdomain`]), or [`names`]
+//! finds it in the table of the websites or through [`dnslink`]. On such hosts, [`website`] applies
+//! [`redirects`]. [`pages`] keeps small responses in memory.
 
 mod content_type;
 mod directory;
-mod redirects;
+mod dnslink;
+mod names;
+mod pages;
+pub(crate) mod redirects;
 mod request;
+mod service;
 mod subdomain;
 #[cfg(test)]
 mod tests;
+mod website;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs};
-use ipfs_cluster_ipfs::{
-    BlockSource, IpfsError, IpfsNode, IpfsStream, embedded::Embedded, export, read,
+use ipfs_cluster_control::{
+    cluster::{Cluster, sites::GatewayPort},
+    config::EmbeddedIpfs,
 };
+use ipfs_cluster_ipfs::{BlockSource, IpfsError, IpfsStream, embedded::Embedded, export, read};
 use ipfs_cluster_protocol::{
     api::{
         content::{ContentEntry, ContentKind},
@@ -36,7 +45,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
 };
 use ipfs_cluster_runtime::{
-    env::Env,
+    env::{Addr, Env},
     http::{
         access_log::LogComponent,
         server::{ListenError, Server},
@@ -47,12 +56,14 @@ use tokio::time::timeout;
 use warp::Filter;
 
 use self::{
+    dnslink::DnsLinks,
+    names::Names,
     request::{Codec, DagScope, Format, GatewayRequest},
-    subdomain::HostRoute,
+    service::GatewayService,
 };
 use super::{
     error::ApiError,
-    filters::{Matched, RequestBody, always, by_path, recovered, request},
+    filters::{always, by_path, recovered, request},
     middleware::ServerConfig,
     response::{self, Body, BoxError, Response, empty_body},
     routing::{RESOURCES, Resource, RoutingApi},
@@ -488,14 +499,6 @@ fn body(pieces: IpfsStream<Bytes>) -> Body {
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// Changes the status of a page, unless it is an error.
-fn with_status(mut page: Response, status: StatusCode) -> Response {
-    if page.status() == StatusCode::OK {
-        *page.status_mut() = status;
-    }
-    page
-}
-
 /// Serves the gateway, and the routing API if configured.
 pub async fn serve_gateway(
     config: &EmbeddedIpfs,
@@ -520,11 +523,18 @@ pub async fn serve_gateway(
     let endpoint = recovered(by_path(paths), |_| {
         response::text(StatusCode::NOT_FOUND, "404 page not found: use /ipfs/CID\n")
     });
+    let dns = || DnsLinks::new(env.connect.clone(), config.gateway_dns_servers.clone());
     let service = Arc::new(GatewayService {
         node,
         cluster_only: config.gateway_no_fetch,
         hosts: config.gateway_hosts.clone(),
         timeout: config.gateway_timeout,
+        names: Names {
+            sites: cluster.watch_sites(),
+            dns: (!config.gateway_no_dnslink).then(dns),
+        },
+        pages: pages::PageCache::default(),
+        rules: redirects::RuleCache::default(),
     });
     let filter = request()
         .and(endpoint)
@@ -542,89 +552,25 @@ pub async fn serve_gateway(
         });
     let listen = &config.gateway_listen_multiaddress;
     let server = ServerConfig::new(LogComponent::Gateway, listen);
-    server.serve(env, metrics, filter.boxed()).await
+    let server = server.serve(env, metrics, filter.boxed()).await?;
+    let ports = server
+        .addresses()
+        .iter()
+        .filter_map(|address| match address {
+            Addr::Tcp(_, port) => Some(GatewayPort {
+                is_https: false,
+                port: *port,
+            }),
+            Addr::Unix(_) => None,
+        });
+    cluster.set_gateway_ports(ports.collect());
+    Ok(server)
 }
 
 #[derive(Clone)]
 enum Endpoint {
     Content,
-    /// IPNS names.
+    /// Hosts of websites and DNSLinks.
     Names,
     Routing(Arc<RoutingApi>, Resource),
-}
-
-struct GatewayService {
-    node: Arc<Embedded>,
-    /// Whether the gateway serves only content of the cluster.
-    cluster_only: bool,
-    /// Host names whose subdomains contain the root CID.
-    hosts: Vec<String>,
-    /// Maximum time until a response starts. After that, the status is 504.
-    timeout: Duration,
-}
-
-impl GatewayService {
-    async fn respond(
-        &self,
-        request: Request<RequestBody>,
-        endpoint: Result<Matched<Endpoint>, Response>,
-    ) -> Response {
-        match subdomain::route_by_host(&request, &self.hosts) {
-            HostRoute::Response(response) => return response,
-            HostRoute::Root(root) => return self.website(request, &root).await,
-            HostRoute::Path => {}
-        }
-        let (endpoint, rest) = match endpoint {
-            Ok(found) => (found.endpoint, found.parameters.concat()),
-            Err(rejected) => return rejected,
-        };
-        match endpoint {
-            Endpoint::Content => self.content(&request).await,
-            Endpoint::Names => request::respond_without_content(&request)
-                .unwrap_or_else(subdomain::ipns_unsupported),
-            Endpoint::Routing(api, resource) => {
-                let gateway = subdomain::gateway_address(request.headers());
-                api.handle((resource, &rest), gateway, &request).await
-            }
-        }
-    }
-
-    /// Returns the blocks that clients may read.
-    fn source(&self) -> Arc<dyn BlockSource> {
-        match self.cluster_only {
-            true => self.node.cluster_blocks(),
-            false => self.node.block_source(),
-        }
-    }
-
-    async fn content<B>(&self, request: &Request<B>) -> Response {
-        handle(&self.node, &self.source(), request).await
-    }
-
-    /// Responds to a request to the host name of a root.
-    async fn website<B>(&self, request: Request<B>, root: &Cid) -> Response {
-        let path = request.uri().path().to_owned();
-        let request = subdomain::to_path_request(request, root);
-        let response = self.content(&request).await;
-        let is_page = |parsed: GatewayRequest| parsed.format == Format::UnixFs;
-        let is_missing = response.status() == StatusCode::NOT_FOUND
-            && GatewayRequest::parse(&request).is_ok_and(is_page);
-        let redirect = match is_missing {
-            true => redirects::find(&self.source(), root, &path).await,
-            false => Ok(None),
-        };
-        let response = match redirect {
-            Ok(None) => response,
-            Ok(Some((status, to))) if status.is_redirection() => response::redirect(status, &to),
-            Ok(Some((status, to))) => {
-                let page = Request::builder().method(request.method());
-                match page.uri(format!("/ipfs/{root}{to}")).body(()) {
-                    Ok(page) => with_status(self.content(&page).await, status),
-                    Err(error) => ApiError::internal(error).gateway(),
-                }
-            }
-            Err(error) => ApiError::internal(error).gateway(),
-        };
-        subdomain::with_relative_location(response, root)
-    }
 }

@@ -3,16 +3,23 @@
 //! The rules only apply to websites with their own host name, see `web-redirects-file` on
 //! `specs.ipfs.tech`.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::TryStreamExt;
+use hashlink::LruCache;
 use http::StatusCode;
 use ipfs_cluster_ipfs::{BlockSource, read};
-use ipfs_cluster_protocol::{
-    api::{content::ContentKind, input::decode_file},
-    id::Cid,
+use ipfs_cluster_protocol::api::{
+    content::ContentKind,
+    input::decode_file,
+    query::{escape_component, unescape},
 };
+use parking_lot::Mutex;
 
+use super::website::on_same_host;
+
+/// Number of files in memory.
+const CACHED_FILES_MAX: usize = 256;
 /// Maximum size of the file in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const STATUSES: [u16; 9] = [200, 301, 302, 303, 307, 308, 404, 410, 451];
@@ -25,13 +32,48 @@ struct Rule<'a> {
     status: StatusCode,
 }
 
-/// Returns the target for a path and its status, or `None` without a matching rule.
-pub(super) async fn find(
+/// Recently used files by the paths of their websites.
+pub(super) struct RuleCache(Mutex<LruCache<String, Arc<str>>>);
+
+impl Default for RuleCache {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(CACHED_FILES_MAX)))
+    }
+}
+
+impl RuleCache {
+    /// Returns the target for a path and its status, or `None` without a matching rule. `base` and
+    /// `path` contain escapes.
+    pub(super) async fn find(
+        &self,
+        source: &Arc<dyn BlockSource>,
+        base: &str,
+        path: &str,
+    ) -> Result<Option<(StatusCode, String)>, String> {
+        let cached = self.0.lock().get(base).cloned();
+        if let Some(rules) = cached {
+            return target(&rules, path);
+        }
+        // A missing file is not cached, because the peers that store it can be down.
+        let Some(rules) = read_rules(source, &unescape(base).unwrap_or_default()).await? else {
+            return Ok(None);
+        };
+        self.0.lock().insert(base.to_owned(), rules.clone());
+        target(&rules, path)
+    }
+}
+
+/// Returns an error if a directory has an invalid file.
+pub(crate) async fn check(source: &Arc<dyn BlockSource>, directory: &str) -> Result<(), String> {
+    let rules = read_rules(source, directory).await?;
+    target(&rules.unwrap_or_default(), "/").map(drop)
+}
+
+async fn read_rules(
     source: &Arc<dyn BlockSource>,
-    root: &Cid,
-    path: &str,
-) -> Result<Option<(StatusCode, String)>, String> {
-    let Ok(file) = read::stat(source, &format!("/ipfs/{root}/_redirects")).await else {
+    directory: &str,
+) -> Result<Option<Arc<str>>, String> {
+    let Ok(file) = read::stat(source, &format!("{directory}/_redirects")).await else {
         return Ok(None);
     };
     let (ContentKind::File, Some(cid)) = (file.kind, file.cid) else {
@@ -46,10 +88,37 @@ pub(super) async fn find(
         .try_collect()
         .await
         .map_err(|e| format!("failed to read _redirects: {e}"))?;
-    target(
-        &String::from_utf8_lossy(&decode_file(&content.concat())),
-        path,
-    )
+    Ok(Some(
+        String::from_utf8_lossy(&decode_file(&content.concat())).into(),
+    ))
+}
+
+/// Adds the query of a request to the target of a redirect. Parameters of the request replace those
+/// of the rule.
+pub(super) fn with_query(to: &str, query: &str) -> String {
+    fn name(parameter: &str) -> Option<&str> {
+        parameter.split('=').next()
+    }
+    if query.is_empty() {
+        return to.to_owned();
+    }
+    let (to, fragment) = to.split_at(to.find('#').unwrap_or(to.len()));
+    let (path, own) = to.split_once('?').unwrap_or((to, ""));
+    let given: BTreeSet<_> = query.split('&').map(name).collect();
+    let kept = own
+        .split('&')
+        .filter(|own| !own.is_empty() && !given.contains(&name(own)));
+    let all: Vec<&str> = kept.chain([query]).collect();
+    format!("{path}?{}{fragment}", all.join("&"))
+}
+
+/// Escapes the characters that people write in rules but URLs cannot contain.
+fn escape_unicode(text: &str) -> String {
+    let escape = |c: char| match c.is_ascii_graphic() {
+        true => c.to_string(),
+        false => escape_component(&c.to_string()),
+    };
+    text.chars().map(escape).collect()
 }
 
 /// Applies the first matching rule. The whole file must be valid.
@@ -69,7 +138,9 @@ fn target(rules: &str, path: &str) -> Result<Option<(StatusCode, String)>, Strin
 
 impl<'a> Rule<'a> {
     fn parse(line: &'a str) -> Result<Self, &'static str> {
-        let mut fields = line.split_whitespace();
+        let mut fields = line
+            .split_whitespace()
+            .take_while(|field| !field.starts_with('#'));
         let (Some(from), Some(to)) = (fields.next(), fields.next()) else {
             return Err("use FROM TO [STATUS]");
         };
@@ -81,7 +152,8 @@ impl<'a> Rule<'a> {
                 .filter(|status| STATUSES.contains(status))
                 .and_then(|status| StatusCode::from_u16(status).ok()),
         };
-        let status = status.ok_or("unsupported status")?;
+        let status = status
+            .ok_or("unsupported status; use 200, 301, 302, 303, 307, 308, 404, 410 or 451")?;
         if fields.next().is_some() {
             return Err("use FROM TO [STATUS]");
         }
@@ -106,7 +178,7 @@ impl<'a> Rule<'a> {
                 values.push(("splat", rest));
                 (start, path)
             }
-            None => (self.from, path.strip_suffix('/').unwrap_or(path)),
+            None => (self.from.trim_end_matches('/'), path.trim_end_matches('/')),
         };
         let (mut names, mut parts) = (from.0.split('/'), from.1.split('/'));
         loop {
@@ -115,6 +187,8 @@ impl<'a> Rule<'a> {
                 (Some(name), Some(part)) => match name.strip_prefix(':') {
                     Some(name) if !part.is_empty() => values.push((name, part)),
                     None if name == part => {}
+                    None if part.contains('%')
+                        && unescape(part).is_some_and(|part| part == name) => {}
                     _ => return None,
                 },
                 _ => return None,
@@ -131,8 +205,17 @@ impl<'a> Rule<'a> {
                 None if n == 0 => to.push_str(piece),
                 None => to.extend([":", piece]),
             }
+            // Repeated placeholders multiply the length of the path.
+            if to.len() as u64 > FILE_BYTES_MAX {
+                return None;
+            }
         }
-        Some(to)
+        let is_local = self.to.starts_with('/') && !self.to.starts_with("//");
+        Some(escape_unicode(&if is_local {
+            on_same_host(&to)
+        } else {
+            to
+        }))
     }
 }
 
@@ -170,6 +253,21 @@ mod tests {
             assert_eq!(found, Some((status, to.to_owned())), "{path}");
         }
         assert_eq!(target("/a /b", "/c"), Ok(None));
+    }
+
+    #[test]
+    fn handwritten_rules_match_escaped_paths() {
+        let rules = "/über/ /grün # moved\n/old/* /:splat";
+        let to = |path| target(rules, path).unwrap().unwrap().1;
+        assert_eq!(to("/%C3%BCber"), "/gr%C3%BCn");
+        assert_eq!(to("/old//other.test"), "/other.test");
+    }
+
+    #[test]
+    fn query_of_request_replaces_that_of_rule() {
+        assert_eq!(with_query("/a?x=1&y=2#top", "y=3&z"), "/a?x=1&y=3&z#top");
+        assert_eq!(with_query("/a", "y=3"), "/a?y=3");
+        assert_eq!(with_query("/a?x=1", ""), "/a?x=1");
     }
 
     #[test]

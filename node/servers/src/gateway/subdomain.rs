@@ -5,15 +5,21 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header, uri::Authority};
-use ipfs_cluster_protocol::{api::error::parse_cid, content::DAG_PB, id::Cid};
+use http::{HeaderMap, HeaderName, Request, StatusCode, header, uri::Authority};
+use ipfs_cluster_protocol::{
+    api::{
+        error::parse_cid,
+        site::{is_domain, split_name},
+    },
+    content::DAG_PB,
+    id::Cid,
+    limits::HOST_LABEL_BYTES_MAX,
+};
 use multibase::Base;
 
 use super::request::{Format, GatewayRequest};
 use crate::response::{self, Response};
 
-/// Maximum length of a label in a host name (RFC 1035).
-const HOST_LABEL_BYTES_MAX: usize = 63;
 /// Prefix of the multihash of a CIDv0: SHA2-256, 32 bytes.
 const V0_MULTIHASH: [u8; 2] = [0x12, 0x20];
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -21,10 +27,12 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 
 /// Result of the host name check.
 pub(super) enum HostRoute {
-    /// The path contains the root.
+    /// The host name contains no root.
     Path,
     /// The host name contains this root.
     Root(Cid),
+    /// The host name contains this name of a website or a DNSLink.
+    Name(String),
     /// Redirect to the host of the root, or an error.
     Response(Response),
 }
@@ -35,6 +43,13 @@ fn host(headers: &HeaderMap) -> Option<&str> {
         .get(FORWARDED_HOST)
         .or_else(|| headers.get(header::HOST))?;
     host.to_str().ok()
+}
+
+/// Returns the host in lower case, without the port and a final dot.
+pub(super) fn host_name(headers: &HeaderMap) -> Option<String> {
+    let host = host(headers)?;
+    let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
+    Some(name.trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// Returns whether the client connects to a reverse proxy over HTTPS.
@@ -63,11 +78,9 @@ pub(super) fn gateway_address(headers: &HeaderMap) -> Option<String> {
 
 /// Finds the root in the host name. `names` are the host names whose subdomains contain roots.
 pub(super) fn route_by_host<B>(request: &Request<B>, names: &[String]) -> HostRoute {
-    let Some(host) = host(request.headers()) else {
+    let (Some(host), Some(name)) = (host(request.headers()), host_name(request.headers())) else {
         return HostRoute::Path;
     };
-    let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
-    let name = name.to_ascii_lowercase();
     if names.contains(&name) {
         return redirect_to_subdomain(request, host);
     }
@@ -81,15 +94,21 @@ pub(super) fn route_by_host<B>(request: &Request<B>, names: &[String]) -> HostRo
             Ok(_) => rejected("CID is too long for a host name"),
             Err(e) => rejected(&e.to_string()),
         },
-        Some((_, "ipns")) => HostRoute::Response(ipns_unsupported()),
+        Some((label, "ipns")) => HostRoute::Name(name_of_label(label)),
         Some(_) => HostRoute::Path,
     }
 }
 
-/// Returns the response to requests for IPNS names.
-pub(super) fn ipns_unsupported() -> Response {
-    let text = "the embedded IPFS node does not support IPNS\n";
-    response::text(StatusCode::NOT_IMPLEMENTED, text)
+/// Decodes a domain in one label: `my--site-org` stands for `my-site.org`.
+fn name_of_label(label: &str) -> String {
+    if label.contains('.') {
+        return label.to_owned();
+    }
+    let parts: Vec<String> = label
+        .split("--")
+        .map(|part| part.replace('-', "."))
+        .collect();
+    parts.join("-")
 }
 
 fn rejected(error: &str) -> HostRoute {
@@ -99,6 +118,17 @@ fn rejected(error: &str) -> HostRoute {
 
 /// Redirects to the host of the root. Clients that request blocks or archives need no own origin.
 fn redirect_to_subdomain<B>(request: &Request<B>, host: &str) -> HostRoute {
+    if let Some((name, _)) = split_name(request.uri().path()) {
+        let name = name.to_ascii_lowercase();
+        let label = name.replace('-', "--").replace('.', "-");
+        return match is_domain(&name) {
+            true if label.len() > HOST_LABEL_BYTES_MAX => {
+                rejected("name is too long for a subdomain")
+            }
+            true => redirect_to_host(request, &format!("{label}.ipns.{host}")),
+            false => HostRoute::Path,
+        };
+    }
     let Ok(parsed) = GatewayRequest::parse(request) else {
         return HostRoute::Path;
     };
@@ -108,6 +138,11 @@ fn redirect_to_subdomain<B>(request: &Request<B>, host: &str) -> HostRoute {
     let Some(label) = dns_label(&parsed.path.root) else {
         return rejected("CID is too long for a host name; use another host with /ipfs/CID");
     };
+    redirect_to_host(request, &format!("{label}.ipfs.{host}"))
+}
+
+/// Redirects to the path after the root, on another host.
+fn redirect_to_host<B>(request: &Request<B>, host: &str) -> HostRoute {
     let uri = request.uri();
     let mut parts = uri.path().trim_start_matches('/').splitn(3, '/');
     let rest = parts.nth(2).unwrap_or_default();
@@ -116,7 +151,7 @@ fn redirect_to_subdomain<B>(request: &Request<B>, host: &str) -> HostRoute {
         true => "https",
         false => "http",
     };
-    let location = format!("{scheme}://{label}.ipfs.{host}/{rest}{query}");
+    let location = format!("{scheme}://{host}/{rest}{query}");
     HostRoute::Response(response::redirect(StatusCode::MOVED_PERMANENTLY, &location))
 }
 
@@ -133,37 +168,9 @@ fn dns_label(cid: &Cid) -> Option<String> {
         .find(|text| text.len() <= HOST_LABEL_BYTES_MAX)
 }
 
-/// Adds the root to the path of a request.
-pub(super) fn to_path_request<B>(request: Request<B>, root: &Cid) -> Request<B> {
-    let (mut head, body) = request.into_parts();
-    let query = head
-        .uri
-        .query()
-        .map(|q| format!("?{q}"))
-        .unwrap_or_default();
-    let target = format!("/ipfs/{root}{}{query}", head.uri.path());
-    if let Ok(uri) = target.parse::<Uri>() {
-        head.uri = uri;
-    }
-    Request::from_parts(head, body)
-}
-
-/// Removes the root from the paths in the headers of a response.
-pub(super) fn with_relative_location(mut response: Response, root: &Cid) -> Response {
-    let prefix = format!("/ipfs/{root}");
-    for name in [header::LOCATION, header::CONTENT_LOCATION] {
-        let location = response.headers().get(&name);
-        let below = location.and_then(|v| v.to_str().ok()?.strip_prefix(&prefix));
-        let below = below.and_then(|rest| HeaderValue::from_str(rest).ok());
-        if let Some(below) = below {
-            response.headers_mut().insert(name, below);
-        }
-    }
-    response
-}
-
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
     use ipfs_cluster_tests::corrupt;
 
     use super::*;
@@ -236,21 +243,12 @@ mod tests {
             panic!()
         };
         assert_eq!(root.to_string(), V1);
-        let request = Request::get("/a/b?x=y").body(()).unwrap();
-        let request = to_path_request(request, &root);
-        assert_eq!(request.uri().to_string(), format!("/ipfs/{V1}/a/b?x=y"));
-        let to = format!("/ipfs/{V1}/a/b/");
-        let response = response::redirect(StatusCode::MOVED_PERMANENTLY, &to);
-        assert_eq!(
-            with_relative_location(response, &root).headers()[header::LOCATION],
-            "/a/b/"
-        );
-        for bad in ["x.ipfs.localhost", "k51.ipns.localhost"] {
-            assert!(
-                matches!(route(bad, "/", &[]), HostRoute::Response(_)),
-                "{bad}"
-            );
-        }
+        let bad = route("x.ipfs.localhost", "/", &[]);
+        assert!(matches!(bad, HostRoute::Response(_)));
+        let to = location(route("localhost", "/ipns/My-site.test/a?b", &[]));
+        assert_eq!(to, "http://my--site-test.ipns.localhost/a?b");
+        let named = route("my--site-test.ipns.localhost", "/", &[]);
+        assert!(matches!(named, HostRoute::Name(name) if name == "my-site.test"));
         assert!(matches!(route("a.b.localhost", "/", &[]), HostRoute::Path));
     }
 
@@ -284,9 +282,7 @@ mod tests {
                 let request = Request::get(target).header("host", host.clone());
                 let request = request.body(()).unwrap();
                 gateway_address(request.headers());
-                if let HostRoute::Root(root) = route_by_host(&request, &["localhost".to_owned()]) {
-                    let _ = to_path_request(request, &root);
-                }
+                route_by_host(&request, &["localhost".to_owned()]);
             }
         });
     }

@@ -1,6 +1,9 @@
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
-use ipfs_cluster_ipfs::embedded::{self, EmbeddedConfig};
+use ipfs_cluster_ipfs::{
+    IpfsNode,
+    embedded::{self, EmbeddedConfig},
+};
 use ipfs_cluster_protocol::content::{
     Block, DAG_CBOR, DAG_JSON,
     car::{CarItem, CarReader},
@@ -25,6 +28,7 @@ async fn embedded_node(dir: &Path) -> Arc<Embedded> {
 }
 
 struct Site {
+    service: GatewayService,
     node: Arc<Embedded>,
     root: Cid,
     _dir: TempDir,
@@ -72,7 +76,20 @@ async fn site() -> Site {
         .root
         .cid;
     node.block_put(out).await.unwrap();
+    let service = GatewayService {
+        node: node.clone(),
+        cluster_only: false,
+        hosts: vec![],
+        timeout: Duration::from_secs(5),
+        names: Names {
+            sites: tokio::sync::watch::channel(Arc::default()).1,
+            dns: None,
+        },
+        pages: pages::PageCache::default(),
+        rules: redirects::RuleCache::default(),
+    };
     Site {
+        service,
         node,
         root,
         _dir: dir,
@@ -105,7 +122,7 @@ impl Site {
             request = request.header(*name, *value);
         }
         let request = request.body(()).unwrap();
-        let response = handle(&self.node, &self.node.block_source(), &request).await;
+        let response = self.service.content(&request).await;
         let (head, body) = complete(request.method(), response).into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (head.status.as_u16(), head.headers, body)
@@ -220,21 +237,17 @@ async fn cors_allows_any_origin_to_read() {
 #[tokio::test]
 async fn redirects_of_website_apply_to_missing_paths() {
     let site = site().await;
-    let service = GatewayService {
-        node: site.node.clone(),
-        cluster_only: false,
-        hosts: vec!["localhost".to_owned()],
-        timeout: Duration::from_secs(5),
-    };
+    let (service, root) = (&site.service, website::Website::of_root(&site.root));
     for (path, status, location, content) in [
         ("/app/settings", 200, "", "<p>own</p>"),
         ("/old/index.html", 302, "/page/index.html", ""),
         ("/gone", 410, "", "<p>own</p>"),
         ("/page", 301, "/page/", ""),
+        ("//page?x=y", 301, "/page/?x=y", ""),
         ("/twice/a", 200, "", "the same"),
     ] {
         let request = Request::get(path).body(()).unwrap();
-        let response = service.website(request, &site.root).await;
+        let response = service.website(request, &root).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         assert_eq!(
@@ -247,7 +260,7 @@ async fn redirects_of_website_apply_to_missing_paths() {
     }
     for path in ["/nothing", "/app/x?format=raw"] {
         let request = Request::get(path).body(()).unwrap();
-        let response = service.website(request, &site.root).await;
+        let response = service.website(request, &root).await;
         assert_eq!(response.status(), 404, "{path}");
     }
     // Paths on a shared host name have no redirects.

@@ -12,6 +12,7 @@ mod maintenance;
 mod parameters;
 mod peers;
 mod pins;
+mod sites;
 mod tokens;
 
 use http::{HeaderValue, StatusCode};
@@ -28,6 +29,7 @@ use ipfs_cluster_protocol::{
         peers::{AddPeerRequest, Bandwidth, ConnectGraph, PeerInfo, RepoGc, Version},
         pin::Pin,
         selection::ListedPin,
+        site::{SetSiteRequest, SiteInfo},
         status::GlobalPinInfo,
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
     },
@@ -87,6 +89,13 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);
     DELETE "/tokens/{name}" => tokens::revoke(r).await;
         "tokenRevoke", "Delete a token", errors(&[404, 500, 503]);
+    GET "/sites" => sites::list(r).await;
+        "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
+    POST "/sites/{host}" => sites::set(r).await;
+        "siteSet", "Create a website or change its content",
+        body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 500, 503]);
+    DELETE "/sites/{host}" => sites::remove(r).await;
+        "siteRemove", "Remove a website", errors(&[400, 404, 500, 503]);
     POST "/add" => add::add(r).await;
         "add", "Upload content and pin it",
         parameters(&[PIN, UPLOAD]), upload::<AddedOutput>(), errors(&[400, 500, 503]);

@@ -1,0 +1,309 @@
+//! `site`: publishes, lists and removes websites.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use futures::TryStreamExt;
+use ipfs_cluster_ctl::client::{Consistency, EntryContent, Error};
+use ipfs_cluster_protocol::{
+    api::{
+        add::AddParams,
+        pin::PinOptions,
+        site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
+        status::TrackerStatus,
+    },
+    id::Cid,
+    pin::PinType,
+    site::target_root,
+    units::format_size,
+};
+use serde::Serialize;
+
+use super::{
+    CommandContext,
+    flags::optional_duration,
+    ignore::IgnoreRules,
+    status::{WaitGoal, progress_bar},
+    tree::{UploadTree, WalkOptions},
+};
+use crate::{
+    args::help,
+    exit::{CommandError, ExitReason},
+    output::{
+        Text, format_time,
+        table::{Align, Table, printable},
+    },
+};
+
+/// Directories into which site generators write.
+const OUTPUT_DIRECTORIES: [&str; 5] = ["dist", "build", "_site", "out", "public"];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SiteArgs {
+    /// Upload a directory, serve it under a domain, and print the URL
+    ///
+    /// The site switches after the new version has its copies. Earlier versions stay pinned.
+    Deploy(DeployArgs),
+    /// Serve pinned content under a domain
+    Set {
+        /// Serve the content under this domain, such as example.org
+        host: String,
+        /// Serve this CID, /ipfs/CID/PATH, or the content of another domain: /ipns/DOMAIN
+        target: String,
+        #[command(flatten)]
+        switch: SwitchFlags,
+    },
+    /// List the sites with their current and previous content
+    Ls,
+    /// Stop serving a domain; the content stays pinned
+    Rm {
+        /// Remove the site with this domain
+        host: String,
+    },
+}
+
+/// Arguments of `site deploy`.
+#[derive(Debug, Args)]
+pub(crate) struct DeployArgs {
+    /// Upload this directory, which contains index.html
+    directory: PathBuf,
+    /// Serve the directory under this domain, such as example.org
+    host: String,
+    /// Store this many copies; -1 for one copy on each peer, 0 for the configured default
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    replication: i32,
+    /// Include hidden files; .well-known is always included
+    #[arg(short = 'H', long)]
+    hidden: bool,
+    /// Ignore entries of directories by name, like .gitignore; can be repeated
+    #[arg(long, value_name = "RULE")]
+    ignore: Vec<String>,
+    /// Upload the files that symbolic links point to
+    #[arg(long)]
+    dereference_symlinks: bool,
+    #[command(flatten)]
+    switch: SwitchFlags,
+}
+
+/// Conditions for the switch to new content.
+#[derive(Debug, Args)]
+pub(crate) struct SwitchFlags {
+    /// Switch without checking the content and without waiting for copies
+    #[arg(short, long)]
+    force: bool,
+    /// Stop waiting for the copies after this time; 0 to wait forever
+    #[arg(long, default_value = "10m")]
+    wait_timeout: String,
+}
+
+impl SwitchFlags {
+    fn timeout(&self) -> Result<Option<Duration>, CommandError> {
+        optional_duration("parsing wait-timeout", &self.wait_timeout)
+    }
+}
+
+fn host_argument(text: &str) -> Result<String, CommandError> {
+    parse_host(text).map_err(|e| CommandError::local("parsing host", e))
+}
+
+fn unreadable(path: &Path, cause: impl std::fmt::Display) -> CommandError {
+    CommandError::local("reading site", format!("{}: {cause}", path.display()))
+}
+
+impl DeployArgs {
+    fn read_files(&self) -> Result<UploadTree, CommandError> {
+        let directory = &self.directory;
+        if !directory.is_dir() {
+            let hint = "name the directory first: `ipfs-cluster-ctl site deploy DIRECTORY HOST`";
+            return Err(unreadable(directory, "no such directory").with_hint(hint));
+        }
+        let has_index = |directory: &Path| directory.join("index.html").is_file();
+        if !self.switch.force && !has_index(directory) {
+            let below = OUTPUT_DIRECTORIES.map(|name| directory.join(name));
+            let hint = match below.iter().find(|below| has_index(below)) {
+                Some(below) => format!("deploy {}, which has an index.html", below.display()),
+                None => "build the site first, or publish a list of the files with --force".into(),
+            };
+            return Err(unreadable(directory, "index.html is missing").with_hint(hint));
+        }
+        let ignored = IgnoreRules::read(None, &self.ignore, |text| eprintln!("{text}"));
+        let walk = WalkOptions {
+            recursive: true,
+            hidden: self.hidden,
+            visible: &[".well-known"],
+            ignored: ignored.map_err(|e| CommandError::local("reading ignore rules", e))?,
+            absolute: false,
+            dereference_args: true,
+            dereference_symlinks: self.dereference_symlinks,
+            empty_dirs: true,
+            attributes: false,
+            stdin_name: String::new(),
+        };
+        let mut tree = UploadTree::default();
+        walk.add_path(directory, &mut tree)
+            .map_err(|e| unreadable(directory, e))?;
+        // Following a link without the flag could publish private files.
+        let mut entries = tree.uploads.iter();
+        if let Some(link) = entries.find(|entry| matches!(entry.content, EntryContent::Symlink(_)))
+        {
+            let error = unreadable(
+                Path::new(&link.name),
+                "gateways do not follow symbolic links",
+            );
+            return Err(error.with_hint("use --dereference-symlinks or --ignore"));
+        }
+        Ok(tree)
+    }
+}
+
+impl CommandContext {
+    pub(super) async fn site(&self, command: Option<SiteArgs>) -> Result<ExitReason, CommandError> {
+        match command {
+            None => return Ok(help(&["site"])),
+            Some(SiteArgs::Deploy(args)) => self.deploy(&args).await?,
+            Some(SiteArgs::Set {
+                host,
+                target,
+                switch,
+            }) => {
+                let host = host_argument(&host)?;
+                let upload =
+                    format!("upload the directory: `ipfs-cluster-ctl site deploy {target} {host}`");
+                let hint = Path::new(&target).is_dir().then_some(upload);
+                let invalid = |e| CommandError::local("parsing target", e).with_next_step(hint);
+                let target = parse_target(&target).map_err(invalid)?;
+                self.switch_site(&host, target, &switch).await?;
+            }
+            Some(SiteArgs::Ls) => self.print(self.client.sites().await.map(SiteTable))?,
+            Some(SiteArgs::Rm { host }) => self.client.remove_site(&host_argument(&host)?).await?,
+        }
+        Ok(ExitReason::Success)
+    }
+
+    async fn deploy(&self, args: &DeployArgs) -> Result<(), CommandError> {
+        let tree = args.read_files()?;
+        let host = host_argument(&args.host)?;
+        args.switch.timeout()?;
+        let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
+        bar.set_length(tree.bytes);
+        let params = AddParams {
+            options: PinOptions {
+                name: host.clone(),
+                replication_factor_min: args.replication,
+                replication_factor_max: args.replication,
+                ..PinOptions::default()
+            },
+            recursive: true,
+            hidden: true,
+            cid_version: 1,
+            raw_leaves: true,
+            progress: !bar.is_hidden(),
+            ..AddParams::default()
+        };
+        let mut lines = self.client.add(tree.uploads, &params).await?;
+        let mut root = None;
+        while let Some(line) = lines.try_next().await? {
+            match line.cid {
+                Some(cid) => root = Some(cid),
+                None => bar.set_position(line.bytes),
+            }
+        }
+        bar.finish_and_clear();
+        let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
+        eprintln!("uploaded {} as {root}", format_size(tree.bytes));
+        self.switch_site(&host, format!("/ipfs/{root}"), &args.switch)
+            .await
+    }
+
+    async fn switch_site(
+        &self,
+        host: &str,
+        target: String,
+        flags: &SwitchFlags,
+    ) -> Result<(), CommandError> {
+        let force = flags.force;
+        if let Some(root) = target_root(&target).filter(|_| !force) {
+            let waited = self.wait_for_copies(root, flags.timeout()?).await;
+            waited.inspect_err(|_| {
+                eprintln!("{host} is unchanged; see `ipfs-cluster-ctl pin explain {root}`")
+            })?;
+        }
+        let site = self
+            .client
+            .set_site(host, &SetSiteRequest { target, force })
+            .await?;
+        if let Some(previous) = &site.previous {
+            eprintln!("previous version: {}", printable(previous));
+        }
+        if site.url.is_none() {
+            eprintln!(
+                "warning: this peer has no gateway; set \
+                 ipfs_connector.embedded.gateway_listen_multiaddress on the peers that serve {host}"
+            );
+        }
+        self.encoding.print(&site)
+    }
+
+    /// Waits for the minimum number of copies. A pin for all peers needs those that are up.
+    async fn wait_for_copies(
+        &self,
+        cid: Cid,
+        timeout: Option<Duration>,
+    ) -> Result<(), CommandError> {
+        let pin = match self
+            .client
+            .allocation_with(cid, Consistency::Linearizable)
+            .await
+        {
+            // The peer refuses the site and names the next step.
+            Err(Error::Api { code: 404, .. }) => return Ok(()),
+            pin => pin?,
+        };
+        // Only the shards of a sharded upload have copies.
+        if pin.pin_type == PinType::Meta {
+            return Ok(());
+        }
+        let status = TrackerStatus::Pinned;
+        let limit = usize::try_from(pin.replication_factor_min).unwrap_or(0);
+        let info = self
+            .wait_for(WaitGoal { cid, status, limit }, timeout)
+            .await?;
+        let copies = info.peer_map.values().filter(|peer| peer.status == status);
+        match copies.count() {
+            1 => eprintln!("stored on 1 peer"),
+            copies => eprintln!("stored on {copies} peers"),
+        }
+        Ok(())
+    }
+}
+
+impl Text for SiteInfo {
+    fn text(&self) -> String {
+        format!("{}\n", printable(self.url.as_ref().unwrap_or(&self.host)))
+    }
+}
+
+/// Websites of the cluster.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct SiteTable(Vec<SiteInfo>);
+
+impl Text for SiteTable {
+    fn text(&self) -> String {
+        let columns = ["HOST", "TARGET", "UPDATED", "PREVIOUS"].map(|name| (name, Align::Left));
+        let mut table = Table::new(&columns);
+        for site in &self.0 {
+            let warning = if site.unpinned { " (not pinned)" } else { "" };
+            table.row([
+                printable(&site.host),
+                printable(&site.target) + warning,
+                format_time(site.updated_at.whole_seconds()),
+                printable(site.previous.as_deref().unwrap_or("-")),
+            ]);
+        }
+        table.render()
+    }
+}

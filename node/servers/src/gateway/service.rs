@@ -1,0 +1,134 @@
+//! Routes the requests of the gateway by their host, then by their path.
+
+use std::{sync::Arc, time::Duration};
+
+use http::{Request, StatusCode};
+use ipfs_cluster_ipfs::{BlockSource, IpfsNode, embedded::Embedded};
+use ipfs_cluster_protocol::api::site::{is_domain, split_name};
+
+use super::{
+    Endpoint, handle,
+    names::{Names, unknown_name},
+    pages::{PageCache, page_key},
+    redirects::RuleCache,
+    request::{self, Format, GatewayRequest},
+    subdomain::{self, HostRoute},
+    website::Website,
+};
+use crate::{
+    error::ApiError,
+    filters::{Matched, RequestBody},
+    response::Response,
+};
+
+pub(super) struct GatewayService {
+    pub(super) node: Arc<Embedded>,
+    /// Whether the gateway serves only content of the cluster.
+    pub(super) cluster_only: bool,
+    /// Host names whose subdomains contain the root CID.
+    pub(super) hosts: Vec<String>,
+    /// Maximum time until a response starts. After that, the status is 504.
+    pub(super) timeout: Duration,
+    pub(super) names: Names,
+    pub(super) pages: PageCache,
+    pub(super) rules: RuleCache,
+}
+
+impl GatewayService {
+    pub(super) async fn respond(
+        &self,
+        request: Request<RequestBody>,
+        endpoint: Result<Matched<Endpoint>, Response>,
+    ) -> Response {
+        let site = match subdomain::route_by_host(&request, &self.hosts) {
+            HostRoute::Response(response) => return response,
+            HostRoute::Root(root) => Ok(Some(Website::of_root(&root))),
+            HostRoute::Name(name) => self.names.require(&name).await.map(Some),
+            HostRoute::Path => {
+                let endpoint = endpoint.as_ref().ok().map(|found| &found.endpoint);
+                self.site_of_host(&request, endpoint).await
+            }
+        };
+        let found = match (site, endpoint) {
+            (Ok(Some(site)), _) => return self.website(request.map(drop), &site).await,
+            (Ok(None), Ok(found)) => found,
+            (Ok(None), Err(rejected)) => return rejected,
+            (Err(error), _) => return error.gateway(),
+        };
+        match found.endpoint {
+            Endpoint::Content => self.content(&request).await,
+            Endpoint::Names => {
+                let response = Box::pin(self.named_content(request.map(drop))).await;
+                response.unwrap_or_else(|error| error.gateway())
+            }
+            Endpoint::Routing(api, resource) => {
+                let gateway = subdomain::gateway_address(request.headers());
+                let rest = found.parameters.concat();
+                Box::pin(api.handle((resource, &rest), gateway, &request)).await
+            }
+        }
+    }
+
+    /// Returns the website of the host, or `None` if the path determines the response.
+    ///
+    /// A website hides `/ipfs/CID`, because foreign pages would run in its origin. Blocks, archives
+    /// and the routing API stay available, because IPFS nodes may know the peer by the same name.
+    async fn site_of_host<B>(
+        &self,
+        request: &Request<B>,
+        endpoint: Option<&Endpoint>,
+    ) -> Result<Option<Website>, ApiError> {
+        let host = subdomain::host_name(request.headers());
+        let Some(host) = host.filter(|host| is_domain(host) && !self.hosts.contains(host)) else {
+            return Ok(None);
+        };
+        let is_download =
+            |parsed: GatewayRequest| matches!(parsed.format, Format::Raw | Format::Car);
+        match endpoint {
+            Some(Endpoint::Routing(..)) => Ok(None),
+            Some(Endpoint::Content) if GatewayRequest::parse(request).is_ok_and(is_download) => {
+                Ok(None)
+            }
+            // Links with a CID must not depend on DNS.
+            Some(_) if !self.names.is_site(&host) => {
+                Ok(self.names.resolve(&host).await.ok().flatten())
+            }
+            _ => self.names.require(&host).await.map(Some),
+        }
+    }
+
+    /// Responds to `/ipns/NAME/…`.
+    async fn named_content(&self, mut request: Request<()>) -> Result<Response, ApiError> {
+        if let Some(response) = request::respond_without_content(&request) {
+            return Ok(response);
+        }
+        let uri = request.uri().clone();
+        let (name, path) = split_name(uri.path()).ok_or_else(|| unknown_name(uri.path()))?;
+        let site = self.names.require(&name.to_ascii_lowercase()).await?;
+        *request.uri_mut() = site.uri(path, uri.query())?;
+        let response = self.content(&request).await;
+        Ok(site.finish(response, &format!("/ipns/{name}")))
+    }
+
+    /// Returns the blocks that clients may read.
+    pub(super) fn source(&self) -> Arc<dyn BlockSource> {
+        match self.cluster_only {
+            true => self.node.cluster_blocks(),
+            false => self.node.block_source(),
+        }
+    }
+
+    /// Responds to `/ipfs/CID/…`.
+    pub(super) async fn content<B>(&self, request: &Request<B>) -> Response {
+        let (key, removals) = (page_key(request), self.node.removed_blocks());
+        if let Some(page) = key.as_ref().and_then(|key| self.pages.get(key, removals)) {
+            return page.response(request.headers());
+        }
+        // Without the box, each request for a cached page would move this large future.
+        let response = Box::pin(handle(&self.node, &self.source(), request)).await;
+        match key.filter(|_| response.status() == StatusCode::OK) {
+            Some(key) => self.pages.keep(key, removals, response).await,
+            None => response,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Serves a directory under its own host name.
+//!
+//! For a path that the directory lacks, the gateway tries the previous version of the website, the
+//! rules in `_redirects`, and an error page, in this order.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
+use ipfs_cluster_protocol::id::Cid;
+
+use super::{
+    handle, redirects,
+    request::{Format, GatewayRequest},
+    service::GatewayService,
+};
+use crate::{
+    error::ApiError,
+    response::{self, Response},
+};
+
+/// Pages for missing paths: the name that Kubo uses, and the name that site generators use.
+const ERROR_PAGES: [&str; 2] = ["/ipfs-404.html", "/404.html"];
+
+/// Content of a host.
+#[derive(Debug)]
+pub(super) struct Website {
+    /// `/ipfs/CID` or `/ipfs/CID/PATH`, with escapes.
+    pub(super) base: String,
+    /// Time for which clients may keep responses. `None` if the content never changes.
+    pub(super) max_age: Option<Duration>,
+    /// Base before a recent change.
+    pub(super) previous: Option<String>,
+}
+
+fn join(base: &str, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
+    let target = match query {
+        Some(query) => [base, path, "?", query].concat(),
+        None => [base, path].concat(),
+    };
+    Uri::try_from(target).map_err(ApiError::bad_request)
+}
+
+impl Website {
+    pub(super) fn of_root(root: &Cid) -> Self {
+        Self {
+            base: format!("/ipfs/{root}"),
+            max_age: None,
+            previous: None,
+        }
+    }
+
+    /// Returns the address of a path in the path gateway.
+    pub(super) fn uri(&self, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
+        join(&self.base, path, query)
+    }
+
+    /// Converts a response of the path gateway for a client that finds the website at `prefix`.
+    pub(super) fn finish(&self, mut response: Response, prefix: &str) -> Response {
+        let is_error = response.status().as_u16() >= 400;
+        let headers = response.headers_mut();
+        for name in [header::LOCATION, header::CONTENT_LOCATION] {
+            let location = headers.get(&name).and_then(|value| value.to_str().ok());
+            let below = location.and_then(|location| location.strip_prefix(&self.base));
+            let moved = below.map(|below| on_same_host(&format!("{prefix}{below}")));
+            if let Some(Ok(moved)) = moved.map(HeaderValue::try_from) {
+                headers.insert(name, moved);
+            }
+        }
+        // Without the header, browsers would keep a permanent redirect after the next deployment.
+        let cache = self.max_age.map(|max_age| match is_error {
+            true => "no-cache".to_owned(),
+            false => format!("public, max-age={}", max_age.as_secs()),
+        });
+        if let Some(Ok(cache)) = cache.map(HeaderValue::try_from) {
+            headers.insert(header::CACHE_CONTROL, cache);
+        }
+        response
+    }
+}
+
+/// Removes further slashes from the start of a path, because browsers would read a host name there.
+pub(super) fn on_same_host(path: &str) -> String {
+    format!("/{}", path.trim_start_matches(['/', '\\']))
+}
+
+/// Returns whether a page requests one of its scripts, styles or images.
+fn is_part_of_page(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
+    let is_from_browser =
+        headers.contains_key(header::REFERER) || headers.contains_key("sec-fetch-dest");
+    is_from_browser && !accept.is_some_and(|accept| accept.contains("text/html"))
+}
+
+impl GatewayService {
+    /// Responds to a request to the host of a website.
+    pub(super) async fn website(&self, mut request: Request<()>, site: &Website) -> Response {
+        let uri = request.uri().clone();
+        *request.uri_mut() = match site.uri(uri.path(), uri.query()) {
+            Ok(uri) => uri,
+            Err(error) => return error.gateway(),
+        };
+        let mut response = self.content(&request).await;
+        let is_page = |parsed: GatewayRequest| parsed.format == Format::UnixFs;
+        if response.status() == StatusCode::NOT_FOUND
+            && GatewayRequest::parse(&request).is_ok_and(is_page)
+        {
+            response = match Box::pin(self.substitute(request, &uri, site)).await {
+                Ok(substitute) => substitute.unwrap_or(response),
+                Err(error) => error.gateway(),
+            };
+        }
+        site.finish(response, "")
+    }
+
+    /// Returns the response to a path that a website lacks.
+    async fn substitute(
+        &self,
+        mut request: Request<()>,
+        uri: &Uri,
+        site: &Website,
+    ) -> Result<Option<Response>, ApiError> {
+        // Pages that were loaded before a deployment refer to files with the hashes of their version.
+        if let Some(previous) = &site.previous
+            && is_part_of_page(request.headers())
+        {
+            *request.uri_mut() = join(previous, uri.path(), uri.query())?;
+            // A search in the network for a version without a pin would delay the response.
+            let old = handle(&self.node, &self.node.cluster_blocks(), &request).await;
+            if old.status().is_success() || old.status() == StatusCode::NOT_MODIFIED {
+                return Ok(Some(old));
+            }
+        }
+        let rule = self
+            .rules
+            .find(&self.source(), &site.base, uri.path())
+            .await;
+        let Some((status, to)) = rule.map_err(ApiError::internal)? else {
+            for path in ERROR_PAGES {
+                let page = self.error_page(site, path, StatusCode::NOT_FOUND).await?;
+                if page.is_some() {
+                    return Ok(page);
+                }
+            }
+            return Ok(None);
+        };
+        if status.is_redirection() {
+            let to = redirects::with_query(&to, uri.query().unwrap_or_default());
+            return Ok(Some(response::redirect(status, &to)));
+        }
+        if status != StatusCode::OK {
+            return self.error_page(site, &to, status).await;
+        }
+        *request.uri_mut() = site.uri(&to, None)?;
+        Ok(Some(self.content(&request).await))
+    }
+
+    /// Returns a whole file with the status of an error, or `None` if the file is missing.
+    async fn error_page(
+        &self,
+        site: &Website,
+        path: &str,
+        status: StatusCode,
+    ) -> Result<Option<Response>, ApiError> {
+        let mut request = Request::new(());
+        *request.uri_mut() = site.uri(path, None)?;
+        let mut page = self.content(&request).await;
+        if page.status() != StatusCode::OK {
+            return Ok(None);
+        }
+        *page.status_mut() = status;
+        page.headers_mut().remove(header::ETAG);
+        Ok(Some(page))
+    }
+}
