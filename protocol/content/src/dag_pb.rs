@@ -70,19 +70,28 @@ impl DagPbNode {
 
     /// Decodes a node. Old programs write the data before the links.
     pub fn decode(bytes: &[u8]) -> Result<Self, DagPbError> {
-        let mut node = Self::default();
+        let (links, data) = Self::decode_parts(bytes)?;
+        let data = data.map(<[u8]>::to_vec);
+        Ok(Self { links, data })
+    }
+
+    /// Returns the links and the data of a node without copying the data.
+    pub(super) fn decode_parts(
+        bytes: &[u8],
+    ) -> Result<(Vec<DagPbLink>, Option<&[u8]>), DagPbError> {
+        let (mut links, mut data) = (Vec::new(), None);
         let mut reader = ProtobufReader(bytes);
         while let Some((field, value)) = reader.field()? {
             match (field, value) {
-                (1, Value::Bytes(data)) if node.data.is_none() => node.data = Some(data.to_vec()),
-                (2, Value::Bytes(_)) if node.links.len() >= BLOCK_LINKS_MAX => {
+                (1, Value::Bytes(bytes)) if data.is_none() => data = Some(bytes),
+                (2, Value::Bytes(_)) if links.len() >= BLOCK_LINKS_MAX => {
                     return Err(DagPbError::TooManyLinks);
                 }
-                (2, Value::Bytes(link)) => node.links.push(decode_link(link)?),
+                (2, Value::Bytes(link)) => links.push(decode_link(link)?),
                 _ => return Err(DagPbError::Field(field)),
             }
         }
-        Ok(node)
+        Ok((links, data))
     }
 
     /// Decodes the UnixFS data of the node.

@@ -11,7 +11,7 @@ use ipfs_cluster_core::id::Cid;
 use super::{
     DAG_PB, RAW,
     dag_pb::{DagPbError, DagPbNode},
-    unixfs::{UnixFsError, UnixFsType},
+    unixfs::{UnixFs, UnixFsError, UnixFsType},
 };
 
 /// Maximum depth of the DAG of a file.
@@ -117,20 +117,20 @@ impl FileReader {
             DAG_PB => {}
             _ => return Err(ReadError::NotAFile(cid)),
         }
-        let node = DagPbNode::decode(&block)?;
-        let fs = node.unixfs()?;
+        let (links, message) = DagPbNode::decode_parts(&block)?;
+        let (fs, data) = UnixFs::decode_parts(message.ok_or(UnixFsError::Missing)?)?;
         match fs.kind {
             UnixFsType::File | UnixFsType::Raw => {}
             UnixFsType::Directory | UnixFsType::HamtShard => return Err(ReadError::Directory),
             UnixFsType::Symlink => return Err(ReadError::Symlink),
             UnixFsType::Metadata => return Err(ReadError::NotAFile(cid)),
         }
-        let data = self.requested_part(fs.data.unwrap_or_default().into());
+        let data = self.requested_part(block.slice_ref(data.unwrap_or_default()));
         // Sizes that do not match the links are ignored.
-        let has_sizes = fs.block_sizes.len() == node.links.len();
+        let has_sizes = fs.block_sizes.len() == links.len();
         let sizes = fs.block_sizes.into_iter().filter(|_| has_sizes);
         let sizes = sizes.chain(std::iter::repeat(0));
-        let parts = node.links.iter().zip(sizes);
+        let parts = links.iter().zip(sizes);
         let parts = parts.map(|(link, size)| FilePart {
             cid: link.cid,
             size,

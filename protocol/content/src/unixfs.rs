@@ -135,13 +135,20 @@ impl UnixFs {
 
     /// Decodes UnixFS data. Skips unknown fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, UnixFsError> {
-        let mut kind = None;
+        let (node, data) = Self::decode_parts(bytes)?;
+        let data = data.map(<[u8]>::to_vec);
+        Ok(Self { data, ..node })
+    }
+
+    /// Returns the data separately, without copying it.
+    pub(super) fn decode_parts(bytes: &[u8]) -> Result<(Self, Option<&[u8]>), UnixFsError> {
+        let (mut kind, mut data) = (None, None);
         let mut out = Self::new(UnixFsType::Raw);
         let mut reader = ProtobufReader(bytes);
         while let Some((field, value)) = reader.field()? {
             match (field, value) {
                 (1, Value::Number(n)) => kind = Some(n),
-                (2, Value::Bytes(data)) => out.data = Some(data.to_vec()),
+                (2, Value::Bytes(bytes)) => data = Some(bytes),
                 (3, Value::Number(n)) => out.file_size = Some(n),
                 (4, Value::Number(n)) => out.block_sizes.push(n),
                 (4, Value::Bytes(packed)) => {
@@ -170,7 +177,7 @@ impl UnixFs {
             Some(5) => UnixFsType::HamtShard,
             other => return Err(UnixFsError::Kind(other)),
         };
-        Ok(out)
+        Ok((out, data))
     }
 }
 
