@@ -84,7 +84,7 @@ fn redirect(https: Https) -> BoxedFilter<(Response,)> {
         let is_plain = scheme.is_none_or(|scheme| scheme == "http");
         ready(is_plain.then_some(()).ok_or_else(reject::not_found))
     });
-    let origin = header::header("host").and_then(move |host: Authority| {
+    let origin = header("host").and_then(move |host: Authority| {
         ready(secure_origin(&https, &host).ok_or_else(reject::not_found))
     });
     let respond = |(), origin: String, path: FullPath, query: Option<String>| {

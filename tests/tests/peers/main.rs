@@ -63,6 +63,7 @@ const TESTS: &[(&str, &str, fn())] = &[
         console::peers,
     ),
     ("console_requires_login", BROWSER, console::login),
+    ("console_deploys_sites", BROWSER, console::sites),
     (
         "js_ipfs_exchanges_blocks_with_embedded_node",
         JS_IPFS,

@@ -74,17 +74,16 @@ impl Cluster {
         let (pin, members, paused_until) = self.read_state(read).await?;
         let now = wall_clock();
         let is_holder = |member: &Member| pin.as_ref().is_some_and(|pin| is_holder(pin, member));
-        let (holding, others): (Vec<Member>, Vec<Member>) =
-            members.iter().cloned().partition(is_holder);
+        let (holding, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_holder);
         let size = pin.as_ref().map_or(0, |pin| pin.spec.size);
         let candidates = self.candidates_of(&others, size).await?;
         let (mut holders, mut peers, mut discovery) = (Vec::new(), Vec::new(), None);
         let mut browsers = None;
         if let Some(pin) = &pin {
             let found = self.discovery(pin, &holding, deadline);
-            let (attempts, found) =
-                tokio::join!(self.attempts(pin, holding.clone(), deadline), found);
-            (discovery, browsers) = (Some(found.0), found.1);
+            let attempts = self.attempts(pin, holding.clone(), deadline);
+            let (attempts, (found, access)) = tokio::join!(attempts, found);
+            (discovery, browsers) = (Some(found), access);
             for (member, attempts) in attempts {
                 let (facts, peer) = self.explain_holder(pin, &member, attempts, now);
                 holders.push(facts);
