@@ -4,7 +4,7 @@ use std::future::ready;
 
 use http::{StatusCode, uri::Authority};
 use ipfs_cluster_control::{
-    cluster::{Cluster, GatewayPort},
+    cluster::{Cluster, sites::GatewayPort},
     https::{CHALLENGE_PATH, Https},
 };
 use ipfs_cluster_protocol::api::site::is_domain;

@@ -92,22 +92,11 @@ pub(super) async fn start(
     let proxy = serve_proxy(config, access.clone(), env, cluster, ipfs, &metrics).await?;
     let embedded = serve_embedded_ipfs(config, access, env, cluster, ipfs, &metrics);
     let (gateway, ipfs_rpc) = embedded.await?;
-    let metrics = if config.metrics.enable_stats {
-        let (listen, tls) = (
-            &config.metrics.prometheus_endpoint,
-            cluster.https().server(),
-        );
-        let server = api::serve_metrics(listen, tls, env, &metrics).await?;
-        tracing::info!(addresses = ?server.addresses(), "metrics server listens");
-        Some(server)
-    } else {
-        None
-    };
     let servers = Servers {
         rest,
         pinning,
         proxy,
-        metrics,
+        metrics: serve_metrics(config, env, cluster, &metrics).await?,
         health: serve_health(config, env, cluster).await?,
         gateway,
         ipfs_rpc,
@@ -115,6 +104,21 @@ pub(super) async fn start(
     };
     warn_about_open_listeners(config, &servers);
     Ok(servers)
+}
+
+async fn serve_metrics(
+    config: &Config,
+    env: &Env,
+    cluster: &Cluster,
+    metrics: &Metrics,
+) -> Result<Option<Server>, StartError> {
+    if !config.metrics.enable_stats {
+        return Ok(None);
+    }
+    let listen = &config.metrics.prometheus_endpoint;
+    let server = api::serve_metrics(listen, cluster.https().server(), env, metrics).await?;
+    tracing::info!(addresses = ?server.addresses(), "metrics server listens");
+    Ok(Some(server))
 }
 
 async fn serve_health(

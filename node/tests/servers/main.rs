@@ -105,7 +105,7 @@ impl Peer {
         };
         init(dir.path(), &*env.disk, &variables, &options).unwrap();
         let loaded = config::load(dir.path(), &*env.disk, &variables).unwrap();
-        let running = peer::start(loaded.config, env, StartOptions::default());
+        let running = Box::pin(peer::start(loaded.config, env, StartOptions::default()));
         let running = running.await.unwrap();
         timeout(TIMEOUT, running.wait_until_ready()).await.unwrap();
         let addresses = running.addresses();

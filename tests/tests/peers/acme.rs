@@ -214,7 +214,7 @@ pub(crate) fn sites() {
         cluster.restart(2).await;
         assert!(shared_certificate(&mut cluster, &pebble, SITE, &[]).await == issued);
 
-        // Alone, it has the certificate from its file.
+        // Without a quorum, the peer serves the certificate in its file.
         cluster.peers.iter_mut().for_each(Peer::kill);
         cluster.restart(2).await;
         assert!(shared_certificate(&mut cluster, &pebble, SITE, &[]).await == issued);

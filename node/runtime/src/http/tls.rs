@@ -85,7 +85,7 @@ impl TlsServer {
         }
     }
 
-    /// Also offers HTTP/2.
+    /// Offers HTTP/2 in addition to HTTP/1.1.
     #[must_use]
     pub fn with_http2(mut self) -> Self {
         let versions = [ALPN_HTTP2].into_iter().chain(ALPN_HTTP1);

@@ -31,10 +31,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ipfs_cluster_control::{
-    cluster::{Cluster, sites::GatewayPort},
-    config::EmbeddedIpfs,
-};
+use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs};
 use ipfs_cluster_ipfs::{BlockSource, IpfsError, IpfsStream, embedded::Embedded, export, read};
 use ipfs_cluster_protocol::{
     api::{
