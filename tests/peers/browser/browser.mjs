@@ -6,7 +6,7 @@ import axe from 'axe-core'
 import { chromium } from 'playwright-core'
 
 /** Time limit for a condition on a busy machine, in milliseconds. */
-const LIMIT = 60_000
+export const LIMIT = 60_000
 const PROGRAMS = ['chromium', 'chromium-browser', 'google-chrome']
 /** Prevents connections to servers of the vendor. */
 const OFFLINE = ['--disable-background-networking', '--disable-component-update', '--disable-quic', '--disable-sync']
@@ -25,6 +25,7 @@ function findChromium() {
 }
 
 export const launch = (args = []) => chromium.launch({ executablePath: findChromium(), args: [...OFFLINE, ...args] })
+export const launchWithProfile = (dir, args) => chromium.launchPersistentContext(dir, { executablePath: findChromium(), args: [...OFFLINE, ...args] })
 
 /** Opens a page that collects its errors in `page.errors`. A failed request is no error of the page. */
 export async function open(browser, url, options = {}) {

@@ -58,10 +58,10 @@ pub(crate) async fn deploy(peer: &Peer, files: &[(&str, &str)]) -> String {
         .to_owned()
 }
 
-/// Requests `HOST/PATH` as a reverse proxy does.
+/// Requests `HOST/PATH` from the gateway of a peer.
 pub(crate) async fn visit(peer: &Peer, url: &str, headers: &str) -> Response {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    let headers = format!("X-Forwarded-Host: {host}\r\n{headers}");
+    let headers = format!("Host: {host}\r\n{headers}");
     http::send(peer.gateway_port(), "GET", path, &headers, b"")
         .await
         .unwrap()

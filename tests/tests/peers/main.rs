@@ -18,6 +18,7 @@ mod libkubo;
 mod pebble;
 mod public_network;
 mod unixfs_importer;
+mod website;
 
 use std::{
     path::{Path, PathBuf},
@@ -64,6 +65,11 @@ const TESTS: &[(&str, &str, fn())] = &[
     ),
     ("console_requires_login", BROWSER, console::login),
     ("console_deploys_sites", BROWSER, console::sites),
+    (
+        "website_survives_deployment_and_failures",
+        BROWSER,
+        website::survive_deployment_and_failures,
+    ),
     (
         "js_ipfs_exchanges_blocks_with_embedded_node",
         JS_IPFS,
