@@ -24,6 +24,12 @@ try {
   const page = await open(browser, origin, { ignoreHTTPSErrors: true })
   const requests = []
   page.on('request', (request) => requests.push(request.url()))
+  const session = await page.context().newCDPSession(page)
+  const protocols = new Set()
+  session.on('Network.responseReceived', ({ type, response }) => {
+    if (type === 'Fetch' && response.url.includes('format=raw')) protocols.add(response.protocol)
+  })
+  await session.send('Network.enable')
   await page.addScriptTag({ path: bundle })
   await page.evaluate(async (router) => {
     const options = { gateways: [], routers: [router], allowLocal: true, libp2pConfig: { peerDiscovery: [] } }
@@ -39,7 +45,7 @@ try {
     assert.deepEqual(Buffer.from(digest), createHash('sha256').update(readFileSync(join(dir, name))).digest(), name)
   }
   const toPeers = requests.filter((url) => !url.startsWith(origin))
-  assert(toPeers.some((url) => url.includes('format=raw')))
+  assert.deepEqual([...protocols], ['h2'])
   assert.deepEqual(toPeers.filter((url) => !url.startsWith('https://localhost:')), [])
   console.log('1 passed, 0 failed')
 } finally {

@@ -98,7 +98,7 @@ fn all_servers_use_tls_on_marked_addresses() {
 
         // The certificate does not protect the plain address from DNS rebinding.
         for (host, status) in [("rebound.example.org", 403), (DOMAIN, 200)] {
-            let browser = format!("Host: {host}\r\nUser-Agent: Mozilla/5.0\r\n");
+            let browser = format!("Host: {host}\r\nAccept-Language: en\r\n");
             let response = http::send(peer.rest_port(), "GET", "/version", &browser, b"").await;
             assert_eq!(response.unwrap().status, status, "{host}");
         }

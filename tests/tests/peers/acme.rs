@@ -193,7 +193,8 @@ pub(crate) fn sites() {
         let issued = shared_certificate(&mut cluster, &pebble, SITE, &[]).await;
         let (peer, host) = (&cluster.peers[2], format!("Host: {SITE}\r\n"));
         let origin = format!("https://{SITE}:{}", https_port(peer));
-        peer.wait_for_ctl(&["site", "ls"], &origin).await;
+        peer.wait_for_ctl(&["--enc", "json", "site", "ls"], &origin)
+            .await;
         let plain = http::send(peer.gateway_port(), "GET", "/a%20b?c", &host, b"")
             .await
             .unwrap();

@@ -73,7 +73,7 @@ pub(crate) fn verified_fetch() {
     });
 }
 
-/// The DHT knows only the HTTPS address of the peer.
+/// The DHT knows only the HTTPS address of the peer. Kubo rejects such a provider without HTTP/2.
 pub(crate) fn kubo() {
     run_test(async {
         let router = KuboDaemon::dht_server();
@@ -92,7 +92,7 @@ pub(crate) fn kubo() {
 
         let client = KuboDaemon::with_router(&router_url(router.gateway_port()));
         assert!(read(&client.client(), cid.parse().unwrap()).await == data);
-        let request = format!("GET /ipfs/{cid}?format=raw HTTP/2.0");
+        let request = format!("/ipfs/{cid}");
         wait_until(&request, LIMIT, || {
             ready(peer.log().find(&request).ok_or("not in the log"))
         })

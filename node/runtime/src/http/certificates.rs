@@ -325,16 +325,18 @@ mod tests {
             .await
             .unwrap();
         let certificates = Certificates::new(Some(files.clone()), None);
+        let served = || certificates.select("localhost").unwrap().key.cert.clone();
+        let first = served();
 
         fs::copy(tls_fixture("node.crt"), &chain).unwrap();
         files.reload().await;
         assert!(files.error().unwrap().to_string().contains("server.key"));
-        assert!(!certificates.is_valid_for("127.0.0.1"));
+        assert!(served() == first);
 
         fs::copy(tls_fixture("node.key"), &key).unwrap();
         files.reload().await;
         assert!(files.error().is_none());
-        assert!(certificates.is_valid_for("127.0.0.1"));
+        assert!(served() == parse("node.crt", "node.key").unwrap().key.cert);
     }
 
     #[tokio::test]
