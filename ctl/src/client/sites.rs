@@ -1,4 +1,4 @@
-//! Websites.
+//! Lists, sets and removes websites.
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
