@@ -129,6 +129,7 @@ fn site_has_pages_rules_aliases_and_cache_headers() {
             ("example.test/my%20docs?x", 301, "/my%20docs/?x"),
             ("example.test/old?b=2", 302, "/?a=1&b=2"),
             ("example.test/app/settings", 200, "first"),
+            ("example.test/?format=print", 200, "first"),
             ("example.test/lost", 404, ""),
             ("example.test/.env", 404, "sorry"),
             ("example.test/.well-known/security.txt", 200, "contact"),

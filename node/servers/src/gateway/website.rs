@@ -100,6 +100,14 @@ impl GatewayService {
             Err(error) => return error.gateway(),
         };
         let mut response = self.content(&request).await;
+        // A website can have its own use for parameters such as `format=webp`.
+        if response.status() == StatusCode::BAD_REQUEST
+            && site.max_age.is_some()
+            && let Ok(without_query) = site.uri(uri.path(), None)
+        {
+            *request.uri_mut() = without_query;
+            response = self.content(&request).await;
+        }
         let is_page = |parsed: GatewayRequest| parsed.format == Format::UnixFs;
         if response.status() == StatusCode::NOT_FOUND
             && GatewayRequest::parse(&request).is_ok_and(is_page)
