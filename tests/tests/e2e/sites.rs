@@ -236,7 +236,6 @@ fn site_survives_lost_quorum_crash_and_recovery() {
             .unwrap();
         assert!(recovered.status.success(), "{recovered:?}");
         cluster.restart(0).await;
-        // The recovery has removed the log, so the new peer receives a snapshot.
         let new = cluster.add().await;
         until_shown(&cluster.peers[new], "example.test/", "first").await;
     });

@@ -101,6 +101,10 @@ fn opens_whole(commit: &str) {
         for peer in &peers {
             check(peer, &expected).await;
         }
+        // The old files have no table for sites, and a lower feature level.
+        let set = ["site", "set", "--force", "a.test", "bafkqaaa"];
+        peers[0].wait_for_ctl(&set, "a.test").await;
+        peers[1].wait_for_ctl(&["site", "ls"], "a.test").await;
     });
 }
 

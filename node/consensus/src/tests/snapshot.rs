@@ -75,3 +75,20 @@ async fn interrupted_snapshot_transfer_resumes_without_full_resend() {
         "{written} of {whole}"
     );
 }
+
+#[tokio::test]
+async fn snapshot_publishes_its_sites() {
+    let cluster = TestCluster::new();
+    let mut peers = cluster.start(3).await;
+    let (n, _) = stop_a_follower(&mut peers).await;
+    let leader = leader(&peers);
+    let (host, target) = ("a.test".to_owned(), Some("/ipfs/bafkqaaa".to_owned()));
+    let set = propose(leader, Command::SetSite { host, target }).await;
+    let last = set.unwrap().index;
+    leader.running().unwrap().purge_log(last.0).await.unwrap();
+
+    let back = cluster.open(n).await;
+    let mut sites = back.sites();
+    let received = timeout(TIMEOUT, sites.wait_for(|sites| !sites.is_empty())).await;
+    assert_eq!(*received.unwrap().unwrap(), *leader.sites().borrow());
+}
