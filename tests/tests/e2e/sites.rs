@@ -129,6 +129,7 @@ fn site_has_pages_rules_aliases_and_cache_headers() {
             ("example.test/my%20docs?x", 301, "/my%20docs/?x"),
             ("example.test/old?b=2", 302, "/?a=1&b=2"),
             ("example.test/app/settings", 200, "first"),
+            ("example.test/?format=print", 200, "first"),
             ("example.test/lost", 404, ""),
             ("example.test/.env", 404, "sorry"),
             ("example.test/.well-known/security.txt", 200, "contact"),
@@ -235,7 +236,6 @@ fn site_survives_lost_quorum_crash_and_recovery() {
             .unwrap();
         assert!(recovered.status.success(), "{recovered:?}");
         cluster.restart(0).await;
-        // The recovery has removed the log, so the new peer receives a snapshot.
         let new = cluster.add().await;
         until_shown(&cluster.peers[new], "example.test/", "first").await;
     });
