@@ -90,6 +90,7 @@ impl Peer {
             ("CLUSTER_EMBEDDED_RPCLISTENMULTIADDRESS", any_port),
             ("CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS", any_port),
             ("CLUSTER_EMBEDDED_GATEWAYTIMEOUT", "2s"),
+            ("CLUSTER_EMBEDDED_GATEWAY_NODNSLINK", "true"),
             ("CLUSTER_EMBEDDED_PINTIMEOUT", "5s"),
         ];
         let variables = variables.iter().chain(further);
@@ -104,7 +105,7 @@ impl Peer {
         };
         init(dir.path(), &*env.disk, &variables, &options).unwrap();
         let loaded = config::load(dir.path(), &*env.disk, &variables).unwrap();
-        let running = peer::start(loaded.config, env, StartOptions::default());
+        let running = Box::pin(peer::start(loaded.config, env, StartOptions::default()));
         let running = running.await.unwrap();
         timeout(TIMEOUT, running.wait_until_ready()).await.unwrap();
         let addresses = running.addresses();
@@ -142,7 +143,7 @@ impl Client {
 
     fn port(&self) -> u16 {
         match self.0.addr() {
-            Addr::Tcp(_, port) => *port,
+            Addr::Tcp(_, port) | Addr::Tls(_, port) => *port,
             Addr::Unix(_) => panic!("expected TCP address"),
         }
     }

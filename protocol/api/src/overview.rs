@@ -367,6 +367,10 @@ pub enum ProblemCode {
     ClockOff,
     /// The last attempt to pin content failed.
     PinsFailing,
+    /// The content of a website is not pinned.
+    SiteUnpinned,
+    /// A TLS certificate of a peer is missing, invalid or about to expire.
+    Certificate,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -374,7 +378,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -388,6 +392,8 @@ impl ProblemCode {
         Self::RepairPaused,
         Self::ClockOff,
         Self::PinsFailing,
+        Self::SiteUnpinned,
+        Self::Certificate,
     ];
 
     /// Returns the name in the API.
@@ -407,6 +413,8 @@ impl ProblemCode {
             Self::RepairPaused => "repair_paused",
             Self::ClockOff => "clock_off",
             Self::PinsFailing => "pins_failing",
+            Self::SiteUnpinned => "site_unpinned",
+            Self::Certificate => "certificate",
             Self::Unknown => "unknown",
         }
     }

@@ -6,10 +6,12 @@ import axe from 'axe-core'
 import { chromium } from 'playwright-core'
 
 /** Time limit for a condition on a busy machine, in milliseconds. */
-const LIMIT = 60_000
+export const LIMIT = 60_000
 const PROGRAMS = ['chromium', 'chromium-browser', 'google-chrome']
 /** Prevents connections to servers of the vendor. */
 const OFFLINE = ['--disable-background-networking', '--disable-component-update', '--disable-quic', '--disable-sync']
+/** Fails all connections to other machines, without a DNS lookup. */
+export const ONLY_LOCALHOST = '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice']
 
 /** Returns the path of Chromium. */
@@ -22,7 +24,8 @@ function findChromium() {
   return found
 }
 
-export const launch = () => chromium.launch({ executablePath: findChromium(), args: OFFLINE })
+export const launch = (args = []) => chromium.launch({ executablePath: findChromium(), args: [...OFFLINE, ...args] })
+export const launchWithProfile = (dir, args) => chromium.launchPersistentContext(dir, { executablePath: findChromium(), args: [...OFFLINE, ...args] })
 
 /** Opens a page that collects its errors in `page.errors`. A failed request is no error of the page. */
 export async function open(browser, url, options = {}) {
@@ -38,13 +41,13 @@ export async function open(browser, url, options = {}) {
   return page
 }
 
-/** Drops files and directories on the middle of the page, as a file manager does. */
-export async function drop(page, files) {
+/** Drops files and directories on the middle of an element or of the page, as a file manager does. */
+export async function drop(page, files, element) {
   const session = await page.context().newCDPSession(page)
-  const { width, height } = page.viewportSize()
+  const { x = 0, y = 0, width, height } = await element?.boundingBox() ?? page.viewportSize()
   const data = { items: [], files, dragOperationsMask: 1 }
   for (const type of ['dragEnter', 'dragOver', 'drop']) {
-    await session.send('Input.dispatchDragEvent', { type, x: width / 2, y: height / 2, data })
+    await session.send('Input.dispatchDragEvent', { type, x: x + width / 2, y: y + height / 2, data })
   }
   await session.detach()
 }

@@ -31,6 +31,7 @@ mod repo;
 mod request_lists;
 pub mod rpc;
 pub mod selection;
+pub mod sites;
 mod stalls;
 mod status;
 mod tokens;
@@ -56,11 +57,12 @@ use ipfs_cluster_protocol::{
     state::{StateRead, StoreError},
     units::format_count,
 };
-use ipfs_cluster_runtime::net::Net;
+use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
 
 use self::{forward::Forwarder, leader::Leader};
 use crate::{
+    https::Https,
     monitor::Monitor,
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
@@ -111,6 +113,7 @@ pub struct ClusterParts {
     pub tracker: Tracker,
     pub repair: watch::Receiver<RepairReport>,
     pub leader: Leader,
+    pub https: Https,
 }
 
 /// Operations on the cluster. Cheap to clone.
@@ -131,6 +134,7 @@ struct Inner {
     replica_counts: replicas::ReplicaCounting,
     observer: overview::Observer,
     pending_checks: stalls::PendingChecks,
+    site_status: sites::SiteStatus,
 }
 
 impl Deref for Inner {
@@ -153,6 +157,7 @@ impl Cluster {
             replica_counts: replicas::ReplicaCounting::default(),
             observer: overview::Observer::default(),
             pending_checks: stalls::PendingChecks::default(),
+            site_status: sites::SiteStatus::default(),
             parts,
         }))
     }
@@ -167,6 +172,16 @@ impl Cluster {
     #[must_use]
     pub fn status_tables(&self) -> &StatusTables {
         &self.0.tables
+    }
+
+    /// Returns the certificates of this peer.
+    #[must_use]
+    pub fn https(&self) -> &Https {
+        &self.0.https
+    }
+
+    pub(crate) fn member_watch(&self) -> MemberWatch {
+        self.0.consensus.members()
     }
 
     pub(crate) fn leader(&self) -> &Leader {

@@ -7,7 +7,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use ipfs_cluster_consensus::events::{EventLog, ProblemEvent};
 use ipfs_cluster_protocol::{
@@ -22,7 +27,9 @@ use ipfs_cluster_protocol::{
 };
 
 use super::ClusterError;
-use crate::{monitor::CLOCK_OFFSET_MAX_MS, status::replicas::ReplicaCounts};
+use crate::{
+    https::CertificateProblem, monitor::CLOCK_OFFSET_MAX_MS, status::replicas::ReplicaCounts,
+};
 
 /// Free space in bytes below which a disk is full.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -53,6 +60,8 @@ pub(super) struct Situation {
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.
     pub(super) paused_until: Option<Timestamp>,
+    /// Hosts of the websites whose content has no pin.
+    pub(super) unpinned_sites: Arc<BTreeSet<String>>,
 }
 
 /// State of a member.
@@ -67,6 +76,7 @@ pub(super) struct MemberSituation {
     /// End of a cordon during which the repair waits for the member.
     pub(super) awaited_until: Option<Timestamp>,
     pub(super) ipfs_error: Option<String>,
+    pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
     pub(super) free_bytes: Option<u64>,
@@ -158,8 +168,10 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     detector.check_quorum();
     for member in &situation.members {
         detector.check_member(member);
+        detector.check_certificate(member);
     }
     detector.check_pins();
+    detector.check_sites();
     detector.check_repair();
     let mut found = detector.found;
     found.sort_by_key(|problem| (Reverse(problem.severity), key(problem)));
@@ -241,6 +253,21 @@ impl Detector<'_> {
             let texts = Texts::new(message, hint);
             self.add_general(ProblemCode::Fenced, Severity::Critical, texts);
         }
+    }
+
+    fn check_sites(&mut self) {
+        let hosts = &self.situation.unpinned_sites;
+        let Some(first) = hosts.first() else {
+            return;
+        };
+        let sites = match hosts.len() {
+            1 => format!("site {first}"),
+            n => format!("{n} sites, such as {first},"),
+        };
+        let message = format!("the content of {sites} is not pinned, so peers may delete it");
+        let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
+        let texts = Texts::new(message, hint);
+        self.add_general(ProblemCode::SiteUnpinned, Severity::Warning, texts);
     }
 
     fn check_quorum(&mut self) {
@@ -330,6 +357,14 @@ impl Detector<'_> {
             let code = ProblemCode::ClockOff;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, texts);
+        }
+    }
+
+    fn check_certificate(&mut self, member: &MemberSituation) {
+        if let Some(CertificateProblem { message, hint }) = &member.certificate {
+            let (code, peer) = (ProblemCode::Certificate, member.peer.as_ref());
+            let texts = Texts::new(format!("{}: {message}", member.name), hint);
+            self.add(code, Severity::Warning, peer, self.since(code, peer), texts);
         }
     }
 

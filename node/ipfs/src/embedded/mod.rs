@@ -68,6 +68,7 @@ use super::{
 pub use self::{
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
+    retrieval::{is_http_address, server_url},
     verify::VerifyEvent,
     wanted::WantedPins,
 };
@@ -312,6 +313,11 @@ impl Embedded {
         addresses
     }
 
+    /// Starts or ends the announcement of the gateway as an address of this node.
+    pub async fn announce_gateway(&self, address: multiaddr::Multiaddr, is_announced: bool) {
+        self.swarm.set_public(address, is_announced).await;
+    }
+
     /// Stops the node: closes the swarm, fails pending fetches, and waits for running writes.
     pub async fn shutdown(&self) {
         self.bitswap.close();
@@ -337,6 +343,11 @@ impl Embedded {
     /// Returns the blocks of the local store only, for one request.
     pub fn local_blocks(&self) -> Arc<dyn BlockSource> {
         Arc::new(LocalBlocks(self.store.clone()))
+    }
+
+    /// Returns the number of blocks that were removed since the start. Caches of content compare it.
+    pub fn removed_blocks(&self) -> u64 {
+        self.store.removals()
     }
 
     /// Returns the connected peers.
