@@ -30,13 +30,13 @@ use crate::{
 };
 
 /// Interval between two checks of a drain.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time until the responses of the contacted peer contain a drain.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two lines about a drain, if stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which the command no longer waits for pins that no peer can store, or for a response.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepairArgs {
@@ -64,7 +64,7 @@ pub(crate) struct DrainFlags {
     dry_run: bool,
     /// Wait until the pins have moved
     #[arg(long)]
-    wait: bool,
+    pub(super) wait: bool,
     /// Stop waiting after this time, such as 2h
     #[arg(long, requires = "wait", value_name = "DURATION")]
     wait_timeout: Option<String>,
@@ -235,7 +235,7 @@ impl CommandContext {
                 DrainState::Left(peer) => peer,
             };
             has_started = true;
-            progress.update(left);
+            progress.update(drain_progress(left));
             if left.pins == 0 || left.no_target < left.pins {
                 moved_at = Instant::now();
             } else if moved_at.elapsed() >= STUCK_TIMEOUT {
@@ -272,6 +272,13 @@ impl CommandContext {
             Some(RepairArgs::Resume { force }) => self.client.repair_resume(force).await?,
         };
         self.print_repair(&report).await?;
+        // Older peers have no balance.
+        if self.encoding == Encoding::Text
+            && let Ok(balance) = self.client.balance().await
+            && balance.since.is_some()
+        {
+            self.encoding.print(&balance)?;
+        }
         Ok(ExitReason::Success)
     }
 
@@ -314,29 +321,29 @@ fn drain_state<'a>(overview: &'a Overview, id: &PeerId, goal: DrainGoal) -> Drai
 }
 
 /// Progress on stderr.
-struct ProgressOutput {
+pub(super) struct ProgressOutput {
     bar: ProgressBar,
     last_line: Option<Instant>,
 }
 
 impl ProgressOutput {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             bar: progress_bar("{spinner} {msg}"),
             last_line: None,
         }
     }
 
-    fn update(&mut self, peer: &RepairPeer) {
+    pub(super) fn update(&mut self, line: String) {
         if std::io::stderr().is_terminal() {
-            self.bar.set_message(drain_progress(peer));
+            self.bar.set_message(line);
             self.bar.tick();
         } else if self
             .last_line
             .is_none_or(|at| at.elapsed() >= LINE_INTERVAL)
         {
             self.last_line = Some(Instant::now());
-            eprintln!("{}", drain_progress(peer));
+            eprintln!("{line}");
         }
     }
 

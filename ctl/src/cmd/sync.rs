@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     pin::PinType,
+    placement::{PlacementOptions, RULES_KEY},
     units::format_count,
 };
 use serde::Serialize;
@@ -26,6 +27,7 @@ use serde::Serialize;
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkInput, BulkJob, PinSource},
+    flags::PlacementFlags,
     list::{Columns, Entry},
 };
 use crate::{
@@ -75,6 +77,8 @@ pub(crate) struct SyncArgs {
     /// Make the changes without asking
     #[arg(short, long, conflicts_with = "dry_run")]
     yes: bool,
+    #[command(flatten)]
+    placement: PlacementFlags,
 }
 
 /// Pin in a plan.
@@ -109,6 +113,9 @@ struct SyncPlan {
     unchanged: u64,
     /// Pins in the file that belong to another list.
     other_lists: u64,
+    /// Rules and size limit for the lines without their own, as metadata.
+    #[serde(skip)]
+    placement: BTreeMap<String, String>,
 }
 
 /// Plan and its result.
@@ -154,6 +161,8 @@ impl SyncPlan {
 
     /// Returns the pin with the options of a line, or `None` if the pin has them.
     fn changed(&self, pin: &Pin, line: BulkLine) -> Option<Pin> {
+        let mut metadata = pin.metadata.clone().unwrap_or_default();
+        metadata.extend(self.placement.clone());
         let options = PinOptions {
             replication_factor_min: pin.replication_factor_min,
             replication_factor_max: pin.replication_factor_max,
@@ -161,11 +170,16 @@ impl SyncPlan {
             mode: pin.mode,
             shard_size: pin.shard_size,
             expire_at: pin.expire_at.timestamp(),
-            metadata: pin.metadata.clone().unwrap_or_default(),
+            metadata,
             origins: pin.origins.clone().unwrap_or_default(),
             ..PinOptions::default()
         };
-        let wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
+        let of_line = (
+            line.replication_factor_min.unwrap_or(0),
+            line.replication_factor_max.unwrap_or(0),
+        );
+        let mut wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
+        adapt_factors(&mut wanted, pin, of_line);
         let is_same = wanted.name == pin.name
             && wanted.mode == pin.mode
             && wanted.replication_factor_min == pin.replication_factor_min
@@ -179,8 +193,12 @@ impl SyncPlan {
 
     /// Adds the lines whose CIDs are not pinned, in the order of the file.
     fn add_missing(&mut self, wanted: WantedPins) {
+        let options = PinOptions {
+            metadata: self.placement.clone(),
+            ..PinOptions::default()
+        };
         let missing = wanted.into_iter().map(|(cid, (number, line))| {
-            let pin = line.into_pin(cid, &PinOptions::default()).pin;
+            let pin = line.into_pin(cid, &options).pin;
             (number, self.with_list(pin))
         });
         let missing: BTreeMap<usize, Pin> = missing.collect();
@@ -192,6 +210,29 @@ impl SyncPlan {
         metadata.insert(LIST_KEY.to_owned(), self.list.clone());
         pin
     }
+}
+
+/// Adapts the replication factors of a line to its rules as the cluster does, so that the next run
+/// finds no difference. The factors of the `current` pin end with its rules.
+fn adapt_factors(wanted: &mut Pin, current: &Pin, of_line: (i32, i32)) {
+    let Some(metadata) = wanted
+        .metadata
+        .as_ref()
+        .filter(|m| m.contains_key(RULES_KEY))
+    else {
+        return;
+    };
+    let before = current.metadata.as_ref().and_then(|m| m.get(RULES_KEY));
+    let default = (
+        current.replication_factor_min,
+        current.replication_factor_max,
+    );
+    let adapted = PlacementOptions::parse(metadata).and_then(|p| p.factors(of_line, default));
+    // The cluster reports invalid rules with the number of their line.
+    let adapted = adapted
+        .ok()
+        .filter(|_| before.is_none() || before == metadata.get(RULES_KEY));
+    (wanted.replication_factor_min, wanted.replication_factor_max) = adapted.unwrap_or(of_line);
 }
 
 /// Lines of a list with their positions.
@@ -260,11 +301,13 @@ impl Text for SyncReport {
 impl CommandContext {
     pub(super) async fn sync(&self, args: SyncArgs) -> Result<ExitReason, CommandError> {
         let list = list_name(&args)?;
+        let placement = args.placement.add_to(BTreeMap::new())?;
         let source = PinSource::File {
             path: args.file,
             columns: args.columns,
         };
         let (mut plan, mut wanted) = SyncPlan::new(list, self.read_pins(source.into()).await?);
+        plan.placement = placement;
         let is_empty = wanted.is_empty();
         let existing = self
             .client

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
         time::Time,
     },
+    placement::RULES_KEY,
     time::Timestamp,
     units::{format_count, format_span},
 };
@@ -43,6 +44,9 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
     let _ = write!(out, ": {class}, {replicas} of {minimum} replicas");
     if let Some(pinned_at) = pin.timestamp.timestamp() {
         let _ = write!(out, ", pinned {} ago", span(pinned_at, now));
+    }
+    if let Some(rules) = pin.metadata.as_ref().and_then(|m| m.get(RULES_KEY)) {
+        let _ = write!(out, "\nrules: {}", printable(rules));
     }
     let _ = writeln!(out, "\ncause: {}", printable(&explained.message));
     if !explained.hint.is_empty() {

@@ -136,6 +136,14 @@ fn unmovable_pins(impact: &DrainImpact) -> String {
     if impact.no_target == 0 {
         return String::new();
     }
+    if impact.remaining_peers >= impact.needed_peers {
+        return format!(
+            "{} of {} examined pins cannot move: the other peers lack the space or the tags.\n\
+             next: add a peer, or change the rules of the pins\n",
+            format_count(impact.no_target),
+            format_count(impact.examined)
+        );
+    }
     let peers = match impact.needed_peers {
         1 => "1 peer".to_owned(),
         n => format!("{n} peers"),

@@ -8,6 +8,7 @@ pub mod export;
 pub mod kubo;
 pub mod links;
 pub mod read;
+pub mod size;
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 

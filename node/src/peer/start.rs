@@ -388,6 +388,7 @@ fn cluster_settings(config: &Config) -> Result<ClusterSettings, StartError> {
             cluster.replication_factor_max,
         ),
         allocate_by: config.allocate_by.clone(),
+        rules_by_name: config.rules_by_name.clone(),
         follower_mode: cluster.follower_mode,
         gateway: Some(config.console.gateway.clone()).filter(|url| !url.is_empty()),
         write_timeout: config.raft.wait_for_leader_timeout,

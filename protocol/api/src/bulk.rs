@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
     pin::{PinMode, PinType},
+    placement::PlacementOptions,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,8 @@ impl BulkLine {
     #[must_use]
     pub fn into_pin(self, cid: Cid, options: &PinOptions) -> ExportedPin {
         let metadata = self.metadata.filter(|metadata| !metadata.is_empty());
+        let mut metadata = metadata.unwrap_or_else(|| options.metadata.clone());
+        PlacementOptions::inherit(&mut metadata, &options.metadata);
         let pin = Pin {
             replication_factor_min: or(self.replication_factor_min, options.replication_factor_min),
             replication_factor_max: or(self.replication_factor_max, options.replication_factor_max),
@@ -100,7 +103,7 @@ impl BulkLine {
             shard_size: or(self.shard_size, options.shard_size),
             user_allocations: Some(or_clone(self.user_allocations, &options.user_allocations)),
             expire_at: or(self.expire_at, Time::from_option(options.expire_at)),
-            metadata: Some(metadata.unwrap_or_else(|| options.metadata.clone())),
+            metadata: Some(metadata),
             pin_update: self.pin_update,
             origins: Some(or_clone(self.origins, &options.origins)),
             cid,

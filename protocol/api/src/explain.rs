@@ -165,7 +165,7 @@ impl ReplicaStatus {
 
 /// Cause of missing replicas, in the order in which the causes are checked. If no peer has a replica
 /// and a peer failed to fetch the content, that failure is the cause. A pin with its minimum
-/// of live replicas is always `replicated`.
+/// of live replicas is `replicated`, unless a rule cannot be met.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
@@ -173,6 +173,10 @@ impl ReplicaStatus {
 pub enum PinCause {
     /// The CID is not pinned.
     NotPinned,
+    /// The content is larger than the limit of the pin.
+    TooLarge,
+    /// Too few available peers have the tags that a rule of the pin requires.
+    RuleUnmet,
     /// No leader has a quorum, so the pin cannot move to other peers.
     QuorumLost,
     /// Too few peers can store the content.
@@ -202,8 +206,10 @@ pub enum PinCause {
 
 impl PinCause {
     /// All causes of this version.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::NotPinned,
+        Self::TooLarge,
+        Self::RuleUnmet,
         Self::QuorumLost,
         Self::NoTarget,
         Self::PeerDown,
@@ -222,6 +228,8 @@ impl PinCause {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotPinned => "not_pinned",
+            Self::TooLarge => "too_large",
+            Self::RuleUnmet => "rule_unmet",
             Self::QuorumLost => "quorum_lost",
             Self::NoTarget => "no_target",
             Self::PeerDown => "peer_down",

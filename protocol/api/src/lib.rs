@@ -4,6 +4,7 @@
 //! document.
 
 pub mod add;
+pub mod balance;
 pub mod bulk;
 pub mod content;
 pub mod error;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
     pin::{self, OptionTexts, PinMode, PinSpec, PinType, Replication, ReplicationError, SpecError},
+    placement::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
     time::Timestamp,
 };
 use multiaddr::Protocol;
@@ -186,7 +187,7 @@ pub struct PinOptions {
     pub user_allocations: Vec<PeerId>,
     /// Time at which the cluster removes the pin.
     pub expire_at: Option<Timestamp>,
-    /// Metadata from the client.
+    /// Metadata from the client, including [`RULES_KEY`] and [`MAX_SIZE_KEY`].
     pub metadata: BTreeMap<String, String>,
     /// Pin whose options are copied.
     pub pin_update: Option<Cid>,
@@ -227,6 +228,9 @@ pub enum PinOptionsError {
     /// Unknown value of an option.
     #[error("{0} parameter is invalid")]
     Choice(&'static str),
+    /// Invalid rules or size limit.
+    #[error(transparent)]
+    Placement(#[from] OptionError),
 }
 
 impl From<QueryError> for PinOptionsError {
@@ -272,6 +276,7 @@ impl PinOptions {
             user_allocations: &options.user_allocations,
         };
         texts.check_limits()?;
+        PlacementOptions::parse(&options.metadata)?;
         Ok(options)
     }
 
@@ -365,6 +370,13 @@ fn expiry(query: &Query, now: Timestamp) -> Result<Option<Timestamp>, PinOptions
 
 fn metadata(query: &Query) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
+    for (parameter, key) in [("on", RULES_KEY), ("max-size", MAX_SIZE_KEY)] {
+        let pairs = query.pairs().filter(|(name, _)| *name == parameter);
+        let values: Vec<&str> = pairs.map(|(_, value)| value).collect();
+        if values.iter().any(|value| !value.is_empty()) {
+            found.insert(key.to_owned(), values.join(","));
+        }
+    }
     for (key, value) in query.pairs() {
         if let Some(key) = key.strip_prefix(METADATA_PREFIX).filter(|k| !k.is_empty()) {
             found

@@ -16,7 +16,7 @@ use ipfs_cluster_core::{
     id::{Boot, Cid, ClusterId, Epoch, Incarnation, LogIndex, PeerId},
     limits::ENTRY_BYTES_MAX,
     pin::{PinSpec, Replication},
-    placement::{Availability, Candidate, Candidates, FREE_SPACE, PlacementRequest, place},
+    placement::{Availability, Candidate, Candidates, FREE_SPACE, PlacementRequest, Rules, place},
     state::{EntryResult, MemoryState, apply},
     time::Timestamp,
 };
@@ -160,6 +160,7 @@ fn main() {
         size: 1_000_000,
         replication: REPLICATION,
         user_allocations: &[],
+        rules: Rules::NONE,
         holders: &[],
         excluded: &[],
     };

@@ -28,8 +28,10 @@ pub const LEVEL_SIZES: u32 = 3;
 pub const LEVEL_OPERATIONS: u32 = 4;
 /// Feature level from which restored pins can have names that are longer than those of clients.
 pub const LEVEL_LONG_NAMES: u32 = 5;
+/// Feature level from which pins can have rules and size limits, and operators can balance peers.
+pub const LEVEL_PLACEMENT: u32 = 6;
 /// Highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = LEVEL_LONG_NAMES;
+pub const FEATURE_LEVEL_MAX: u32 = LEVEL_PLACEMENT;
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -349,6 +351,12 @@ pub enum Command {
         #[serde(rename = "n")]
         name: String,
     },
+    /// Starts or ends the balance of the members.
+    SetBalance {
+        /// Whether the balance runs from now on.
+        #[serde(rename = "o")]
+        on: bool,
+    },
 }
 
 /// Maintenance of a member.
@@ -422,6 +430,7 @@ impl Command {
             | Self::RestorePin { .. }
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. } => LEVEL_OPERATIONS,
+            Self::SetBalance { .. } => LEVEL_PLACEMENT,
         }
     }
 

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{LEVEL_LONG_NAMES, LEVEL_OPERATIONS, LEVEL_REQUESTS, LEVEL_SIZES},
+    command::{LEVEL_LONG_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS, LEVEL_SIZES},
     id::{ClusterId, Epoch, Incarnation},
 };
 
@@ -55,7 +55,8 @@ impl Default for Hello {
             features: feature_bit(LEVEL_REQUESTS)
                 | feature_bit(LEVEL_SIZES)
                 | feature_bit(LEVEL_OPERATIONS)
-                | feature_bit(LEVEL_LONG_NAMES),
+                | feature_bit(LEVEL_LONG_NAMES)
+                | feature_bit(LEVEL_PLACEMENT),
         }
     }
 }

@@ -59,9 +59,51 @@ pub fn format_size(n: u64) -> String {
     format!("{} {}", whole + u128::from(up), UNITS[unit])
 }
 
+/// Error for an invalid size.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid size {0:?}: use a number above 0 with an optional unit, such as 500MB or 2GiB")]
+pub struct SizeError(String);
+
+/// Parses a size of at least one byte, such as `1000`, `1.5 GB` or `2GiB`.
+pub fn parse_size(text: &str) -> Result<u64, SizeError> {
+    let parse = || {
+        let text = text.trim().to_ascii_lowercase();
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let unit = unit.strip_suffix('b').unwrap_or(unit);
+        let binary = unit.strip_suffix('i').filter(|prefix| !prefix.is_empty());
+        let (prefix, base) = binary.map_or((unit, 1000_u128), |prefix| (prefix, 1024));
+        let mut prefixes = ["", "k", "m", "g", "t", "p"].into_iter().zip(0..);
+        let (_, power) = prefixes.find(|(known, _)| *known == prefix)?;
+        let number = number.trim_end();
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        let bytes = u64::try_from(digits.checked_mul(base.pow(power))? / divisor).ok()?;
+        (bytes > 0 && (power > 0 || fraction.is_empty())).then_some(bytes)
+    };
+    parse().ok_or_else(|| SizeError(text.to_owned()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_are_parsed_with_units() {
+        for (text, bytes) in [
+            ("7", 7),
+            (" 1.5 gb", 1_500_000_000),
+            ("2KiB", 2048),
+            ("3M", 3_000_000),
+        ] {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in [
+            "", "0", "-1", "GB", "1,5GB", "1.000", "1ib", "1é", "99999PB",
+        ] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn counts_have_separators() {

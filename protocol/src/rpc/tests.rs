@@ -88,6 +88,7 @@ impl Sample {
                 seq: PinSeq(self.number),
             },
             RpcRequest::Alerts,
+            RpcRequest::Balance,
             RpcRequest::Announcement { cid: self.cid() },
         ]
     }
@@ -108,6 +109,11 @@ impl Sample {
             RpcResponse::Metrics(vec![self.metric()]),
             RpcResponse::PinAttempts(Box::new(self.pin_attempts())),
             RpcResponse::Alerts(vec![(self.alert_metric(), self.time())]),
+            RpcResponse::Balance(Box::new(api::balance::BalanceReport {
+                since: self.maybe(self.time()),
+                copies: self.number,
+                ..Default::default()
+            })),
             RpcResponse::Announcement(Box::new(PinAnnouncement {
                 status: DiscoveryStatus::Announced,
                 age_ms: self.maybe(self.number),
@@ -271,6 +277,7 @@ impl Sample {
                     digest: [self.n; 32],
                 }),
             },
+            WriteRequest::SetBalance { on: self.flag },
             WriteRequest::RevokeToken {
                 name: self.text.clone(),
             },
@@ -311,21 +318,21 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Recover { .. } | RpcRequest::RecoverAll | RpcRequest::Repair => {}
         RpcRequest::RepoGc | RpcRequest::RepoStat | RpcRequest::IpfsPeers => {}
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
-        RpcRequest::Announcement { .. } => {}
+        RpcRequest::Announcement { .. } | RpcRequest::Balance => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
         RpcResponse::Repair(_) | RpcResponse::RepoGc(_) | RpcResponse::IpfsPeers(_) => {}
         RpcResponse::RepoStat { .. } | RpcResponse::Error(_) | RpcResponse::Metrics(_) => {}
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) => {}
-        RpcResponse::Announcement(_) => {}
+        RpcResponse::Announcement(_) | RpcResponse::Balance(_) => {}
     }
     match w {
         WriteRequest::Pin { .. } | WriteRequest::Update { .. } | WriteRequest::Unpin { .. } => {}
         WriteRequest::ReportRemoved { .. } | WriteRequest::ReportSizes { .. } => {}
         WriteRequest::AddRequest { .. } | WriteRequest::RemoveRequest { .. } => {}
         WriteRequest::RemovePeer { .. } | WriteRequest::Leave => {}
-        WriteRequest::SetMaintenance { .. } => {}
+        WriteRequest::SetMaintenance { .. } | WriteRequest::SetBalance { .. } => {}
         WriteRequest::PauseRepair { .. } | WriteRequest::ResumeRepair { .. } => {}
         WriteRequest::PinIfAbsent { .. } | WriteRequest::RestorePin { .. } => {}
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, ClusterId, MemberNo, PeerId, PinSeq},
     limits::PAGE_MAX,
     pin::{Holders, Replication},
-    placement::FREE_SPACE,
+    placement::{FREE_SPACE, RULES_KEY},
     state::{
         Member, MemoryState, StoreError, query,
         restore::{RestoreError, RestoredPin, init_cluster, restore_pins},
@@ -115,8 +115,8 @@ impl Loader {
             self.known_sizes += u64::from(known.is_some());
             self.bytes = self.bytes.saturating_add(spec.size);
         }
-        // The repair does not depend on these options.
-        spec.metadata.clear();
+        // The repair does not depend on the other options.
+        spec.metadata.retain(|key, _| key == RULES_KEY);
         spec.origins.clear();
         spec.expire_at = None;
         let mut allocations: Vec<PeerId> = Vec::with_capacity(pin.allocations.len());

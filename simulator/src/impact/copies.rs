@@ -2,30 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ipfs_cluster_protocol::id::{MemberNo, PinSeq};
+use ipfs_cluster_protocol::{
+    id::{MemberNo, PinSeq},
+    repair::SeqSet,
+};
 use roaring::RoaringBitmap;
-
-/// Set of pins. Each segment covers 65,536 pin numbers.
-#[derive(Debug, Clone, Default)]
-struct Pins(BTreeMap<u64, RoaringBitmap>);
-
-impl Pins {
-    fn insert(&mut self, seq: PinSeq) {
-        let (segment, offset) = seq.segment_and_offset();
-        self.0.entry(segment).or_default().insert(offset);
-    }
-
-    fn contains(&self, seq: PinSeq) -> bool {
-        let (segment, offset) = seq.segment_and_offset();
-        self.0
-            .get(&segment)
-            .is_some_and(|pins| pins.contains(offset))
-    }
-}
 
 /// Complete copies of all members.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Copies(BTreeMap<MemberNo, Pins>);
+pub(super) struct Copies(BTreeMap<MemberNo, SeqSet>);
 
 impl Copies {
     pub(super) fn insert(&mut self, member: MemberNo, seq: PinSeq) {
@@ -33,21 +18,15 @@ impl Copies {
     }
 
     pub(super) fn remove(&mut self, member: MemberNo, seq: PinSeq) {
-        let (segment, offset) = seq.segment_and_offset();
-        let pins = self.0.get_mut(&member);
-        if let Some(pins) = pins.and_then(|pins| pins.0.get_mut(&segment)) {
-            pins.remove(offset);
+        if let Some(pins) = self.0.get_mut(&member) {
+            pins.remove(seq);
         }
     }
 
     /// Removes all copies of a member, and returns their numbers.
     pub(super) fn remove_member(&mut self, member: MemberNo) -> Vec<PinSeq> {
-        let pins = self.0.remove(&member).unwrap_or_default().0.into_iter();
-        let seqs = pins.flat_map(|(segment, pins)| {
-            let offsets = pins.into_iter();
-            offsets.map(move |offset| PinSeq::from_segment(segment, offset))
-        });
-        seqs.collect()
+        let pins = self.0.remove(&member).unwrap_or_default();
+        pins.page(PinSeq(0), usize::MAX)
     }
 
     pub(super) fn contains(&self, member: MemberNo, seq: PinSeq) -> bool {
@@ -56,7 +35,7 @@ impl Copies {
 
     /// Returns the pins in a segment that a member stores.
     pub(super) fn segment(&self, member: MemberNo, segment: u64) -> RoaringBitmap {
-        let pins = self.0.get(&member).and_then(|pins| pins.0.get(&segment));
+        let pins = self.0.get(&member).and_then(|pins| pins.segment(segment));
         pins.cloned().unwrap_or_default()
     }
 }
@@ -74,7 +53,7 @@ pub(super) struct Shortage {
 
 /// Pins by their required number of copies.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Requirements(BTreeMap<usize, Pins>);
+pub(super) struct Requirements(BTreeMap<usize, SeqSet>);
 
 impl Requirements {
     pub(super) fn insert(&mut self, copies: usize, seq: PinSeq) {
@@ -91,11 +70,11 @@ impl Requirements {
         let mut found = Shortage::default();
         let mut examples = BTreeSet::new();
         for (required, pins) in &self.0 {
-            for (segment, pins) in &pins.0 {
+            for (segment, pins) in pins.segments() {
                 // Pins with at least one copy, at least two copies, and so on.
                 let mut at_least = vec![RoaringBitmap::new(); *required];
                 for member in members {
-                    let mut added = copies.segment(*member, *segment) & pins;
+                    let mut added = copies.segment(*member, segment) & pins;
                     for counted in &mut at_least {
                         let carried = &*counted & &added;
                         *counted |= added;
@@ -108,7 +87,7 @@ impl Requirements {
                 let none = pins - any;
                 found.none += none.len();
                 let seqs = none.iter().take(examples_max);
-                examples.extend(seqs.map(|offset| PinSeq::from_segment(*segment, offset)));
+                examples.extend(seqs.map(|offset| PinSeq::from_segment(segment, offset)));
             }
         }
         found.examples = examples.into_iter().take(examples_max).collect();

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     gossip::{Metric, MetricVersion},
     id::PeerId,
     limits::MEMBERS_MAX,
+    placement::{TAG_PREFIX, Tags},
     time::Timestamp,
 };
 use serde::Deserialize;
@@ -79,6 +80,15 @@ impl PeerMetrics {
     #[must_use]
     pub fn get(&self, peer: &PeerId, name: &str) -> Option<&Metric> {
         self.0.get(peer)?.get(name)
+    }
+
+    /// Returns the tags of a peer.
+    #[must_use]
+    pub fn tags(&self, peer: &PeerId) -> Tags {
+        let metrics = self.0.get(peer).into_iter().flatten();
+        let tags = metrics.filter(|(name, _)| name.starts_with(TAG_PREFIX));
+        tags.map(|(name, tag)| (name.clone(), tag.value.clone()))
+            .collect()
     }
 
     /// Returns the name of a peer, or `None` if it is unknown.

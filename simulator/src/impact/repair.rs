@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
     id::{Boot, MemberNo, PeerId, PinSeq},
     limits::ENTRY_COMMANDS_MAX,
     pin::Pin,
-    placement::{Availability, Candidate, Candidates, Obstacle, Reserved},
+    placement::{Availability, Candidate, Candidates, Obstacle, PlacementRequest, Reserved},
     repair::{
         MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, RepairStep, check_pause,
         plan, release_command,
@@ -322,6 +322,7 @@ impl<'a> Repair<'a> {
             candidates.insert(Candidate {
                 metrics: names.iter().map(metric).collect(),
                 reserved: self.reserved.get(peer).copied().unwrap_or_default(),
+                tags: self.cluster.metrics.tags(peer),
                 ..Candidate::new(peer.clone(), availability)
             });
         }
@@ -477,7 +478,13 @@ impl<'a> Repair<'a> {
             return Ok(String::new());
         };
         let candidates = self.candidates(&query::members(state)?);
-        let others = candidates.obstacles(pin.spec.size);
+        let rules = pin.spec.placement().rules;
+        if let Some(rule) =
+            candidates.unmet_rule(&PlacementRequest::new(&pin.spec, &rules, &pin.allocations))
+        {
+            return Ok(rule.to_string());
+        }
+        let others = candidates.obstacles(pin.spec.size, &rules);
         let others = others.filter(|(peer, _)| !pin.allocations.contains(peer));
         let full = others.filter(|(_, obstacle)| *obstacle == Some(Obstacle::NoFreeSpace));
         let full = full.map(|(peer, _)| self.cluster.name_of(peer));

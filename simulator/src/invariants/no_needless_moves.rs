@@ -1,4 +1,5 @@
 //! Repair moves pins only from peers that are down, draining or removed, and not cordoned.
+//! The check pauses during a balance.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,7 @@ pub(super) struct NoNeedlessMoves {
     /// Newest observed revision, and time of its last snapshot.
     rev: Rev,
     at: Micros,
+    was_balancing: bool,
     members: BTreeMap<PeerId, Member>,
     pins: BTreeMap<PinSeq, Pin>,
 }
@@ -51,7 +53,9 @@ impl NoNeedlessMoves {
             let mut known = [self.members.get(peer), members.get(peer)].into_iter();
             known.all(|member| member.is_some_and(|member| keeps_pins(member, now)))
         };
-        for pin in view.pins.iter().filter(|_| is_complete) {
+        let is_balancing = view.state_header.balance_since.is_some();
+        let may_move = std::mem::replace(&mut self.was_balancing, is_balancing) || is_balancing;
+        for pin in view.pins.iter().filter(|_| is_complete && !may_move) {
             // Clients change the spec with each write.
             let Some(before) = self.pins.get(&pin.seq).filter(|b| b.spec == pin.spec) else {
                 continue;

@@ -50,6 +50,27 @@ impl Run {
         host.is_some_and(|host| host.disk().has_blocks(blocks, self.sim.now()))
     }
 
+    /// Checks that the sizes of the pins on the IPFS nodes differ by less than 5 % of their mean.
+    pub(super) fn check_balanced(&self) -> Result<(), Violation> {
+        let bytes = self.snapshots_since(0).into_values().map(|view| {
+            let stored = view.ipfs_pins.iter().flatten();
+            let numbers = stored.filter_map(|cid| self.workload.numbers().get(cid));
+            numbers
+                .flat_map(|n| workload::blocks(*n))
+                .map(|block| block.data.len())
+                .sum()
+        });
+        let bytes: Vec<usize> = bytes.collect();
+        let range = bytes.iter().max().unwrap_or(&0) - bytes.iter().min().unwrap_or(&0);
+        if range * bytes.len() * 20 < bytes.iter().sum() {
+            return Ok(());
+        }
+        Err(violated(
+            "peers-balanced",
+            format!("the peers store {bytes:?} bytes"),
+        ))
+    }
+
     /// Checks that each peer serves all acknowledged files.
     pub(super) fn check_uploads_readable(&self) -> Result<(), Violation> {
         let files: BTreeSet<u64> = self.workload.uploads(true);
@@ -57,6 +78,7 @@ impl Run {
         let read = self
             .workload
             .read_files(&self.sim, &self.active_peers, &files);
+        let read = read.and(self.workload.check_single_reads());
         read.map_err(|message| violated("uploads-readable", message))
     }
 }

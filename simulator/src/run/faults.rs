@@ -168,6 +168,16 @@ impl Run {
                 }
                 format!("the pins of peers {peers:?} move to other peers")
             }
+            Fault::Balance => {
+                self.maintain(1, Maintenance::Balance);
+                "a client starts a balance".to_owned()
+            }
+            Fault::ReadFiles => {
+                let mut peers = self.resolve(&Target::All);
+                peers.retain(|peer| self.is_up(*peer));
+                let files = self.workload.read_files_once(&self.sim, &peers);
+                format!("clients read {files} files through peers {peers:?}")
+            }
             Fault::Upload { peer, files, local } => {
                 let peers = self.resolve(peer);
                 self.workload.upload(&self.sim, &peers, *files, *local);

@@ -23,6 +23,8 @@ pub enum Maintenance {
     Drain,
     /// The IPFS node of the peer removes blocks without a pin.
     CollectGarbage,
+    /// Pins move between all peers until their fill levels are equal.
+    Balance,
 }
 
 pub(super) struct MaintenanceRequest {
@@ -63,6 +65,7 @@ impl MaintenanceRequest {
                     changed.map(drop)
                 }
                 Maintenance::Drain => client.peer_drain(&self.peer).await.map(drop),
+                Maintenance::Balance => client.balance_start().await.map(drop),
                 Maintenance::CollectGarbage => client.gc(true).await.map(drop),
             }
         };

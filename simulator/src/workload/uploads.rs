@@ -88,18 +88,41 @@ impl Workload {
         let next: Vec<Read> = next.take(idle).collect();
         results.pending.extend(&next);
         drop(results);
-        for read in next {
+        self.start_reads(sim, next, &self.file_reads);
+        Err(failed)
+    }
+
+    /// Reads each acknowledged file once through each of the peers. Returns the number of files.
+    pub fn read_files_once(&self, sim: &Simulation, peers: &[HostId]) -> usize {
+        let files = self.uploads(true);
+        let reads = peers.iter().flat_map(|p| files.iter().map(|f| (*p, *f)));
+        self.single_reads.lock().pending.extend(reads.clone());
+        self.start_reads(sim, reads.collect(), &self.single_reads);
+        files.len()
+    }
+
+    /// Checks that all reads of [`Self::read_files_once`] have succeeded.
+    pub fn check_single_reads(&self) -> Result<(), String> {
+        let results = self.single_reads.lock();
+        match (&results.error, results.pending.len()) {
+            (None, 0) => Ok(()),
+            (None, open) => Err(format!("{open} reads are open")),
+            (Some(error), _) => Err(format!("reads during the faults failed{error}")),
+        }
+    }
+
+    fn start_reads(&self, sim: &Simulation, reads: Vec<Read>, results: &FileReads) {
+        for read in reads {
             let task = FileRead {
                 read,
                 connector: self.connector.clone(),
-                results: self.file_reads.clone(),
+                results: results.clone(),
                 world: sim.world().clone(),
             };
             if let Some(clients) = sim.host(self.host) {
                 clients.spawn(sim.now(), task.run());
             }
         }
-        Err(failed)
     }
 }
 

@@ -34,6 +34,7 @@ mod overview;
 mod partition;
 mod pin_files;
 mod pins;
+mod placement;
 mod public_network;
 mod recover;
 mod repair;

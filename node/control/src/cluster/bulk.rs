@@ -256,11 +256,20 @@ fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<KnownPin>, Stor
 impl Cluster {
     /// Converts a pin object to a change. A restore keeps allocations, timestamps and requests, and
     /// permits all pin types.
-    pub fn pin_change(&self, pin: ExportedPin, restore: bool) -> Result<PinChange, ClusterError> {
+    pub fn pin_change(
+        &self,
+        mut pin: ExportedPin,
+        restore: bool,
+    ) -> Result<PinChange, ClusterError> {
         let requested = (
             pin.pin.replication_factor_min,
             pin.pin.replication_factor_max,
         );
+        if !restore {
+            let pin = &mut pin.pin;
+            (pin.replication_factor_min, pin.replication_factor_max) =
+                self.complete_rules(&pin.name, pin.metadata.get_or_insert_default(), requested)?;
+        }
         let spec = pin.pin.to_spec(self.0.settings.default_replication);
         let mut spec = spec.map_err(|e| self.replication_error(e, requested))?;
         if !restore {

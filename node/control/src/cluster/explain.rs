@@ -21,7 +21,7 @@ use ipfs_cluster_protocol::{
     },
     id::{Cid, PeerId, Rev},
     pin::{Holders, Pin, PinPhase, PinType},
-    placement::{Availability, FREE_SPACE, Obstacle},
+    placement::{Availability, Candidates, FREE_SPACE, Obstacle, PlacementRequest},
     rpc::{PinAttempts, RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
     time::Timestamp,
@@ -30,7 +30,7 @@ use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, timeout_at};
 
 use self::cause::{Facts, HolderFacts, RepairFacts};
-use super::{Cluster, ClusterError, problems};
+use super::{Cluster, ClusterError, hints::rule_hint, problems};
 use crate::status::StatusTables;
 
 /// Time for the responses of all peers.
@@ -61,6 +61,41 @@ fn has_lost_holder(pin: &Pin) -> bool {
     matches!(pin.spec.holders(), Holders::Allocated { .. }) && allocations < pin.target_copies
 }
 
+/// Returns why each of the members cannot take a replica, or `None` if it can.
+fn obstacles(
+    candidates: &Candidates,
+    members: &[Member],
+    pin: Option<&Pin>,
+) -> Vec<(Member, Option<Obstacle>)> {
+    let needs = pin.map(|pin| (pin.spec.size, pin.spec.placement().rules));
+    let (size, rules) = needs.unwrap_or_default();
+    let obstacles: BTreeMap<_, _> = candidates.obstacles(size, &rules).collect();
+    let with_obstacle = members.iter().map(|member| {
+        let obstacle = obstacles.get(&member.peer).copied();
+        (member.clone(), obstacle.unwrap_or(Some(Obstacle::Down)))
+    });
+    with_obstacle.collect()
+}
+
+/// Returns the message and the hint for a rule that the available peers cannot meet.
+fn unmet_rule(candidates: &Candidates, members: &[Member], pin: &Pin) -> Option<(String, String)> {
+    let rules = pin.spec.placement().rules;
+    let rule =
+        candidates.unmet_rule(&PlacementRequest::new(&pin.spec, &rules, &pin.allocations))?;
+    Some((
+        rule.to_string(),
+        rule_hint(&rule, pin.spec.size, candidates, members),
+    ))
+}
+
+fn to_candidate((member, obstacle): (Member, Option<Obstacle>)) -> PinCandidate {
+    PinCandidate {
+        id: member.peer,
+        name: member.name,
+        reason: obstacle.map(|obstacle| obstacle.to_string()),
+    }
+}
+
 impl Cluster {
     /// Explains why a CID is not replicated. Does not need a quorum.
     pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
@@ -75,8 +110,8 @@ impl Cluster {
         let is_holder = |member: &Member| pin.as_ref().is_some_and(|pin| is_holder(pin, member));
         let (holding, others): (Vec<Member>, Vec<Member>) =
             members.iter().cloned().partition(is_holder);
-        let size = pin.as_ref().map_or(0, |pin| pin.spec.size);
-        let candidates = self.candidates_of(&others, size).await?;
+        let all = self.0.leader.candidates().await?;
+        let candidates = obstacles(&all, &others, pin.as_ref());
         let (mut holders, mut peers, mut discovery) = (Vec::new(), Vec::new(), None);
         if let Some(pin) = &pin {
             let found = self.discovery(pin, &holding, deadline);
@@ -108,19 +143,14 @@ impl Cluster {
                 .collect(),
             has_lost_holder,
             repair,
+            max_size: pin.as_ref().and_then(|pin| pin.spec.placement().max_size),
+            unmet_rule: pin.as_ref().and_then(|pin| unmet_rule(&all, &members, pin)),
         };
         let explained = cause::explain(&facts);
-        let candidates = candidates
-            .into_iter()
-            .map(|(member, obstacle)| PinCandidate {
-                id: member.peer,
-                name: member.name,
-                reason: obstacle.map(|obstacle| obstacle.to_string()),
-            });
         Ok(PinExplanation {
             cid,
             pin: pin.as_ref().map(ApiPin::from),
-            size,
+            size: pin.as_ref().map_or(0, |pin| pin.spec.size),
             class: explained.class,
             replicas: facts.replicas(),
             minimum: facts.minimum(),
@@ -129,24 +159,8 @@ impl Cluster {
             hint: explained.hint,
             discovery,
             peers,
-            candidates: candidates.collect(),
+            candidates: candidates.into_iter().map(to_candidate).collect(),
         })
-    }
-
-    /// Returns why each of the members cannot take a replica of `size` bytes, or `None` if it can.
-    async fn candidates_of(
-        &self,
-        members: &[Member],
-        size: u64,
-    ) -> Result<Vec<(Member, Option<Obstacle>)>, ClusterError> {
-        let candidates = self.0.leader.candidates().await;
-        let candidates = candidates.map_err(|e| ClusterError::Unavailable(e.to_string()))?;
-        let obstacles: BTreeMap<&PeerId, Option<Obstacle>> = candidates.obstacles(size).collect();
-        let with_obstacle = members.iter().map(|member| {
-            let obstacle = obstacles.get(&member.peer).copied();
-            (member.clone(), obstacle.unwrap_or(Some(Obstacle::Down)))
-        });
-        Ok(with_obstacle.collect())
     }
 
     /// Requests the attempts of the members that are up and lack the content. Older members do not

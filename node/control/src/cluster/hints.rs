@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     api::hint::with_hint,
     id::{Cid, PeerId},
     pin::ReplicationError,
-    placement::Obstacle,
+    placement::{Candidates, Obstacle, Rules, UnmetRule},
     state::Member,
 };
 
@@ -67,7 +67,7 @@ fn quorum_hint(voters: &BTreeSet<PeerId>, down: &BTreeSet<PeerId>, members: &[Me
 }
 
 /// Returns the name of a member, or its ID if it has no name.
-pub(super) fn name_of(peer: &PeerId, members: &[Member]) -> String {
+pub(crate) fn name_of(peer: &PeerId, members: &[Member]) -> String {
     let member = members.iter().find(|member| member.peer == *peer);
     let name = member.map(|member| member.name.clone());
     name.filter(|name| !name.is_empty())
@@ -104,6 +104,32 @@ pub(super) fn placement_hint(
         reasons => reasons.join(", "),
     };
     format!("{cause}; see all peers: `ipfs-cluster-ctl pin explain {cid}`")
+}
+
+/// Returns the next step if too few peers can store `size` bytes for a rule.
+pub(super) fn rule_hint(
+    rule: &UnmetRule,
+    size: u64,
+    candidates: &Candidates,
+    members: &[Member],
+) -> String {
+    let obstacles = candidates.obstacles(size, Rules::NONE);
+    let tagged = obstacles.filter(|(peer, _)| rule.concerns(candidates.tags(peer)));
+    let reasons = tagged.filter_map(|(peer, obstacle)| {
+        Some(format!(
+            "{} {}",
+            name_of(peer, members),
+            obstacle?.predicate()
+        ))
+    });
+    let next = "add a peer with this tag, or change the rule";
+    match join(reasons, "and").as_str() {
+        "" => format!(
+            "{next}; list the tags: ipfs-cluster-ctl health metrics {}",
+            rule.metric()
+        ),
+        reasons => format!("{reasons}; correct this, {next}"),
+    }
 }
 
 /// Returns the flag that corrects the replication factors of a request. The default of a factor is

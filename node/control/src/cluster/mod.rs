@@ -11,11 +11,12 @@
 
 pub mod add;
 mod backup;
+pub(crate) mod balance;
 mod bulk;
 mod explain;
 pub mod forward;
 mod health;
-mod hints;
+pub(crate) mod hints;
 pub mod leader;
 mod leave;
 pub mod maintenance;
@@ -30,6 +31,7 @@ mod replicas;
 mod repo;
 mod request_lists;
 pub mod rpc;
+mod rules;
 pub mod selection;
 mod stalls;
 mod status;
@@ -38,6 +40,7 @@ pub mod tracker_reports;
 mod write;
 
 use std::{
+    collections::BTreeMap,
     ops::Deref,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
@@ -52,6 +55,7 @@ use ipfs_cluster_protocol::{
         hint::{message_of, split_hint},
     },
     id::{Cid, Epoch, PeerId},
+    placement::Rules,
     rpc::WriteError,
     state::{StateRead, StoreError},
     units::format_count,
@@ -88,6 +92,8 @@ pub struct ClusterSettings {
     pub default_replication: (i32, i32),
     /// Metrics that order the candidates for a pin.
     pub allocate_by: Vec<String>,
+    /// Rules for new pins by the prefix of their names.
+    pub rules_by_name: BTreeMap<String, Rules>,
     /// Whether this peer rejects the writes of clients.
     pub follower_mode: bool,
     /// Public address of a gateway, for links in the web console.
@@ -121,6 +127,7 @@ pub struct Cluster(Arc<Inner>);
 struct Inner {
     parts: ClusterParts,
     forwarder: Forwarder,
+    balance: balance::BalanceState,
     /// Number of pins in the state. A task updates it periodically.
     pin_count: AtomicU64,
     /// Creation time of the latest request ID in milliseconds.
@@ -145,6 +152,7 @@ impl Cluster {
     pub fn new(parts: ClusterParts) -> Self {
         Self(Arc::new(Inner {
             forwarder: Forwarder::new(parts.net.clone()),
+            balance: balance::BalanceState::default(),
             pin_count: AtomicU64::new(0),
             last_request_ms: AtomicU64::new(0),
             upload_counters: add::receive::UploadCounters::default(),

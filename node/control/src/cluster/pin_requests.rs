@@ -4,12 +4,13 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use ipfs_cluster_protocol::{
     api::{
+        pin::PinOptions,
         pinning_service::{PinStatus, RequestStatus, RequestedPin},
         time::Time,
     },
     id::MemberNo,
     limits,
-    pin::{Pin, PinSpec, PinType, Replication},
+    pin::{Pin, PinType},
     request::{PinRequest, PinRequestId, PinRequestKey},
     rpc::WriteRequest,
     state::query,
@@ -82,13 +83,13 @@ impl Cluster {
         wanted: RequestedPin,
         replaces: Option<PinRequestKey>,
     ) -> Result<PinStatus, ClusterError> {
-        let (min, max) = self.0.settings.default_replication;
-        let replication =
-            Replication::new(min, max).map_err(|e| ClusterError::Invalid(e.to_string()))?;
-        let mut spec = PinSpec::new(wanted.cid, replication);
-        spec.name.clone_from(&wanted.name);
-        spec.origins.clone_from(&wanted.origins);
-        spec.metadata.clone_from(&wanted.meta);
+        let options = PinOptions {
+            name: wanted.name.clone(),
+            origins: wanted.origins.clone(),
+            metadata: wanted.meta.clone(),
+            ..PinOptions::default()
+        };
+        let spec = self.pin_spec(wanted.cid, &options)?;
         let id = self.next_request_id().await?;
         let op = WriteRequest::AddRequest {
             id,

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, Epoch, LogIndex, PinSeq, Rev},
     limits,
     pin::{Pin, PinSpec, Replication},
+    placement::PlacementOptions,
     request::PinRequest,
     rpc::{WriteRequest, Written},
     state::{
@@ -42,6 +43,12 @@ impl Cluster {
     /// Pins a CID and returns the committed pin. The IPFS nodes fetch the content later.
     pub async fn pin(&self, cid: Cid, options: PinOptions) -> Result<(Pin, Commit), ClusterError> {
         let request = match options.pin_update.filter(|from| *from != cid) {
+            Some(_)
+                if PlacementOptions::parse(&options.metadata)? != PlacementOptions::default() =>
+            {
+                let text = "an update keeps the rules and max-size of the old pin; change them with `pin add`";
+                return Err(ClusterError::Invalid(text.to_owned()));
+            }
             Some(from) => WriteRequest::Update {
                 from,
                 to: cid,
@@ -56,12 +63,17 @@ impl Cluster {
         self.committed_pin(self.write(request).await?)
     }
 
-    /// Returns the pin of a CID with the replication factors of this peer as defaults.
+    /// Returns the pin of a CID with the replication factors and the rules of this peer as defaults.
     pub(super) fn pin_spec(&self, cid: Cid, options: &PinOptions) -> Result<PinSpec, ClusterError> {
         let requested = (
             options.replication_factor_min,
             options.replication_factor_max,
         );
+        let mut options = options.clone();
+        (
+            options.replication_factor_min,
+            options.replication_factor_max,
+        ) = self.complete_rules(&options.name, &mut options.metadata, requested)?;
         let spec = options.to_spec(cid, self.0.settings.default_replication);
         spec.map_err(|e| self.replication_error(e, requested))
     }

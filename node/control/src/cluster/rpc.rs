@@ -96,6 +96,9 @@ impl Cluster {
                 Some(attempts) => RpcResponse::PinAttempts(Box::new(attempts)),
                 None => RpcResponse::Error("the tracker is not running".to_owned()),
             },
+            RpcRequest::Balance => {
+                RpcResponse::Balance(Box::new(self.0.balance.report.lock().clone()))
+            }
             RpcRequest::Announcement { cid } => {
                 RpcResponse::Announcement(Box::new(self.0.ipfs.announcement(&cid)))
             }

@@ -247,6 +247,7 @@ mod tests {
             peer_name: "one".to_owned(),
             default_replication: (-1, -1),
             allocate_by: Vec::new(),
+            rules_by_name: Default::default(),
             follower_mode: false,
             gateway: None,
             write_timeout: TIMEOUT,

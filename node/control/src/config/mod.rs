@@ -18,10 +18,13 @@ mod tests;
 pub mod values;
 mod variables;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use ipfs_cluster_ipfs::embedded::PublicNetwork;
-use ipfs_cluster_protocol::{limits, pin::Replication};
+use ipfs_cluster_protocol::{limits, pin::Replication, placement::Rules};
 use ipfs_cluster_runtime::env::Disk;
 use multiaddr::{Multiaddr, Protocol};
 
@@ -72,6 +75,8 @@ pub struct Config {
     pub monitor: Monitor,
     /// Metrics that select the peers for a pin.
     pub allocate_by: Vec<String>,
+    /// Rules for new pins by the prefix of their names.
+    pub rules_by_name: BTreeMap<String, Rules>,
     /// Metric of the free space, unless disabled.
     pub disk_informer: Option<DiskInformer>,
     /// Metric of the pin queue, unless disabled.
@@ -267,6 +272,10 @@ impl Reader<'_> {
             ipfs: self.ipfs(warnings)?,
             tracker: self.section("pin_tracker.stateless")?,
             monitor: self.section("monitor.pubsubmon")?,
+            rules_by_name: allocator
+                .as_ref()
+                .map(|found| found.rules_by_name.clone())
+                .unwrap_or_default(),
             allocate_by: allocator
                 .map_or_else(|| vec!["freespace".to_owned()], |found| found.allocate_by),
             disk_informer: self.optional("informer.disk")?,

@@ -11,6 +11,7 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::embedded::RoutingType;
+use ipfs_cluster_protocol::placement::Rules;
 use ipfs_cluster_runtime::{env::Addr, http::url::HttpUrl};
 use multiaddr::{Multiaddr, Protocol};
 use serde_json::{Value, json};
@@ -392,6 +393,8 @@ section! {
     pub struct Allocator {
         /// Metrics to select by. Pins are spread over the values of each `tag:NAME`.
         allocate_by: Vec<String> = ["tag:group", "freespace"],
+        /// [Rules](placement.md) for new pins without rules, by the prefix of their names.
+        rules_by_name: BTreeMap<String, Rules> = {},
     }
 }
 

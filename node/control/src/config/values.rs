@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::api::{input::clean_value, time};
+use ipfs_cluster_protocol::{
+    api::{input::clean_value, time},
+    placement::Rules,
+};
 use ipfs_cluster_runtime::{command_line::parse_go_bool, env::Addr};
 use multiaddr::{Multiaddr, Protocol};
 use serde_json::Value;
@@ -229,11 +232,22 @@ impl<T: ConfigValue> ConfigValue for Vec<T> {
     }
 }
 
+impl ConfigValue for Rules {
+    fn accepted() -> String {
+        r#"rules such as "region=eu" or "region=eu:1,region=us:1""#.to_owned()
+    }
+
+    fn from_json(value: &Value, _: &Path) -> Option<Self> {
+        value.as_str()?.parse().ok()
+    }
+}
+
 impl<T: ConfigValue> ConfigValue for BTreeMap<String, T> {
     const IS_SECRET: bool = T::IS_SECRET;
 
     fn accepted() -> String {
-        "an object (in the environment: KEY:VALUE,…)".to_owned()
+        let values = T::accepted();
+        format!("an object (in the environment: KEY:VALUE,…) with {values} for each key")
     }
 
     fn from_json(value: &Value, dir: &Path) -> Option<Self> {

@@ -31,7 +31,7 @@ use ipfs_cluster_protocol::{
     gossip::{Metric, MetricVersion, MetricsMessage},
     id::PeerId,
     limits::METRICS_PER_PEER_MAX,
-    placement::{Availability, FREE_SPACE},
+    placement::{Availability, FREE_SPACE, TAG_PREFIX},
     state::Member,
     time::Timestamp,
 };
@@ -53,8 +53,6 @@ pub use self::publish::{Sampler, pin_sizes, start_publishing};
 pub const PING: &str = "ping";
 /// Name of the metric with the size of the IPFS repository.
 const REPO_SIZE: &str = "reposize";
-/// Start of the names of the metrics that contain the tags of a peer.
-const TAG_PREFIX: &str = "tag:";
 /// Name of the alert about a wrong clock.
 pub const CLOCK_ALERT: &str = "clock";
 /// Maximum offset of a correct clock from the median of the members' clocks, in milliseconds.

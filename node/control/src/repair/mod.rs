@@ -9,6 +9,7 @@
 //! to leave, or the leader if there is no such peer.
 
 mod alerts;
+mod balance;
 mod execute;
 mod member_health;
 mod progress;
@@ -21,7 +22,9 @@ use ipfs_cluster_protocol::{
     command::Command,
     id::{MemberNo, PeerId, PinSeq},
     pin::PinPhase,
-    repair::{MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, check_pause, plan},
+    repair::{
+        Balance, MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, check_pause, plan,
+    },
     state::{
         Member, PinSet, StateHeader, StateRead, StoreError,
         query::{self, RemovedMember},
@@ -123,6 +126,8 @@ struct Repairer {
     shared_pins: SharedPins,
     progress: Progress,
     alerts: Alerts,
+    /// Running balance and its start.
+    balance: Option<(Timestamp, Balance)>,
 }
 
 /// Scan for pins that need repair.
@@ -140,6 +145,8 @@ struct Round {
     health: Vec<MemberHealth>,
     /// End of a pause by an operator.
     paused_until: Option<Timestamp>,
+    /// Start of the running balance.
+    balance_since: Option<Timestamp>,
 }
 
 impl Repairer {
@@ -159,6 +166,7 @@ impl Repairer {
             shared_pins: SharedPins::default(),
             progress: Progress::default(),
             alerts: Alerts::default(),
+            balance: None,
         }
     }
 
@@ -180,6 +188,7 @@ impl Repairer {
         } else {
             self.has_work = false;
         }
+        self.balance_pins(&round).await?;
         for member in round.removed.iter().filter(|member| member.needs_cleanup) {
             let member = member.number;
             let command = Command::CleanUpMember { member };
@@ -197,9 +206,9 @@ impl Repairer {
         let read = self.cluster.read_state(|state| {
             let header = StateHeader::load(state)?;
             let removed = query::removed_members(state)?;
-            Ok((header.repair_paused_until, query::members(state)?, removed))
+            Ok((header, query::members(state)?, removed))
         });
-        let (paused_until, members, removed) = read.await?;
+        let (header, members, removed) = read.await?;
         let now = wall_clock();
         self.downtimes.update(&members, now);
         let net = self.cluster.net();
@@ -210,7 +219,8 @@ impl Repairer {
             health: downtimes.member_health(&members, self.enabled, now, is_connected),
             members,
             removed,
-            paused_until: paused_until.filter(|until| now < *until),
+            balance_since: header.balance_since,
+            paused_until: header.repair_paused_until.filter(|until| now < *until),
         })
     }
 
@@ -246,12 +256,19 @@ impl Repairer {
                 took: started_at.elapsed(),
             });
         }
-        let select = self.with_queue(move |queue, state| queue.select(state, &sets, is_paused));
-        let selection = select.await?;
         let Ok(candidates) = self.cluster.leader().candidates().await else {
             return Ok(());
         };
+        let select = self.with_queue(move |queue, state| {
+            queue.check_rules(state, &candidates)?;
+            Ok((queue.select(state, &sets, is_paused)?, candidates))
+        });
+        let (selection, candidates) = select.await?;
+        let movable = round
+            .balance_since
+            .map(|_| self.cluster.movable_pins(&selection.pins));
         let input = PlanInput::new(&round.health, self.grace_ms(), is_paused, &candidates);
+        let input = input.with_balance(movable.as_ref());
         let (of_removed, budget) = (&selection.of_removed_members, self.available_budget());
         let plan = plan(&selection.pins, &input, of_removed, budget);
         self.has_work = !plan.steps.is_empty() || !plan.deferred.is_empty();
@@ -383,6 +400,7 @@ impl Repairer {
             removed,
             health,
             paused_until,
+            ..
         } = round;
         let causes = causes(&members, &health, &removed, self.grace_ms(), now);
         let mut numbers: Vec<MemberNo> = causes.iter().map(|cause| cause.number).collect();

@@ -11,10 +11,11 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_ipfs::{IpfsError, NodePinRequest, connect_origins};
+use ipfs_cluster_ipfs::{IpfsError, NodePinRequest, PinProgress, connect_origins, size::measure};
 use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq},
     pin::{PinMode, PinPhase, PinSpec, PinType},
+    placement::OptionError,
     reconcile::{Action, Desired, Observed, next_action},
     state::{StateHeader, query},
     status::AttemptInfo,
@@ -205,6 +206,9 @@ impl JobContext {
         mode: PinMode,
         observed: Observed,
     ) -> JobResult {
+        if unchecked_limit(spec).is_some() {
+            return JobResult::BlocksMissing;
+        }
         let seq = job.seq;
         if observed == Observed::Unpinned && self.owned_pins.insert(seq).await.is_err() {
             return JobResult::BlocksMissing;
@@ -229,14 +233,7 @@ impl JobContext {
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
         let _connecting = connect_origins(&self.parts.ipfs, &spec.origins);
-        let received = job.received.clone();
-        let pinned = self.parts.ipfs.pin(
-            pin_request(spec, mode),
-            Box::new(move |progress| {
-                received.blocks.store(progress.blocks, Ordering::Relaxed);
-                received.bytes.store(progress.bytes, Ordering::Relaxed);
-            }),
-        );
+        let pinned = self.fetch(&job, spec, mode);
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
         let mut is_shortened = false;
@@ -272,6 +269,30 @@ impl JobContext {
             false => PinPhase::PinError,
         };
         JobResult::ipfs_failed(phase, &e)
+    }
+
+    /// Fetches and pins the content, unless the content exceeds its limit.
+    async fn fetch(&self, job: &Job, spec: &PinSpec, mode: PinMode) -> Result<(), IpfsError> {
+        let (ipfs, received) = (&self.parts.ipfs, job.received.clone());
+        let report = move |progress: PinProgress| {
+            received
+                .blocks
+                .fetch_max(progress.blocks, Ordering::Relaxed);
+            received.bytes.fetch_max(progress.bytes, Ordering::Relaxed);
+        };
+        if let Some(limit) = unchecked_limit(spec) {
+            let error = OptionError::TooLarge(limit).to_string();
+            // The size of a CID never changes, so a retry would fetch the same blocks in vain.
+            let is_known = self.parts.tables.read_own(|own| {
+                let info = own.phases().get(job.seq).and_then(|(_, info)| info);
+                info.is_some_and(|info| info.error == error)
+            });
+            let source = ipfs.block_source();
+            if is_known || measure(&*source, spec.cid, mode, limit, &report).await? > limit {
+                return Err(IpfsError::Rejected(error));
+            }
+        }
+        ipfs.pin(pin_request(spec, mode), Box::new(report)).await
     }
 
     /// Removes the ownership after a failed attempt, so that the cluster does not own a pin that
@@ -322,6 +343,12 @@ impl JobContext {
         let _ = self.parts.removal_reports.send(report).await;
         JobResult::Removed
     }
+}
+
+/// Returns the size limit of a pin if the leader could not check it.
+fn unchecked_limit(spec: &PinSpec) -> Option<u64> {
+    let is_unknown = spec.size == 0 && spec.pin_type == PinType::Data;
+    spec.placement().max_size.filter(|_| is_unknown)
 }
 
 fn pin_request(spec: &PinSpec, mode: PinMode) -> NodePinRequest {

@@ -124,16 +124,16 @@ fn concurrent_fetches(done: PinProgress) -> usize {
 }
 
 /// Blocks to visit, in depth-first order to keep the list short.
-struct Frontier {
+pub(crate) struct Frontier {
     /// The next block is the last one.
-    pending: Vec<Cid>,
+    pub(crate) pending: Vec<Cid>,
     /// Visited inner nodes. The set omits leaves: they are most of a DAG, and a repeated leaf only
     /// costs a lookup.
     seen: SeenBlocks,
 }
 
 impl Frontier {
-    fn new(root: Cid) -> Self {
+    pub(crate) fn new(root: Cid) -> Self {
         let mut seen = SeenBlocks::default();
         seen.insert(root.to_bytes());
         Self {
@@ -142,7 +142,7 @@ impl Frontier {
         }
     }
 
-    fn push_links(&mut self, children: Vec<Cid>) -> Result<(), IpfsError> {
+    pub(crate) fn push_links(&mut self, children: Vec<Cid>) -> Result<(), IpfsError> {
         for child in children.into_iter().rev() {
             if child.0.codec() != RAW && !self.seen.insert(child.to_bytes()) {
                 continue;

@@ -15,7 +15,7 @@
 
 mod bitswap;
 mod block_filter;
-mod fetch;
+pub(crate) mod fetch;
 mod gc;
 mod gc_guard;
 mod pin;

@@ -152,9 +152,11 @@ struct ProxyService {
 const PIN_OPTIONS: &[&str] = &[
     "expire-at",
     "expire-in",
+    "max-size",
     "meta-",
     "mode",
     "name",
+    "on",
     "origins",
     "pin-update",
     "replication",

@@ -79,6 +79,16 @@ pub(super) async fn resume_repair(request: ApiRequest) -> Result<Response, ApiEr
     ok(&report)
 }
 
+/// Handles `POST /balance/start` and `POST /balance/cancel`.
+pub(super) async fn set_balance(request: ApiRequest, on: bool) -> Result<Response, ApiError> {
+    let report = request.cluster.set_balance(on).await?;
+    match on {
+        true => tracing::info!(user = request.user, "balance started"),
+        false => tracing::info!(user = request.user, "balance canceled"),
+    }
+    ok(&report)
+}
+
 fn not_a_member(peer: &PeerId) -> ApiError {
     let message = format!("peer {peer} is not a member of this cluster");
     let hint = "list the members: `ipfs-cluster-ctl peers ls`";

@@ -18,6 +18,7 @@ use http::{HeaderValue, StatusCode};
 use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
+        balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         content::ContentEntry,
         event::Event,
@@ -173,6 +174,17 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/repair/resume" => maintenance::resume_repair(r).await;
         "repairResume", "Resume the repair",
         parameters(&[RESUME]), json::<RepairReport>(), errors(&[400, 500, 503]);
+    GET "/balance" => ok(&r.cluster.balance_status().await?);
+        "balance", "Return the progress of the balance",
+        json::<BalanceReport>(), errors(&[500, 503]);
+    GET "/balance/plan" => ok(&r.cluster.balance_plan().await?);
+        "balancePlan", "Compute the effects of a balance",
+        json::<BalancePlan>(), errors(&[500, 503]);
+    POST "/balance/start" => maintenance::set_balance(r, true).await;
+        "balanceStart", "Move pins from full peers to empty peers",
+        json::<BalanceReport>(), errors(&[400, 500, 503]);
+    POST "/balance/cancel" => maintenance::set_balance(r, false).await;
+        "balanceCancel", "End the balance", json::<BalanceReport>(), errors(&[400, 500, 503]);
     GET "/events" => events::list(r).await;
         "events", "Return events, the oldest first",
         parameters(&[EVENTS, READ]), lines::<Event>(), errors(&[400, 409, 410, 429, 500, 503]);

@@ -104,6 +104,10 @@ parameters! {
             default.";
         "shard-size", Integer, "Maximum size of a shard in bytes.";
         "user-allocations", Text, "IDs of preferred peers, separated by commas.";
+        "on", Text, "Rules for the tags of the peers, such as `region=eu` or \
+            `region=eu:1,region=us:1`. Sets the metadata `placement-on`.";
+        "max-size", Text, "Maximum size of the content, such as 500MB. Sets the metadata \
+            `placement-max-size`.";
         "expire-at", Time, "Time at which the cluster removes the pin.";
         "expire-in", Text, "Duration after which the cluster removes the pin, such as 1h30m. \
             Minimum: 1s.";

@@ -14,20 +14,31 @@
 //! space. A hash of peer and CID orders equal peers. So they get equal shares, and every leader
 //! selects the same peers.
 //!
+//! The [`Rules`] of a pin take precedence over all of this.
+//!
 //! [`Candidates`] contains the availability, the metrics and the reservations of all members.
 
+mod by_tag;
 mod obstacle;
+mod options;
+#[cfg(test)]
+mod rule_tests;
+mod rules;
 mod spread;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-pub use self::obstacle::Obstacle;
+pub use self::{
+    obstacle::Obstacle,
+    options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
+    rules::{Rule, RuleError, Rules, Tags, UnmetRule},
+};
 use crate::{
     gossip::Metric,
     id::{Cid, PeerId},
-    pin::Replication,
+    pin::{PinSpec, Replication},
 };
 
 /// Pin that needs peers.
@@ -45,6 +56,24 @@ pub struct PlacementRequest<'a> {
     pub holders: &'a [PeerId],
     /// Peers that must not store the pin, even if they hold it now.
     pub excluded: &'a [PeerId],
+    /// Rules for the tags of the peers.
+    pub rules: &'a Rules,
+}
+
+impl<'a> PlacementRequest<'a> {
+    /// Returns the request for a pin with these rules and current holders.
+    #[must_use]
+    pub fn new(spec: &'a PinSpec, rules: &'a Rules, holders: &'a [PeerId]) -> Self {
+        Self {
+            cid: &spec.cid,
+            size: spec.size,
+            replication: spec.replication,
+            user_allocations: &spec.user_allocations,
+            holders,
+            excluded: &[],
+            rules,
+        }
+    }
 }
 
 /// Reason why a pin has no placement.
@@ -62,6 +91,9 @@ pub enum PlacementError {
         /// Number of peers that can store a copy.
         available: usize,
     },
+    /// Too few peers with the required tags can store the pin.
+    #[error(transparent)]
+    Rule(UnmetRule),
 }
 
 /// Selects the peers that store a pin, the preferred ones first. The list is empty if all peers
@@ -74,9 +106,16 @@ pub fn place(
         return Ok(Vec::new());
     };
     let (min, max) = (as_usize(min), as_usize(max));
-    let stays = |peer: &&PeerId| candidates.keeps_copies(peer) && !request.excluded.contains(peer);
+    let stays = |peer: &&PeerId| {
+        candidates.keeps_copies(peer)
+            && !request.excluded.contains(peer)
+            && candidates.permit(request.rules, peer)
+    };
     let kept = unique_peers(request.holders.iter().filter(stays), &[]);
     let can_store = |peer: &PeerId| candidates.can_store(peer, request) && !kept.contains(peer);
+    if let Some(rule) = candidates.unmet_rule(request) {
+        return Err(PlacementError::Rule(rule));
+    }
     let available = candidates.iter().filter(|c| can_store(&c.peer)).count();
     if kept.len() + available < min {
         return Err(PlacementError::NotEnoughPeers {
@@ -89,20 +128,45 @@ pub fn place(
     let by_user = by_user.filter(|peer| kept.contains(peer) || can_store(peer));
     let mut chosen = unique_peers(by_user, &[]);
     chosen.extend(unique_peers(kept.iter(), &chosen));
-    chosen.truncate(max);
+    let mut chosen = candidates.first_holders(request.rules, chosen, max);
     let missing = max - chosen.len();
     chosen.extend(place_additional(request, &chosen, missing, candidates));
     Ok(chosen)
 }
 
-/// Selects the best `count` peers in addition to the `holders`.
+/// Selects at most `count` peers in addition to the `holders`. A copy that a rule reserves never
+/// goes to a peer without the tag.
 pub(crate) fn place_additional(
     request: &PlacementRequest<'_>,
     holders: &[PeerId],
     count: usize,
     candidates: &Candidates,
 ) -> Vec<PeerId> {
-    let can_store = |peer: &&PeerId| candidates.can_store(peer, request) && !holders.contains(peer);
+    let reserved = candidates.vacancies(request.rules, holders);
+    let mut all = holders.to_vec();
+    for _ in 0..reserved.min(count) {
+        let vacancies = candidates.vacancies(request.rules, &all);
+        let fills = |peer: &PeerId| {
+            candidates.vacancies(request.rules, all.iter().chain([peer])) < vacancies
+        };
+        all.extend(best_peers(request, &all, 1, &fills, candidates));
+    }
+    let others = count.saturating_sub(reserved);
+    all.extend(best_peers(request, &all, others, &|_| true, candidates));
+    all.split_off(holders.len())
+}
+
+/// Selects the best `count` suitable peers in addition to the `holders`.
+fn best_peers(
+    request: &PlacementRequest<'_>,
+    holders: &[PeerId],
+    count: usize,
+    is_suitable: &dyn Fn(&PeerId) -> bool,
+    candidates: &Candidates,
+) -> Vec<PeerId> {
+    let can_store = |peer: &&PeerId| {
+        candidates.can_store(peer, request) && !holders.contains(peer) && is_suitable(peer)
+    };
     let mut chosen = unique_peers(request.user_allocations.iter().filter(can_store), &[]);
     chosen.truncate(count);
     if chosen.len() < count {
@@ -154,6 +218,8 @@ pub struct Candidate {
     pub metrics: Vec<Option<Metric>>,
     /// Space for pins that the metrics do not include yet.
     pub reserved: Reserved,
+    /// Last known tags, also while the member is down.
+    pub tags: Tags,
 }
 
 impl Candidate {
@@ -165,6 +231,7 @@ impl Candidate {
             availability,
             metrics: Vec::new(),
             reserved: Reserved::default(),
+            tags: Tags::new(),
         }
     }
 }
@@ -219,6 +286,8 @@ pub struct Candidates {
 
 /// Name of the metric whose weight is the free space. A peer without free space stores no new pins.
 pub const FREE_SPACE: &str = "freespace";
+/// Prefix of the metrics that contain the tags of a peer.
+pub const TAG_PREFIX: &str = "tag:";
 /// Metrics with a weight in bytes.
 const BYTE_METRICS: [&str; 2] = [FREE_SPACE, "reposize"];
 
@@ -268,7 +337,10 @@ impl Candidates {
     /// Returns whether a peer can store a new copy of the requested pin.
     fn can_store(&self, peer: &PeerId, request: &PlacementRequest<'_>) -> bool {
         let candidate = self.members.get(peer);
-        let fits = |candidate| self.obstacle(candidate, request.size).is_none();
+        let fits = |candidate| {
+            self.obstacle(candidate, request.size, request.rules)
+                .is_none()
+        };
         candidate.is_some_and(fits) && !request.excluded.contains(peer)
     }
 

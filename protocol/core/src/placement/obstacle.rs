@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Availability, Candidate, Candidates, FREE_SPACE};
+use super::{Availability, Candidate, Candidates, FREE_SPACE, Rules};
 use crate::id::PeerId;
 
 /// Reason why a peer cannot store a new copy of a pin.
@@ -18,6 +18,8 @@ pub enum Obstacle {
     NoMetrics,
     /// The pin does not fit on the disk of the peer.
     NoFreeSpace,
+    /// The rules of the pin do not permit the tags of the peer.
+    Rule,
 }
 
 impl Obstacle {
@@ -30,6 +32,7 @@ impl Obstacle {
             Self::Draining => "draining",
             Self::NoMetrics => "no metrics",
             Self::NoFreeSpace => "no free space",
+            Self::Rule => "excluded by rule",
         }
     }
 
@@ -42,6 +45,7 @@ impl Obstacle {
             Self::Draining => "is draining",
             Self::NoMetrics => "reports no metrics",
             Self::NoFreeSpace => "has no free space",
+            Self::Rule => "is excluded by a rule",
         }
     }
 }
@@ -55,12 +59,24 @@ impl fmt::Display for Obstacle {
 impl Candidates {
     /// Returns why each member cannot store a new pin of `size` bytes, or `None` for a member that
     /// can. A size of 0 is unknown.
-    pub fn obstacles(&self, size: u64) -> impl Iterator<Item = (&PeerId, Option<Obstacle>)> {
+    pub fn obstacles(
+        &self,
+        size: u64,
+        rules: &Rules,
+    ) -> impl Iterator<Item = (&PeerId, Option<Obstacle>)> {
         let candidates = self.iter();
-        candidates.map(move |candidate| (&candidate.peer, self.obstacle(candidate, size)))
+        candidates.map(move |candidate| (&candidate.peer, self.obstacle(candidate, size, rules)))
     }
 
-    pub(super) fn obstacle(&self, candidate: &Candidate, size: u64) -> Option<Obstacle> {
+    pub(super) fn obstacle(
+        &self,
+        candidate: &Candidate,
+        size: u64,
+        rules: &Rules,
+    ) -> Option<Obstacle> {
+        if !rules.permit(&candidate.tags) {
+            return Some(Obstacle::Rule);
+        }
         match candidate.availability {
             Availability::Up => {}
             Availability::Cordoned => return Some(Obstacle::Cordoned),

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::{collection::vec, prelude::*};
 
-use super::{Availability, Candidate, Candidates, Obstacle, PlacementRequest, Reserved, place};
+use super::{
+    Availability, Candidate, Candidates, Obstacle, PlacementRequest, Reserved, Rules, place,
+};
 use crate::{
     gossip::{Metric, MetricVersion},
     id::{Cid, PeerId},
@@ -54,6 +56,7 @@ fn peers_without_space_for_pin_are_skipped() {
         size: 0,
         replication: Replication::Factor { min: 1, max: 3 },
         user_allocations: &[],
+        rules: Rules::NONE,
         holders: &[],
         excluded: &[],
     };
@@ -101,6 +104,7 @@ fn placed(
         size: 0,
         replication: Replication::new(factors.0, factors.1).unwrap(),
         user_allocations: &peers(users),
+        rules: Rules::NONE,
         holders: &peers(current),
         excluded: &[],
     };
@@ -174,7 +178,10 @@ fn each_unsuitable_peer_has_an_obstacle() {
         candidate(4, "a", 90, Availability::Cordoned),
     ]);
     view.insert(Candidate::new(peer(5), Availability::Up));
-    let found: Vec<_> = view.obstacles(50).map(|(_, obstacle)| obstacle).collect();
+    let found: Vec<_> = view
+        .obstacles(50, Rules::NONE)
+        .map(|(_, obstacle)| obstacle)
+        .collect();
     let expected = [
         None,
         Some(Obstacle::Draining),
@@ -237,6 +244,7 @@ fn assumed_sizes_rank_peers_but_reject_none() {
             size,
             replication: Replication::Factor { min: 1, max: 1 },
             user_allocations: &[],
+            rules: Rules::NONE,
             holders: &[],
             excluded: &[],
         };
@@ -258,6 +266,7 @@ fn equal_peers_receive_pins_evenly() {
             size: 0,
             replication: Replication::new(2, 2).unwrap(),
             user_allocations: &[],
+            rules: Rules::NONE,
             holders: &[],
             excluded: &[],
         };
@@ -317,6 +326,7 @@ proptest! {
             size: 0,
             replication: Replication::new(min, max).unwrap(),
             user_allocations: &users,
+rules: Rules::NONE,
             holders: &current,
             excluded: &excluded,
         };
@@ -355,6 +365,7 @@ proptest! {
             size: 0,
             replication: Replication::new(1, copies).unwrap(),
             user_allocations: &[],
+rules: Rules::NONE,
             holders: &[],
             excluded: &[],
         };

@@ -40,21 +40,21 @@ impl DrainEstimate {
             self.sized_pins += 1;
             self.known_bytes = self.known_bytes.saturating_add(pin.spec.size);
         }
-        let stays = |peer: &&PeerId| *peer != leaving && candidates.keeps_copies(peer);
+        let rules = pin.spec.placement().rules;
+        let stays = |peer: &&PeerId| {
+            *peer != leaving && candidates.keeps_copies(peer) && candidates.permit(&rules, peer)
+        };
         let kept: Vec<PeerId> = pin.allocations.iter().filter(stays).cloned().collect();
         let target = usize::try_from(pin.target_copies.max(min)).unwrap_or(usize::MAX);
         let minimum = usize::try_from(min).unwrap_or(usize::MAX).max(1);
         let request = PlacementRequest {
-            cid: &pin.spec.cid,
-            size: pin.spec.size,
-            replication: pin.spec.replication,
-            user_allocations: &pin.spec.user_allocations,
-            holders: &kept,
             excluded: std::slice::from_ref(leaving),
+            ..PlacementRequest::new(&pin.spec, &rules, &kept)
         };
         let missing = target.saturating_sub(kept.len());
         let added = placement::place_additional(&request, &kept, missing, candidates);
-        if kept.len() + added.len() < minimum {
+        let vacancies = candidates.vacancies(&rules, kept.iter().chain(&added));
+        if kept.len() + added.len() < minimum || vacancies > 0 {
             self.no_target += 1;
             self.needed_peers = self.needed_peers.max(min);
         }

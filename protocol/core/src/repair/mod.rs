@@ -26,8 +26,10 @@
 //! likely the network than the peers, and moving their data would make it worse. An operator can
 //! exclude the members that are down from this check.
 
+mod balance;
 mod impact;
 mod queue;
+mod rule_check;
 mod seq_set;
 mod shared_pins;
 #[cfg(test)]
@@ -40,12 +42,14 @@ use crate::{
     id::{PeerId, PinSeq, Rev},
     mutation::{Mutation, is_injected},
     pin::{Holders, Pin},
-    placement::{self, Candidates, PlacementRequest, Reserved},
+    placement::{self, Candidates, PlacementRequest, Reserved, Rules},
 };
 
 pub use self::{
+    balance::{Balance, BalanceEstimate, Capacities, FillLevels, Moved},
     impact::{DrainEstimate, remaining_peers},
     queue::{PinSample, RepairQueue, RepairSets, Selection, StoredPins},
+    seq_set::SeqSet,
     shared_pins::{CopyCheck, Departure, PinsInPhase, SharedPinChecks},
 };
 
@@ -74,6 +78,8 @@ pub struct PlanInput<'a> {
     /// Whether [`check_pause`] pauses the repair.
     is_paused: bool,
     candidates: &'a Candidates,
+    /// Pins that a balance may move, or `None` without a balance.
+    movable: Option<&'a SeqSet>,
 }
 
 impl<'a> PlanInput<'a> {
@@ -91,7 +97,19 @@ impl<'a> PlanInput<'a> {
             grace_ms,
             is_paused,
             candidates,
+            movable: None,
         }
+    }
+
+    /// Returns the input during a balance. A pin is `movable` if a holder stores the content and no
+    /// holder has failed to fetch it. The moves of other pins are undone.
+    #[must_use]
+    pub fn with_balance(self, movable: Option<&'a SeqSet>) -> Self {
+        Self { movable, ..self }
+    }
+
+    fn is_movable(&self, pin: &Pin) -> bool {
+        self.movable.is_some_and(|pins| pins.contains(pin.seq))
     }
 
     fn member(&self, peer: &PeerId) -> Option<&'a MemberHealth> {
@@ -132,6 +150,8 @@ pub struct RepairPlan {
     pub deferred: Vec<(PinSeq, Urgency)>,
     /// Pins without an available peer for their missing copies.
     pub unplaceable: Vec<(PinSeq, Urgency)>,
+    /// Pins whose allocations break their rules.
+    pub misplaced: Vec<PinSeq>,
 }
 
 /// Plans the repair of some pins. At most `budget` pins get new peers. Releases move no data, so
@@ -167,6 +187,9 @@ pub fn plan(
     // Each step reserves space, which the next steps must not use.
     let mut candidates = input.candidates.clone();
     for (pin, need) in &needs {
+        if !candidates.satisfy(&need.rules, &pin.allocations) {
+            plan.misplaced.push(pin.seq);
+        }
         if !input.permits(need.urgency) {
             plan.deferred.push((pin.seq, need.urgency));
         } else if need.missing_replicas == 0 {
@@ -195,12 +218,8 @@ impl RepairPlan {
         candidates: &Candidates,
     ) -> Vec<PeerId> {
         let request = PlacementRequest {
-            cid: &pin.spec.cid,
-            size: pin.spec.size,
-            replication: pin.spec.replication,
-            user_allocations: &pin.spec.user_allocations,
-            holders: &need.kept_peers,
             excluded: &need.leaving_peers,
+            ..PlacementRequest::new(&pin.spec, &need.rules, &need.kept_peers)
         };
         let (kept, missing) = (&need.kept_peers, need.missing_replicas);
         let added = placement::place_additional(&request, kept, missing, candidates);
@@ -239,8 +258,8 @@ impl RepairPlan {
 /// peers that hold the pin. Returns `None` if they are too few, or if no peer can be released.
 ///
 /// All wanted copies need a confirmation, with two exceptions: copies on peers within the grace
-/// period, and copies without an available peer while another peer drains. The minimum always needs
-/// one.
+/// period, and copies without an available peer while another peer drains. The minimum and the
+/// copies that rules reserve always need one.
 #[must_use]
 pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -> Option<Command> {
     let need = repair_need(pin, input)?;
@@ -262,17 +281,19 @@ pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -
     if confirmed.len() < required {
         return None;
     }
+    // The destination of a move is among the first holders. Its release would undo the move.
+    let mut first = need.kept_peers.iter().take(need.target_replicas);
+    let is_moving = need.urgency == Urgency::Surplus && input.is_movable(pin);
+    if is_moving && first.any(|peer| unconfirmed.contains(peer)) {
+        return None;
+    }
     // A surplus copy is released from an unconfirmed peer first.
-    let mut keep: Vec<PeerId> = confirmed
-        .iter()
-        .take(need.target_replicas)
-        .cloned()
-        .collect();
-    keep.extend(
-        unconfirmed
-            .into_iter()
-            .take(need.target_replicas.saturating_sub(keep.len())),
-    );
+    let (candidates, peers) = (input.candidates, [confirmed.clone(), unconfirmed].concat());
+    let keep = candidates.first_holders(&need.rules, peers, need.target_replicas);
+    let safe = keep.iter().filter(|peer| confirmed.contains(peer));
+    if candidates.vacancies(&need.rules, safe) > 0 {
+        return None;
+    }
     let stays = |peer: &&PeerId| keep.contains(peer);
     let allocations: Vec<_> = pin.allocations.iter().filter(stays).cloned().collect();
     if allocations.len() == pin.allocations.len() {
@@ -305,7 +326,7 @@ pub enum Urgency {
     BelowMinimum,
     /// A copy is lost, and at least the minimum is on peers that are up.
     BelowTarget,
-    /// A holder is draining.
+    /// A holder is draining, or the holders break the rules of the pin.
     Draining,
     /// The pin has more copies than wanted.
     Surplus,
@@ -334,8 +355,9 @@ struct RepairNeed {
     kept_peers: Vec<PeerId>,
     /// Kept peers that are up, so that they can confirm the pin.
     live_peers: Vec<PeerId>,
-    /// Allocated peers to release, because they are lost or draining.
+    /// Allocated peers to release, because they are lost, draining or excluded by a rule.
     leaving_peers: Vec<PeerId>,
+    rules: Rules,
 }
 
 /// Returns the repair that a pin needs. Returns `None` for a pin without allocations, because all
@@ -347,6 +369,7 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
     let target = usize::try_from(pin.target_copies.max(min)).unwrap_or(usize::MAX);
     let minimum = usize::try_from(min).unwrap_or(usize::MAX);
     let (mut kept_peers, mut live_peers, mut leaving_peers) = (Vec::new(), Vec::new(), Vec::new());
+    let rules = pin.spec.placement().rules;
     // Copies on peers that are up, including draining ones, and copies to replace.
     let (mut live, mut lost) = (0, target.saturating_sub(pin.allocations.len()));
     for peer in &pin.allocations {
@@ -359,7 +382,7 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
         let is_lost = member.down_for_ms.is_some_and(|ms| ms >= input.grace_ms);
         live += usize::from(is_up);
         lost += usize::from(is_lost);
-        if is_lost || member.draining {
+        if is_lost || member.draining || !input.candidates.permit(&rules, peer) {
             leaving_peers.push(peer.clone());
         } else {
             kept_peers.push(peer.clone());
@@ -368,7 +391,8 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
             }
         }
     }
-    if kept_peers.len() == target && leaving_peers.is_empty() {
+    let vacancies = input.candidates.vacancies(&rules, &kept_peers);
+    if kept_peers.len() == target && leaving_peers.is_empty() && vacancies == 0 {
         return None;
     }
     let urgency = if lost > 0 && live <= 1 && target > 1 {
@@ -377,19 +401,20 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
         Urgency::BelowMinimum
     } else if lost > 0 {
         Urgency::BelowTarget
-    } else if !leaving_peers.is_empty() {
+    } else if !leaving_peers.is_empty() || vacancies > 0 {
         Urgency::Draining
     } else {
         Urgency::Surplus
     };
     Some(RepairNeed {
         urgency,
-        missing_replicas: target.saturating_sub(kept_peers.len()),
+        missing_replicas: target.saturating_sub(kept_peers.len()).max(vacancies),
         target_replicas: target,
         minimum_replicas: minimum,
         kept_peers,
         live_peers,
         leaving_peers,
+        rules,
     })
 }
 

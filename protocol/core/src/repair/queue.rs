@@ -13,11 +13,12 @@ use std::collections::BTreeSet;
 
 use roaring::RoaringBitmap;
 
-use super::{MemberHealth, RepairPlan, seq_set::SeqSet};
+use super::{MemberHealth, RepairPlan, rule_check::RuleCheck, seq_set::SeqSet};
 use crate::{
     id::{MemberNo, PinSeq},
     limits::PAGE_MAX,
     pin::Pin,
+    placement::Candidates,
     state::{
         Member, PinSet, StateRead, StoreError,
         query::{self, RemovedMember, StoredPin},
@@ -106,7 +107,11 @@ pub struct RepairQueue {
     complete: SeqSet,
     /// Pins without an available peer for their missing copies.
     unplaceable: SeqSet,
+    /// Pins whose allocations break their rules.
+    misplaced: SeqSet,
+    rule_check: RuleCheck,
     /// Starts of the next pages.
+    next_misplaced: PinSeq,
     next_changed_at_risk: PinSeq,
     next_changed: PinSeq,
     next_unplaceable: PinSeq,
@@ -161,13 +166,34 @@ impl RepairQueue {
             next_changed_at_risk: self.next_changed_at_risk,
             next_changed: self.next_changed,
             next_unplaceable: self.next_unplaceable,
+            next_misplaced: self.next_misplaced,
+            misplaced: self.misplaced.clone(),
+            rule_check: self.rule_check.clone(),
             ..Self::default()
         };
         let affected = leaving.map(PinSet::Allocated);
-        for segment in segments(state, affected.chain([PinSet::WrongCopyCount]))? {
+        let mut affected = segments(state, affected.chain([PinSet::WrongCopyCount]))?;
+        affected.extend(self.misplaced.segments().map(|(segment, _)| segment));
+        for segment in affected {
             found.scan_segment(state, sets, segment, stored, &self.unplaceable)?;
         }
         *self = found;
+        Ok(())
+    }
+
+    /// Continues the search for pins that break their rules after a change of tags.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn check_rules(
+        &mut self,
+        state: &dyn StateRead,
+        candidates: &Candidates,
+    ) -> Result<(), StoreError> {
+        self.rule_check
+            .advance(state, candidates, &mut self.misplaced)?;
+        // A new walk starts with the next call, after the writes that used the old tags.
+        self.rule_check.observe(candidates);
         Ok(())
     }
 
@@ -205,7 +231,8 @@ impl RepairQueue {
         self.changed_at_risk
             .set_segment(segment, (&changed & &lost) - &twice);
         if let Some(known) = unplaceable.segment(segment) {
-            let affected = &(&lost | &draining) | &changed;
+            let misplaced = self.misplaced.segment(segment).cloned().unwrap_or_default();
+            let affected = misplaced | &lost | &draining | &changed;
             self.unplaceable.set_segment(segment, known & &affected);
         }
         let known = self.unplaceable.segment(segment);
@@ -283,6 +310,7 @@ impl RepairQueue {
             &mut self.next_changed_at_risk,
         ));
         seqs.extend(next_page(&self.unplaceable, &mut self.next_unplaceable));
+        seqs.extend(next_page(&self.misplaced, &mut self.next_misplaced));
         let changed = query::seqs(
             state,
             PinSet::WrongCopyCount,
@@ -308,9 +336,13 @@ impl RepairQueue {
         for seq in selection.seqs.difference(&waiting) {
             self.unplaceable.remove(*seq);
             self.complete.remove(*seq);
+            self.misplaced.remove(*seq);
             for queued in &mut self.queued {
                 queued.remove(*seq);
             }
+        }
+        for seq in &plan.misplaced {
+            self.misplaced.insert(*seq);
         }
         for (seq, _) in &plan.unplaceable {
             self.unplaceable.insert(*seq);

@@ -8,29 +8,29 @@ use crate::id::PinSeq;
 
 /// Set of pin numbers. Ten million pins need about 1 MB.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct SeqSet {
+pub struct SeqSet {
     /// Segments that are not empty.
     segments: BTreeMap<u64, RoaringBitmap>,
 }
 
 impl SeqSet {
     /// Returns the number of pins.
-    pub(super) fn len(&self) -> u64 {
+    pub fn len(&self) -> u64 {
         self.segments.values().map(RoaringBitmap::len).sum()
     }
 
     /// Returns whether the set contains no pin.
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
 
     /// Returns the pins of a segment.
-    pub(super) fn segment(&self, segment: u64) -> Option<&RoaringBitmap> {
+    pub fn segment(&self, segment: u64) -> Option<&RoaringBitmap> {
         self.segments.get(&segment)
     }
 
     /// Returns the segments that are not empty.
-    pub(super) fn segments(&self) -> impl Iterator<Item = (u64, &RoaringBitmap)> {
+    pub fn segments(&self) -> impl Iterator<Item = (u64, &RoaringBitmap)> {
         self.segments.iter().map(|(segment, pins)| (*segment, pins))
     }
 
@@ -43,12 +43,21 @@ impl SeqSet {
         }
     }
 
-    pub(super) fn insert(&mut self, seq: PinSeq) {
+    /// Returns whether the set contains a pin.
+    pub fn contains(&self, seq: PinSeq) -> bool {
+        let (segment, offset) = seq.segment_and_offset();
+        self.segment(segment)
+            .is_some_and(|pins| pins.contains(offset))
+    }
+
+    /// Adds a pin.
+    pub fn insert(&mut self, seq: PinSeq) {
         let (segment, offset) = seq.segment_and_offset();
         self.segments.entry(segment).or_default().insert(offset);
     }
 
-    pub(super) fn remove(&mut self, seq: PinSeq) {
+    /// Removes a pin.
+    pub fn remove(&mut self, seq: PinSeq) {
         let (segment, offset) = seq.segment_and_offset();
         if let Some(pins) = self.segments.get_mut(&segment) {
             pins.remove(offset);
@@ -59,7 +68,7 @@ impl SeqSet {
     }
 
     /// Returns at most `limit` pins, starting at `from`.
-    pub(super) fn page(&self, from: PinSeq, limit: usize) -> Vec<PinSeq> {
+    pub fn page(&self, from: PinSeq, limit: usize) -> Vec<PinSeq> {
         let (first, first_offset) = from.segment_and_offset();
         let segments = self.segments.range(first..);
         let pins = segments.flat_map(|(segment, pins)| {
@@ -68,6 +77,14 @@ impl SeqSet {
                 .map(move |offset| PinSeq::from_segment(*segment, offset))
         });
         pins.take(limit).collect()
+    }
+}
+
+impl FromIterator<PinSeq> for SeqSet {
+    fn from_iter<I: IntoIterator<Item = PinSeq>>(seqs: I) -> Self {
+        let mut set = Self::default();
+        seqs.into_iter().for_each(|seq| set.insert(seq));
+        set
     }
 }
 

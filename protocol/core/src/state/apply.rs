@@ -309,6 +309,11 @@ impl EntryRun<'_> {
                 self.tokens_changed = true;
                 return Ok(Vec::new());
             }
+            Command::SetBalance { on } => {
+                let since = self.header.balance_since.unwrap_or(log_time);
+                self.header.balance_since = on.then_some(since);
+                return Ok(Vec::new());
+            }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,
             Command::RaiseEpoch { epoch } => self.header.raise_epoch(*epoch)?,
             Command::RaiseFeatureLevel { level } => self.header.raise_level(*level)?,

@@ -62,6 +62,9 @@ pub struct StateHeader {
     /// Time until which an operator has paused the repair.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub repair_paused_until: Option<Timestamp>,
+    /// Start of the running balance.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub balance_since: Option<Timestamp>,
     /// Whether the hash has not started yet. Members of version 0.1.0 have converted their states at
     /// different entries. All hashes start at the entry that raises the feature level above
     /// [`LEVEL_SIZES`].
@@ -84,6 +87,7 @@ impl Default for StateHeader {
             live_pins: 0,
             tombstones: 0,
             repair_paused_until: None,
+            balance_since: None,
             is_hash_pending: false,
         }
     }

@@ -46,7 +46,7 @@ pub(crate) struct ModelCluster {
     pub(crate) copied: usize,
 }
 
-fn peer_id(n: u8) -> PeerId {
+pub(crate) fn peer_id(n: u8) -> PeerId {
     let mut bytes = vec![0x12, 0x20];
     bytes.extend([n; 32]);
     PeerId::from_bytes(&bytes).unwrap()

@@ -6,7 +6,7 @@ use ipfs_cluster_core::{
     command::{Command, IfRev},
     id::{PeerId, PinSeq},
     pin::{Holders, Pin, PinSpec, Replication},
-    placement::{self, Availability, Candidate, Candidates, PlacementRequest},
+    placement::{self, Availability, Candidate, Candidates, PlacementRequest, Rules},
     repair::{
         MemberHealth, PlanInput, RepairQueue, RepairSets, RepairStep, check_pause, plan,
         release_command,
@@ -46,6 +46,7 @@ impl ModelCluster {
             size: 0,
             replication,
             user_allocations: &[],
+            rules: Rules::NONE,
             holders: current.map_or(&[], |pin| &pin.allocations),
             excluded: &[],
         };

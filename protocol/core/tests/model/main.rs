@@ -15,6 +15,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
+mod balance;
 mod cluster;
 mod converge;
 mod leader;

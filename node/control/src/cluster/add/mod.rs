@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::net::{PeerStream, Protocol};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{Cluster, ClusterError, pins::Commit};
+use super::{Cluster, ClusterError, pins::Commit, rules::UploadSize};
 
 /// Timeout for storing one batch on a peer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,6 +85,7 @@ pub trait UploadSession: Send {
 #[derive(Debug)]
 struct ReplicatedUpload {
     cluster: Cluster,
+    size: UploadSize,
     params: AddParams,
     allocations: Vec<PeerId>,
     destinations: Vec<Destination>,
@@ -139,7 +140,7 @@ impl Cluster {
         };
         let local_peer = &self.0.local_peer;
         let can_hold = allocations.is_empty()
-            || spec.user_allocations.is_empty()
+            || (spec.user_allocations.is_empty() && spec.placement().rules.is_empty())
             || allocations.contains(local_peer);
         // A peer that will not hold the content may delete it before others have fetched it.
         let is_local = params.local && can_hold && !self.is_draining().await?;
@@ -164,6 +165,7 @@ impl Cluster {
             .collect();
         Ok(ReplicatedUpload {
             cluster: self.clone(),
+            size: UploadSize::new(&params.options)?,
             params,
             allocations,
             destinations,
@@ -209,6 +211,7 @@ impl UploadSession for ReplicatedUpload {
     /// # Errors
     /// Returns an error if all peers have failed.
     async fn put_blocks(&mut self, blocks: Vec<Block>) -> Result<(), ClusterError> {
+        self.size.add(&blocks)?;
         let (mut broken, mut frames) = (Vec::new(), None);
         for (at, destination) in self.destinations.iter().enumerate() {
             let sent = match &destination.batches {

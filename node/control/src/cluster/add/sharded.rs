@@ -26,7 +26,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{ReplicatedUpload, UploadRoot, UploadSession};
-use crate::cluster::{Cluster, ClusterError, Commit};
+use crate::cluster::{Cluster, ClusterError, Commit, rules::UploadSize};
 
 /// Default size of a shard in bytes, as in Go IPFS Cluster.
 const SHARD_BYTES: u64 = 100 * 1024 * 1024;
@@ -41,6 +41,7 @@ const _: () = assert!(SHARD_LINKS_MAX * (CID_BYTES_MAX + 16) <= BLOCK_BYTES_MAX)
 #[derive(Debug)]
 pub(super) struct ShardedUpload {
     cluster: Cluster,
+    size: UploadSize,
     params: AddParams,
     /// Size limit of a shard in bytes.
     shard_bytes: u64,
@@ -87,6 +88,7 @@ impl Cluster {
         };
         Ok(ShardedUpload {
             cluster: self.clone(),
+            size: UploadSize::new(&params.options)?,
             params,
             shard_bytes,
             current: None,
@@ -116,6 +118,7 @@ impl UploadSession for ShardedUpload {
 
     /// Adds blocks to shards. Waits while the queues of their peers are full.
     async fn put_blocks(&mut self, blocks: Vec<Block>) -> Result<(), ClusterError> {
+        self.size.add(&blocks)?;
         let mut batch = Vec::new();
         for block in blocks {
             let key: Box<[u8]> = block.cid.0.hash().to_bytes().into();

@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     pin::Holders,
-    placement::Obstacle,
+    placement::{Obstacle, OptionError},
     time::Timestamp,
     units::{format_count, format_size, format_span},
 };
@@ -41,6 +41,10 @@ pub(super) struct Facts {
     /// Whether a peer with a replica was removed and not replaced yet.
     pub(super) has_lost_holder: bool,
     pub(super) repair: RepairFacts,
+    /// Size limit of the pin in bytes.
+    pub(super) max_size: Option<u64>,
+    /// Message and hint for a rule that cannot be met.
+    pub(super) unmet_rule: Option<(String, String)>,
 }
 
 /// Facts about a peer that should store the content.
@@ -150,6 +154,21 @@ impl Facts {
     fn with_status(&self, status: ReplicaStatus) -> Vec<&HolderFacts> {
         let holders = self.holders.iter();
         holders.filter(|holder| holder.status == status).collect()
+    }
+
+    fn too_large(&self) -> Option<Texts> {
+        let message = OptionError::TooLarge(self.max_size?).to_string();
+        let hint = format!(
+            "pin the content with a higher --max-size, or unpin it: ipfs-cluster-ctl pin rm {}",
+            self.cid
+        );
+        let is_rejected = self.lacking().iter().any(|holder| holder.error == message);
+        is_rejected.then_some((PinCause::TooLarge, message, hint))
+    }
+
+    fn rule_unmet(&self) -> Option<Texts> {
+        let (message, hint) = self.unmet_rule.clone()?;
+        Some((PinCause::RuleUnmet, message, hint))
     }
 
     fn quorum_lost(&self) -> Option<Texts> {
@@ -353,7 +372,8 @@ pub(super) fn explain(facts: &Facts) -> Explained {
         };
     };
     let class = facts.class();
-    let (cause, message, hint) = match class {
+    let of_options = facts.too_large().or_else(|| facts.rule_unmet());
+    let (cause, message, hint) = of_options.unwrap_or_else(|| match class {
         ReplicaClass::Replicated => {
             let replicas = facts.replicas();
             let message = match (rule, replicas) {
@@ -371,7 +391,7 @@ pub(super) fn explain(facts: &Facts) -> Explained {
             .or_else(|| facts.disk_full())
             .or_else(|| facts.repair_paused())
             .unwrap_or_else(|| facts.progress()),
-    };
+    });
     Explained {
         class: Some(class),
         cause,

@@ -21,10 +21,11 @@ impl Leader {
     pub(super) async fn pin_if_absent(
         &self,
         session: Session,
-        spec: PinSpec,
+        mut spec: PinSpec,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         check_request(&spec, &self.0.monitor)?;
+        self.admit_placement(&mut spec, deadline).await?;
         let allocations = match spec.holders() {
             Holders::NoPeer | Holders::Everywhere => Vec::new(),
             Holders::Allocated { .. } => self.select_peers(&spec, &[], spec.size).await?,
@@ -45,7 +46,7 @@ impl Leader {
     pub(super) async fn restore_pin(
         &self,
         session: Session,
-        pin: RestoredPin,
+        mut pin: RestoredPin,
         overwrite: bool,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
@@ -54,6 +55,7 @@ impl Leader {
             false => LEVEL_OPERATIONS,
         };
         self.ensure_feature_level(level, deadline).await?;
+        self.admit_placement(&mut pin.spec, deadline).await?;
         let cid = pin.spec.cid;
         while Instant::now() < deadline {
             let if_rev = match overwrite {
@@ -107,6 +109,6 @@ impl Leader {
             let added: Vec<PeerId> = added.take(wanted - kept.len()).collect();
             kept.extend(added);
         }
-        Ok(kept)
+        self.enforce_rules(&pin.spec, kept).await
     }
 }

@@ -23,7 +23,7 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::with_hint,
-    command::{Command, LEVEL_OPERATIONS, LEVEL_SIZES, Session},
+    command::{Command, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_SIZES, Session},
     hello,
     id::LogIndex,
     rpc::{WriteError, WriteRequest, Written},
@@ -102,6 +102,7 @@ impl Leader {
     }
 
     /// Decides a write and commits it. `session` identifies the write across retries.
+    #[expect(clippy::too_many_lines, reason = "one arm per request")]
     pub(crate) async fn execute(
         &self,
         session: Session,
@@ -151,6 +152,10 @@ impl Leader {
             WriteRequest::ResumeRepair { force } => {
                 let resumed = self.set_repair_pause(session, None, force, deadline);
                 return resumed.await;
+            }
+            WriteRequest::SetBalance { on } => {
+                self.ensure_feature_level(LEVEL_PLACEMENT, deadline).await?;
+                Command::SetBalance { on }
             }
             WriteRequest::RemoveRequest { id } => Command::RemoveRequest { id },
             WriteRequest::CreateToken { token } => {

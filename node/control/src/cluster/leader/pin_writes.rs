@@ -9,6 +9,7 @@ use ipfs_cluster_protocol::{
     content::links::links,
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinSpec, PinType},
+    placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
     rpc::{WriteError, Written},
     state::{StateRead, query},
@@ -61,12 +62,13 @@ impl Leader {
             if let Some(pin) = current.as_ref().filter(|_| spec.size == 0) {
                 spec.size = pin.spec.size;
             }
+            self.admit_placement(&mut spec, deadline).await?;
             let allocations = match (spec.holders(), &holders) {
                 (Holders::NoPeer | Holders::Everywhere, _) => Vec::new(),
                 (Holders::Allocated { .. }, Some(peers)) => {
                     // The metrics of these peers do not include the new content yet.
                     self.reserve(peers, spec.size);
-                    peers.clone()
+                    self.enforce_rules(&spec, peers.clone()).await?
                 }
                 (Holders::Allocated { .. }, None) => {
                     let holders = current.as_ref().map_or(&[][..], |pin| &pin.allocations);
@@ -176,7 +178,7 @@ impl Leader {
     }
 
     /// Adds a request of the Pinning Service API and pins its CID in one command. If it replaces
-    /// another request, it inherits the replication factors and the allocations.
+    /// another request, it inherits the rules, the replication factors and the allocations.
     pub(super) async fn add_request(
         &self,
         session: Session,
@@ -189,13 +191,18 @@ impl Leader {
         let mut holders = None;
         if let Some(replaced) = replaces {
             let old = self.updatable_pin(replaced, deadline).await?;
-            spec.replication = old.spec.replication;
+            PlacementOptions::inherit(&mut spec.metadata, &old.spec.metadata);
+            // Other rules need other factors and peers.
+            let has_same_rules = spec.placement().rules == old.spec.placement().rules;
+            if has_same_rules {
+                spec.replication = old.spec.replication;
+            }
             spec.user_allocations = old.spec.user_allocations;
             if old.spec.cid != spec.cid {
                 spec.pin_update = Some(old.spec.cid);
             }
             // A pin with all peers as holders has no allocations.
-            holders = Some(old.allocations).filter(|peers| !peers.is_empty());
+            holders = Some(old.allocations).filter(|peers| has_same_rules && !peers.is_empty());
         }
         let request = Some((id, replaces));
         let pinned = self.pin(session, spec, holders, request, deadline);

@@ -8,6 +8,7 @@ use std::{
 
 use ipfs_cluster_protocol::{
     api::hint::with_hint,
+    command::LEVEL_PLACEMENT,
     id::{LogIndex, PeerId},
     pin::PinSpec,
     placement::{
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::cluster::hints::placement_hint;
+use crate::cluster::hints::{placement_hint, rule_hint};
 
 /// Lifetime of a reservation. By then, the metrics of the peer include the pin even if its size is
 /// unknown.
@@ -137,13 +138,43 @@ impl Leader {
             metric_times.extend(metric_time.map(|at| (peer.clone(), at)));
             let reserved = self.0.reservations.pending(&peer, metric_time);
             let metric = |name: &String| Some(monitor.current_metric(name, &peer)?.metric);
+            let tags = Some(monitor.tags(&peer)).filter(|tags| !tags.is_empty());
             candidates.insert(Candidate {
+                tags: tags.unwrap_or(member.labels),
                 metrics: names.iter().map(metric).collect(),
                 reserved,
                 ..Candidate::new(peer, availability)
             });
         }
         Ok((candidates, metric_times))
+    }
+
+    /// Checks the rules and the size limit of a pin. All members must support them, because any
+    /// member can become the leader or fetch the content.
+    pub(super) async fn admit_placement(
+        &self,
+        spec: &mut PinSpec,
+        deadline: Instant,
+    ) -> Result<(), WriteError> {
+        if !spec.has_placement() {
+            return Ok(());
+        }
+        let applied = spec.apply_placement();
+        applied.map_err(|e| WriteError::Invalid(e.to_string()))?;
+        Box::pin(self.ensure_feature_level(LEVEL_PLACEMENT, deadline)).await
+    }
+
+    /// Returns `peers` if they meet the rules of the pin. Otherwise, replaces or adds peers.
+    pub(super) async fn enforce_rules(
+        &self,
+        spec: &PinSpec,
+        peers: Vec<PeerId>,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let rules = spec.placement().rules;
+        if rules.is_empty() || self.candidates().await?.satisfy(&rules, &peers) {
+            return Ok(peers);
+        }
+        self.select_peers(spec, &peers, spec.size).await
     }
 
     /// Reserves space for a pin of `size` bytes at these peers. A size of 0 is unknown.
@@ -185,13 +216,11 @@ impl Leader {
             };
         }
         let started_at = std::time::Instant::now();
+        let rules = spec.placement().rules;
         let request = PlacementRequest {
-            cid: &spec.cid,
             size,
-            replication: spec.replication,
-            user_allocations: &spec.user_allocations,
-            holders: current,
             excluded,
+            ..PlacementRequest::new(spec, &rules, current)
         };
         match self.place_and_reserve(&request) {
             Ok(selected) => {
@@ -200,7 +229,17 @@ impl Leader {
             }
             Err((error, obstacles)) => {
                 let members = self.read_state(query::members).await.unwrap_or_default();
-                let hint = placement_hint(&spec.cid, &obstacles, &members);
+                let hint = match &error {
+                    PlacementError::Rule(rule) => rule_hint(
+                        rule,
+                        size,
+                        &inner.candidate_cache.lock().candidates,
+                        &members,
+                    ),
+                    PlacementError::NotEnoughPeers { .. } => {
+                        placement_hint(&spec.cid, &obstacles, &members)
+                    }
+                };
                 Err(WriteError::Invalid(with_hint(error, hint)))
             }
         }
@@ -225,7 +264,7 @@ impl Leader {
         });
         let selected = place(request, candidates).map_err(|e| {
             tracing::info!(cid = %request.cid, ?candidates, error = %e, "failed to place pin");
-            let obstacles = candidates.obstacles(request.size);
+            let obstacles = candidates.obstacles(request.size, request.rules);
             let obstacles = obstacles.filter_map(|(peer, found)| Some((peer.clone(), found?)));
             (e, obstacles.collect())
         })?;

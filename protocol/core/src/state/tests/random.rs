@@ -186,6 +186,7 @@ fn any_operation() -> impl Strategy<Value = Command> {
             ignore_guard
         }),
         "[ab]{0,1}".prop_map(move |name| Command::CreateToken { token: token(name) }),
+        any::<bool>().prop_map(|on| Command::SetBalance { on }),
         "[ab]{0,1}".prop_map(|name| Command::RevokeToken { name }),
     ]
 }

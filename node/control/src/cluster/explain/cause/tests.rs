@@ -34,6 +34,8 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         candidates: vec![("peer3".to_owned(), None)],
         has_lost_holder: false,
         repair: RepairFacts::Active,
+        max_size: None,
+        unmet_rule: None,
     }
 }
 

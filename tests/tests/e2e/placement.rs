@@ -1,0 +1,232 @@
+//! Places pins by the tags of the peers, limits their size, and balances the peers.
+
+use std::{collections::BTreeSet, fs, time::Duration};
+
+use ipfs_cluster_tests::{Cluster, Peer, Setup, http, random_bytes, random_cid, wait_until};
+use serde_json::{Value, json};
+
+use crate::{add, cat, get, id, run_test};
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// Runs a command with this exit code. Returns its output.
+fn ctl(peer: &Peer, code: i32, command: &str) -> String {
+    let (found, out, err) = peer.ctl(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(found, code, "{command}: {out}{err}");
+    out + &err
+}
+
+/// Waits until the response to a GET request meets a condition.
+async fn until(peer: &Peer, path: &str, is_met: impl Fn(&Value) -> bool) -> Value {
+    wait_until(path, LIMIT, || async {
+        let response = http::ok(peer.request("GET", path).await)?;
+        response.json().ok().filter(&is_met).ok_or(response.text())
+    })
+    .await
+}
+
+/// Waits until the first peer knows that exactly these peers have a pin.
+async fn until_on(cluster: &Cluster, cid: &str, peers: &[usize]) {
+    let expected: BTreeSet<String> = peers.iter().map(|n| id(cluster, *n)).collect();
+    let has_peers = |pin: &Value| {
+        serde_json::from_value(pin["allocations"].clone())
+            .is_ok_and(|on: BTreeSet<String>| on == expected)
+    };
+    until(&cluster.peers[0], &format!("/allocations/{cid}"), has_peers).await;
+}
+
+/// Waits until each peer has the metrics of all peers.
+async fn until_available(cluster: &Cluster) {
+    let are_able = |explained: &Value| {
+        let all = explained["candidates"].as_array().unwrap().iter();
+        all.filter(|peer| peer["reason"].is_null()).count() == cluster.peers.len()
+    };
+    for peer in &cluster.peers {
+        until(peer, &format!("/pins/{}/explain", random_cid()), are_able).await;
+    }
+}
+
+/// Starts one peer in `us` and two in `eu`.
+async fn two_regions() -> Cluster {
+    let setup = Setup::with_peers(3).edit_config(|n, config| {
+        config["informer"]["tags"]["tags"]["region"] = ["us", "eu", "eu"][n].into();
+        config["allocator"]["balanced"]["rules_by_name"] =
+            json!({"a": "region=us", "ab": "region=eu"});
+    });
+    let cluster = Cluster::start(setup).await;
+    until_available(&cluster).await;
+    cluster
+}
+
+#[test]
+fn rules_apply_to_all_kinds_of_requests() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, file) = (&cluster.peers[0], dir.path().join("list"));
+        let uploaded = add(peer, "on=region=eu&local=true", b"content").await;
+        let [named, imported, synced, requested] = [(); 4].map(|()| random_cid());
+        ctl(peer, 0, &format!("pin add --no-status --name abc {named}"));
+        fs::write(
+            &file,
+            json!({"cid": imported, "metadata": {"k": "v"}}).to_string(),
+        )
+        .unwrap();
+        ctl(
+            peer,
+            0,
+            &format!("pin add --on region=eu --from {}", file.display()),
+        );
+        fs::write(&file, &synced).unwrap();
+        let sync = format!("pin sync --yes --on region=eu:2 {}", file.display());
+        ctl(peer, 0, &sync);
+        assert!(ctl(peer, 0, &sync).contains("1 unchanged"));
+        let body = json!({"cid": requested, "name": "ab"}).to_string();
+        let sent = http::send(peer.pinning_port(), "POST", "/pins", "", body.as_bytes());
+        assert!(sent.await.unwrap().status < 300);
+        for cid in [&uploaded, &named, &imported, &synced, &requested] {
+            until_on(&cluster, cid, &[1, 2]).await;
+        }
+
+        // A restore replaces allocations that break the rules.
+        let backup = peer.request("GET", "/backup").await.unwrap().text();
+        let line = backup.lines().find(|line| line.contains(&named)).unwrap();
+        let restored = random_cid();
+        let line = line
+            .replace(&named, &restored)
+            .replace(&id(&cluster, 1), &id(&cluster, 0));
+        let sent = http::send(
+            peer.rest_port(),
+            "POST",
+            "/pins?restore=true",
+            "",
+            line.as_bytes(),
+        );
+        http::ok(sent.await).unwrap();
+        until_on(&cluster, &restored, &[1, 2]).await;
+
+        let out = ctl(
+            peer,
+            2,
+            &format!("pin add --on region=eu:1,region=us:2 {named}"),
+        );
+        assert!(
+            out.contains("rule region=us:2 cannot be met: 1 of 2"),
+            "{out}"
+        );
+        assert!(ctl(peer, 1, &format!("pin add --on eu {named}")).contains("TAG=VALUE"));
+    });
+}
+
+#[test]
+fn drain_and_changed_tags_keep_rules() {
+    run_test(async {
+        let mut cluster = two_regions().await;
+        let query = format!("on=region=eu:1&user-allocations={}", id(&cluster, 1));
+        let cid = add(&cluster.peers[0], &query, b"content").await;
+        until_on(&cluster, &cid, &[1]).await;
+        ctl(&cluster.peers[0], 0, "peers drain peer2");
+        until_on(&cluster, &cid, &[2]).await;
+
+        cluster.peers[2].kill();
+        cluster.peers[2]
+            .edit_config(|config| config["informer"]["tags"]["tags"]["region"] = "us".into());
+        cluster.restart(2).await;
+        let is_unmet = |explained: &Value| explained["cause"] == "rule_unmet";
+        let explained = until(&cluster.peers[0], &format!("/pins/{cid}/explain"), is_unmet).await;
+        assert!(
+            explained["message"]
+                .to_string()
+                .contains("rule region=eu:1 "),
+            "{explained}"
+        );
+        assert!(
+            explained["hint"].to_string().contains("peer2 is draining"),
+            "{explained}"
+        );
+        until(&cluster.peers[0], "/repair", |report| report["stuck"] == 1).await;
+        ctl(&cluster.peers[0], 0, "peers uncordon peer2");
+        until_on(&cluster, &cid, &[1]).await;
+        assert_eq!(cat(&cluster.peers[1], &cid).await, b"content");
+    });
+}
+
+#[test]
+fn content_above_max_size_is_not_pinned() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2).with_ipfs_rpc()).await;
+        let peer = &cluster.peers[0];
+        let sent = http::upload(peer.rest_port(), "/add?max-size=1kB", &[7; 2000]).await;
+        let response = sent.unwrap();
+        let text = format!(
+            "{} {:?}",
+            response.text(),
+            response.header("x-stream-error")
+        );
+        assert!(
+            text.contains("larger than max-size of 1,000 bytes"),
+            "{text}"
+        );
+
+        let cid = http::ipfs_add(peer.ipfs_rpc_port(), "pin=false", &random_bytes(600_000)).await;
+        ctl(
+            peer,
+            0,
+            &format!("pin add --no-status --max-size 500kB {cid}"),
+        );
+        cluster.wait_for_status(0, &cid, "pin_error", 2).await;
+        until(peer, &format!("/pins/{cid}/explain"), |e| {
+            e["cause"] == "too_large"
+        })
+        .await;
+        ctl(
+            peer,
+            0,
+            &format!("pin add --no-status --max-size 1MB {cid}"),
+        );
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+    });
+}
+
+#[test]
+fn balance_survives_pause_and_leader_crash() {
+    run_test(async {
+        let setup = Setup::with_peers(2).with_env("CLUSTER_REPAIR_PINSPERSECOND", "2");
+        let (mut cluster, mut files) = (Cluster::start(setup).await, Vec::new());
+        until_available(&cluster).await;
+        for _ in 0..18 {
+            let content = random_bytes(10_000);
+            files.push((
+                add(&cluster.peers[0], "replication=2", &content).await,
+                content,
+            ));
+        }
+        cluster.add().await;
+        cluster.wait_for_voters().await;
+        let peer = &cluster.peers[2];
+        until(peer, "/balance/plan", |plan| plan["copies"] == 12).await;
+        ctl(peer, 0, "repair pause --for 1h");
+        ctl(peer, 0, "peers balance");
+        assert_eq!(ctl(peer, 0, "peers balance --cancel"), "No balance runs.\n");
+        ctl(peer, 0, "peers balance");
+        until(peer, "/balance", |report| {
+            report["waiting"] == "the repair is paused"
+        })
+        .await;
+        assert!(ctl(peer, 0, "peers balance --dry-run").contains("moves 12 copies"));
+        ctl(peer, 0, "repair resume");
+        until(peer, "/balance/plan", |plan| plan["peers"][2]["pins"] != 0).await;
+
+        let leader = cluster.leader().await;
+        cluster.peers[leader].kill();
+        cluster.restart(leader).await;
+        let peer = &cluster.peers[(leader + 1) % 3];
+        until(peer, "/balance", |report| report["since"].is_null()).await;
+        assert_eq!(get(peer, "/balance/plan").await["difference_percent"], 0);
+        let out = ctl(peer, 0, "peers balance --wait --wait-timeout 2m");
+        assert!(out.contains("The peers are balanced."), "{out}");
+        for (cid, content) in files {
+            cluster.wait_for_status(2, &cid, "pinned", 2).await;
+            assert_eq!(cat(&cluster.peers[2], &cid).await, content);
+        }
+    });
+}
