@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     pin::PinType,
-    placement::{PlacementOptions, RULES_KEY},
+    placement::PlacementOptions,
     units::format_count,
 };
 use serde::Serialize;
@@ -179,7 +179,7 @@ impl SyncPlan {
             line.replication_factor_max.unwrap_or(0),
         );
         let mut wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
-        adapt_factors(&mut wanted, pin, of_line);
+        adapt_factors(&mut wanted, of_line);
         let is_same = wanted.name == pin.name
             && wanted.mode == pin.mode
             && wanted.replication_factor_min == pin.replication_factor_min
@@ -213,26 +213,16 @@ impl SyncPlan {
 }
 
 /// Adapts the replication factors of a line to its rules as the cluster does, so that the next run
-/// finds no difference. The factors of the `current` pin end with its rules.
-fn adapt_factors(wanted: &mut Pin, current: &Pin, of_line: (i32, i32)) {
-    let Some(metadata) = wanted
-        .metadata
-        .as_ref()
-        .filter(|m| m.contains_key(RULES_KEY))
-    else {
-        return;
-    };
-    let before = current.metadata.as_ref().and_then(|m| m.get(RULES_KEY));
-    let default = (
-        current.replication_factor_min,
-        current.replication_factor_max,
-    );
-    let adapted = PlacementOptions::parse(metadata).and_then(|p| p.factors(of_line, default));
+/// finds no difference. `of_line` contains 0 for a factor that the line lacks.
+fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
+    let current = (pin.replication_factor_min, pin.replication_factor_max);
     // The cluster reports invalid rules with the number of their line.
-    let adapted = adapted
-        .ok()
-        .filter(|_| before.is_none() || before == metadata.get(RULES_KEY));
-    (wanted.replication_factor_min, wanted.replication_factor_max) = adapted.unwrap_or(of_line);
+    if let Some(Ok(options)) = pin.metadata.as_ref().map(PlacementOptions::parse)
+        && !options.rules.is_empty()
+        && let Ok(adapted) = options.factors(of_line, current)
+    {
+        (pin.replication_factor_min, pin.replication_factor_max) = adapted;
+    }
 }
 
 /// Lines of a list with their positions.

@@ -47,7 +47,7 @@ impl Candidates {
         request.rules.unmet(&tags, min)
     }
 
-    /// Returns the first peers that leave room for the reserved copies among `count` copies.
+    /// Returns the first `count` peers, without those that would displace a reserved copy.
     pub(crate) fn first_holders(
         &self,
         rules: &Rules,

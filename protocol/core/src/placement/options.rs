@@ -112,7 +112,7 @@ impl PinSpec {
         PlacementOptions::parse(&self.metadata).unwrap_or_default()
     }
 
-    /// Checks the rules and the size limit, and adapts the replication factors to the rules.
+    /// Checks the texts of both options, and adapts the replication factors to the rules.
     pub fn apply_placement(&mut self) -> Result<(), OptionError> {
         let options = PlacementOptions::parse(&self.metadata)?;
         // All peers need the list of the shards, which contains no content.
@@ -121,6 +121,6 @@ impl PinSpec {
             let (min, max) = options.factors(factors, factors)?;
             self.replication = Replication::new(min, max).unwrap_or(self.replication);
         }
-        options.check_size(self.size)
+        Ok(())
     }
 }

@@ -226,7 +226,8 @@ impl RepairPlan {
         if added.is_empty() {
             self.unplaceable.push((pin.seq, need.urgency));
             // A draining peer can still release the pin if enough others hold it.
-            if need.urgency == Urgency::Draining {
+            let vacancies = candidates.vacancies(&need.rules, &need.live_peers);
+            if need.urgency == Urgency::Draining && vacancies == 0 {
                 self.request_release(pin, need);
             }
             return added;

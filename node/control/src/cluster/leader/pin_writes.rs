@@ -63,6 +63,7 @@ impl Leader {
                 spec.size = pin.spec.size;
             }
             self.admit_placement(&mut spec, deadline).await?;
+            spec.placement().check_size(spec.size).map_err(invalid)?;
             let allocations = match (spec.holders(), &holders) {
                 (Holders::NoPeer | Holders::Everywhere, _) => Vec::new(),
                 (Holders::Allocated { .. }, Some(peers)) => {

@@ -184,7 +184,7 @@ pub struct BalanceEstimate {
     before: FillLevels,
     /// All passes at their start, with the space that earlier passes reserved.
     starts: Vec<(Pass, Candidates)>,
-    /// The same passes during the current walk.
+    /// All passes during the current walk.
     passes: Vec<(Pass, Candidates)>,
 }
 
