@@ -39,7 +39,9 @@ fn levels(plan: &BalancePlan) -> String {
         columns.extend(["PINS AFTER", "SIZE AFTER", "FILL AFTER"].map(|name| (name, Align::Right)));
     }
     let mut table = Table::new(&columns);
-    for peer in &plan.peers {
+    let mut peers: Vec<_> = plan.peers.iter().collect();
+    peers.sort_by_key(|peer| &peer.name);
+    for peer in peers {
         let mut row = vec![peer_label(&peer.id, &peer.name), format_size(peer.capacity)];
         for (pins, bytes) in [(peer.pins, peer.bytes), (peer.pins_after, peer.bytes_after)] {
             let percent = 100.0 * bytes as f64 / peer.capacity.max(1) as f64;

@@ -53,7 +53,9 @@ async fn two_regions() -> Cluster {
         config["allocator"]["balanced"]["rules_by_name"] =
             json!({"a": "region=us", "ab": "region=eu"});
     });
-    let cluster = Cluster::start(setup).await;
+    // A metric that expires on a busy machine would change the selected peers.
+    let setup = setup.with_env("CLUSTER_DISK_METRICTTL", "30s");
+    let cluster = Cluster::start(setup.with_env("CLUSTER_TAGS_METRICTTL", "30s")).await;
     until_available(&cluster).await;
     cluster
 }
