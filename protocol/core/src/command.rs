@@ -28,6 +28,8 @@ pub const LEVEL_SIZES: u32 = 3;
 pub const LEVEL_OPERATIONS: u32 = 4;
 /// Feature level from which restored pins can have names that are longer than those of clients.
 pub const LEVEL_LONG_NAMES: u32 = 5;
+/// Feature level from which pins can have rules and size limits, and operators can balance peers.
+pub const LEVEL_PLACEMENT: u32 = 6;
 /// Feature level from which the cluster has websites.
 pub const LEVEL_SITES: u32 = 7;
 /// Highest feature level that this version supports.
@@ -351,6 +353,12 @@ pub enum Command {
         #[serde(rename = "n")]
         name: String,
     },
+    /// Starts or ends the balance of the members.
+    SetBalance {
+        /// Whether the balance runs from now on.
+        #[serde(rename = "o")]
+        on: bool,
+    },
     /// Creates, changes or removes a website.
     SetSite {
         /// Host name of the website.
@@ -433,6 +441,7 @@ impl Command {
             | Self::RestorePin { .. }
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. } => LEVEL_OPERATIONS,
+            Self::SetBalance { .. } => LEVEL_PLACEMENT,
             Self::SetSite { .. } => LEVEL_SITES,
         }
     }

@@ -7,7 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{LEVEL_LONG_NAMES, LEVEL_OPERATIONS, LEVEL_REQUESTS, LEVEL_SITES, LEVEL_SIZES},
+    command::{
+        LEVEL_LONG_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS, LEVEL_SITES,
+        LEVEL_SIZES,
+    },
     id::{ClusterId, Epoch, Incarnation},
 };
 
@@ -56,6 +59,7 @@ impl Default for Hello {
                 | feature_bit(LEVEL_SIZES)
                 | feature_bit(LEVEL_OPERATIONS)
                 | feature_bit(LEVEL_LONG_NAMES)
+                | feature_bit(LEVEL_PLACEMENT)
                 | feature_bit(LEVEL_SITES),
         }
     }

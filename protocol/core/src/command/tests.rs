@@ -142,6 +142,7 @@ fn on_operations() -> Vec<Command> {
             },
         },
         Command::RevokeToken { name: "n".into() },
+        Command::SetBalance { on: true },
         Command::SetSite {
             host: "n".into(),
             target: Some("v".into()),
@@ -230,6 +231,7 @@ const FORMS: &[&str] = &[
     "02a16b726573746f72655f70696ea56173a26163582401551220<1>616682010161618158221220<1>6169626e6f617405617281a3616401617102616e616e",
     "02a16c6372656174655f746f6b656ea16174a5616e616e61736370696e61630561780561689820<6>",
     "02a16c7265766f6b655f746f6b656ea1616e616e",
+    "02a16b7365745f62616c616e6365a1616ff5",
     "02a1687365745f73697465a26168616e61746176",
 ];
 

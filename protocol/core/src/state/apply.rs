@@ -314,6 +314,11 @@ impl EntryRun<'_> {
                 self.tokens_changed = true;
                 return Ok(Vec::new());
             }
+            Command::SetBalance { on } => {
+                let since = self.header.balance_since.unwrap_or(log_time);
+                self.header.balance_since = on.then_some(since);
+                return Ok(Vec::new());
+            }
             Command::SetSite { host, target } => {
                 self.sites_changed |= sites::set(&mut self.tx, host, target.as_deref(), log_time)?;
                 return Ok(Vec::new());

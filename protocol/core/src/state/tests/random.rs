@@ -29,7 +29,7 @@ use crate::{
 const PEERS: u8 = 6;
 const CIDS: u8 = 8;
 /// Number of command types in a history: all except `Init` and `RaiseFeatureLevel`.
-const KINDS: usize = 22;
+const KINDS: usize = 23;
 
 fn any_peer() -> impl Strategy<Value = PeerId> {
     (1..=PEERS).prop_map(peer)
@@ -186,6 +186,7 @@ fn any_operation() -> impl Strategy<Value = Command> {
             ignore_guard
         }),
         "[ab]{0,1}".prop_map(move |name| Command::CreateToken { token: token(name) }),
+        any::<bool>().prop_map(|on| Command::SetBalance { on }),
         "[ab]{0,1}".prop_map(|name| Command::RevokeToken { name }),
         ("[ab]{0,1}", prop::option::of("[ab]"))
             .prop_map(|(host, target)| Command::SetSite { host, target }),
