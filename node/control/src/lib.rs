@@ -5,6 +5,7 @@
 //! [`monitor`] watches them, and [`repair`] moves the pins of lost peers. [`config`] contains the
 //! settings of a peer, and [`https`] its certificates.
 
+pub mod causes;
 pub mod cluster;
 pub mod config;
 pub mod https;

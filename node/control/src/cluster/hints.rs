@@ -14,9 +14,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{Cluster, ClusterError};
-
-/// Number of peers that a hint describes.
-const LISTED_PEERS_MAX: usize = 5;
+use crate::causes::{MAKE_ROOM, NAMED_PEERS_MAX, list};
 
 impl Cluster {
     /// Returns the next step of the user after an error.
@@ -60,7 +58,7 @@ fn quorum_hint(voters: &BTreeSet<PeerId>, down: &BTreeSet<PeerId>, members: &[Me
     names.sort();
     format!(
         "start {}: {} of {} voters do not respond",
-        join(names.into_iter(), "or"),
+        list(&names, "or"),
         down.len(),
         voters.len()
     )
@@ -74,33 +72,23 @@ pub(crate) fn name_of(peer: &PeerId, members: &[Member]) -> String {
         .unwrap_or_else(|| peer.to_string())
 }
 
-/// Joins texts such as `a, b or c`. Omits texts after [`LISTED_PEERS_MAX`].
-fn join(texts: impl Iterator<Item = String>, conjunction: &str) -> String {
-    let mut texts: Vec<String> = texts.take(LISTED_PEERS_MAX).collect();
-    match texts.pop() {
-        Some(last) if texts.is_empty() => last,
-        Some(last) => format!("{} {conjunction} {last}", texts.join(", ")),
-        None => String::new(),
-    }
-}
-
 /// Describes why too few peers can store a pin.
 pub(super) fn placement_hint(
     cid: &Cid,
     obstacles: &[(PeerId, Obstacle)],
     members: &[Member],
 ) -> String {
-    let listed = obstacles.iter().take(LISTED_PEERS_MAX);
+    let listed = obstacles.iter().take(NAMED_PEERS_MAX);
     let mut reasons: Vec<String> = listed
         .map(|(peer, obstacle)| format!("{} {}", name_of(peer, members), obstacle.predicate()))
         .collect();
-    match obstacles.len().saturating_sub(LISTED_PEERS_MAX) {
+    match obstacles.len().saturating_sub(NAMED_PEERS_MAX) {
         0 => {}
         1 => reasons.push("1 other peer is also unavailable".to_owned()),
         others => reasons.push(format!("{others} other peers are also unavailable")),
     }
     let cause = match reasons.as_slice() {
-        [] => "add a peer, or lower the minimum".to_owned(),
+        [] => MAKE_ROOM.to_owned(),
         reasons => reasons.join(", "),
     };
     format!("{cause}; see all peers: `ipfs-cluster-ctl pin explain {cid}`")
@@ -123,7 +111,7 @@ pub(super) fn rule_hint(
         ))
     });
     let next = "add a peer with this tag, or change the rule";
-    match join(reasons, "and").as_str() {
+    match list(&reasons.collect::<Vec<_>>(), "and").as_str() {
         "" => format!(
             "{next}; list the tags: ipfs-cluster-ctl health metrics {}",
             rule.metric()
@@ -189,7 +177,7 @@ mod tests {
         assert!(hint.contains("4 other peers are also unavailable; see all peers: "));
         let hint = placement_hint(&cid, &[], &[]);
         assert!(
-            hint.starts_with("add a peer, or lower the minimum; "),
+            hint.starts_with("add a peer, free space, or lower the minimum factor; "),
             "{hint}"
         );
     }

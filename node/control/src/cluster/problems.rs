@@ -23,20 +23,21 @@ use ipfs_cluster_protocol::{
     },
     id::{Epoch, PeerId},
     time::Timestamp,
-    units::{format_count, format_size, format_span},
+    units::{format_count, format_span},
 };
 
 use super::ClusterError;
 use crate::{
-    https::CertificateProblem, monitor::CLOCK_OFFSET_MAX_MS, status::replicas::ReplicaCounts,
+    causes::{self, Cause, NAMED_PEERS_MAX},
+    https::CertificateProblem,
+    monitor::CLOCK_OFFSET_MAX_MS,
+    status::replicas::ReplicaCounts,
 };
 
 /// Free space in bytes below which a disk is full.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Part of the maximum size of a repository below which a disk is full: 1/20.
 const FREE_PART_MIN: u64 = 20;
-/// Number of peers that a message names.
-const NAMED_PEERS_MAX: usize = 5;
 
 /// State of the cluster, as this peer observes it.
 #[derive(Debug, Clone, Default)]
@@ -184,21 +185,6 @@ struct Detector<'a> {
     found: Vec<Problem>,
 }
 
-/// Text and next step of a problem.
-struct Texts {
-    message: String,
-    hint: String,
-}
-
-impl Texts {
-    fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self {
-            message: message.into(),
-            hint: hint.into(),
-        }
-    }
-}
-
 impl Detector<'_> {
     /// Returns the start of a problem.
     fn since(&self, code: ProblemCode, peer: Option<&PeerId>) -> Timestamp {
@@ -211,22 +197,22 @@ impl Detector<'_> {
         severity: Severity,
         peer: Option<&PeerId>,
         since: Timestamp,
-        texts: Texts,
+        cause: Cause,
     ) {
         self.found.push(Problem {
             code,
             severity,
             peer: peer.cloned(),
             since: Time::from(since),
-            message: texts.message,
-            hint: texts.hint,
+            message: cause.message,
+            hint: cause.hint,
         });
     }
 
     /// Adds a problem of the cluster.
-    fn add_general(&mut self, code: ProblemCode, severity: Severity, texts: Texts) {
+    fn add_general(&mut self, code: ProblemCode, severity: Severity, cause: Cause) {
         let since = self.since(code, None);
-        self.add(code, severity, None, since, texts);
+        self.add(code, severity, None, since, cause);
     }
 
     fn check_local_peer(&mut self) {
@@ -234,8 +220,8 @@ impl Detector<'_> {
         if let Some(entries_left) = situation.replay {
             let peer = situation.local_name.clone();
             let error = ClusterError::Recovering { peer, entries_left };
-            let texts = Texts::new(error.to_string(), "retry in a few seconds");
-            self.add_general(ProblemCode::Recovering, Severity::Info, texts);
+            let cause = Cause::new(error.to_string(), "retry in a few seconds");
+            self.add_general(ProblemCode::Recovering, Severity::Info, cause);
         }
         if let Some((task, time)) = situation.stalled.first() {
             let message = format!(
@@ -243,15 +229,12 @@ impl Detector<'_> {
                 situation.local_name,
                 format_span(*time)
             );
-            let texts = Texts::new(message, "restart the peer and keep its log");
-            self.add_general(ProblemCode::TaskStalled, Severity::Critical, texts);
+            let cause = Cause::new(message, "restart the peer and keep its log");
+            self.add_general(ProblemCode::TaskStalled, Severity::Critical, cause);
         }
         if let Some((local, cluster)) = situation.fenced {
-            let message = format!("this peer is in epoch {local}, the cluster in epoch {cluster}");
-            let hint = "move the old state away, then join again with --bootstrap: \
-                        ipfs-cluster-service state cleanup";
-            let texts = Texts::new(message, hint);
-            self.add_general(ProblemCode::Fenced, Severity::Critical, texts);
+            let cause = Cause::fenced(local, cluster);
+            self.add_general(ProblemCode::Fenced, Severity::Critical, cause);
         }
     }
 
@@ -266,8 +249,8 @@ impl Detector<'_> {
         };
         let message = format!("the content of {sites} is not pinned, so peers may delete it");
         let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
-        let texts = Texts::new(message, hint);
-        self.add_general(ProblemCode::SiteUnpinned, Severity::Warning, texts);
+        let cause = Cause::new(message, hint);
+        self.add_general(ProblemCode::SiteUnpinned, Severity::Warning, cause);
     }
 
     fn check_quorum(&mut self) {
@@ -276,23 +259,8 @@ impl Detector<'_> {
         if situation.has_quorum || situation.fenced.is_some() {
             return;
         }
-        let silent = situation.voters.iter().filter(|(_, is_up)| !is_up);
-        let silent: Vec<&str> = silent.map(|(name, _)| name.as_str()).collect();
-        let texts = if silent.is_empty() {
-            let message = "pins are read-only: no leader has a quorum of the voters";
-            Texts::new(message, "check the connections between the peers")
-        } else {
-            let message = format!(
-                "pins are read-only: {} of {} voters do not respond: {}",
-                silent.len(),
-                situation.voters.len(),
-                silent.join(", ")
-            );
-            let hint =
-                "start them, or find out why they do not respond: ipfs-cluster-service doctor";
-            Texts::new(message, hint)
-        };
-        self.add_general(ProblemCode::QuorumLost, Severity::Critical, texts);
+        let cause = Cause::quorum_lost(&situation.voters);
+        self.add_general(ProblemCode::QuorumLost, Severity::Critical, cause);
     }
 
     fn check_member(&mut self, member: &MemberSituation) {
@@ -307,13 +275,9 @@ impl Detector<'_> {
         if let Some(error) = &member.ipfs_error {
             let code = ProblemCode::IpfsUnreachable;
             let since = self.since(code, peer);
-            let lasted = match self.situation.now.ms_since(since) {
-                0..1000 => String::new(),
-                ms => format!(" for {}", format_span(Duration::from_millis(ms))),
-            };
-            let message = format!("{name} cannot reach its IPFS node{lasted}: {error}");
-            let texts = Texts::new(message, format!("start the IPFS node of {name}"));
-            self.add(code, Severity::Warning, peer, since, texts);
+            let lasted = Duration::from_millis(self.situation.now.ms_since(since));
+            let cause = Cause::ipfs_unreachable(name, lasted, error);
+            self.add(code, Severity::Warning, peer, since, cause);
         }
         if member.lost_pins > 0 {
             let pins = pin_count(member.lost_pins);
@@ -324,47 +288,32 @@ impl Detector<'_> {
             );
             let code = ProblemCode::ContentLost;
             let since = self.since(code, peer);
-            let texts = Texts::new(message, hint);
-            self.add(code, Severity::Warning, peer, since, texts);
+            let cause = Cause::new(message, hint);
+            self.add(code, Severity::Warning, peer, since, cause);
         }
         if let Some(free) = member
             .free_bytes
             .filter(|free| is_full(*free, member.total_bytes))
         {
-            let free = format_size(free);
-            let message = match member.total_bytes {
-                Some(total) => format!("{name} has {free} of {} free", format_size(total)),
-                None => format!("{name} has {free} free"),
-            };
-            let hint =
-                format!("free space, or move its pins away: ipfs-cluster-ctl peers drain {name}");
+            let cause = Cause::disk_full(name, free, member.total_bytes);
             let code = ProblemCode::DiskFull;
             let since = self.since(code, peer);
-            self.add(
-                code,
-                Severity::Warning,
-                peer,
-                since,
-                Texts::new(message, hint),
-            );
+            self.add(code, Severity::Warning, peer, since, cause);
         }
         let ahead = member.clock_ahead_ms;
         if ahead.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
-            let direction = if ahead > 0 { "ahead of" } else { "behind" };
-            let offset = format_span(Duration::from_millis(ahead.unsigned_abs()));
-            let message = format!("{name} has a clock that is {offset} {direction} the others");
-            let texts = Texts::new(message, format!("synchronize the clock of {name} with NTP"));
+            let cause = Cause::clock_off(name, ahead);
             let code = ProblemCode::ClockOff;
             let since = self.since(code, peer);
-            self.add(code, Severity::Warning, peer, since, texts);
+            self.add(code, Severity::Warning, peer, since, cause);
         }
     }
 
     fn check_certificate(&mut self, member: &MemberSituation) {
         if let Some(CertificateProblem { message, hint }) = &member.certificate {
             let (code, peer) = (ProblemCode::Certificate, member.peer.as_ref());
-            let texts = Texts::new(format!("{}: {message}", member.name), hint);
-            self.add(code, Severity::Warning, peer, self.since(code, peer), texts);
+            let cause = Cause::new(format!("{}: {message}", member.name), hint);
+            self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
     }
 
@@ -389,12 +338,12 @@ impl Detector<'_> {
             let hint = format!(
                 "start {name}, or end its maintenance: ipfs-cluster-ctl peers uncordon {name}"
             );
-            self.add(code, Severity::Info, peer, since, Texts::new(message, hint));
+            self.add(code, Severity::Info, peer, since, Cause::new(message, hint));
             return;
         }
-        let texts = match report {
+        let cause = match report {
             Some(report) if report.pins > 0 => match repair_start(report, situation.now) {
-                Some(wait) => Texts::new(
+                Some(wait) => Cause::new(
                     format!(
                         "{down}; repair of its {} starts in {}",
                         pin_count(report.pins),
@@ -405,20 +354,20 @@ impl Detector<'_> {
                          {name} --for 1h"
                     ),
                 ),
-                None => Texts::new(
+                None => Cause::new(
                     format!("{down}; {} left to repair", pins_are(report.pins)),
                     remove,
                 ),
             },
             _ => match pins.filter(|pins| *pins > 0) {
-                Some(pins) => Texts::new(
+                Some(pins) => Cause::new(
                     format!("{down}; it stores {}", pin_count(pins)),
                     format!("start {name}"),
                 ),
-                None => Texts::new(down, remove),
+                None => Cause::new(down, remove),
             },
         };
-        self.add(code, Severity::Warning, peer, since, texts);
+        self.add(code, Severity::Warning, peer, since, cause);
     }
 
     fn check_pins(&mut self) {
@@ -457,8 +406,8 @@ impl Detector<'_> {
             };
             let hint = "start an IPFS node that has the content, or list the pins: \
                         ipfs-cluster-ctl status --failing";
-            let texts = Texts::new(format!("{state}{error}"), hint);
-            self.add_general(ProblemCode::PinsFailing, severity, texts);
+            let cause = Cause::new(format!("{state}{error}"), hint);
+            self.add_general(ProblemCode::PinsFailing, severity, cause);
         }
     }
 
@@ -476,9 +425,8 @@ impl Detector<'_> {
                 "{} {lack} replicas, and no peer can store {it}",
                 pin_count(repair.stuck)
             );
-            let hint = "add a peer, free space, or lower their minimum factor";
-            let texts = Texts::new(message, hint);
-            self.add_general(ProblemCode::NoTarget, Severity::Warning, texts);
+            let cause = Cause::new(message, causes::MAKE_ROOM);
+            self.add_general(ProblemCode::NoTarget, Severity::Warning, cause);
         }
         let waiting = format!("{} waiting", pins_are(repair.urgent));
         let code = ProblemCode::RepairPaused;
@@ -487,18 +435,17 @@ impl Detector<'_> {
             .filter(|until| *until > situation.now)
         {
             let message = format!("repair is paused until {}, {waiting}", clock_time(until));
-            let texts = Texts::new(message, "resume it: ipfs-cluster-ctl repair resume");
-            self.add_general(code, Severity::Warning, texts);
+            let cause = Cause::new(message, causes::RESUME_REPAIR);
+            self.add_general(code, Severity::Warning, cause);
         } else if !repair.enabled {
             let message = format!("repair is disabled in the configuration, {waiting}");
-            let hint = "set cluster.disable_repinning to false on all peers";
-            self.add_general(code, Severity::Info, Texts::new(message, hint));
+            let hint = causes::ENABLE_REPAIR;
+            self.add_general(code, Severity::Info, Cause::new(message, hint));
         } else if !repair.paused.is_empty() && repair.paused_until.is_none() {
             let reason = self.with_names(&repair.paused);
             let message = format!("repair is paused, {waiting}: {reason}");
-            let hint = "start these peers, or repair without them: \
-                        ipfs-cluster-ctl repair resume --force";
-            self.add_general(code, Severity::Warning, Texts::new(message, hint));
+            let hint = causes::FORCE_REPAIR;
+            self.add_general(code, Severity::Warning, Cause::new(message, hint));
         }
     }
 
@@ -523,7 +470,7 @@ fn repair_start(report: &RepairPeer, now: Timestamp) -> Option<Duration> {
     Some(Duration::from_millis(at.ms_since(now)))
 }
 
-fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Texts {
+fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Cause {
     let names: Vec<&str> = holders.iter().map(|m| m.name.as_str()).collect();
     let named = names.iter().take(NAMED_PEERS_MAX).copied();
     let mut listed = named.collect::<Vec<_>>().join(", ");
@@ -534,19 +481,19 @@ fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Texts {
     let count = pin_count(pins);
     let list = "or list the pins: ipfs-cluster-ctl pin ls --replicas unavailable";
     match holders {
-        [] => Texts::new(
+        [] => Cause::new(
             format!("{count} cannot be read"),
             format!("start the peers, {list}"),
         ),
-        [one] if one.is_up => Texts::new(
+        [one] if one.is_up => Cause::new(
             format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
             format!("start the IPFS node of {listed}, {list}"),
         ),
-        [_] => Texts::new(
+        [_] => Cause::new(
             format!("{count} cannot be read: {listed}, which stores {them}, is down"),
             format!("start {listed}, {list}"),
         ),
-        _ => Texts::new(
+        _ => Cause::new(
             format!("{count} cannot be read: the peers that store {them} do not respond: {listed}"),
             format!("start these peers and their IPFS nodes, {list}"),
         ),

@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::cause::list;
+use crate::causes::list;
 use crate::{cluster::Cluster, https::gateway_url};
 
 /// Access of browsers to a peer with the content, best first.

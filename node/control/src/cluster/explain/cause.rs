@@ -11,13 +11,15 @@ use ipfs_cluster_protocol::{
     pin::Holders,
     placement::{Obstacle, OptionError},
     time::Timestamp,
-    units::{format_count, format_size, format_span},
+    units::{format_count, format_span},
 };
 
-use crate::{cluster::problems::clock_time, status::replicas::minimum_replicas};
+use crate::{
+    causes::{self, Cause, NAMED_PEERS_MAX, list},
+    cluster::problems::clock_time,
+    status::replicas::minimum_replicas,
+};
 
-/// Number of peers that a message names.
-const NAMED_PEERS_MAX: usize = 5;
 /// Next step if no IPFS node sends the content.
 const PROVIDE_CONTENT: &str =
     "connect an IPFS node that has the content, or add it again: ipfs-cluster-ctl add FILE";
@@ -172,26 +174,11 @@ impl Facts {
     }
 
     fn quorum_lost(&self) -> Option<Texts> {
-        let silent = self.voters.iter().filter(|(_, is_up)| !is_up);
-        let silent: Vec<&str> = silent.map(|(name, _)| name.as_str()).collect();
-        let up = self.voters.len() - silent.len();
+        let up = self.voters.iter().filter(|(_, is_up)| *is_up).count();
         if self.has_leader && 2 * up > self.voters.len() {
             return None;
         }
-        let (message, hint) = if silent.is_empty() {
-            (
-                "pins are read-only: no leader has a quorum of the voters".to_owned(),
-                "check the connections between the peers".to_owned(),
-            )
-        } else {
-            let message = format!(
-                "pins are read-only: {} of {} voters do not respond: {}",
-                silent.len(),
-                self.voters.len(),
-                list(&silent, "and")
-            );
-            (message, format!("start {}", list(&silent, "or")))
-        };
+        let Cause { message, hint } = Cause::quorum_lost(&self.voters);
         Some((PinCause::QuorumLost, message, hint))
     }
 
@@ -227,7 +214,7 @@ impl Facts {
         let down = obstacles.iter().filter(|(_, why)| *why == Obstacle::Down);
         let down: Vec<&str> = down.map(|(name, _)| *name).collect();
         let hint = match down.as_slice() {
-            [] => "add a peer, free space, or lower the minimum factor of the pin".to_owned(),
+            [] => causes::MAKE_ROOM.to_owned(),
             down => format!("start {}", list(down, "or")),
         };
         Some((PinCause::NoTarget, message, hint))
@@ -244,9 +231,8 @@ impl Facts {
             return Some((PinCause::PeerDown, message, format!("start {name}")));
         }
         let holder = *self.with_status(ReplicaStatus::IpfsUnreachable).first()?;
-        let name = &holder.name;
-        let message = format!("{name} cannot reach its IPFS node: {}", holder.error);
-        let hint = format!("start the IPFS node of {name}");
+        let Cause { message, hint } =
+            Cause::ipfs_unreachable(&holder.name, Duration::ZERO, &holder.error);
         Some((PinCause::IpfsUnreachable, message, hint))
     }
 
@@ -257,12 +243,7 @@ impl Facts {
             Some((holder, disk))
         });
         let (holder, (free, total)) = lacking?;
-        let name = &holder.name;
-        let of_total =
-            total.map_or_else(String::new, |total| format!(" of {}", format_size(total)));
-        let message = format!("{name} has {}{of_total} free", format_size(free));
-        let hint =
-            format!("free space, or move its pins away: ipfs-cluster-ctl peers drain {name}");
+        let Cause { message, hint } = Cause::disk_full(&holder.name, free, total);
         Some((PinCause::DiskFull, message, hint))
     }
 
@@ -271,15 +252,15 @@ impl Facts {
             RepairFacts::Active => return None,
             RepairFacts::PausedUntil(until) => (
                 format!("the repair is paused until {}", clock_time(*until)),
-                "resume it: ipfs-cluster-ctl repair resume",
+                causes::RESUME_REPAIR,
             ),
             RepairFacts::Paused(reason) => (
                 format!("the repair is paused: {reason}"),
-                "start these peers, or repair without them: ipfs-cluster-ctl repair resume --force",
+                causes::FORCE_REPAIR,
             ),
             RepairFacts::Disabled => (
                 "the configuration disables the repair".to_owned(),
-                "set cluster.disable_repinning to false on all peers",
+                causes::ENABLE_REPAIR,
             ),
         };
         let message = format!("a peer with a replica was removed, and {state}");
@@ -415,18 +396,6 @@ fn block_count(blocks: u64) -> String {
 fn names(holders: &[&HolderFacts]) -> String {
     let names: Vec<&str> = holders.iter().map(|holder| holder.name.as_str()).collect();
     list(&names, "and")
-}
-
-/// Joins names, such as `a, b and c`.
-pub(super) fn list(names: &[&str], conjunction: &str) -> String {
-    match names {
-        [] => String::new(),
-        [one] => (*one).to_owned(),
-        names if names.len() > NAMED_PEERS_MAX => {
-            format!("{}, …", names[..NAMED_PEERS_MAX].join(", "))
-        }
-        [first @ .., last] => format!("{} {conjunction} {last}", first.join(", ")),
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     units::format_span,
 };
 
-use super::cause::list;
+use crate::causes::list;
 
 /// Returns whether other nodes may find the pin, although this peer does not know it.
 fn is_uncertain(status: DiscoveryStatus) -> bool {

@@ -127,7 +127,7 @@ fn problems_of_this_peer_and_quorum_are_critical() {
         [
             "critical task_stalled: task \"tracker\" of peer1 has made no progress for 1m4s \
              (restart the peer and keep its log)",
-            "critical quorum_lost: pins are read-only: 2 of 3 voters do not respond: peer2, \
+            "critical quorum_lost: pins are read-only: 2 of 3 voters do not respond: peer2 and \
              peer3 (start them, or find out why they do not respond: ipfs-cluster-service doctor)",
             "info recovering: peer1 is not ready: 1,113 log entries are left to replay (retry \
              in a few seconds)",
@@ -224,7 +224,7 @@ fn disk_ipfs_and_clock_of_a_peer_are_checked() {
              away: ipfs-cluster-ctl peers drain peer3)",
             "warning ipfs_unreachable: peer1 cannot reach its IPFS node: connection refused \
              (start the IPFS node of peer1)",
-            "warning clock_off: peer2 has a clock that is 42s behind the others (synchronize \
+            "warning clock_off: the clock of peer2 is 42s behind the others (synchronize \
              the clock of peer2 with NTP)",
         ]
     );

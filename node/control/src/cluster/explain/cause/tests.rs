@@ -85,7 +85,7 @@ fn lost_quorum_names_silent_voters() {
     assert_eq!(
         text(&facts),
         "under_replicated quorum_lost: pins are read-only: 2 of 3 voters do not respond: peer2 and \
-         peer3 (start peer2 or peer3)"
+         peer3 (start them, or find out why they do not respond: ipfs-cluster-service doctor)"
     );
 }
 
@@ -103,7 +103,7 @@ fn missing_targets_are_listed_with_their_obstacles() {
     );
     facts.holders.pop();
     facts.has_lost_holder = true;
-    let end = "(add a peer, free space, or lower the minimum factor of the pin)";
+    let end = "(add a peer, free space, or lower the minimum factor)";
     assert!(text(&facts).ends_with(end), "{}", text(&facts));
 }
 
