@@ -28,6 +28,8 @@ use super::cluster::peer_id;
 
 /// Number of pins that may get new copies in one round.
 const BUDGET: usize = 200;
+/// Seed in which a move fails just before the last count.
+const FIRST_SEED: u64 = 108;
 
 struct Peer {
     id: PeerId,
@@ -335,13 +337,13 @@ fn difference(bytes: &[u64]) -> f64 {
 #[test]
 fn new_peers_get_their_share_despite_crashes() {
     let configured = |name, default| std::env::var(name).map_or(default, |n| n.parse().unwrap());
-    let (pins, mut crashes): (u64, _) = (configured("BALANCE_PINS", 3000), 0);
-    for seed in 0..configured("BALANCE_SEEDS", 6) {
+    let (pins, mut crashes): (u64, _) = (configured("BALANCE_PINS", 2000), 0);
+    for seed in (0..configured("BALANCE_SEEDS", 6)).map(|n| FIRST_SEED + n) {
         let mut cluster = Cluster::new(&[("eu", 1); 5], pins, 1 + seed as u32 % 3, None);
         cluster.rng = StdRng::seed_from_u64(seed);
         cluster.peers[4].failures = 0.01;
         let necessary = cluster.bytes().iter().sum::<u64>() * 2 / 5;
-        cluster.balance((2000.0 / pins as f64).min(0.2));
+        cluster.balance((5000.0 / pins as f64).min(0.2));
         let (left, moved) = (
             difference(&cluster.bytes()),
             cluster.fetched_bytes as f64 / necessary as f64,

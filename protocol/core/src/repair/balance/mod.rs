@@ -25,6 +25,9 @@ use crate::{
 /// Maximum number of pins that move concurrently. A repair waits behind them in the queues of the
 /// peers.
 const MOVING_PINS_MAX: usize = 512;
+/// Maximum number of counts that are repeated for failed moves. A pin without enough confirmed
+/// copies keeps its surplus forever.
+const RECOUNTS_MAX: usize = 4;
 
 /// Balance during the term of one leader. The caller reads the pins.
 #[derive(Debug, Clone)]
@@ -39,12 +42,14 @@ pub struct Balance {
     /// Pins whose source is not released yet.
     moving: SeqSet,
     is_last_count: bool,
+    /// Whether the current count includes a failed move, which the repair has yet to undo.
+    has_failed_move: bool,
+    recounts: usize,
 }
 
 /// Returns whether a pin only waits for the release of a surplus copy.
-fn is_moving(pin: &Pin, input: &PlanInput<'_>) -> bool {
+fn has_surplus(pin: &Pin, input: &PlanInput<'_>) -> bool {
     pin.allocations.len() > pin.target_copies as usize
-        && input.is_movable(pin)
         && repair_need(pin, input).is_some_and(|need| need.urgency == Urgency::Surplus)
 }
 
@@ -59,6 +64,8 @@ impl Balance {
             next: Some(PinSeq(0)),
             moving: SeqSet::default(),
             is_last_count: false,
+            has_failed_move: false,
+            recounts: 0,
         }
     }
 
@@ -99,7 +106,9 @@ impl Balance {
 
     /// Forgets the moves that have ended. `pins` contains the live pins of [`Self::moving`].
     pub fn check_moves(&mut self, pins: &[Pin], input: &PlanInput<'_>) {
-        let unfinished = pins.iter().filter(|pin| is_moving(pin, input));
+        let unfinished = pins
+            .iter()
+            .filter(|pin| input.is_movable(pin) && has_surplus(pin, input));
         let unfinished: BTreeSet<PinSeq> = unfinished.map(|pin| pin.seq).collect();
         for seq in self.moving() {
             if !unfinished.contains(&seq) {
@@ -109,6 +118,7 @@ impl Balance {
         if self.next.is_none() && self.moving.is_empty() && !self.is_last_count {
             self.count = Some(FillLevels::new(&self.capacities));
             self.next = Some(PinSeq(0));
+            self.has_failed_move = false;
         }
     }
 
@@ -159,14 +169,19 @@ impl Balance {
     fn count_page(&mut self, mut levels: FillLevels, pins: &[Pin], input: &PlanInput<'_>) {
         for pin in pins {
             levels.count(pin);
-            if is_moving(pin, input) {
-                self.moving.insert(pin.seq);
+            if has_surplus(pin, input) {
+                match input.is_movable(pin) {
+                    true => self.moving.insert(pin.seq),
+                    false => self.has_failed_move = true,
+                }
             }
         }
         if self.next.is_some() {
             self.count = Some(levels);
         } else if let Some(pass) = Pass::after(self.pass.as_ref(), levels) {
             (self.pass, self.next) = (Some(pass), Some(PinSeq(0)));
+        } else if self.has_failed_move && self.recounts < RECOUNTS_MAX {
+            self.recounts += 1;
         } else {
             // A move of an earlier leader can still fail, which needs another count.
             self.is_last_count = self.moving.is_empty();
