@@ -29,7 +29,7 @@ use crate::{
 const PEERS: u8 = 6;
 const CIDS: u8 = 8;
 /// Number of command types in a history: all except `Init` and `RaiseFeatureLevel`.
-const KINDS: usize = 23;
+const KINDS: usize = 24;
 
 fn any_peer() -> impl Strategy<Value = PeerId> {
     (1..=PEERS).prop_map(peer)
