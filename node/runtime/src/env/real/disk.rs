@@ -9,6 +9,8 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    thread,
+    time::Duration,
 };
 
 use rustix::{fs::FallocateFlags, io::Errno};
@@ -18,6 +20,9 @@ use crate::env::{DirEntry, Disk, DiskFile, OpenMode};
 /// Access only for the owner, because the directory contains keys.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
+/// Number of attempts to lock a file. A killed process keeps its locks until its last write ends.
+const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// File system of the operating system.
 #[derive(Debug)]
@@ -115,11 +120,14 @@ impl Disk for FileSystem {
             .truncate(false)
             .mode(FILE_MODE)
             .open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(e)) => Err(e),
+        for _ in 0..LOCK_ATTEMPTS {
+            match file.try_lock() {
+                Ok(()) => return Ok(Box::new(file)),
+                Err(TryLockError::WouldBlock) => thread::sleep(LOCK_RETRY_DELAY),
+                Err(TryLockError::Error(e)) => return Err(e),
+            }
         }
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 
@@ -256,7 +264,11 @@ mod tests {
         let held = FileSystem.lock(&path).unwrap();
         let refused = FileSystem.lock(&path).err().map(|e| e.kind());
         assert_eq!(refused, Some(io::ErrorKind::WouldBlock));
-        drop(held);
+        // The holder is slow to end, like a killed process.
+        thread::spawn(move || {
+            thread::sleep(LOCK_RETRY_DELAY);
+            drop(held);
+        });
         assert!(FileSystem.lock(&path).is_ok());
     }
 
