@@ -43,6 +43,8 @@ export async function open(browser, url, options = {}) {
 
 /** Drops files and directories on the middle of an element or of the page, as a file manager does. */
 export async function drop(page, files, element) {
+  // The console rejects files until it knows that the cluster accepts writes.
+  await page.locator('.top [data-do=add]:enabled').waitFor()
   const session = await page.context().newCDPSession(page)
   const { x = 0, y = 0, width, height } = await element?.boundingBox() ?? page.viewportSize()
   const data = { items: [], files, dragOperationsMask: 1 }

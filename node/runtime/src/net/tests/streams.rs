@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{hello, pair, peer, peer_knowing, set_identity, unite, within};
+use super::{connected, hello, pair, peer, peer_knowing, set_identity, unite, within};
 use crate::net::{Protocol, StreamOpenError, stream_limits::BLOCK_STREAMS_MAX};
 
 #[tokio::test]
@@ -255,6 +255,7 @@ async fn simultaneous_dials_allow_streams_both_ways() {
 #[tokio::test]
 async fn early_streams_are_used_or_closed() {
     let (a, b) = pair().await;
+    connected(&a, &b).await;
     let mut served = a.accept(Protocol::Rpc);
     b.open_early(a.local_peer(), &[Protocol::Rpc]);
     let mut far = within("an early stream", served.recv()).await.unwrap();
