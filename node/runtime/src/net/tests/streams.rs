@@ -165,7 +165,7 @@ async fn peer_accepts_raft_only_after_requesting_join() {
     let mut joins = a.accept(Protocol::Join);
     let b = peer_knowing(&[&a]).await;
     let mut appends = b.accept(Protocol::RaftAppend);
-    super::connected(&a, &b).await;
+    connected(&a, &b).await;
 
     let early = a.open(b.local_peer(), Protocol::RaftAppend);
     let early = within("an answer", early).await.unwrap_err();
@@ -222,7 +222,7 @@ async fn unserved_protocol_is_refused() {
 #[tokio::test]
 async fn stopped_member_is_reported_as_disconnected() {
     let (a, b) = pair().await;
-    super::connected(&a, &b).await;
+    connected(&a, &b).await;
     let mut connections = a.connections();
     b.shutdown().await;
     let disconnected = connections.wait_for(|connected| connected.is_empty());
