@@ -85,7 +85,7 @@ fn file(name: &str, request: &HeaderMap) -> Result<Response, ApiError> {
     let Some((_, content_type, content)) = FILES.into_iter().find(|(known, ..)| *known == name)
     else {
         let message = "not found".to_owned();
-        return Err(ApiError::Status(StatusCode::NOT_FOUND, message));
+        return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };
     let mut response = match has_current_copy(request) {
         true => response::new(StatusCode::NOT_MODIFIED, empty_body()),

@@ -1,11 +1,11 @@
 //! Errors of API requests. The servers have different formats for errors.
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use ipfs_cluster_control::cluster::ClusterError;
+use ipfs_cluster_control::cluster::{ClusterError, RequestError};
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::api::{
     error::ErrorBody,
-    hint::{encode_hint, message_of, split_hint},
+    hint::{Reason, encode_hint},
     pinning_service::{ErrorReason, ErrorResponse},
 };
 use serde::Serialize;
@@ -21,9 +21,20 @@ pub(crate) enum ApiError {
     /// Error of the cluster or its IPFS node.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// Error with its own status. The text can contain a [hint](Self::hint).
-    #[error("{}", message_of(.1))]
-    Status(StatusCode, String),
+    /// Error with its own status.
+    #[error("{1}")]
+    Status(StatusCode, Reason),
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Invalid(reason) => Self::Status(StatusCode::BAD_REQUEST, reason),
+            RequestError::Conflict(reason) => Self::Status(StatusCode::CONFLICT, reason),
+            RequestError::NotFound(reason) => Self::Status(StatusCode::NOT_FOUND, reason),
+            RequestError::Cluster(error) => error.into(),
+        }
+    }
 }
 
 impl From<IpfsError> for ApiError {
@@ -44,14 +55,18 @@ struct KuboError {
 }
 
 impl ApiError {
+    pub(crate) fn new(status: StatusCode, reason: impl Into<Reason>) -> Self {
+        Self::Status(status, reason.into())
+    }
+
     /// Returns the error for an invalid request.
     pub(crate) fn bad_request(message: impl ToString) -> Self {
-        Self::Status(StatusCode::BAD_REQUEST, message.to_string())
+        Self::new(StatusCode::BAD_REQUEST, message.to_string())
     }
 
     /// Returns an error with status 500, which the IPFS API also uses for invalid requests.
     pub(crate) fn internal(message: impl ToString) -> Self {
-        Self::Status(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
     }
 
     /// Returns the status in the REST API and the Pinning Service API.
@@ -81,7 +96,7 @@ impl ApiError {
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
             Self::Cluster(error) => error.hint(),
-            Self::Status(_, text) => split_hint(text).1.map(str::to_owned),
+            Self::Status(_, reason) => reason.hint.clone(),
         }
     }
 
@@ -164,17 +179,17 @@ pub(super) fn add_hint(response: &mut Response, hint: Option<String>) {
 mod tests {
     use std::time::Duration;
 
-    use ipfs_cluster_protocol::api::hint::{HINT_HEADER, with_hint};
+    use ipfs_cluster_protocol::api::hint::HINT_HEADER;
 
     use super::*;
 
     #[test]
     fn hint_is_in_a_header_and_not_in_the_message() {
-        let message = with_hint("cannot pin", "use é");
+        let message = Reason::new("cannot pin", "use é");
         let error = ApiError::from(ClusterError::Invalid(message.clone()));
         assert_eq!(error.to_string(), "cannot pin");
         assert_eq!(error.rest().headers()[HINT], "use %C3%A9");
-        let error = ApiError::Status(StatusCode::UNAUTHORIZED, message);
+        let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
         assert_eq!(error.pinning_service().headers()[HINT], "use %C3%A9");
         let error = ApiError::bad_request("invalid");
         assert!(!error.rest().headers().contains_key(HINT));

@@ -10,7 +10,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority};
-use ipfs_cluster_protocol::api::hint::with_hint;
+use ipfs_cluster_protocol::api::hint::Reason;
 use ipfs_cluster_runtime::env::Addr;
 
 use super::{
@@ -32,14 +32,14 @@ impl ForeignPage {
     pub(super) fn error(&self) -> ApiError {
         let message = match self {
             // The text contains the next step.
-            Self::Host(_) => self.to_string(),
-            Self::Origin => with_hint(
-                self.to_string(),
+            Self::Host(_) => self.to_string().into(),
+            Self::Origin => Reason::new(
+                self,
                 "allow the page with `cors_allowed_origins` and `cors_allowed_methods`; a proxy in \
                  front of the API must keep the header `Host`",
             ),
         };
-        ApiError::Status(StatusCode::FORBIDDEN, message)
+        ApiError::new(StatusCode::FORBIDDEN, message)
     }
 
     /// Returns the response of the servers that follow Kubo.

@@ -142,7 +142,7 @@ fn ipfs_commands(config: &ApiConfig, cluster: &Cluster) -> BoxedFilter<(Response
         let refuse = || {
             let text = "/api/v0 is only available with a login: set basic_auth_credentials in the \
                         section api of service.json";
-            ApiError::Status(StatusCode::FORBIDDEN, text.to_owned()).kubo()
+            ApiError::new(StatusCode::FORBIDDEN, text).kubo()
         };
         return is_command.map(refuse).boxed();
     };
@@ -283,7 +283,7 @@ async fn serve_pages<T: Copy + Send + Sync + 'static>(
                 ),
                 None => (StatusCode::NOT_FOUND, format!("not found; {hint}")),
             };
-            ApiError::Status(status, text).rest()
+            ApiError::new(status, text).rest()
         },
     );
     let response = found.map(

@@ -7,7 +7,7 @@ use std::{fmt::Display, sync::Arc};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_protocol::{api::hint::with_hint, token::TokenScope};
+use ipfs_cluster_protocol::{api::hint::Reason, token::TokenScope};
 use ipfs_cluster_runtime::{
     env::{Addr, wall_clock},
     http::{access_log::User, server::ClientName, tls::TlsServer},
@@ -149,10 +149,10 @@ impl Login {
 
     fn unauthorized(&self, rejected: &Unauthorized, path: &str) -> Response {
         let message = match &rejected.hint {
-            Some(hint) => with_hint(rejected.message, hint),
-            None => rejected.message.to_owned(),
+            Some(hint) => Reason::new(rejected.message, hint),
+            None => rejected.message.into(),
         };
-        let error = ApiError::Status(StatusCode::UNAUTHORIZED, message);
+        let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
         let mut response = self.refusal(&error, path);
         for challenge in &rejected.challenges {
             let headers = response.headers_mut();

@@ -57,7 +57,7 @@ async fn get(request: ApiRequest) -> Result<Response, ApiError> {
     match request.cluster.pin_request(request_key(&request)?).await {
         Err(ClusterError::NotPinned) => {
             let message = "pin not found".to_owned();
-            Err(ApiError::Status(StatusCode::NOT_FOUND, message))
+            Err(ApiError::new(StatusCode::NOT_FOUND, message))
         }
         status => ok(&status?),
     }

@@ -111,7 +111,7 @@ impl ApiService {
             if rejection.find::<WrongMethod>().is_some() {
                 return response::new(StatusCode::METHOD_NOT_ALLOWED, empty_body());
             }
-            let error = ApiError::Status(StatusCode::NOT_FOUND, "not found".to_owned());
+            let error = ApiError::new(StatusCode::NOT_FOUND, "not found");
             error_format(&error)
         });
         request()

@@ -14,7 +14,7 @@ use base64::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use ipfs_cluster_consensus::tokens::TokenList;
 use ipfs_cluster_protocol::{
-    api::{hint::with_hint, time::Time, token::TOKEN_PREFIX},
+    api::{hint::Reason, time::Time, token::TOKEN_PREFIX},
     token::TokenScope,
 };
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
@@ -65,14 +65,14 @@ impl Caller {
             let hint = "log in with a user and a password, or create a token of the cluster: \
                         `ipfs-cluster-ctl token create NAME --scope SCOPE`";
             let message = "access denied: POST /token does not accept tokens of the cluster";
-            return Err(forbidden(with_hint(message, hint)));
+            return Err(forbidden(Reason::new(message, hint)));
         }
         check_scope(self.name.as_deref(), self.scope, required)
     }
 }
 
-fn forbidden(message: String) -> ApiError {
-    ApiError::Status(StatusCode::FORBIDDEN, message)
+fn forbidden(message: Reason) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, message)
 }
 
 /// Checks that a scope includes the required one. `name` is the name of the token.
@@ -90,7 +90,7 @@ pub(crate) fn check_scope(
     let hint = format!(
         "use a token with more rights: `ipfs-cluster-ctl token create NAME --scope {required}`"
     );
-    Err(forbidden(with_hint(message, hint)))
+    Err(forbidden(Reason::new(message, hint)))
 }
 
 /// Start of the paths of the IPFS API.

@@ -4,9 +4,13 @@
 //! contains the message only, because clients of Go IPFS Cluster compare it. The header
 //! [`HINT_HEADER`] contains the hint.
 //!
-//! Between peers, an error is one text. [`with_hint`] and [`split_hint`] convert it.
+//! [`Reason`] has a field for each part. Between peers and on a terminal, an error is one text.
+//! [`with_hint`] and [`split_hint`] convert it.
+
+use std::fmt;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Header of an error response with the next step.
 pub const HINT_HEADER: &str = "X-Cluster-Hint";
@@ -17,9 +21,68 @@ const ESCAPE_SET: &AsciiSet = &CONTROLS.add(b'%');
 /// Text between message and hint. Older peers print it as it is.
 const SEPARATOR: &str = "\nnext: ";
 
+/// Message of an error, with the next step of the user. `Display` prints only the message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reason {
+    /// Description of the failure.
+    pub message: String,
+    /// Next step, if the failure determines it.
+    pub hint: Option<String>,
+}
+
+impl Reason {
+    /// Creates a reason with a next step.
+    pub fn new(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
+        Self {
+            message: message.to_string(),
+            hint: Some(hint.to_string()),
+        }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(message: String) -> Self {
+        let hint = None;
+        Self { message, hint }
+    }
+}
+
+impl From<&str> for Reason {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// Older peers expect one text.
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.hint {
+            Some(hint) => serializer.serialize_str(&with_hint(&self.message, hint)),
+            None => serializer.serialize_str(&self.message),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Reason {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let (message, hint) = split_hint(&text);
+        Ok(Self {
+            message: message.to_owned(),
+            hint: hint.map(str::to_owned),
+        })
+    }
+}
+
 /// Adds the next step to a message.
 #[must_use]
-pub fn with_hint(message: impl std::fmt::Display, hint: impl std::fmt::Display) -> String {
+pub fn with_hint(message: impl fmt::Display, hint: impl fmt::Display) -> String {
     format!("{message}{SEPARATOR}{hint}")
 }
 
@@ -81,6 +144,21 @@ mod tests {
         let error = with_hint("no quorum: a; b", "start peer2");
         assert_eq!(split_hint(&error), ("no quorum: a; b", Some("start peer2")));
         assert_eq!(split_hint("no quorum; retry"), ("no quorum; retry", None));
+    }
+
+    #[test]
+    fn reason_is_one_text_between_peers() {
+        for (reason, json) in [
+            (
+                Reason::new("full", "free space"),
+                r#""full\nnext: free space""#,
+            ),
+            (Reason::from("full"), r#""full""#),
+        ] {
+            assert_eq!(reason.to_string(), "full");
+            assert_eq!(serde_json::to_string(&reason).unwrap(), json);
+            assert_eq!(serde_json::from_str::<Reason>(json).unwrap(), reason);
+        }
     }
 
     proptest! {

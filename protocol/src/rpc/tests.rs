@@ -324,7 +324,7 @@ impl Sample {
                 leader: self.maybe(self.peer()),
             }),
             Err(WriteError::NotPinned),
-            Err(WriteError::Invalid(text())),
+            Err(WriteError::invalid(text())),
             Err(WriteError::Unknown(text())),
             Err(WriteError::Unavailable(text())),
             Err(WriteError::Fenced(text())),

@@ -138,7 +138,7 @@ impl Proposer {
         let len = codec::encoded_len(&command);
         let max = limits::ENTRY_BYTES_MAX - ENTRY_OVERHEAD_BYTES;
         if len > max {
-            return Err(WriteError::Invalid(format!(
+            return Err(WriteError::invalid(format!(
                 "command too large: {len} bytes, the limit is {max} bytes"
             )));
         }

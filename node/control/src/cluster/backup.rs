@@ -116,7 +116,7 @@ fn receive_pages(pages: mpsc::Receiver<BackupPage>) -> ItemStream<BackupItem> {
                     "backup incomplete: the client has read nothing for {}s",
                     CLIENT_TIMEOUT.as_secs()
                 );
-                Some((Err(ClusterError::Unavailable(text)), None))
+                Some((Err(ClusterError::unavailable(text)), None))
             }
         }
     });

@@ -69,7 +69,7 @@ impl Cluster {
         if report.since.is_none() {
             return Ok(report);
         }
-        let leader = self.0.consensus.status().borrow().leader.clone();
+        let leader = self.0.consensus.leader().borrow().clone();
         let response = async { self.call(&leader?, RpcRequest::Balance).await.ok() };
         match timeout(PEER_TIMEOUT, response).await {
             Ok(Some(RpcResponse::Balance(last))) if last.since == report.since => report = *last,

@@ -275,14 +275,14 @@ impl Cluster {
         if !restore {
             if spec.pin_type != PinType::Data {
                 let text = format!("cannot pin type {}: only a restore can", spec.pin_type);
-                return Err(ClusterError::Invalid(text));
+                return Err(ClusterError::invalid(text));
             }
             check_request(&spec, &self.0.monitor)?;
             return Ok(PinChange::Pin(Box::new(spec)));
         }
         spec.size = pin.size;
         let limits = spec.check_restored_limits();
-        limits.map_err(|e| ClusterError::Invalid(e.to_string()))?;
+        limits.map_err(ClusterError::invalid)?;
         // The state machine assigns the number of the pin.
         let requests = pin.requests.into_iter();
         let requests = requests.map(|request| request.into_request(PinSeq(0)));
@@ -291,7 +291,7 @@ impl Cluster {
             spec,
             submitted_at: pin.pin.timestamp.timestamp().unwrap_or_else(wall_clock),
             allocations: pin.pin.allocations,
-            requests: requests.map_err(|e| ClusterError::Invalid(e.to_string()))?,
+            requests: requests.map_err(ClusterError::invalid)?,
         })))
     }
 

@@ -136,7 +136,7 @@ impl Cluster {
             rule: pin.as_ref().map(|pin| pin.spec.holders()),
             members: members.len(),
             voters: self.voters(&members),
-            has_leader: self.0.consensus.status().borrow().leader.is_some(),
+            has_leader: self.0.consensus.leader().borrow().is_some(),
             holders,
             candidates: candidates
                 .iter()

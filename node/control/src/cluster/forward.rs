@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     codec,
     command::Session,
     hello::feature_bit,
@@ -236,7 +236,7 @@ async fn exchange_messages(queue: &mut mpsc::Receiver<QueuedWrite>, stream: Peer
                 if frame.len() > FRAME_BYTES_MAX {
                     if let Some(response) = pending.remove(&last_id) {
                         let message = "request too large to forward to the leader";
-                        let _ = response.send(Err(WriteError::Invalid(message.to_owned())));
+                        let _ = response.send(Err(WriteError::invalid(message)));
                     }
                     continue;
                 }
@@ -254,7 +254,7 @@ async fn exchange_messages(queue: &mut mpsc::Receiver<QueuedWrite>, stream: Peer
 fn unsupported_by_leader(level: u32) -> WriteError {
     let message =
         format!("feature level {level} is not available: the leader has an older version");
-    WriteError::Invalid(with_hint(message, "upgrade the leader"))
+    WriteError::Invalid(Reason::new(message, "upgrade the leader"))
 }
 
 /// Executes the writes of one follower concurrently.

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};
 use ipfs_cluster_protocol::{
     api::{
         health::{Alert, Metric, RepairReport},
-        hint::with_hint,
+        hint::Reason,
         peers::Bandwidth,
         time::Time,
     },
@@ -43,7 +43,7 @@ impl Cluster {
     /// alerts about the repair.
     pub async fn alerts(&self) -> Vec<Alert> {
         let mut alerts = self.local_alerts();
-        let leader = self.0.consensus.status().borrow().leader.clone();
+        let leader = self.0.consensus.leader().borrow().clone();
         let Some(leader) = leader.filter(|leader| *leader != self.0.local_peer) else {
             return alerts;
         };
@@ -121,7 +121,7 @@ impl Cluster {
 
     /// Returns the status of the repair, which the leader executes.
     pub async fn repair_status(&self) -> Result<RepairReport, ClusterError> {
-        let leader = self.0.consensus.status().borrow().leader.clone();
+        let leader = self.0.consensus.leader().borrow().clone();
         let leader = leader.ok_or(ClusterError::NoLeader)?;
         let request = self.call(&leader, RpcRequest::Repair);
         let response = timeout(LEADER_TIMEOUT, request).await;
@@ -132,7 +132,7 @@ impl Cluster {
                 tracing::debug!(%leader, error, "failed to read repair status");
                 let members = self.members().await.unwrap_or_default();
                 let name = name_of(&leader, &members);
-                Err(ClusterError::Unavailable(with_hint(
+                Err(ClusterError::Unavailable(Reason::new(
                     format!("failed to read repair status: leader {name} does not respond"),
                     "retry in a few seconds, or check the voters: `ipfs-cluster-ctl overview`",
                 )))

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     id::{Cid, PeerId},
     pin::ReplicationError,
     placement::{Candidates, Obstacle, Rules, UnmetRule},
@@ -33,8 +33,8 @@ impl Cluster {
     ) -> ClusterError {
         let configured = self.0.settings.default_replication;
         ClusterError::Invalid(match replication_hint(error, requested, configured) {
-            Some(hint) => with_hint(error, hint),
-            None => error.to_string(),
+            Some(hint) => Reason::new(error, hint),
+            None => error.to_string().into(),
         })
     }
 

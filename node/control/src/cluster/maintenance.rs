@@ -131,7 +131,7 @@ impl Cluster {
         // Without a complete index, the classes of some pins are unknown.
         let changes = match self.replicas().classes() {
             None => None,
-            Some(_) => Some(self.classes_if_stopped(member).await?),
+            Some(_) => Some(self.0.replica_counter.classes_if_stopped(member).await?),
         };
         let increase = |before: u64, after: u64| after.saturating_sub(before);
         Ok(StopImpact {

@@ -108,7 +108,7 @@ impl Cluster {
         let members = self.members().await?;
         match members.into_iter().find(|member| member.peer == peer) {
             Some(member) => Ok(self.id_of(member).await),
-            None => Err(ClusterError::Invalid(format!(
+            None => Err(ClusterError::invalid(format!(
                 "peer {peer} is not a member; start it with `daemon --bootstrap` and an address \
                  of this cluster"
             ))),

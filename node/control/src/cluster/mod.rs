@@ -48,13 +48,10 @@ use std::{
 };
 
 use futures::stream::BoxStream;
-use ipfs_cluster_consensus::{Consensus, RaftStatus, events::EventLog};
+use ipfs_cluster_consensus::{Consensus, RaftStatus, events::EventLog, storage::ReadError};
 use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
 use ipfs_cluster_protocol::{
-    api::{
-        health::RepairReport,
-        hint::{message_of, split_hint},
-    },
+    api::{health::RepairReport, hint::Reason},
     id::{Cid, Epoch, PeerId},
     placement::Rules,
     rpc::WriteError,
@@ -77,10 +74,9 @@ pub use self::{
     backup::Backup,
     bulk::{BulkOptions, BulkOutcome, ChangeEffect, PinChange},
     leave::LeaveError,
+    overview::HealthCheck,
     pins::{Commit, ReadConsistency},
 };
-
-pub use self::{overview::HealthCheck, tokens::TokenError};
 
 /// Items of a response. The stream ends after an error.
 pub type ItemStream<T> = BoxStream<'static, Result<T, ClusterError>>;
@@ -138,9 +134,9 @@ struct Inner {
     upload_counters: add::receive::UploadCounters,
     silent_peers: add::silent_peers::SilentPeers,
     replicas: ReplicaIndex,
-    replica_counts: replicas::ReplicaCounting,
+    replica_counter: replicas::ReplicaCounter,
     observer: overview::Observer,
-    pending_checks: stalls::PendingChecks,
+    stalls: stalls::StallDetector,
     site_status: sites::SiteStatus,
 }
 
@@ -154,6 +150,7 @@ impl Deref for Inner {
 
 impl Cluster {
     pub fn new(parts: ClusterParts) -> Self {
+        let replicas = ReplicaIndex::default();
         Self(Arc::new(Inner {
             forwarder: Forwarder::new(parts.net.clone()),
             balance: balance::BalanceState::default(),
@@ -161,10 +158,10 @@ impl Cluster {
             last_request_ms: AtomicU64::new(0),
             upload_counters: add::receive::UploadCounters::default(),
             silent_peers: add::silent_peers::SilentPeers::default(),
-            replicas: ReplicaIndex::default(),
-            replica_counts: replicas::ReplicaCounting::default(),
+            replica_counter: replicas::ReplicaCounter::new(&parts, replicas.clone()),
+            replicas,
             observer: overview::Observer::default(),
-            pending_checks: stalls::PendingChecks::default(),
+            stalls: stalls::StallDetector::default(),
             site_status: sites::SiteStatus::default(),
             parts,
         }))
@@ -186,6 +183,22 @@ impl Cluster {
     #[must_use]
     pub fn https(&self) -> &Https {
         &self.0.https
+    }
+
+    /// Returns the classes of the pins. The index is at most a few seconds old.
+    #[must_use]
+    pub fn replicas(&self) -> &ReplicaIndex {
+        &self.0.replicas
+    }
+
+    /// Updates the replica index until the peer stops. Starts after the recovery.
+    pub async fn run_replica_index(self) {
+        self.0.replica_counter.run().await;
+    }
+
+    /// Checks the tasks of this peer until it stops.
+    pub async fn run_stall_checks(self) {
+        self.0.stalls.run(&self.0.consensus, &self.0.tracker).await;
     }
 
     pub(crate) fn member_watch(&self) -> MemberWatch {
@@ -243,19 +256,14 @@ impl Cluster {
         read: impl FnOnce(&dyn StateRead) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, ClusterError> {
         self.check_recovered()?;
-        let state = self.0.consensus.state();
-        state
-            .read(read)
-            .await
-            .map_err(|e| ClusterError::Store(e.to_string()))
+        Ok(self.0.consensus.state().read(read).await?)
     }
 
     /// Adds all changes of the state to the search index of this peer. Returns whether later reads
     /// have an index, see [`StateRead::search_index`].
     async fn update_search_index(&self) -> Result<bool, ClusterError> {
         self.check_recovered()?;
-        let updated = self.0.consensus.state().update_search_index().await;
-        updated.map_err(|e| ClusterError::Store(e.to_string()))
+        Ok(self.0.consensus.state().update_search_index().await?)
     }
 }
 
@@ -265,10 +273,9 @@ pub enum ClusterError {
     /// The pin does not exist.
     #[error("pin is not part of the pinset")]
     NotPinned,
-    /// The cluster rejects the request. A retry has the same result. The text can contain a
-    /// [hint](Self::hint).
-    #[error("{}", message_of(.0))]
-    Invalid(String),
+    /// The cluster rejects the request. A retry has the same result.
+    #[error("{0}")]
+    Invalid(Reason),
     /// No leader with a quorum was available in time. The write has no effect.
     #[error("timed out waiting for leader: context deadline exceeded")]
     NoLeader,
@@ -277,10 +284,9 @@ pub enum ClusterError {
         "{0}; the write may or may not have happened, so read the state before the next attempt"
     )]
     Unknown(String),
-    /// This peer cannot handle the request now. A write has no effect. The text can contain a
-    /// [hint](Self::hint).
-    #[error("{}", message_of(.0))]
-    Unavailable(String),
+    /// This peer cannot handle the request now. A write has no effect.
+    #[error("{0}")]
+    Unavailable(Reason),
     /// The state of this peer may be older than before its last stop.
     #[error("{peer} is not ready: {}", recovery_progress(*.entries_left))]
     Recovering {
@@ -311,6 +317,29 @@ pub enum ClusterError {
     Store(String),
 }
 
+/// Error of a request about a token, a website, a name or a rule.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The request is malformed.
+    #[error("{0}")]
+    Invalid(Reason),
+    /// The state of the cluster does not permit the request.
+    #[error("{0}")]
+    Conflict(Reason),
+    /// The object does not exist.
+    #[error("{0}")]
+    NotFound(Reason),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
+
+impl RequestError {
+    /// Returns the error of a malformed request, without a next step.
+    pub fn invalid(message: impl ToString) -> Self {
+        Self::Invalid(message.to_string().into())
+    }
+}
+
 /// Returns the number of log entries that a starting peer has to apply. The number is 0 until a
 /// leader responds. Returns `None` after the start.
 fn entries_left(status: &RaftStatus) -> Option<u64> {
@@ -330,8 +359,17 @@ fn recovery_progress(entries_left: u64) -> String {
 }
 
 impl ClusterError {
-    /// Returns the next step of the user, if the error determines it. Errors with a text can
-    /// contain it, see [`with_hint`](ipfs_cluster_protocol::api::hint::with_hint).
+    /// Returns a rejection without a next step.
+    pub fn invalid(message: impl ToString) -> Self {
+        Self::Invalid(message.to_string().into())
+    }
+
+    /// Returns a temporary error without a next step.
+    pub fn unavailable(message: impl ToString) -> Self {
+        Self::Unavailable(message.to_string().into())
+    }
+
+    /// Returns the next step of the user, if the error determines it.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
@@ -339,7 +377,7 @@ impl ClusterError {
             Self::Recovering { .. } | Self::NotAppliedInTime(_) => {
                 Some("retry in a few seconds, or use another peer")
             }
-            Self::Invalid(text) | Self::Unavailable(text) => split_hint(text).1,
+            Self::Invalid(reason) | Self::Unavailable(reason) => reason.hint.as_deref(),
             Self::NoLeader
             | Self::Unknown(_)
             | Self::EpochMismatch { .. }
@@ -351,6 +389,12 @@ impl ClusterError {
     }
 }
 
+impl From<ReadError> for ClusterError {
+    fn from(error: ReadError) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
 impl From<WriteError> for ClusterError {
     fn from(error: WriteError) -> Self {
         match error {
@@ -359,9 +403,7 @@ impl From<WriteError> for ClusterError {
             WriteError::Invalid(text) => Self::Invalid(text),
             WriteError::Unknown(text) => Self::Unknown(text),
             WriteError::Fenced(text) => Self::Fenced(text),
-            WriteError::Unavailable(_) | WriteError::Conflict => {
-                Self::Unavailable(error.to_string())
-            }
+            WriteError::Unavailable(_) | WriteError::Conflict => Self::unavailable(error),
         }
     }
 }

@@ -139,7 +139,7 @@ impl Cluster {
     pub async fn overview(&self, scope: TokenScope) -> Result<Overview, ClusterError> {
         self.check_recovered()?;
         // Clients often request the overview just after they have changed pins.
-        let age_max = match self.count_recent_pins().await {
+        let age_max = match self.0.replica_counter.count_recent_pins().await {
             true => Duration::ZERO,
             false => OBSERVATION_AGE_MAX,
         };
@@ -198,7 +198,7 @@ impl Cluster {
         let has_problem = |is: bool, code| is.then_some(code);
         let found = [
             has_problem(
-                !self.0.pending_checks.stalled().is_empty(),
+                !self.0.stalls.stalled().is_empty(),
                 ProblemCode::TaskStalled,
             ),
             has_problem(
@@ -293,7 +293,7 @@ impl Cluster {
             now,
             local_name: self.0.settings.peer_name.clone(),
             replay: entries_left(&raft),
-            stalled: self.0.pending_checks.stalled(),
+            stalled: self.0.stalls.stalled(),
             fenced: consensus.fenced().map(|f| (f.local, f.cluster)),
             has_quorum: quorum,
             voters,

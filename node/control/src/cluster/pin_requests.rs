@@ -117,9 +117,8 @@ impl Cluster {
         let member = self
             .read_state(move |state| query::member(state, &me))
             .await?;
-        let member = member.ok_or_else(|| {
-            ClusterError::Unavailable("this peer is not a member of the cluster".into())
-        })?;
+        let member = member
+            .ok_or_else(|| ClusterError::unavailable("this peer is not a member of the cluster"))?;
         let now = wall_clock();
         let after = |last: u64| Some(now.0.max(last + 1));
         let last = &self.0.last_request_ms;

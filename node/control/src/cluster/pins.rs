@@ -47,7 +47,7 @@ impl Cluster {
                 if PlacementOptions::parse(&options.metadata)? != PlacementOptions::default() =>
             {
                 let text = "an update keeps the rules and max-size of the old pin; change them with `pin add`";
-                return Err(ClusterError::Invalid(text.to_owned()));
+                return Err(ClusterError::invalid(text));
             }
             Some(from) => WriteRequest::Update {
                 from,
@@ -210,7 +210,7 @@ impl Cluster {
             }
             ReadConsistency::Linearizable => {
                 let barrier = consensus.read_barrier(deadline).await;
-                barrier.map_err(|e| ClusterError::Unavailable(e.to_string()))?
+                barrier.map_err(ClusterError::unavailable)?
             }
         };
         Ok(Commit { index, epoch })

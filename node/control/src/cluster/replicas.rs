@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use ipfs_cluster_consensus::storage::ChangeSet;
+use ipfs_cluster_consensus::storage::{ChangeSet, StateStore};
 use ipfs_cluster_protocol::{
     api::overview::PinClasses,
     id::{PeerId, PinSeq, Rev},
@@ -11,16 +11,19 @@ use ipfs_cluster_protocol::{
     placement::Availability,
     state::{Member, StateRead, query},
 };
-use ipfs_cluster_runtime::env::wall_clock;
+use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberWatch};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
 };
 
-use super::{Cluster, ClusterError};
-use crate::status::{
-    ReplicaIndex,
-    replicas::{ReplicaMember, ReplicaMembers},
+use super::{ClusterError, ClusterParts};
+use crate::{
+    monitor::Monitor,
+    status::{
+        ReplicaIndex, StatusTables,
+        replicas::{ReplicaMember, ReplicaMembers},
+    },
 };
 
 /// Interval between two counts of at most [`SMALL_INDEX_BLOCKS`] blocks.
@@ -36,41 +39,51 @@ const TABLES_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a request waits for the count of its own changes.
 const RECENT_COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Counts of the replica index.
-#[derive(Debug, Default)]
-pub(super) struct ReplicaCounting {
+/// Updates and counts the replica index.
+#[derive(Debug)]
+pub(super) struct ReplicaCounter {
+    state: StateStore,
+    members: MemberWatch,
+    monitor: Monitor,
+    tables: StatusTables,
+    index: ReplicaIndex,
     wanted: Notify,
     /// Revision of the last count.
     counted: watch::Sender<Rev>,
 }
 
-impl Cluster {
+impl ReplicaCounter {
+    pub(super) fn new(parts: &ClusterParts, index: ReplicaIndex) -> Self {
+        Self {
+            state: parts.consensus.state().clone(),
+            members: parts.consensus.members(),
+            monitor: parts.monitor.clone(),
+            tables: parts.tables.clone(),
+            index,
+            wanted: Notify::new(),
+            counted: watch::Sender::default(),
+        }
+    }
+
     /// Waits until a small index contains the changes that this peer has applied. Returns whether the
     /// index was counted again.
     pub(super) async fn count_recent_pins(&self) -> bool {
-        let rev = self.0.consensus.state().applied().borrow().rev;
-        let counting = &self.0.replica_counts;
-        let mut counted = counting.counted.subscribe();
-        let index = &self.0.replicas;
+        let rev = self.state.applied().borrow().rev;
+        let mut counted = self.counted.subscribe();
+        let index = &self.index;
         let is_fast = index.counts().is_some() && index.block_count() <= SMALL_INDEX_BLOCKS;
         if *counted.borrow() >= rev || !is_fast {
             return false;
         }
-        counting.wanted.notify_one();
+        self.wanted.notify_one();
         let recent = counted.wait_for(|counted| *counted >= rev);
         matches!(timeout(RECENT_COUNT_TIMEOUT, recent).await, Ok(Ok(_)))
     }
 
-    /// Returns the classes of the pins. The index is at most a few seconds old.
-    #[must_use]
-    pub fn replicas(&self) -> &ReplicaIndex {
-        &self.0.replicas
-    }
-
     /// Updates the replica index until the peer stops. Starts after the recovery.
-    pub async fn run_replica_index(self) {
+    pub(super) async fn run(&self) {
         let started = Instant::now();
-        let changes = self.0.consensus.state().changes().subscribe();
+        let changes = self.state.changes().subscribe();
         let mut processed = Rev(0);
         let mut has_tables = false;
         loop {
@@ -82,42 +95,42 @@ impl Cluster {
                 }
             }
             has_tables = has_tables || started.elapsed() >= TABLES_TIMEOUT || self.has_tables();
-            let counting = &self.0.replica_counts;
             if has_tables {
                 match self.count_replicas().await {
-                    Ok(()) => drop(counting.counted.send_replace(processed)),
+                    Ok(()) => drop(self.counted.send_replace(processed)),
                     Err(e) => tracing::debug!(error = %e, "failed to count replicas"),
                 }
             }
-            let blocks = self.0.replicas.block_count();
+            let blocks = self.index.block_count();
             let interval = match blocks <= SMALL_INDEX_BLOCKS {
                 true => SMALL_COUNT_INTERVAL,
                 false => COUNT_INTERVAL,
             };
             // Requests shorten only the pause of a small index.
-            let _ = timeout(interval, counting.wanted.notified()).await;
+            let _ = timeout(interval, self.wanted.notified()).await;
         }
     }
 
     /// Returns whether the status tables of all members that respond have arrived. A member counts
     /// as responding until its first ping is overdue.
     fn has_tables(&self) -> bool {
-        let members = self.0.consensus.members();
-        let mut live: Vec<PeerId> = members.borrow().members.keys().cloned().collect();
-        let silent = self.0.monitor.expired_pings();
+        let mut live: Vec<PeerId> = self.members.borrow().members.keys().cloned().collect();
+        let silent = self.monitor.expired_pings();
         live.retain(|peer| !silent.contains(peer));
-        live.iter().all(|peer| self.0.monitor.has_responded(peer))
-            && (self.0.tables).read(|tables| live.iter().all(|peer| tables.as_of(peer) > Rev(0)))
+        live.iter().all(|peer| self.monitor.has_responded(peer))
+            && self
+                .tables
+                .read(|tables| live.iter().all(|peer| tables.as_of(peer) > Rev(0)))
     }
 
     async fn update_replica_index(&self, changed: &ChangeSet) -> Result<(), ClusterError> {
-        let index = &self.0.replicas;
+        let index = &self.index;
         if changed.everything {
             index.clear();
             let mut next = Some(PinSeq(0));
             while let Some(from) = next {
                 let read = move |state: &dyn StateRead| query::holders_page(state, from, PAGE_MAX);
-                let page = self.read_state(read).await?;
+                let page = self.state.read(read).await?;
                 let pins = page.items.into_iter();
                 index.update(pins.map(|(seq, holders)| (seq, Some(holders))));
                 next = page.next;
@@ -131,7 +144,7 @@ impl Cluster {
                 pins.map(|seq| Ok((seq, query::holders(state, seq)?)))
                     .collect::<Result<Vec<_>, _>>()
             };
-            index.update(self.read_state(read).await?);
+            index.update(self.state.read(read).await?);
         }
         Ok(())
     }
@@ -139,12 +152,13 @@ impl Cluster {
     /// Counts the blocks that changed.
     async fn count_replicas(&self) -> Result<(), ClusterError> {
         let members = Arc::new(self.replica_members().await?);
-        let index = &self.0.replicas;
-        for segment in index.outdated_blocks(&self.0.tables, &members) {
-            let (index, tables) = (index.clone(), self.0.tables.clone());
+        let index = &self.index;
+        for segment in index.outdated_blocks(&self.tables, &members) {
+            let (index, tables) = (index.clone(), self.tables.clone());
             let members = members.clone();
             // Each block has its own read, because a long one would delay others.
-            self.read_state(move |state| index.count_block(state, &tables, &members, segment))
+            self.state
+                .read(move |state| index.count_block(state, &tables, &members, segment))
                 .await?;
         }
         index.publish_counts(&members, wall_clock());
@@ -157,8 +171,8 @@ impl Cluster {
             let removed = query::removed_members(state)?;
             Ok((query::members(state)?, removed))
         };
-        let (members, removed) = self.read_state(read).await?;
-        let monitor = &self.0.monitor;
+        let (members, removed) = self.state.read(read).await?;
+        let monitor = &self.monitor;
         let present = members.into_iter().map(|member| ReplicaMember {
             number: member.number,
             is_live: monitor.availability(&member) != Availability::Down
@@ -175,11 +189,11 @@ impl Cluster {
 
     /// Returns the classes of the pins before and after a stop of a member. If the member is down,
     /// the first ones are those after its return.
-    pub(crate) async fn classes_if_stopped(
+    pub(super) async fn classes_if_stopped(
         &self,
         member: &Member,
     ) -> Result<(PinClasses, PinClasses), ClusterError> {
-        let is_down = self.0.monitor.availability(member) == Availability::Down;
+        let is_down = self.monitor.availability(member) == Availability::Down;
         let mut now = self.replica_members().await?;
         let mut later = now.clone();
         for (now, later) in now.present.iter_mut().zip(&mut later.present) {
@@ -189,14 +203,14 @@ impl Cluster {
             }
         }
         let mut classes = (PinClasses::default(), PinClasses::default());
-        for segment in self.0.replicas.segments() {
-            let (index, tables) = (self.0.replicas.clone(), self.0.tables.clone());
+        for segment in self.index.segments() {
+            let (index, tables) = (self.index.clone(), self.tables.clone());
             let (now, later) = (now.clone(), later.clone());
             let read = move |state: &dyn StateRead| {
                 let before = index.classes_with(state, &tables, &now, segment)?;
                 Ok((before, index.classes_with(state, &tables, &later, segment)?))
             };
-            let (before, after) = self.read_state(read).await?;
+            let (before, after) = self.state.read(read).await?;
             classes.0.add(&before);
             classes.1.add(&after);
         }

@@ -12,7 +12,7 @@ use super::{Cluster, ClusterError};
 
 impl From<OptionError> for ClusterError {
     fn from(error: OptionError) -> Self {
-        Self::Invalid(error.to_string())
+        Self::invalid(error)
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 use ipfs_cluster_ipfs::read;
 use ipfs_cluster_protocol::{
     api::{
-        hint::with_hint,
+        hint::Reason,
         site::{SetSiteRequest, SiteInfo, parse_host, parse_target, split_name},
     },
     id::Rev,
@@ -24,28 +24,12 @@ use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
-use super::{Cluster, ClusterError, ReadConsistency};
+use super::{Cluster, ClusterError, ReadConsistency, RequestError};
 
 /// Maximum number of names that lead to the content of a website.
 pub const NAME_CHAIN_MAX: usize = 32;
 /// Time within which the IPFS node has to find the first block of a new target.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Error of a change of a website.
-#[derive(Debug, thiserror::Error)]
-pub enum SiteError {
-    /// The host or the target is malformed.
-    #[error("{0}")]
-    InvalidRequest(String),
-    /// The gateways could not serve the target.
-    #[error("{0}")]
-    Unavailable(String),
-    /// No website has the host.
-    #[error("{0}")]
-    UnknownHost(String),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-}
 
 /// Result of [`Cluster::check_site`].
 #[derive(Debug)]
@@ -130,13 +114,13 @@ impl Cluster {
         &self,
         host: &str,
         request: &SetSiteRequest,
-    ) -> Result<SiteChange, SiteError> {
-        let host = parse_host(host).map_err(SiteError::InvalidRequest)?;
-        let target = parse_target(&request.target).map_err(SiteError::InvalidRequest)?;
+    ) -> Result<SiteChange, RequestError> {
+        let host = parse_host(host).map_err(RequestError::invalid)?;
+        let target = parse_target(&request.target).map_err(RequestError::invalid)?;
         self.wait_for_latest_writes().await?;
         if leads_to(&self.sites(), &target, &host) {
             let text = format!("invalid target {target}: the name leads back to {host}");
-            return Err(SiteError::InvalidRequest(text));
+            return Err(RequestError::invalid(text));
         }
         let path = target.clone();
         let unpinned = self
@@ -171,13 +155,13 @@ impl Cluster {
     }
 
     /// Removes a website. Its content stays pinned.
-    pub async fn remove_site(&self, host: &str) -> Result<(), SiteError> {
-        let host = parse_host(host).map_err(SiteError::InvalidRequest)?;
+    pub async fn remove_site(&self, host: &str) -> Result<(), RequestError> {
+        let host = parse_host(host).map_err(RequestError::invalid)?;
         self.wait_for_latest_writes().await?;
         if find_site(&self.sites(), &host).is_none() {
             let text = format!("site {host} does not exist");
             let hint = "list the sites: `ipfs-cluster-ctl site ls`";
-            return Err(SiteError::UnknownHost(with_hint(text, hint)));
+            return Err(RequestError::NotFound(Reason::new(text, hint)));
         }
         Ok(self.write_site(host, None).await?)
     }
@@ -202,7 +186,7 @@ impl Cluster {
             }
             Ok(Arc::new(hosts))
         });
-        let hosts = read.await.map_err(|e| ClusterError::Store(e.to_string()))?;
+        let hosts = read.await?;
         *self.0.site_status.unpinned.lock() = (rev, hosts.clone());
         Ok(hosts)
     }
@@ -215,13 +199,13 @@ impl Cluster {
         Ok(())
     }
 
-    async fn check_target(&self, target: &str, unpinned: bool) -> Result<(), SiteError> {
+    async fn check_target(&self, target: &str, unpinned: bool) -> Result<(), RequestError> {
         let Some(root) = target_root(target) else {
             return Ok(());
         };
         let refused = |cause: &str, hint: &str| {
             let text = format!("cannot serve {target}: {cause}");
-            Err(SiteError::Unavailable(with_hint(text, hint)))
+            Err(RequestError::Conflict(Reason::new(text, hint)))
         };
         if unpinned {
             let hint =

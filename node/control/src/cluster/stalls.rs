@@ -3,23 +3,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ipfs_cluster_consensus::RaftStatus;
+use ipfs_cluster_consensus::{Consensus, RaftStatus};
 use ipfs_cluster_protocol::id::{LogIndex, PinSeq};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use crate::tracker::Tracker;
 
 /// Interval between two checks of a task.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time without progress after which a task is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// Start of the pending check of each task.
+/// Detector with the start of the pending check of each task.
 #[derive(Debug, Default)]
-pub(super) struct PendingChecks(Mutex<BTreeMap<&'static str, Instant>>);
+pub(super) struct StallDetector(Mutex<BTreeMap<&'static str, Instant>>);
 
-impl PendingChecks {
+impl StallDetector {
     fn begin(&self, task: &'static str) {
         self.0.lock().insert(task, Instant::now());
     }
@@ -34,57 +34,52 @@ impl PendingChecks {
         let ages = pending.iter().map(|(task, since)| (*task, since.elapsed()));
         ages.filter(|(_, age)| *age >= STALLED_AFTER).collect()
     }
-}
 
-impl Cluster {
     /// Checks the tasks of this peer until it stops.
-    pub async fn run_stall_checks(self) {
+    pub(super) async fn run(&self, consensus: &Consensus, tracker: &Tracker) {
         tokio::join!(
-            self.check_state_reads(),
-            self.check_state_machine(),
-            self.check_tracker()
+            self.check_state_reads(consensus),
+            self.check_state_machine(consensus),
+            self.check_tracker(consensus, tracker)
         );
     }
 
-    async fn check_state_reads(&self) {
-        let checks = &self.0.pending_checks;
+    async fn check_state_reads(&self, consensus: &Consensus) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            checks.begin("state");
+            self.begin("state");
             // An error stops the peer in another place.
-            let _ = self.0.consensus.state().read(|_| Ok(())).await;
-            checks.end("state");
+            let _ = consensus.state().read(|_| Ok(())).await;
+            self.end("state");
         }
     }
 
     /// Checks that the state machine applies the committed entries in the log of this peer.
-    async fn check_state_machine(&self) {
+    async fn check_state_machine(&self, consensus: &Consensus) {
         const TASK: &str = "state machine";
-        let checks = &self.0.pending_checks;
         let mut waiting_at = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let status = self.0.consensus.status().borrow().clone();
+            let status = consensus.status().borrow().clone();
             let waiting = waiting_index(&status);
             if waiting.is_none() {
-                checks.end(TASK);
+                self.end(TASK);
             } else if waiting != waiting_at {
-                checks.begin(TASK);
+                self.begin(TASK);
             }
             waiting_at = waiting;
         }
     }
 
-    async fn check_tracker(&self) {
-        let checks = &self.0.pending_checks;
+    async fn check_tracker(&self, consensus: &Consensus, tracker: &Tracker) {
         loop {
             sleep(CHECK_INTERVAL).await;
             // The tracker starts after the recovery.
-            if !self.0.consensus.status().borrow().recovering {
-                checks.begin("tracker");
+            if !consensus.status().borrow().recovering {
+                self.begin("tracker");
                 // No pin has this number, so the request costs nothing.
-                let _ = self.0.tracker.attempts(PinSeq(0)).await;
-                checks.end("tracker");
+                let _ = tracker.attempts(PinSeq(0)).await;
+                self.end("tracker");
             }
         }
     }
@@ -102,7 +97,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_pending_checks_count_as_stalled() {
-        let checks = PendingChecks::default();
+        let checks = StallDetector::default();
         checks.begin("state");
         checks.begin("tracker");
         sleep(STALLED_AFTER - Duration::from_secs(1)).await;

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ipfs_cluster_consensus::tokens::{TokenList, digest};
 use ipfs_cluster_protocol::{
     api::{
-        hint::with_hint,
+        hint::Reason,
         token::{CreateTokenRequest, CreatedToken, TOKEN_PREFIX, TokenInfo},
     },
     command::Rejection,
@@ -18,26 +18,10 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::timeout;
 
-use super::{Cluster, ClusterError};
+use super::{Cluster, ClusterError, RequestError};
 
 /// Maximum time for which a response waits until this peer has applied its change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Error of a change of the tokens.
-#[derive(Debug, thiserror::Error)]
-pub enum TokenError {
-    /// The name or the expiry is invalid.
-    #[error("{0}")]
-    InvalidRequest(String),
-    /// The name is in use.
-    #[error("{0}")]
-    NameInUse(String),
-    /// No token has the name.
-    #[error("{0}")]
-    UnknownName(String),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-}
 
 impl Cluster {
     /// Returns the tokens that the APIs accept.
@@ -49,13 +33,13 @@ impl Cluster {
     pub async fn create_token(
         &self,
         request: CreateTokenRequest,
-    ) -> Result<CreatedToken, TokenError> {
+    ) -> Result<CreatedToken, RequestError> {
         check_name(&request.name)?;
         let now = wall_clock();
         let expires_at = request.expires_at.and_then(|at| at.timestamp());
         if expires_at.is_some_and(|at| at <= now) {
             let message = "invalid expires_at: the time is in the past";
-            return Err(TokenError::InvalidRequest(message.to_owned()));
+            return Err(RequestError::invalid(message));
         }
         let secret = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
         let secret = format!("{TOKEN_PREFIX}{secret}");
@@ -78,7 +62,7 @@ impl Cluster {
     }
 
     /// Deletes a token.
-    pub async fn revoke_token(&self, name: &str) -> Result<(), TokenError> {
+    pub async fn revoke_token(&self, name: &str) -> Result<(), RequestError> {
         let write = WriteRequest::RevokeToken {
             name: name.to_owned(),
         };
@@ -87,7 +71,7 @@ impl Cluster {
 
     /// Commits a change and waits until this peer has applied it, so that the next request of the
     /// client finds the change.
-    async fn change_tokens(&self, write: WriteRequest, name: &str) -> Result<(), TokenError> {
+    async fn change_tokens(&self, write: WriteRequest, name: &str) -> Result<(), RequestError> {
         let written = self.write(write).await;
         let written = written.map_err(|error| token_error(error, name))?;
         self.wait_for_events(written.index).await;
@@ -102,14 +86,14 @@ impl Cluster {
     }
 }
 
-fn check_name(name: &str) -> Result<(), TokenError> {
+fn check_name(name: &str) -> Result<(), RequestError> {
     // `DELETE /tokens/..` is not a clean path, so no request could revoke such a token.
     if [".", ".."].contains(&name) {
         let message = format!("invalid token name {name:?}: use letters or digits");
-        return Err(TokenError::InvalidRequest(message));
+        return Err(RequestError::invalid(message));
     }
     if name.is_empty() || name.len() > TOKEN_NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        return Err(TokenError::InvalidRequest(format!(
+        return Err(RequestError::invalid(format!(
             "invalid token name: use 1 to {TOKEN_NAME_BYTES_MAX} bytes without control characters"
         )));
     }
@@ -117,19 +101,19 @@ fn check_name(name: &str) -> Result<(), TokenError> {
 }
 
 /// Recognizes the rejections of the state machine, which other peers send as text.
-fn token_error(error: ClusterError, name: &str) -> TokenError {
+fn token_error(error: ClusterError, name: &str) -> RequestError {
     let text = error.to_string();
     let name = name.to_owned();
     if text == Rejection::TokenExists(name.clone()).to_string() {
         let hint =
             "use another name, or revoke the token first: `ipfs-cluster-ctl token revoke NAME`";
-        return TokenError::NameInUse(with_hint(text, hint));
+        return RequestError::Conflict(Reason::new(text, hint));
     }
     if text == Rejection::UnknownToken(name).to_string() {
         let hint = "list the tokens: `ipfs-cluster-ctl token ls`";
-        return TokenError::UnknownName(with_hint(text, hint));
+        return RequestError::NotFound(Reason::new(text, hint));
     }
-    TokenError::Cluster(error)
+    RequestError::Cluster(error)
 }
 
 #[cfg(test)]
@@ -138,14 +122,13 @@ mod tests {
 
     #[test]
     fn rejections_are_recognized() {
-        let error =
-            |rejection: Rejection| token_error(ClusterError::Invalid(rejection.to_string()), "ci");
+        let error = |rejection: Rejection| token_error(ClusterError::invalid(rejection), "ci");
         let exists = error(Rejection::TokenExists("ci".to_owned()));
-        assert!(matches!(exists, TokenError::NameInUse(_)));
+        assert!(matches!(exists, RequestError::Conflict(_)));
         let unknown = error(Rejection::UnknownToken("ci".to_owned()));
-        assert!(matches!(unknown, TokenError::UnknownName(_)));
+        assert!(matches!(unknown, RequestError::NotFound(_)));
         let other = error(Rejection::NotPinned);
-        assert!(matches!(other, TokenError::Cluster(_)));
+        assert!(matches!(other, RequestError::Cluster(_)));
     }
 
     #[test]

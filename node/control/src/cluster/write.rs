@@ -45,9 +45,8 @@ impl Cluster {
     /// Returns an error in follower mode.
     pub(super) fn check_writes_enabled(&self) -> Result<(), ClusterError> {
         if self.0.settings.follower_mode {
-            return Err(ClusterError::Invalid(
-                "this peer is configured to be in follower mode. Write operations are disabled"
-                    .into(),
+            return Err(ClusterError::invalid(
+                "this peer is configured to be in follower mode. Write operations are disabled",
             ));
         }
         Ok(())
@@ -312,7 +311,7 @@ mod tests {
 
     #[test]
     fn rejection_after_unknown_outcome_leaves_outcome_unknown() {
-        let rejection = || WriteError::Invalid("not enough peers".into());
+        let rejection = || WriteError::invalid("not enough peers");
         let mut attempts = Attempts::default();
         let unavailable = WriteError::Unavailable("disconnected".into());
         assert!(attempts.finish(Err(unavailable)).is_none());

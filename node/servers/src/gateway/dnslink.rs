@@ -72,7 +72,7 @@ impl DnsLinks {
         let lookup = self.current(name).await;
         let target = lookup.target.map_err(|cause| {
             let text = format!("failed to resolve _dnslink.{name}: {cause}");
-            ApiError::Status(StatusCode::BAD_GATEWAY, text)
+            ApiError::new(StatusCode::BAD_GATEWAY, text)
         })?;
         let ttl = lookup.expires.saturating_duration_since(Instant::now());
         Ok(target.map(|target| (target, ttl)))

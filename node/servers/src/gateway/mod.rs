@@ -301,7 +301,7 @@ async fn encoded_block(
         "cannot convert {cid} to {}; omit the format, or use format=raw",
         codec.name
     );
-    Err(ApiError::Status(StatusCode::NOT_ACCEPTABLE, text))
+    Err(ApiError::new(StatusCode::NOT_ACCEPTABLE, text))
 }
 
 /// Returns a block that is not UnixFS.
@@ -538,7 +538,7 @@ pub async fn serve_gateway(
                 let response = timeout(service.timeout, service.respond(request, endpoint)).await;
                 let response = response.unwrap_or_else(|_| {
                     let text = format!("failed to find the content within {:?}", service.timeout);
-                    ApiError::Status(StatusCode::GATEWAY_TIMEOUT, text).gateway()
+                    ApiError::new(StatusCode::GATEWAY_TIMEOUT, text).gateway()
                 });
                 complete(&method, response)
             }

@@ -30,10 +30,10 @@ pub(super) struct Names {
 pub(super) fn unknown_name(name: &str) -> ApiError {
     if !name.contains('.') {
         let text = "the embedded IPFS node does not support IPNS keys; use a domain";
-        return ApiError::Status(StatusCode::NOT_IMPLEMENTED, text.to_owned());
+        return ApiError::new(StatusCode::NOT_IMPLEMENTED, text);
     }
     let text = format!("404 page not found: {name} is not a site of this gateway; use /ipfs/CID");
-    ApiError::Status(StatusCode::NOT_FOUND, text)
+    ApiError::new(StatusCode::NOT_FOUND, text)
 }
 
 impl Names {

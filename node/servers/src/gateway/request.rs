@@ -421,7 +421,7 @@ pub(super) async fn resolve_roots(
     }
     match within {
         None => Ok(roots),
-        Some(_) => Err(ApiError::Status(
+        Some(_) => Err(ApiError::new(
             StatusCode::NOT_IMPLEMENTED,
             "path ends inside a block; the gateway only supports paths to links".to_owned(),
         )),
@@ -442,7 +442,7 @@ async fn require_local(
     if !request.cached_only || node.has_block(cid).await? {
         return Ok(());
     }
-    Err(ApiError::Status(
+    Err(ApiError::new(
         StatusCode::PRECONDITION_FAILED,
         format!("{cid} is not cached, and the request contains only-if-cached"),
     ))

@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
     api::{
         bulk::{BULK_BYTES_MAX, BULK_LINES_MAX, BulkLine, BulkResult, FailedLine},
         error::truncate_for_error,
-        hint::with_hint,
+        hint::Reason,
         link::ContentLink,
         pin::PinOptions,
     },
@@ -67,10 +67,10 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     request.require_scope(defaults.required_scope())?;
     if defaults.options.pin_update.is_some() {
         let message = "parameter pin-update invalid: it is not possible with several pins";
-        return Err(ApiError::bad_request(with_hint(
-            message,
-            "use POST /pins/CID",
-        )));
+        return Err(ApiError::new(
+            StatusCode::BAD_REQUEST,
+            Reason::new(message, "use POST /pins/CID"),
+        ));
     }
     let body = request.read_body_up_to(BULK_BYTES_MAX).await?;
     let lines = parse_lines(&request.cluster, &body, &defaults).await?;
@@ -162,7 +162,10 @@ async fn parse_lines(
         if parsed.len() == BULK_LINES_MAX {
             let message = format!("too many lines: the limit is {BULK_LINES_MAX}");
             let hint = "divide the lines into several requests";
-            return Err(ApiError::bad_request(with_hint(message, hint)));
+            return Err(ApiError::new(
+                StatusCode::BAD_REQUEST,
+                Reason::new(message, hint),
+            ));
         }
         if parsed.len() % LINES_PER_SLICE == LINES_PER_SLICE - 1 {
             tokio::task::yield_now().await;
@@ -223,8 +226,8 @@ pub(super) async fn backup(request: ApiRequest) -> Result<Response, ApiError> {
     request.wait_for_consistency().await?;
     let Some(backup) = request.cluster.backup().await? else {
         let message = "failed to start backup: another backup runs on this peer";
-        let message = with_hint(message, "retry later, or use another peer");
-        return Err(ApiError::Status(StatusCode::TOO_MANY_REQUESTS, message));
+        let message = Reason::new(message, "retry later, or use another peer");
+        return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, message));
     };
     let pins = backup.pins;
     let pins = pins.map(|pin| pin.map(|(pin, requests)| ExportedPin::new(&pin, requests)));

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
     api::{
         error::{parse_cid, parse_peer},
         event::{EVENTS_FROM_HEADER, Event},
-        hint::with_hint,
+        hint::Reason,
         json,
         query::Query,
         time::Time,
@@ -79,7 +79,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     let mut response = match is_following {
         true => response::streamed_lines(text_lines(reader.pages())),
         false => {
-            let pages = reader.pages().map_err(ClusterError::Unavailable);
+            let pages = reader.pages().map_err(ClusterError::unavailable);
             let events = pages.map_ok(|page| stream::iter(page).map(Ok));
             response::json_lines(events.try_flatten().boxed()).await
         }
@@ -207,13 +207,13 @@ fn parse_start(query: &Query) -> Result<Start, ApiError> {
 
 fn gone(error: EventsGone) -> ApiError {
     let hint = "read the events since a time: `ipfs-cluster-ctl events --since 1h`";
-    ApiError::Status(StatusCode::GONE, with_hint(error, hint))
+    ApiError::new(StatusCode::GONE, Reason::new(error, hint))
 }
 
 fn too_many_streams() -> ApiError {
     let message = "too many clients are waiting for events";
     let hint = "use another peer, or read the events without `follow`";
-    ApiError::Status(StatusCode::TOO_MANY_REQUESTS, with_hint(message, hint))
+    ApiError::new(StatusCode::TOO_MANY_REQUESTS, Reason::new(message, hint))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl ListRequest {
             let message =
                 "failed to select pins by class: this peer counts them for the first time";
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            return Err(ApiError::Status(status, message.to_owned()));
+            return Err(ApiError::new(status, message));
         }
         let order = match page {
             Some(_) => PinOrder::NewestFirst,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use ipfs_cluster_control::cluster::maintenance::MAINTENANCE_MAX;
 use ipfs_cluster_protocol::{
-    api::{hint::with_hint, time::parse_go_duration},
+    api::{hint::Reason, time::parse_go_duration},
     id::PeerId,
     rpc::MaintenanceChange,
 };
@@ -92,7 +92,7 @@ pub(super) async fn set_balance(request: ApiRequest, on: bool) -> Result<Respons
 fn not_a_member(peer: &PeerId) -> ApiError {
     let message = format!("peer {peer} is not a member of this cluster");
     let hint = "list the members: `ipfs-cluster-ctl peers ls`";
-    ApiError::Status(StatusCode::NOT_FOUND, with_hint(message, hint))
+    ApiError::new(StatusCode::NOT_FOUND, Reason::new(message, hint))
 }
 
 /// Returns the parameter `for`, or `None` without the parameter.

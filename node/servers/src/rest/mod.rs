@@ -225,7 +225,7 @@ pub(super) fn issue_token(request: &ApiRequest) -> Result<Response, ApiError> {
         Some(token) => ok(&Token { token }),
         None => {
             let message = "unauthorized".to_owned();
-            Err(ApiError::Status(StatusCode::UNAUTHORIZED, message))
+            Err(ApiError::new(StatusCode::UNAUTHORIZED, message))
         }
     }
 }

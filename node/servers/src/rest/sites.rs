@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use ipfs_cluster_control::cluster::sites::SiteError;
+use ipfs_cluster_control::cluster::RequestError;
 use ipfs_cluster_protocol::{
-    api::{hint::with_hint, site::SetSiteRequest},
+    api::{hint::Reason, site::SetSiteRequest},
     site::target_root,
     token::TokenScope,
 };
@@ -39,7 +39,7 @@ pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
         let checked = timeout(RULES_TIMEOUT, redirects::check(&source, &change.target)).await;
         let checked = checked.unwrap_or_else(|_| Err("no peer has _redirects yet".to_owned()));
         let hint = "correct the file and deploy again; the site is unchanged";
-        checked.map_err(|cause| SiteError::Unavailable(with_hint(cause, hint)))?;
+        checked.map_err(|cause| RequestError::Conflict(Reason::new(cause, hint)))?;
     }
     let site = cluster.set_site(change).await?;
     let (host, path) = (&site.host, &site.target);
@@ -52,16 +52,4 @@ pub(super) async fn remove(request: ApiRequest) -> Result<Response, ApiError> {
     request.cluster.remove_site(host).await?;
     tracing::info!(host, user = request.user, "site removed");
     Ok(response::empty(StatusCode::NO_CONTENT))
-}
-
-impl From<SiteError> for ApiError {
-    fn from(error: SiteError) -> Self {
-        let status = match error {
-            SiteError::Cluster(error) => return error.into(),
-            SiteError::InvalidRequest(_) => StatusCode::BAD_REQUEST,
-            SiteError::Unavailable(_) => StatusCode::CONFLICT,
-            SiteError::UnknownHost(_) => StatusCode::NOT_FOUND,
-        };
-        Self::Status(status, error.to_string())
-    }
 }

@@ -1,9 +1,8 @@
 //! Handlers of `/tokens`.
 
 use http::StatusCode;
-use ipfs_cluster_control::cluster::TokenError;
 use ipfs_cluster_protocol::api::{
-    hint::with_hint,
+    hint::Reason,
     token::{CreateTokenRequest, TokenInfo},
 };
 
@@ -24,7 +23,10 @@ pub(super) async fn create(mut request: ApiRequest) -> Result<Response, ApiError
         let message =
             "failed to create token: this API has no credentials and accepts all requests";
         let hint = "set api.basic_auth_credentials, then restart the peer";
-        return Err(ApiError::bad_request(with_hint(message, hint)));
+        return Err(ApiError::new(
+            StatusCode::BAD_REQUEST,
+            Reason::new(message, hint),
+        ));
     }
     let body: CreateTokenRequest = serde_json::from_slice(&request.read_body().await?)
         .map_err(|e| ApiError::bad_request(format_args!("error decoding request body: {e}")))?;
@@ -39,16 +41,4 @@ pub(super) async fn revoke(request: ApiRequest) -> Result<Response, ApiError> {
     request.cluster.revoke_token(token).await?;
     tracing::info!(token, user = request.user, "token revoked");
     Ok(response::empty(StatusCode::NO_CONTENT))
-}
-
-impl From<TokenError> for ApiError {
-    fn from(error: TokenError) -> Self {
-        let status = match error {
-            TokenError::Cluster(error) => return error.into(),
-            TokenError::InvalidRequest(_) => StatusCode::BAD_REQUEST,
-            TokenError::NameInUse(_) => StatusCode::CONFLICT,
-            TokenError::UnknownName(_) => StatusCode::NOT_FOUND,
-        };
-        Self::Status(status, error.to_string())
-    }
 }

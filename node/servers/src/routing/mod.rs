@@ -222,12 +222,12 @@ impl RoutingApi {
 }
 
 fn unprocessable(error: impl ToString) -> ApiError {
-    ApiError::Status(StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
 }
 
 fn not_implemented() -> ApiError {
     let text = "this router only supports GET requests for providers/CID and peers/ID";
-    ApiError::Status(StatusCode::NOT_IMPLEMENTED, text.to_owned())
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, text)
 }
 
 /// Returns whether the client requested a record on each line.

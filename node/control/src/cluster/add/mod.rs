@@ -321,7 +321,7 @@ impl ReplicatedUpload {
             .map(|(peer, error)| format!("{peer}: {error}"))
             .collect();
         let errors = errors.join("; ");
-        Err(ClusterError::Unavailable(format!(
+        Err(ClusterError::unavailable(format!(
             "no peer stored the blocks: {errors}"
         )))
     }

@@ -102,7 +102,7 @@ impl Cluster {
 }
 
 fn invalid_cluster_dag() -> ClusterError {
-    ClusterError::Invalid("failed to compute the CID of a shard".to_owned())
+    ClusterError::invalid("failed to compute the CID of a shard")
 }
 
 #[async_trait]
@@ -172,7 +172,7 @@ impl UploadSession for ShardedUpload {
         // The pin of a root refers to all shards.
         let [UploadRoot { cid: root, .. }] = roots[..] else {
             let text = "a sharded upload needs exactly one root";
-            return Err(ClusterError::Invalid(text.to_owned()));
+            return Err(ClusterError::invalid(text));
         };
         if self.cluster_dag.is_none() {
             Box::pin(self.end_of_blocks()).await?;
@@ -212,12 +212,12 @@ impl ShardedUpload {
     async fn open_shard(&mut self, bytes: u64) -> Result<&mut OpenShard, ClusterError> {
         if self.current.is_none() {
             if bytes >= self.shard_bytes {
-                return Err(ClusterError::Invalid(
-                    "block doesn't fit in empty shard: shard size too small?".to_owned(),
+                return Err(ClusterError::invalid(
+                    "block doesn't fit in empty shard: shard size too small?",
                 ));
             }
             if self.stored_shards.len() >= SHARD_LINKS_MAX {
-                return Err(ClusterError::Invalid(format!(
+                return Err(ClusterError::invalid(format!(
                     "content needs more than {SHARD_LINKS_MAX} shards of {} bytes; increase shard-size",
                     self.shard_bytes
                 )));
@@ -234,7 +234,7 @@ impl ShardedUpload {
                 bytes: 0,
             });
         }
-        let missing = || ClusterError::Invalid("no shard is open".to_owned());
+        let missing = || ClusterError::invalid("no shard is open");
         self.current.as_mut().ok_or_else(missing)
     }
 

@@ -22,7 +22,7 @@ use std::sync::{
 use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     command::{Command, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_SITES, LEVEL_SIZES, Session},
     hello,
     id::LogIndex,
@@ -194,7 +194,7 @@ impl Leader {
             return Ok(());
         }
         let name = &self.0.settings.peer_name;
-        Err(WriteError::Invalid(with_hint(
+        Err(WriteError::Invalid(Reason::new(
             format!("no new pins: the disk of {name} is full"),
             "free some space; `ipfs-cluster-ctl peers drain` moves the pins to other peers, and \
              `ipfs-cluster-ctl ipfs gc` deletes content without a pin",
@@ -249,7 +249,7 @@ impl Leader {
                 _ => 0,
             };
             if features & hello::feature_bit(level) == 0 {
-                return Err(WriteError::Invalid(format!(
+                return Err(WriteError::invalid(format!(
                     "feature level {level} is not available: peer {} ({}) is unreachable or has an \
                      older version; start or upgrade the peer",
                     member.name, member.peer

@@ -24,7 +24,7 @@ use crate::monitor::Monitor;
 const CONCURRENT_UNPINS_MAX: usize = 64;
 
 fn invalid(reason: impl ToString) -> WriteError {
-    WriteError::Invalid(reason.to_string())
+    WriteError::invalid(reason)
 }
 
 /// Checks the options of a requested pin.

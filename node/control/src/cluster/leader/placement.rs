@@ -7,7 +7,7 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     command::LEVEL_PLACEMENT,
     id::{LogIndex, PeerId},
     pin::PinSpec,
@@ -160,7 +160,7 @@ impl Leader {
             return Ok(());
         }
         let applied = spec.apply_placement();
-        applied.map_err(|e| WriteError::Invalid(e.to_string()))?;
+        applied.map_err(WriteError::invalid)?;
         Box::pin(self.ensure_feature_level(LEVEL_PLACEMENT, deadline)).await
     }
 
@@ -240,7 +240,7 @@ impl Leader {
                         placement_hint(&spec.cid, &obstacles, &members)
                     }
                 };
-                Err(WriteError::Invalid(with_hint(error, hint)))
+                Err(WriteError::Invalid(Reason::new(error, hint)))
             }
         }
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     command::{Command, Rejection, Session},
     id::{PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
@@ -58,7 +58,7 @@ impl Leader {
         if others.all(Member::is_removing) {
             let message = format!("cannot remove peer {peer}: all other peers are being removed");
             let hint = "cancel the removal of one of them: `ipfs-cluster-ctl peers uncordon PEER`";
-            return Err(WriteError::Invalid(with_hint(message, hint)));
+            return Err(WriteError::Invalid(Reason::new(message, hint)));
         }
         let is_available = self.0.monitor.availability(member) != Availability::Down;
         if drain && is_available {
@@ -70,7 +70,7 @@ impl Leader {
             return Ok(committed.await?.into());
         }
         if drain && let Some(LastCopies { count, cids }) = self.last_copies(member).await? {
-            return Err(WriteError::Invalid(format!(
+            return Err(WriteError::invalid(format!(
                 "cannot remove unavailable peer {peer}: no other available peer holds {count} of its \
                  pins ({cids}); start the peer, or lose the pins with drain=false (ipfs-cluster-ctl: \
                  --no-drain)",
@@ -185,7 +185,7 @@ impl Leader {
             "cannot remove peer {local_peer}: it leads the cluster, and no other peer can take over"
         );
         let hint = "start another peer, and wait until it has the current state";
-        Err(WriteError::Invalid(with_hint(message, hint)))
+        Err(WriteError::Invalid(Reason::new(message, hint)))
     }
 }
 
