@@ -33,7 +33,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const CONCURRENT_REQUESTS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(9);
 /// Maximum size of a response in bytes. Responses of 43 KiB occur. Kubo permits 4 MiB, but all
 /// lookups together could then take more than 1 GiB.
-const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) type Dht = kad::Behaviour<MemoryStore>;
 

@@ -17,6 +17,7 @@ mod reachability;
 mod records;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
@@ -38,7 +39,7 @@ use ipfs_cluster_runtime::{
     },
 };
 use libp2p::{
-    Multiaddr, Swarm, Transport,
+    Multiaddr, Stream, Swarm, Transport,
     core::{muxing::StreamMuxerBox, upgrade},
     identify,
     identity::Keypair,
@@ -308,6 +309,12 @@ impl IpfsSwarm {
     }
 
     async fn send_record(&self, server: PeerInfo, record: &[u8]) -> Result<(), String> {
+        let sent = records::send(self.open_dht(server).await?, record).await;
+        sent.map_err(|e| e.to_string())
+    }
+
+    /// Connects to a server of the DHT and opens a stream for requests.
+    async fn open_dht(&self, server: PeerInfo) -> Result<Stream, String> {
         let peer = server.peer_id;
         let dial = Dial {
             peer,
@@ -320,8 +327,7 @@ impl IpfsSwarm {
         let opened = self.call(|reply| Command::OpenDht(peer, reply)).await;
         let opened = opened.unwrap_or(Err(StreamError::TimedOut));
         let (_, stream) = opened.map_err(|e| e.to_string())?;
-        let sent = records::send(stream, record).await;
-        sent.map_err(|e| e.to_string())
+        Ok(stream)
     }
 
     /// Returns the addresses at which other nodes reach this node: those of the configuration, or

@@ -5,14 +5,18 @@
 
 use std::{io, time::Duration};
 
-use futures::AsyncWriteExt as _;
+use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use ipfs_cluster_protocol::{
-    content::protobuf::{put_bytes_field, put_varint, put_varint_field},
+    content::protobuf::{
+        ProtobufReader, Value, put_bytes_field, put_varint, put_varint_field, varint_len,
+    },
     id::PeerId,
 };
 use ipfs_cluster_runtime::net::streams::StreamProtocol;
 use libp2p::{Multiaddr, Stream};
 use tokio::time::timeout;
+
+use super::dht::RESPONSE_BYTES_MAX;
 
 /// Time limit for the transfer of a record.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,14 +48,44 @@ pub(super) fn encode(key: &[u8], provider: &PeerId, addresses: &[Multiaddr]) -> 
     for address in addresses {
         put_bytes_field(&mut peer, 2, address.as_ref());
     }
-    let mut message = Vec::new();
-    put_varint_field(&mut message, 1, ADD_PROVIDER);
-    put_bytes_field(&mut message, 2, key);
-    put_bytes_field(&mut message, 9, &peer);
-    let mut out = Vec::new();
-    put_varint(&mut out, message.len() as u64);
-    out.append(&mut message);
+    let (mut fields, mut out) = (Vec::new(), Vec::new());
+    put_bytes_field(&mut fields, 9, &peer);
+    put_message(&mut out, ADD_PROVIDER, key, &fields);
     out
+}
+
+/// Appends a message and its length. `fields` contains the encoded fields after the key.
+pub(super) fn put_message(out: &mut Vec<u8>, kind: u64, key: &[u8], fields: &[u8]) {
+    let len = 2 + varint_len(kind) + varint_len(key.len() as u64) + key.len() + fields.len();
+    put_varint(out, len as u64);
+    put_varint_field(out, 1, kind);
+    put_bytes_field(out, 2, key);
+    out.extend_from_slice(fields);
+}
+
+/// Returns the first field of a message with this number.
+pub(super) fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
+    let mut reader = ProtobufReader(message);
+    loop {
+        match reader.field().ok()?? {
+            (field, Value::Bytes(bytes)) if field == number => return Some(bytes),
+            _ => {}
+        }
+    }
+}
+
+/// Sends messages and reads one response. The caller limits the time.
+pub(super) async fn exchange(stream: &mut Stream, messages: &[u8]) -> io::Result<Vec<u8>> {
+    stream.write_all(messages).await?;
+    stream.flush().await?;
+    let len = unsigned_varint::aio::read_usize(&mut *stream).await;
+    let len = len.map_err(Into::<io::Error>::into)?;
+    if len > RESPONSE_BYTES_MAX {
+        return Err(io::Error::other(format!("response has {len} bytes")));
+    }
+    let mut response = vec![0; len];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
 }
 
 /// Sends a record. Servers do not reply.

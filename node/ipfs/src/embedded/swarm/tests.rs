@@ -233,3 +233,23 @@ async fn autonat_confirms_reported_address() {
     let confirmed = wait_until("public address", LIMIT, confirmed).await;
     assert_eq!(confirmed, std::slice::from_ref(&a.listen));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_value_is_found_through_dht() {
+    let servers = Servers::start(3).await;
+    let a = node(&servers, |_, _| {}).await;
+    let b = node(&servers, |_, _| {}).await;
+    let (key, value) = (b"/ipns/name".to_vec(), vec![7; 10 * 1024]);
+    let put = async || match a.node.dht_put(key.clone(), value.clone()).await {
+        Ok(3) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    wait_until("put", LIMIT, put).await;
+    let get = async || match b.node.dht_get(key.clone()).await {
+        values if values.is_empty() => Err("no value"),
+        values => Ok(values),
+    };
+    assert_eq!(wait_until("get", LIMIT, get).await, [value]);
+    assert!(b.node.dht_get(b"/ipns/other".to_vec()).await.is_empty());
+    a.node.dht_put(key, vec![0; 17 * 1024]).await.unwrap_err();
+}
