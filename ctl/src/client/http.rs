@@ -19,10 +19,10 @@ use ipfs_cluster_runtime::{
     http::{
         Body,
         client::{HttpClient, HttpError, ResponseBody, with_causes},
-        empty_body,
+        empty_body, full_body,
     },
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     connect::{ByteStream, Connector, SocketConnector},
@@ -204,6 +204,16 @@ impl Client {
     ) -> Result<ItemStream<T>, Error> {
         let response = self.send(method, path, empty_body()).await?;
         Ok(ItemStream::new(response))
+    }
+
+    /// Sends a JSON body.
+    pub(super) async fn post_json(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<ApiResponse, Error> {
+        let body = serde_json::to_vec(body).map_err(|e| Error::Decode(e.to_string()))?;
+        self.send(Method::POST, path, full_body(body)).await
     }
 
     /// Sends a request and waits for the headers of the response. Converts HTTP errors.

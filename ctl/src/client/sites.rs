@@ -5,7 +5,7 @@ use ipfs_cluster_protocol::api::{
     query::escape_component,
     site::{SetSiteRequest, SiteInfo},
 };
-use ipfs_cluster_runtime::http::{empty_body, full_body};
+use ipfs_cluster_runtime::http::empty_body;
 
 use super::{error::Error, http::Client};
 
@@ -18,9 +18,7 @@ impl Client {
     /// Creates a website or changes its content. The gateways switch without waiting for more copies.
     pub async fn set_site(&self, host: &str, request: &SetSiteRequest) -> Result<SiteInfo, Error> {
         let path = format!("/sites/{}", escape_component(host));
-        let body = serde_json::to_vec(request).map_err(|e| Error::Decode(e.to_string()))?;
-        let response = self.send(Method::POST, &path, full_body(body)).await?;
-        response.json().await
+        self.post_json(&path, request).await?.json().await
     }
 
     /// Removes a website. Its content stays pinned.

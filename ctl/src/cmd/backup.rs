@@ -1,5 +1,8 @@
 //! `backup` and `restore`: write all pins of a running cluster to a file, and read them again.
 
+mod companion;
+mod names;
+mod rules;
 mod sites;
 
 use std::{
@@ -17,6 +20,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
+use self::companion::or_default;
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
@@ -34,6 +38,12 @@ pub(crate) struct BackupArgs {
     /// Write the websites to this file [default: FILE.sites]
     #[arg(long)]
     sites: Option<PathBuf>,
+    /// Write the IPNS names and their encrypted keys to this file [default: FILE.names]
+    #[arg(long)]
+    names: Option<PathBuf>,
+    /// Write the denylist of the cluster to this file [default: FILE.deny]
+    #[arg(long)]
+    deny: Option<PathBuf>,
 }
 
 /// Arguments of `restore`.
@@ -44,6 +54,12 @@ pub(crate) struct RestoreArgs {
     /// Read the websites from this file [default: FILE.sites]
     #[arg(long)]
     sites: Option<PathBuf>,
+    /// Read the IPNS names from this file [default: FILE.names]
+    #[arg(long)]
+    names: Option<PathBuf>,
+    /// Read the denylist of the cluster from this file [default: FILE.deny]
+    #[arg(long)]
+    deny: Option<PathBuf>,
     /// Reset pins and websites that differ from those in the file, too
     #[arg(long)]
     overwrite: bool,
@@ -86,10 +102,14 @@ fn is_stream(path: &Path) -> bool {
 
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
-        // A site follows its pin, so this order includes the pins of all sites.
+        // A site or a name follows its pin, so this order includes the pins of all of them.
         let sites = self.site_targets().await?;
+        let names = or_default(self.client.backup_names().await)?;
+        let rules = or_default(self.client.denylist().await)?.rules;
         self.backup_pins(&args).await?;
-        sites::write_backup(&sites, &args)
+        sites::write_backup(&sites, &args)?;
+        rules::write_backup(&rules, &args)?;
+        names::write_backup(&names, &args)
     }
 
     /// Writes the pins. A regular file with the final name is always complete.
@@ -171,6 +191,7 @@ impl CommandContext {
 
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
         let sites = sites::read_backup(&args)?;
+        let (names, rules) = (names::read_backup(&args)?, rules::read_backup(&args)?);
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),
@@ -186,7 +207,10 @@ impl CommandContext {
         };
         let exit = self.change_pins(job, input.into()).await?;
         if exit != ExitReason::Cancelled {
+            // Earlier rules would reject the pins that the cluster had in spite of them.
+            self.restore_rules(&rules, args.dry_run).await?;
             self.restore_sites(sites, &args).await?;
+            self.restore_names(&names, args.dry_run).await?;
         }
         Ok(exit)
     }

@@ -51,7 +51,7 @@ pub(crate) enum SiteArgs {
     Set {
         /// Serve the content under this domain, such as example.org
         host: String,
-        /// Serve this CID, /ipfs/CID/PATH, or the content of another domain: /ipns/DOMAIN
+        /// Serve this CID, /ipfs/CID/PATH, or the content of a key or another domain: /ipns/NAME
         target: String,
         #[command(flatten)]
         switch: SwitchFlags,

@@ -31,6 +31,7 @@ mod fence;
 mod files;
 mod membership;
 mod peer_streams;
+mod published;
 mod raft;
 mod recovery;
 mod running;
@@ -49,8 +50,10 @@ use std::{
 
 use ipfs_cluster_protocol::{
     command::{Command, Session, SessionCommand},
+    deny::DeniedHashes,
     id::{Epoch, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
+    name::NameTable,
     rpc::WriteError,
     site::Site,
 };
@@ -80,8 +83,9 @@ use self::{
 };
 use crate::{
     events::EventLog,
+    published::PublishedTables,
     storage::{DataDir, RaftLog, StateStore, StorageError},
-    tokens::{TokenList, TokenPublisher},
+    tokens::TokenList,
 };
 
 pub use self::{
@@ -145,8 +149,7 @@ struct Shared {
     clock_check: OnceLock<ClockCheck>,
     state_check: StateCheck,
     events: EventLog,
-    tokens: TokenPublisher,
-    sites: watch::Sender<Arc<[Site]>>,
+    published: PublishedTables,
     /// Highest epoch of the cluster that this peer knows.
     highest_known_epoch: watch::Sender<Epoch>,
     /// Later epoch that a member claims although this peer has a quorum.
@@ -247,12 +250,22 @@ impl Consensus {
 
     /// Returns the tokens of the cluster.
     pub fn tokens(&self) -> Arc<TokenList> {
-        self.0.tokens.borrow().clone()
+        self.0.published.tokens.borrow().clone()
     }
 
     /// Returns the websites in the applied state, in the order of their hosts.
     pub fn sites(&self) -> watch::Receiver<Arc<[Site]>> {
-        self.0.sites.subscribe()
+        self.0.published.sites.subscribe()
+    }
+
+    /// Returns the IPNS names in the applied state.
+    pub fn names(&self) -> watch::Receiver<Arc<NameTable>> {
+        self.0.published.names.subscribe()
+    }
+
+    /// Returns the denylist in the applied state.
+    pub fn denied(&self) -> watch::Receiver<DeniedHashes> {
+        self.0.published.denied.subscribe()
     }
 
     /// Returns a watch of the cluster and its members.
@@ -374,8 +387,7 @@ impl Consensus {
                 failure: watch::Sender::new(None),
                 state_check: StateCheck::new(members.subscribe()),
                 events: EventLog::new(applied.index, applied.log_time),
-                tokens: TokenPublisher::default(),
-                sites: watch::Sender::default(),
+                published: PublishedTables::default(),
                 members,
                 clock_check: OnceLock::new(),
                 highest_known_epoch: watch::Sender::new(files.highest_known_epoch),

@@ -241,13 +241,11 @@ impl Consensus {
             members: shared.members.clone(),
             state_check: shared.state_check.clone(),
             events: shared.events.clone(),
-            tokens: shared.tokens.clone(),
-            sites: shared.sites.clone(),
+            published: shared.published.clone(),
         };
         // The server must know the members before it accepts the first stream.
         machine.publish_members().await?;
-        machine.publish_tokens().await?;
-        machine.publish_sites().await?;
+        machine.publish_tables().await?;
         let log = shared.log_store.clone();
         let raft = Raft::new(node_id.clone(), config, factory.clone(), log, machine).await;
         let raft = raft.map_err(io::Error::other)?;

@@ -2,14 +2,10 @@
 //!
 //! The consensus publishes a new [`TokenList`] whenever the tokens in the state change.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use ipfs_cluster_protocol::token::AccessToken;
 use sha2::{Digest, Sha256};
-use tokio::sync::watch;
-
-/// Sender of the current [`TokenList`].
-pub(crate) type TokenPublisher = watch::Sender<Arc<TokenList>>;
 
 /// Tokens by their hashes.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -27,7 +27,7 @@ pub const REJOIN: &str =
     "move the old state away, then join again with --bootstrap: ipfs-cluster-service state cleanup";
 
 /// Description of a cause.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Cause {
     /// Observation, in one sentence.
     pub message: String,

@@ -8,8 +8,10 @@
 pub mod causes;
 pub mod cluster;
 pub mod config;
+pub mod denylists;
 pub mod https;
 pub mod monitor;
+pub mod names;
 pub mod repair;
 pub mod status;
 pub mod tracker;

@@ -3,14 +3,21 @@
 //! `read`, `links` and `export` read files, directories and DAGs through the [`BlockSource`] of either
 //! implementation.
 
+pub mod denylist;
 pub mod embedded;
 pub mod export;
+pub mod ipns;
 pub mod kubo;
 pub mod links;
 pub mod read;
 pub mod size;
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,6 +35,8 @@ use ipfs_cluster_protocol::{
     rpc::PinAnnouncement,
 };
 use tokio::{sync::watch, task::JoinSet};
+
+use self::denylist::Denylist;
 
 /// Error of an operation of the IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +56,14 @@ pub enum IpfsError {
     /// The CID is not pinned, or only as part of another pin.
     #[error("not pinned or pinned indirectly")]
     NotPinned,
+    /// A rule denies the content.
+    #[error("{path} is denied by {list}")]
+    Denied {
+        /// Requested content.
+        path: String,
+        /// Name of the list with the rule.
+        list: String,
+    },
 }
 
 impl IpfsError {
@@ -248,6 +265,22 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns the announcements of the node, or `None` if they are disabled or unknown.
     fn announcement_totals(&self) -> Option<AnnouncementTotals> {
         None
+    }
+
+    /// Returns the rules for content that the node refuses.
+    fn denylist(&self) -> &Denylist {
+        static EMPTY: LazyLock<Denylist> = LazyLock::new(Denylist::default);
+        &EMPTY
+    }
+
+    /// Sends the signed record of an IPNS name to the DHT.
+    async fn put_name_record(&self, _name: &PeerId, _record: &[u8]) -> Result<(), IpfsError> {
+        Err(IpfsError::rejected("the IPFS node does not support IPNS"))
+    }
+
+    /// Returns the records of an IPNS name that the network has. The caller verifies them.
+    async fn name_records(&self, _name: &PeerId) -> Vec<Vec<u8>> {
+        Vec::new()
     }
 
     /// Starts an upload.

@@ -78,6 +78,7 @@ impl ApiError {
             Self::Status(status, _) => *status,
             Self::Cluster(error) => match error {
                 ClusterError::NotPinned => StatusCode::NOT_FOUND,
+                ClusterError::Ipfs(IpfsError::Denied { .. }) => StatusCode::GONE,
                 ClusterError::EpochMismatch { .. } => StatusCode::CONFLICT,
                 ClusterError::Recovering { .. }
                 | ClusterError::NotAppliedInTime(_)
@@ -154,6 +155,7 @@ impl ApiError {
                 IpfsError::Stalled(_) => StatusCode::GATEWAY_TIMEOUT,
                 IpfsError::Unreachable(_) => StatusCode::BAD_GATEWAY,
                 IpfsError::NotFound(_) => StatusCode::NOT_FOUND,
+                IpfsError::Denied { .. } => StatusCode::GONE,
                 IpfsError::Rejected(_) | IpfsError::NotPinned => StatusCode::INTERNAL_SERVER_ERROR,
             },
             Self::Cluster(_) => StatusCode::INTERNAL_SERVER_ERROR,
@@ -162,6 +164,11 @@ impl ApiError {
         if [StatusCode::BAD_GATEWAY, StatusCode::GATEWAY_TIMEOUT].contains(&status) {
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("30"));
+        }
+        // Browsers would keep this status after the removal of the rule.
+        if status == StatusCode::GONE {
+            let headers = response.headers_mut();
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         }
         response
     }

@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
     token::TokenScope,
 };
 use ipfs_cluster_runtime::metrics::Metrics;
+use serde::de::DeserializeOwned;
 
 use super::{
     content_argument::resolve_cid,
@@ -90,6 +91,12 @@ impl ApiRequest {
     /// Reads the JSON body.
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, ApiError> {
         self.read_body_up_to(JSON_BODY_BYTES_MAX).await
+    }
+
+    /// Reads and decodes the JSON body.
+    pub(crate) async fn read_json<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {
+        serde_json::from_slice(&self.read_body().await?)
+            .map_err(|e| ApiError::bad_request(format_args!("error decoding request body: {e}")))
     }
 
     /// Reads a body of at most `bytes_max` bytes.

@@ -17,6 +17,7 @@ use ipfs_cluster_protocol::{
     api::{hint::Reason, time::Time, token::TOKEN_PREFIX},
     token::TokenScope,
 };
+use ipfs_cluster_runtime::env::wall_clock;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
 use serde::Deserialize;
 
@@ -153,6 +154,10 @@ fn command_scope(command: &str) -> TokenScope {
     }
 }
 
+fn is_publication(path: &str) -> bool {
+    path.split('/').skip(2).eq(["publish"])
+}
+
 /// Returns the scope that a request requires.
 pub(crate) fn required_scope(method: &Method, path: &str) -> TokenScope {
     if let Some(command) = path.strip_prefix(COMMANDS_PATH) {
@@ -163,6 +168,7 @@ pub(crate) fn required_scope(method: &Method, path: &str) -> TokenScope {
         "tokens" | "backup" => TokenScope::Admin,
         _ if method.is_safe() => TokenScope::Read,
         "add" | "pins" => TokenScope::Pin,
+        "names" if method == Method::POST && is_publication(path) => TokenScope::Pin,
         "sites" if method == Method::POST => TokenScope::Pin,
         _ => TokenScope::Admin,
     }
@@ -303,6 +309,20 @@ fn verify_cluster_token(
         scope: known.scope,
         has_cluster_token: true,
     })
+}
+
+/// Returns whether a request to a server without users has a token of the cluster with a scope.
+pub(crate) fn has_cluster_token(
+    headers: &HeaderMap,
+    tokens: &TokenList,
+    scope: TokenScope,
+) -> bool {
+    let given = headers
+        .get(header::AUTHORIZATION)
+        .map(HeaderValue::as_bytes);
+    let (scheme, token) = split_scheme(given.unwrap_or_default());
+    let caller = verify_cluster_token(token.trim_ascii(), tokens, wall_clock().0 / 1000);
+    scheme.eq_ignore_ascii_case(b"bearer") && caller.is_ok_and(|caller| caller.scope >= scope)
 }
 
 fn split_scheme(value: &[u8]) -> (&[u8], &[u8]) {
@@ -486,6 +506,11 @@ mod tests {
             (Method::GET, "/tokens", TokenScope::Admin),
             (Method::GET, "//backup", TokenScope::Admin),
             (Method::POST, "/add", TokenScope::Pin),
+            (Method::POST, "/names/blog/publish", TokenScope::Pin),
+            (Method::POST, "/names/publish", TokenScope::Admin),
+            (Method::POST, "/keys/blog/export", TokenScope::Admin),
+            (Method::GET, "/backup/names", TokenScope::Admin),
+            (Method::POST, "/denylist/add", TokenScope::Admin),
             (Method::DELETE, "/pins/ipfs/x", TokenScope::Pin),
             (Method::POST, "/ipfs/gc", TokenScope::Admin),
             (Method::DELETE, "/peers/x", TokenScope::Admin),

@@ -16,14 +16,17 @@ use ipfs_cluster_control::{
         tracker_reports::{report_removals, report_sizes},
     },
     config::{Config, IpfsConnector},
+    denylists::Subscriptions,
     https::Https,
     monitor::{self, Monitor, Sampler},
+    names::NameParts,
     repair,
     status::{self, StatusTables},
     tracker::{self, Inbox, Tracker, TrackerParts},
 };
 use ipfs_cluster_ipfs::{
     SharedIpfs,
+    denylist::Denylist,
     embedded::{self, Embedded, EmbeddedConfig},
     kubo::{Kubo, KuboTimeouts, RequestDurations},
 };
@@ -86,7 +89,12 @@ pub async fn start(
         consensus: consensus.clone(),
         local_peer: net.local_peer().clone(),
     };
-    let ipfs = LocalIpfs::open(&config.ipfs, wanted, &env).await?;
+    let denylist = Denylist::new(consensus.denied());
+    let lists = &config.cluster.denylists;
+    let opened = Subscriptions::open(lists, &config.dir, &env, denylist.clone()).await;
+    let (subscriptions, updates) = opened.map_err(StartError::Config)?;
+    workers.spawn("denylists", updates);
+    let ipfs = LocalIpfs::open(&config.ipfs, wanted, denylist, &env).await?;
     let (failed, failures) = mpsc::channel(1);
     watch_bootstrap_peers(&mut workers, &consensus, &net, &options.bootstrap, &failed);
     let peerstore = join::Peerstore::new(&config.cluster, &env);
@@ -96,7 +104,8 @@ pub async fn start(
         incarnation = %identity.incarnation, "joined cluster"
     );
 
-    let (components, inbox) = Components::new(config, env, net, consensus, &ipfs, identity, https)?;
+    let files = (https, subscriptions);
+    let (components, inbox) = Components::new(config, env, net, consensus, &ipfs, identity, files)?;
     components.serve_peers(&mut workers);
     components.observe(&mut workers);
     let acting = components.clone();
@@ -152,7 +161,7 @@ impl Components {
         consensus: Consensus,
         ipfs: &LocalIpfs,
         identity: ClusterIdentity,
-        https: Https,
+        (https, subscriptions): (Https, Subscriptions),
     ) -> Result<(Self, Inbox), StartError> {
         let settings = Arc::new(cluster_settings(&config)?);
         let ping_ttl = 2 * config.cluster.monitor_ping_interval;
@@ -186,6 +195,8 @@ impl Components {
             repair: repair_report.subscribe(),
             leader: leader.clone(),
             https,
+            names: NameParts::new(&config, &env, &consensus, ipfs.node.clone()),
+            subscriptions,
         });
         let components = Self {
             config: Arc::new(config),
@@ -288,6 +299,7 @@ impl Components {
         let (leader, interval) = (self.leader.clone(), self.config.cluster.state_sync_interval);
         workers.spawn("feature level", feature_level::run(leader.clone()));
         workers.spawn("expiry", expiry::run(leader, interval));
+        self.cluster.names().start(&mut workers);
         tokio::select! {
             biased;
             () = stop.cancelled() => workers.shutdown(TASKS_STOP_TIMEOUT).await,
@@ -442,6 +454,7 @@ impl LocalIpfs {
     async fn open(
         config: &IpfsConnector,
         wanted: AllocatedPins,
+        denylist: Denylist,
         env: &Env,
     ) -> Result<Self, StartError> {
         match config {
@@ -454,7 +467,8 @@ impl LocalIpfs {
                     pin_timeout: e.pin_timeout,
                     public: e.public_network(),
                 };
-                let embedded = embedded::start_in_cluster(config, Arc::new(wanted), env).await?;
+                let embedded =
+                    embedded::start_in_cluster(config, Arc::new(wanted), denylist, env).await?;
                 if !e.check_interval.is_zero() {
                     embedded.start_periodic_checks(e.check_interval);
                 }
@@ -473,6 +487,7 @@ impl LocalIpfs {
                     gc: h.repogc_timeout,
                 };
                 let kubo = Kubo::new(h.node_multiaddress.clone(), env, timeouts);
+                let kubo = kubo.with_denylist(denylist);
                 let calls = Some(kubo.request_durations().clone());
                 let node: SharedIpfs = Arc::new(kubo);
                 if let Err(e) = node.id().await {

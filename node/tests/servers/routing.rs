@@ -120,7 +120,7 @@ async fn unknown_content_and_invalid_requests_have_specified_status() {
         ("GET", "peers/x".to_owned(), 422),
         ("GET", "unknown/x".to_owned(), 400),
         ("GET", String::new(), 400),
-        ("GET", "ipns/x".to_owned(), 501),
+        ("GET", "ipns/x".to_owned(), 400),
         ("PUT", "providers/".to_owned(), 501),
     ] {
         let response = call(method, &path).await;

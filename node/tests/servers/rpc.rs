@@ -458,7 +458,7 @@ async fn gateway_serves_each_root_on_subdomain() {
         ("/", 404),
         ("/api/v0/id", 404),
         ("/ipns/example.test", 404),
-        ("/ipns/k51", 501),
+        ("/ipns/k51", 400),
         (&format!("/ipfs/{missing}"), 404),
     ] {
         assert_eq!(get("127.0.0.1", path).await.status, status, "{path}");

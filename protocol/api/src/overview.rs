@@ -371,6 +371,10 @@ pub enum ProblemCode {
     SiteUnpinned,
     /// A TLS certificate of a peer is missing, invalid or about to expire.
     Certificate,
+    /// The record of an IPNS name is about to expire, or the peer cannot decrypt a key.
+    Names,
+    /// The peer cannot update a denylist.
+    Denylist,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -378,7 +382,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -394,6 +398,8 @@ impl ProblemCode {
         Self::PinsFailing,
         Self::SiteUnpinned,
         Self::Certificate,
+        Self::Names,
+        Self::Denylist,
     ];
 
     /// Returns the name in the API.
@@ -415,6 +421,8 @@ impl ProblemCode {
             Self::PinsFailing => "pins_failing",
             Self::SiteUnpinned => "site_unpinned",
             Self::Certificate => "certificate",
+            Self::Names => "names",
+            Self::Denylist => "denylist",
             Self::Unknown => "unknown",
         }
     }

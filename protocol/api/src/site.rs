@@ -1,10 +1,11 @@
 //! Websites, and their hosts and targets as people type them.
 
+use ipfs_cluster_content::ipns::format_name;
 use ipfs_cluster_core::limits::{HOST_BYTES_MAX, HOST_LABEL_BYTES_MAX, SITE_TARGET_BYTES_MAX};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{link::ContentLink, time::Time};
+use super::{link::ContentLink, name::parse_name, time::Time};
 
 /// Website that the gateways of the cluster serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,7 +28,7 @@ pub struct SiteInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetSiteRequest {
-    /// CID, `/ipfs/CID/PATH`, or `/ipns/NAME` with the host of a website or of a DNSLink.
+    /// CID, `/ipfs/CID/PATH`, or `/ipns/NAME` with a key, a website or a DNSLink.
     pub target: String,
     /// Whether to accept content that is not pinned or not available.
     #[serde(default)]
@@ -69,7 +70,7 @@ pub fn parse_host(text: &str) -> Result<String, String> {
     Err(format!("invalid host {text:?}: {cause}"))
 }
 
-/// Converts a CID, a path or a link to the target of a website.
+/// Converts a CID, a path or a link to the target of a website or a name.
 pub fn parse_target(text: &str) -> Result<String, String> {
     if text.len() > SITE_TARGET_BYTES_MAX {
         return Err(format!(
@@ -78,16 +79,17 @@ pub fn parse_target(text: &str) -> Result<String, String> {
     }
     let invalid = |cause: &str| format!("invalid target {:?}: {cause}", text.trim());
     let link = text.parse::<ContentLink>();
-    let link = link.map_err(|e| invalid(&format!("{e}; use a CID or /ipns/DOMAIN")))?;
+    let link = link.map_err(|e| invalid(&format!("{e}; use a CID or /ipns/NAME")))?;
     let path = link.to_string();
     if path.starts_with("/ipld/") || path.contains(char::is_control) {
-        return Err(invalid("use a CID, /ipfs/CID/PATH or /ipns/DOMAIN"));
+        return Err(invalid("use a CID, /ipfs/CID/PATH or /ipns/NAME"));
     }
     let Some((name, rest)) = split_name(&path) else {
         return Ok(path);
     };
     if !name.contains('.') {
-        return Err(invalid("IPNS keys are not supported; use /ipns/DOMAIN"));
+        let id = parse_name(name).map_err(|_| invalid("use a domain or a key after /ipns/"))?;
+        return Ok(format!("/ipns/{}{rest}", format_name(&id)));
     }
     Ok(format!("/ipns/{}{rest}", parse_host(name)?))
 }

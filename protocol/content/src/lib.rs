@@ -5,7 +5,7 @@
 //! - Blocks: [`dag_pb`], [`unixfs`] and [`ipld`] encode them, and [`hash`] names and verifies them.
 //! - Reading: [`links`] returns the children of any block, [`read`] the bytes of a file, and
 //!   [`list`] the entries of a directory. [`path`] resolves names in directories.
-//! - Archives: [`car`].
+//! - Archives: [`car`]. Records of names: [`ipns`].
 //!
 //! **Invariant:** blocks come from untrusted peers. No function here panics on any bytes, recurses
 //! by their depth, or allocates memory by a length that they claim.
@@ -18,6 +18,7 @@ pub mod file;
 mod hamt;
 pub mod hash;
 pub mod ipld;
+pub mod ipns;
 pub mod links;
 pub mod list;
 pub mod options;

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::Format,
+    deny::RuleHash,
     id::{Boot, Cid, ClusterId, Epoch, Incarnation, MemberNo, PeerId, PinSeq, Rev},
+    name::NameChange,
     pin::PinSpec,
     request::{PinRequest, PinRequestId, PinRequestKey},
     time::Timestamp,
@@ -32,8 +34,10 @@ pub const LEVEL_LONG_NAMES: u32 = 5;
 pub const LEVEL_PLACEMENT: u32 = 6;
 /// Feature level from which the cluster has websites.
 pub const LEVEL_SITES: u32 = 7;
+/// Feature level from which the cluster has IPNS names and a denylist.
+pub const LEVEL_NAMES: u32 = 8;
 /// Highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = LEVEL_SITES;
+pub const FEATURE_LEVEL_MAX: u32 = LEVEL_NAMES;
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -368,6 +372,24 @@ pub enum Command {
         #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
         target: Option<String>,
     },
+    /// Creates, changes or removes an IPNS name.
+    ChangeName {
+        /// Hash of the public key.
+        #[serde(rename = "i")]
+        id: PeerId,
+        /// Change of the name.
+        #[serde(rename = "c")]
+        change: NameChange,
+    },
+    /// Adds rules to the denylist, or removes them.
+    SetDenied {
+        /// Hashes of the paths.
+        #[serde(rename = "h")]
+        hashes: Vec<RuleHash>,
+        /// Note of the new rules, or `None` to remove the rules.
+        #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    },
 }
 
 /// Maintenance of a member.
@@ -443,6 +465,7 @@ impl Command {
             | Self::RevokeToken { .. } => LEVEL_OPERATIONS,
             Self::SetBalance { .. } => LEVEL_PLACEMENT,
             Self::SetSite { .. } => LEVEL_SITES,
+            Self::ChangeName { .. } | Self::SetDenied { .. } => LEVEL_NAMES,
         }
     }
 
@@ -578,4 +601,16 @@ pub enum Rejection {
     /// No token has this name.
     #[error("token {0:?} does not exist")]
     UnknownToken(String),
+    /// The cluster does not keep the IPNS name.
+    #[error("the name does not exist")]
+    UnknownName,
+    /// The key of another name has this label.
+    #[error("key {0:?} already exists")]
+    KeyExists(String),
+    /// The name has a record that the new one does not replace.
+    #[error("outdated record: the name already has sequence {current}")]
+    StaleRecord {
+        /// Sequence of the current record.
+        current: u64,
+    },
 }

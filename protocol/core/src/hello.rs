@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{
-        LEVEL_LONG_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS, LEVEL_SITES,
-        LEVEL_SIZES,
+        LEVEL_LONG_NAMES, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS,
+        LEVEL_SITES, LEVEL_SIZES,
     },
     id::{ClusterId, Epoch, Incarnation},
 };
@@ -60,7 +60,8 @@ impl Default for Hello {
                 | feature_bit(LEVEL_OPERATIONS)
                 | feature_bit(LEVEL_LONG_NAMES)
                 | feature_bit(LEVEL_PLACEMENT)
-                | feature_bit(LEVEL_SITES),
+                | feature_bit(LEVEL_SITES)
+                | feature_bit(LEVEL_NAMES),
         }
     }
 }

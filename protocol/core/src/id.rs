@@ -47,7 +47,7 @@ struct PeerIdData {
 }
 
 /// Multicodec `libp2p-key`.
-const LIBP2P_KEY: u64 = 0x72;
+pub const LIBP2P_KEY: u64 = 0x72;
 
 impl PeerId {
     /// Parses an identity or sha2-256 multihash.

@@ -7,6 +7,7 @@
 
 pub mod codec;
 pub mod command;
+pub mod deny;
 pub mod event;
 pub mod gossip;
 pub mod hello;
@@ -14,6 +15,7 @@ pub mod id;
 pub mod join;
 pub mod limits;
 pub mod mutation;
+pub mod name;
 pub mod pin;
 pub mod placement;
 pub mod reconcile;

@@ -26,6 +26,18 @@ pub const TOKENS_MAX: usize = 1000;
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of websites.
 pub const SITES_MAX: usize = 10_000;
+/// Maximum number of IPNS names.
+pub const NAMES_MAX: usize = 10_000;
+/// Maximum size of an IPNS record in bytes, as in the specification.
+pub const IPNS_RECORD_BYTES_MAX: usize = 10 * 1024;
+/// Maximum length of the label of a key in bytes.
+pub const KEY_LABEL_BYTES_MAX: usize = 128;
+/// Maximum size of an encrypted private key in bytes. An RSA key of 4096 bits needs 2.4 KiB.
+pub const SEALED_KEY_BYTES_MAX: usize = 8 * 1024;
+/// Maximum number of rules in the denylist of the cluster.
+pub const DENY_RULES_MAX: usize = 100_000;
+/// Maximum length of the note of such a rule in bytes.
+pub const DENY_NOTE_BYTES_MAX: usize = 256;
 /// Maximum length of a host name in bytes (RFC 1035).
 pub const HOST_BYTES_MAX: usize = 253;
 /// Maximum length of a label in a host name in bytes (RFC 1035).

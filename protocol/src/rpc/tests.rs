@@ -89,6 +89,7 @@ impl Sample {
             },
             RpcRequest::Alerts,
             RpcRequest::Balance,
+            RpcRequest::NameSecrets(vec![SealingSecret([7; 32])]),
             RpcRequest::Announcement { cid: self.cid() },
             RpcRequest::Acme(AcmeRequest::Certificate {
                 directory: self.text.clone(),
@@ -108,6 +109,7 @@ impl Sample {
     fn responses(&self) -> Vec<RpcResponse> {
         vec![
             RpcResponse::Id(Box::new(self.peer_info())),
+            RpcResponse::NameSecrets(vec![SealingSecret([7; 32])]),
             RpcResponse::Bool(self.flag),
             RpcResponse::Recovered(vec![self.cid()]),
             RpcResponse::Repair(Box::new(self.repair_report())),
@@ -298,6 +300,14 @@ impl Sample {
             WriteRequest::RevokeToken {
                 name: self.text.clone(),
             },
+            WriteRequest::ChangeName {
+                id: self.peer_info().id,
+                change: Box::new(NameChange::Keep),
+            },
+            WriteRequest::SetDenied {
+                hashes: vec![RuleHash([7; 32])],
+                note: self.maybe(self.text.clone()),
+            },
             WriteRequest::SetSite {
                 host: self.text.clone(),
                 target: self.maybe(self.text.clone()),
@@ -340,12 +350,13 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::RepoGc | RpcRequest::RepoStat | RpcRequest::IpfsPeers => {}
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
+        RpcRequest::NameSecrets(_) => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
         RpcResponse::Repair(_) | RpcResponse::RepoGc(_) | RpcResponse::IpfsPeers(_) => {}
         RpcResponse::RepoStat { .. } | RpcResponse::Error(_) | RpcResponse::Metrics(_) => {}
-        RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) => {}
+        RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) | RpcResponse::NameSecrets(_) => {}
         RpcResponse::Announcement(_) | RpcResponse::Certificate(_) | RpcResponse::Balance(_) => {}
     }
     match w {
@@ -357,7 +368,8 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         WriteRequest::PauseRepair { .. } | WriteRequest::ResumeRepair { .. } => {}
         WriteRequest::PinIfAbsent { .. } | WriteRequest::RestorePin { .. } => {}
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}
-        WriteRequest::SetSite { .. } => {}
+        WriteRequest::SetSite { .. } | WriteRequest::ChangeName { .. } => {}
+        WriteRequest::SetDenied { .. } => {}
     }
 }
 

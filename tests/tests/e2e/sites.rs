@@ -32,13 +32,13 @@ fn directory(files: &[(&str, &str)]) -> TempDir {
     dir
 }
 
-fn ctl(peer: &Peer, args: &[&str]) -> String {
+pub(crate) fn ctl(peer: &Peer, args: &[&str]) -> String {
     let (code, out, err) = peer.ctl(args);
     assert_eq!(code, 0, "{args:?}: {out}{err}");
     out
 }
 
-fn assert_refused(peer: &Peer, args: &[&str], cause: &str) {
+pub(crate) fn assert_refused(peer: &Peer, args: &[&str], cause: &str) {
     let (code, out, err) = peer.ctl(args);
     let text = out + &err;
     assert!(code != 0 && text.contains(cause), "{args:?}: {text}");

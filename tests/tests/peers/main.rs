@@ -15,6 +15,7 @@ mod js_ipfs;
 mod kubo;
 mod kubo_cli;
 mod libkubo;
+mod names;
 mod pebble;
 mod public_network;
 mod unixfs_importer;
@@ -133,6 +134,31 @@ const TESTS: &[(&str, &str, fn())] = &[
         VERIFIED_FETCH,
         https::verified_fetch,
     ),
+    (
+        "name_outlives_peer_and_record",
+        names::FAKETIME,
+        names::name_outlives_peer_and_record,
+    ),
+    (
+        "name_of_kubo_is_kept_and_taken_over",
+        KUBO,
+        names::keep_and_take_over_name_of_kubo,
+    ),
+    (
+        "name_commands_work_through_proxy",
+        KUBO,
+        names::commands_work_through_proxy,
+    ),
+    (
+        "peer_with_kubo_has_names_and_rules",
+        KUBO,
+        names::peer_with_kubo_has_names_and_rules,
+    ),
+    (
+        "bitswap_refuses_denied_blocks",
+        KUBO,
+        names::bitswap_refuses_denied_blocks,
+    ),
     ("https_serves_kubo_with_http2", KUBO, https::kubo),
     (
         "acme_renews_after_ordering_peer_dies",
@@ -152,7 +178,8 @@ fn main() -> ExitCode {
             test();
             Ok(())
         };
-        Trial::test(name, run).with_ignored_flag(!installed && (!required || file == KUBO))
+        Trial::test(name, run)
+            .with_ignored_flag(!installed && (!required || [KUBO, names::FAKETIME].contains(&file)))
     };
     let trials = TESTS.iter().copied().map(trial).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()

@@ -1,93 +1,48 @@
-//! Websites in a backup. They have their own file, because Go IPFS Cluster reads the file of the pins.
+//! Websites in a backup.
 
-use std::{
-    collections::BTreeMap,
-    fs::{self, File},
-    io::{self, Read, Write},
-    path::{Path, PathBuf},
+use std::collections::BTreeMap;
+
+use ipfs_cluster_protocol::api::site::{SetSiteRequest, parse_host, parse_target};
+
+use super::{
+    BackupArgs, RestoreArgs,
+    companion::{Companion, json, or_default},
 };
-
-use ipfs_cluster_ctl::client::Error;
-use ipfs_cluster_protocol::api::{
-    input::decode_file,
-    site::{SetSiteRequest, parse_host, parse_target},
-};
-
-use super::{BackupArgs, RestoreArgs, is_stream, with_suffix};
 use crate::{cmd::CommandContext, exit::CommandError};
 
-/// Maximum size of the file in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const FILE: Companion = Companion {
+    items: "sites",
+    name: "sites",
+    actions: ["reading the sites", "writing the sites"],
+};
 
 /// Content of the file: targets by host.
 pub(super) type Targets = BTreeMap<String, String>;
 
-fn default_path(pins: &Path) -> PathBuf {
-    with_suffix(pins, ".sites")
-}
-
-fn write(path: &Path, targets: &Targets) -> io::Result<()> {
-    let text = serde_json::to_string_pretty(targets)? + "\n";
-    if is_stream(path) {
-        return fs::write(path, text);
-    }
-    let partial = with_suffix(path, ".partial");
-    let mut file = File::create(&partial)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(partial, path)
-}
-
-fn read(path: &Path) -> io::Result<Targets> {
-    let mut bytes = Vec::new();
-    File::open(path)?
-        .take(FILE_BYTES_MAX)
-        .read_to_end(&mut bytes)?;
-    let targets: Targets = serde_json::from_slice(&decode_file(&bytes))?;
+pub(super) fn read_backup(args: &RestoreArgs) -> Result<Targets, CommandError> {
+    let Some(path) = FILE.existing(args.sites.as_deref(), &args.file) else {
+        return Ok(Targets::new());
+    };
+    let targets: Targets = FILE.read_json(&path)?;
     let clean = targets
         .iter()
         .map(|(host, target)| Ok((parse_host(host)?, parse_target(target)?)));
-    clean
-        .collect::<Result<_, String>>()
-        .map_err(io::Error::other)
-}
-
-/// Reads the websites of a backup. The backup of a cluster without websites has no such file.
-pub(super) fn read_backup(args: &RestoreArgs) -> Result<Targets, CommandError> {
-    let default = Some(default_path(&args.file)).filter(|path| path.exists());
-    let Some(path) = args.sites.clone().or(default) else {
-        return Ok(Targets::new());
-    };
-    read(&path)
-        .map_err(|e| CommandError::local("reading the sites", format!("{}: {e}", path.display())))
+    let clean = clean.collect::<Result<_, String>>();
+    clean.map_err(|cause| FILE.invalid(&path, cause))
 }
 
 pub(super) fn write_backup(targets: &Targets, args: &BackupArgs) -> Result<(), CommandError> {
-    let count = targets.len();
-    let default = default_path(&args.file);
-    let path = match &args.sites {
-        Some(path) => path,
-        None if count == 0 && !default.exists() => return Ok(()),
-        None if is_stream(&args.file) => {
-            eprintln!("warning: the backup lacks {count} sites; add --sites FILE");
-            return Ok(());
-        }
-        None => &default,
-    };
-    let name = path.display();
-    write(path, targets)
-        .map_err(|e| CommandError::local("writing the sites", format!("{name}: {e}")))?;
-    eprintln!("{count} sites written to {name}.");
-    Ok(())
+    FILE.write(
+        args.sites.as_deref(),
+        &args.file,
+        targets.len(),
+        &json(targets)?,
+    )
 }
 
 impl CommandContext {
     pub(super) async fn site_targets(&self) -> Result<Targets, CommandError> {
-        let sites = match self.client.sites().await {
-            // Older peers have no websites.
-            Err(Error::Api { code: 404, .. }) => Vec::new(),
-            sites => sites?,
-        };
+        let sites = or_default(self.client.sites().await)?;
         Ok(sites
             .into_iter()
             .map(|site| (site.host, site.target))

@@ -1,6 +1,6 @@
 //! Implements openraft's state machine with [`StateStore`] and `protocol::state::apply`.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use futures::{Stream, StreamExt};
 use ipfs_cluster_protocol::{
@@ -8,8 +8,10 @@ use ipfs_cluster_protocol::{
     id::{LogIndex, PeerId, PinSeq, Rev},
     limits,
     mutation::{Mutation, is_injected},
-    site::Site,
-    state::{self, StateHeader, query, tx::StoreError},
+    state::{
+        self, StateHeader, query,
+        tx::{StoreError, Table},
+    },
     state_hashes::StateHash,
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberPublisher};
@@ -18,19 +20,18 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
-use tokio::sync::watch;
 
 use super::{
     CommandOutcomes, EncodedBatch, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, wire,
 };
 use crate::{
     events::{EntryEvents, EventLog},
+    published::PublishedTables,
     state_check::StateCheck,
     storage::{
         AppliedPosition, ApplyTransaction, Position, ReadError, ReceivedSnapshot, SnapshotSource,
         StateStore,
     },
-    tokens::{TokenList, TokenPublisher},
 };
 
 /// Maximum number of entries applied in one job of the executor.
@@ -44,8 +45,7 @@ pub(crate) struct StateMachine {
     pub(crate) members: MemberPublisher,
     pub(crate) state_check: StateCheck,
     pub(crate) events: EventLog,
-    pub(crate) tokens: TokenPublisher,
-    pub(crate) sites: watch::Sender<Arc<[Site]>>,
+    pub(crate) published: PublishedTables,
 }
 
 /// Content of a snapshot.
@@ -78,19 +78,10 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Publishes the tokens in the applied state.
-    pub(crate) async fn publish_tokens(&self) -> io::Result<()> {
-        let tokens = self.store.read(|state| query::tokens(state)).await;
-        let list = TokenList::new(tokens.map_err(io_error)?);
-        self.tokens.send_replace(Arc::new(list));
-        Ok(())
-    }
-
-    /// Publishes the websites in the applied state.
-    pub(crate) async fn publish_sites(&self) -> io::Result<()> {
-        let sites = self.store.read(|state| query::sites(state)).await;
-        self.sites.send_replace(sites.map_err(io_error)?.into());
-        Ok(())
+    /// Publishes the small tables of the applied state.
+    pub(crate) async fn publish_tables(&self) -> io::Result<()> {
+        let published = self.published.publish_all(&self.store).await;
+        published.map_err(io_error)
     }
 
     fn snapshot(&self) -> io::Result<LocalSnapshot> {
@@ -143,14 +134,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (outcomes, changes) = apply_batch(&self.store, entries).await.map_err(io_error)?;
             self.store.changes().add(changes.seqs, changes.rev);
             self.state_check.record(changes.hashes);
-            if changes.tokens_changed {
-                self.publish_tokens().await?;
-            }
-            if changes.sites_changed {
-                // After a crash, a peer without a quorum serves the websites of its state file.
-                self.store.sync().await.map_err(io_error)?;
-                self.publish_sites().await?;
-            }
+            let published = self.published.publish_changes(&self.store, &changes.tables);
+            published.await.map_err(io_error)?;
             if changes.members_changed {
                 self.publish_members().await?;
             }
@@ -193,8 +178,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let position = self.store.position();
         self.store.changes().add_everything(position.rev);
         let applied = AppliedPosition::from(&position);
-        self.publish_tokens().await?;
-        self.publish_sites().await?;
+        self.publish_tables().await?;
         self.events.reset(applied.index, applied.log_time);
         self.publish_members().await
     }
@@ -230,8 +214,7 @@ pub(crate) struct AppliedChanges {
     hashes: Vec<StateHash>,
     /// Events of the entries that have some.
     events: Vec<EntryEvents>,
-    tokens_changed: bool,
-    sites_changed: bool,
+    tables: BTreeSet<Table>,
 }
 
 /// Applies consecutive entries to the state.
@@ -282,8 +265,7 @@ fn apply_entry(
                 position.rev = applied.rev;
                 position.log_time = applied.log_time;
                 changes.members_changed |= applied.members_changed;
-                changes.tokens_changed |= applied.tokens_changed;
-                changes.sites_changed |= applied.sites_changed;
+                changes.tables.extend(applied.changed_tables);
                 if !applied.events.is_empty() {
                     changes.events.push(EntryEvents {
                         index: applied.index,

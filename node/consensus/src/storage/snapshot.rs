@@ -142,6 +142,9 @@ mod tests {
     fn table_numbers_match_older_versions() {
         let names: Vec<String> = all_tables().map(|(_, t)| t.name().to_owned()).collect();
         assert_eq!(names[0], "system");
-        assert_eq!(names[10..], ["requested", "sets", "token", "site"]);
+        assert_eq!(
+            names[10..],
+            ["requested", "sets", "token", "site", "ipns", "denied"]
+        );
     }
 }

@@ -28,7 +28,7 @@ use super::{
 pub(super) type RawTable = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 /// Tables of the state, in the order of [`Table`].
-pub(super) const TABLES: [(Table, RawTable); 13] = [
+pub(super) const TABLES: [(Table, RawTable); 15] = [
     (Table::System, TableDefinition::new("system")),
     (Table::Pin, TableDefinition::new("pin")),
     (Table::Cid, TableDefinition::new("cid")),
@@ -42,6 +42,8 @@ pub(super) const TABLES: [(Table, RawTable); 13] = [
     (Table::Requested, TableDefinition::new("requested")),
     (Table::Token, TableDefinition::new("token")),
     (Table::Site, TableDefinition::new("site")),
+    (Table::Ipns, TableDefinition::new("ipns")),
+    (Table::Denied, TableDefinition::new("denied")),
 ];
 
 /// Segments of the pin sets, see [`set_key`].

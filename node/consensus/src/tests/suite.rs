@@ -36,8 +36,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Files {
             members: watch::Sender::default(),
             state_check,
             events: EventLog::new(LogIndex(0), Timestamp(0)),
-            tokens: watch::Sender::default(),
-            sites: watch::Sender::default(),
+            published: Default::default(),
         };
         Ok((dir, store, machine))
     }

@@ -63,8 +63,10 @@ use tokio::sync::watch;
 
 use self::{forward::Forwarder, leader::Leader};
 use crate::{
+    denylists::Subscriptions,
     https::Https,
     monitor::Monitor,
+    names::{NameParts, Names, Resolver},
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
 };
@@ -116,6 +118,8 @@ pub struct ClusterParts {
     pub repair: watch::Receiver<RepairReport>,
     pub leader: Leader,
     pub https: Https,
+    pub names: NameParts,
+    pub subscriptions: Subscriptions,
 }
 
 /// Operations on the cluster. Cheap to clone.
@@ -199,6 +203,30 @@ impl Cluster {
     /// Checks the tasks of this peer until it stops.
     pub async fn run_stall_checks(self) {
         self.0.stalls.run(&self.0.consensus, &self.0.tracker).await;
+    }
+
+    /// Returns the operations on IPNS names.
+    #[must_use]
+    pub fn names(&self) -> Names {
+        Names(self.clone())
+    }
+
+    /// Returns the resolver of IPNS names, websites and DNSLinks.
+    #[must_use]
+    pub fn resolver(&self) -> &Resolver {
+        &self.0.names.resolver
+    }
+
+    pub(crate) fn name_parts(&self) -> &NameParts {
+        &self.0.names
+    }
+
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.0.subscriptions
+    }
+
+    pub(crate) fn consensus(&self) -> &Consensus {
+        &self.0.consensus
     }
 
     pub(crate) fn member_watch(&self) -> MemberWatch {
@@ -333,6 +361,12 @@ pub enum RequestError {
     Cluster(#[from] ClusterError),
 }
 
+impl From<IpfsError> for RequestError {
+    fn from(error: IpfsError) -> Self {
+        Self::Cluster(error.into())
+    }
+}
+
 impl RequestError {
     /// Returns the error of a malformed request, without a next step.
     pub fn invalid(message: impl ToString) -> Self {
@@ -376,6 +410,9 @@ impl ClusterError {
             Self::NotPinned => Some("search by name: `ipfs-cluster-ctl pin ls --name NAME`"),
             Self::Recovering { .. } | Self::NotAppliedInTime(_) => {
                 Some("retry in a few seconds, or use another peer")
+            }
+            Self::Ipfs(IpfsError::Denied { .. }) => {
+                Some("list the rules: `ipfs-cluster-ctl deny ls`")
             }
             Self::Invalid(reason) | Self::Unavailable(reason) => reason.hint.as_deref(),
             Self::NoLeader

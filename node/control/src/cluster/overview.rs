@@ -37,6 +37,7 @@ use super::{
     Cluster, ClusterError, entries_left,
     problems::{MemberSituation, ProblemLog, Situation},
 };
+use crate::causes::Cause;
 use crate::status::replicas::{MemberPins, ReplicaCounts};
 
 /// Interval between two observations without a request of a client.
@@ -303,6 +304,7 @@ impl Cluster {
             repair,
             paused_until: stored.paused_until,
             unpinned_sites: unpinned.ok().and_then(Result::ok).unwrap_or_default(),
+            reported: self.reported_problems(now),
         };
         let problems = observer.problems.update(&situation, consensus.events());
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -318,6 +320,14 @@ impl Cluster {
             repair: situation.repair,
             problems,
         }
+    }
+
+    fn reported_problems(&self, now: Timestamp) -> Vec<(ProblemCode, Cause)> {
+        let names = self.0.names.problem.lock().clone();
+        let lists = self.0.subscriptions.problem(now);
+        let names = names.map(|cause| (ProblemCode::Names, cause));
+        let lists = lists.map(|cause| (ProblemCode::Denylist, cause));
+        names.into_iter().chain(lists).collect()
     }
 
     fn is_reachable(&self, peer: &PeerId) -> bool {

@@ -63,6 +63,8 @@ pub(super) struct Situation {
     pub(super) paused_until: Option<Timestamp>,
     /// Hosts of the websites whose content has no pin.
     pub(super) unpinned_sites: Arc<BTreeSet<String>>,
+    /// Problems that the names and the denylists of this peer report.
+    pub(super) reported: Vec<(ProblemCode, Cause)>,
 }
 
 /// State of a member.
@@ -174,6 +176,9 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     detector.check_pins();
     detector.check_sites();
     detector.check_repair();
+    for (code, cause) in &situation.reported {
+        detector.add_general(*code, Severity::Warning, cause.clone());
+    }
     let mut found = detector.found;
     found.sort_by_key(|problem| (Reverse(problem.severity), key(problem)));
     found

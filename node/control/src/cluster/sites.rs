@@ -127,7 +127,7 @@ impl Cluster {
             .read_state(move |state| is_unpinned(state, &path))
             .await?;
         if !request.force {
-            self.check_target(&target, unpinned).await?;
+            self.check_target(&target).await?;
         }
         let is_new = find_site(&self.sites(), &host).is_none();
         Ok(SiteChange {
@@ -191,27 +191,34 @@ impl Cluster {
         Ok(hosts)
     }
 
-    /// Waits for the pins and websites that the client has written through other peers.
-    async fn wait_for_latest_writes(&self) -> Result<(), ClusterError> {
+    /// Waits for the changes that the client has written through other peers.
+    pub(crate) async fn wait_for_latest_writes(&self) -> Result<(), ClusterError> {
         let limit = self.0.settings.write_timeout;
         let read = self.wait_for_read(ReadConsistency::Linearizable, limit);
         self.wait_for_events(read.await?.index).await;
         Ok(())
     }
 
-    async fn check_target(&self, target: &str, unpinned: bool) -> Result<(), RequestError> {
+    /// Returns an error if a target starts with a CID that has no recursive pin.
+    pub(crate) async fn require_pin(&self, target: &str) -> Result<(), RequestError> {
+        let path = target.to_owned();
+        let unpinned = self.read_state(move |state| is_unpinned(state, &path));
+        match (target_root(target), unpinned.await?) {
+            (Some(root), true) => {
+                let hint =
+                    format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
+                Err(refused(target, "the content is not pinned", &hint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn check_target(&self, target: &str) -> Result<(), RequestError> {
         let Some(root) = target_root(target) else {
             return Ok(());
         };
-        let refused = |cause: &str, hint: &str| {
-            let text = format!("cannot serve {target}: {cause}");
-            Err(RequestError::Conflict(Reason::new(text, hint)))
-        };
-        if unpinned {
-            let hint =
-                format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
-            return refused("the content is not pinned", &hint);
-        }
+        self.require_pin(target).await?;
+        let refused = |cause: &str, hint: &str| Err(refused(target, cause, hint));
         let source = self.0.ipfs.block_source();
         match timeout(TARGET_TIMEOUT, read::stat(&source, target)).await {
             Ok(Ok(_)) => Ok(()),
@@ -247,6 +254,10 @@ impl Cluster {
             unpinned,
         }
     }
+}
+
+fn refused(target: &str, cause: &str, hint: &str) -> RequestError {
+    RequestError::Conflict(Reason::new(format!("cannot serve {target}: {cause}"), hint))
 }
 
 fn is_unpinned(state: &dyn StateRead, target: &str) -> Result<bool, StoreError> {

@@ -37,6 +37,9 @@ impl Cluster {
         if !is_report {
             self.check_writes_enabled()?;
         }
+        if let Some(cid) = request.pinned_cid() {
+            self.0.ipfs.denylist().check_cid(&cid)?;
+        }
         let deadline = Instant::now() + self.0.settings.write_timeout;
         // Boxed, because the futures of the callers would contain this large future.
         Box::pin(self.write_until(request, deadline)).await
@@ -210,6 +213,7 @@ mod tests {
     use crate::{
         cluster::{ClusterParts, ClusterSettings, leader::Leader},
         monitor::Monitor,
+        names::{NameParts, Resolver},
         status::StatusTables,
         tracker::Tracker,
     };
@@ -268,7 +272,10 @@ mod tests {
             net.clone(),
             tables.clone(),
         );
+        let resolver = Resolver::new(ipfs.clone(), consensus.sites(), consensus.names());
         Cluster::new(ClusterParts {
+            names: NameParts::with_resolver(dir, &env, resolver),
+            subscriptions: Default::default(),
             local_peer,
             settings,
             net,

@@ -22,6 +22,7 @@ use super::{
     error::ConfigError,
     values::{ConfigValue, PreSharedKey, Secret},
 };
+use crate::denylists::ListSource;
 
 /// Key of a section.
 #[derive(Debug)]
@@ -150,6 +151,9 @@ section! {
         peerstore_file: PathBuf = "peerstore",
         /// Addresses of peers to connect to, ending in /p2p/PEER.
         peer_addresses: Vec<Multiaddr> = [],
+        /// Files, directories and URLs with rules for content that the peer refuses. Later lists
+        /// override earlier ones.
+        denylists: Vec<ListSource> = [],
     }
 }
 

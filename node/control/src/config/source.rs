@@ -5,19 +5,17 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_protocol::{api::input::decode_file, limits};
 use ipfs_cluster_runtime::{
     env::{Connect, Disk},
-    http::{empty_body, url::HttpUrl},
+    http::url::HttpUrl,
 };
 use serde_json::{Map, Value};
 
 use super::{error::ConfigError, init};
 
-/// Maximum number of requests for one configuration, including redirects.
-const REQUESTS_MAX: usize = 10;
 /// Key of the URL in `service.json`.
 pub(super) const SOURCE_KEY: &str = "source";
 /// Timeout for the headers of a response, and for its body.
@@ -56,43 +54,20 @@ pub(super) fn validate_url(url: &str) -> Result<(), ConfigError> {
 
 /// Fetches a configuration. Follows redirects.
 pub async fn fetch(connect: &Arc<dyn Connect>, url: &str) -> Result<Vec<u8>, ConfigError> {
-    let failed = |why: String| ConfigError::Source {
+    get(url, connect).await.map_err(|why| ConfigError::Source {
         url: url.to_owned(),
         why,
-    };
-    let mut current = HttpUrl::parse(url).map_err(failed)?;
-    for _ in 0..REQUESTS_MAX {
-        match get(&current, connect).await.map_err(failed)? {
-            Fetched::Document(bytes) => return Ok(bytes),
-            Fetched::Redirect(next) => current = current.redirect(&next).map_err(failed)?,
-        }
-    }
-    Err(failed("too many redirects".to_owned()))
+    })
 }
 
-/// Response to the request for a configuration.
-enum Fetched {
-    Document(Vec<u8>),
-    Redirect(String),
-}
-
-async fn get(url: &HttpUrl, connect: &Arc<dyn Connect>) -> Result<Fetched, String> {
-    let client = url.client(connect)?;
-    let host = HeaderValue::from_str(&url.authority()).map_err(|e| e.to_string())?;
-    let request = Request::get(url.path())
-        .header(header::HOST, host)
-        .header(header::ACCEPT, "application/json")
-        .body(empty_body())
-        .map_err(|e| e.to_string())?;
-    let response = client.request(request, RESPONSE_TIMEOUT).await;
-    let response = response.map_err(|e| e.to_string())?;
+async fn get(url: &str, connect: &Arc<dyn Connect>) -> Result<Vec<u8>, String> {
+    let accept = HeaderValue::from_static("application/json");
+    let (url, headers) = (
+        HttpUrl::parse(url)?,
+        HeaderMap::from_iter([(header::ACCEPT, accept)]),
+    );
+    let response = url.get(connect, &headers, RESPONSE_TIMEOUT).await?;
     let status = response.status();
-    if status.is_redirection() {
-        let location = response.headers().get(header::LOCATION);
-        let location = location.and_then(|v| v.to_str().ok());
-        let location = location.ok_or_else(|| format!("response {status} has no location"))?;
-        return Ok(Fetched::Redirect(location.to_owned()));
-    }
     if status != StatusCode::OK {
         return Err(format!("response {status}"));
     }
@@ -101,5 +76,5 @@ async fn get(url: &HttpUrl, connect: &Arc<dyn Connect>) -> Result<Fetched, Strin
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await;
     let body = body.map_err(|_| format!("incomplete response after {RESPONSE_TIMEOUT:?}"))?;
     let body = body.map_err(|e| format!("{e} (limit: {limit} bytes)"))?;
-    Ok(Fetched::Document(body.to_bytes().into()))
+    Ok(body.to_bytes().into())
 }

@@ -15,9 +15,11 @@ use ipfs_cluster_protocol::{
     api::{input::clean_value, time},
     placement::Rules,
 };
-use ipfs_cluster_runtime::{command_line::parse_go_bool, env::Addr};
+use ipfs_cluster_runtime::{command_line::parse_go_bool, env::Addr, http::url::HttpUrl};
 use multiaddr::{Multiaddr, Protocol};
 use serde_json::Value;
+
+use crate::denylists::ListSource;
 
 /// A value that is printed as `<hidden>`.
 #[derive(Clone, PartialEq, Eq)]
@@ -134,6 +136,20 @@ impl ConfigValue for PathBuf {
 
     fn from_json(value: &Value, dir: &Path) -> Option<Self> {
         value.as_str().map(|path| dir.join(path))
+    }
+}
+
+impl ConfigValue for ListSource {
+    fn accepted() -> String {
+        "a path or a URL that starts with https://".to_owned()
+    }
+
+    fn from_json(value: &Value, dir: &Path) -> Option<Self> {
+        match clean_value(value.as_str()?) {
+            "" => None,
+            url if url.contains("://") => HttpUrl::parse(url).ok().map(Self::Url),
+            path => Some(Self::Path(dir.join(path))),
+        }
     }
 }
 

@@ -44,7 +44,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    content::{Block, hash::check_supported},
+    content::{Block, hash::check_supported, ipns},
     id::{Cid, PeerId},
     pin::PinMode,
     rpc::PinAnnouncement,
@@ -57,12 +57,18 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
 use self::{
-    bitswap::Bitswap, gc_guard::UploadGuard, pin_check::PinChecks, pin_store::PinStore,
-    provide::Announcer, routing::Finder, store::BlockStore, swarm::IpfsSwarm,
+    bitswap::Bitswap,
+    gc_guard::UploadGuard,
+    pin_check::PinChecks,
+    pin_store::PinStore,
+    provide::Announcer,
+    routing::{Finder, Routing},
+    store::BlockStore,
+    swarm::IpfsSwarm,
 };
 use super::{
     AnnouncementTotals, BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo,
-    NodePinRequest, PinProgress, RepoStat, Upload,
+    NodePinRequest, PinProgress, RepoStat, Upload, denylist::Denylist, read,
 };
 
 pub use self::{
@@ -168,6 +174,8 @@ pub struct Embedded {
     wanted: Option<Arc<dyn WantedPins>>,
     pin_checks: PinChecks,
     announcer: Announcer,
+    routing: Routing,
+    denylist: Denylist,
     pin_timeout: Duration,
     /// Permits only one garbage collection at a time.
     gc_lock: Arc<tokio::sync::Mutex<()>>,
@@ -188,21 +196,23 @@ impl fmt::Debug for DirectoryLock {
 
 /// Starts an embedded node without a cluster.
 pub async fn start(config: EmbeddedConfig, env: &Env) -> Result<Arc<Embedded>, EmbeddedError> {
-    start_with(config, None, env).await
+    start_with(config, None, Denylist::default(), env).await
 }
 
 /// Starts the embedded node of a peer. Garbage collection keeps the pins that the cluster wants.
 pub async fn start_in_cluster(
     config: EmbeddedConfig,
     wanted: Arc<dyn WantedPins>,
+    denylist: Denylist,
     env: &Env,
 ) -> Result<Arc<Embedded>, EmbeddedError> {
-    start_with(config, Some(wanted), env).await
+    start_with(config, Some(wanted), denylist, env).await
 }
 
 async fn start_with(
     config: EmbeddedConfig,
     wanted: Option<Arc<dyn WantedPins>>,
+    denylist: Denylist,
     env: &Env,
 ) -> Result<Arc<Embedded>, EmbeddedError> {
     let (disk, dir) = (env.disk.clone(), config.directory.clone());
@@ -217,8 +227,15 @@ async fn start_with(
     })?;
     let (swarm, event_loop) = swarm::start(&key, &config.listen, &config.public, env).await?;
     let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
-    let finder = Finder::new(&config.public, &swarm, env).map(|finder| Arc::new(finder) as _);
-    let bitswap = Bitswap::new(store.clone(), Arc::new(swarm.clone()), finder);
+    let routing = Routing::new(&config.public, swarm.clone(), env);
+    let finder = Finder::new(&config.public, &routing, &swarm, env);
+    let finder = finder.map(|finder| Arc::new(finder) as _);
+    let bitswap = Bitswap::new(
+        store.clone(),
+        Arc::new(swarm.clone()),
+        finder,
+        denylist.clone(),
+    );
     let mut tasks = JoinSet::new();
     tasks.spawn(event_loop.run(bitswap.clone()));
     let counted = store.clone();
@@ -240,6 +257,8 @@ async fn start_with(
         wanted,
         pin_checks: PinChecks::default(),
         announcer,
+        routing,
+        denylist,
         pin_timeout: config.pin_timeout,
         gc_lock: Arc::default(),
         tasks: Mutex::new(tasks),
@@ -342,12 +361,16 @@ impl Embedded {
 
     /// Returns the blocks of the local store only, for one request.
     pub fn local_blocks(&self) -> Arc<dyn BlockSource> {
-        Arc::new(LocalBlocks(self.store.clone()))
+        Arc::new(LocalBlocks {
+            store: self.store.clone(),
+            denylist: self.denylist.clone(),
+        })
     }
 
-    /// Returns the number of blocks that were removed since the start. Caches of content compare it.
-    pub fn removed_blocks(&self) -> u64 {
-        self.store.removals()
+    /// Returns the number of removed blocks and of changes of the denylist since the start. Caches of
+    /// content compare it.
+    pub fn removals(&self) -> u64 {
+        self.store.removals() + self.denylist.version()
     }
 
     /// Returns the connected peers.
@@ -484,6 +507,22 @@ impl IpfsNode for Embedded {
         self.announcer.totals()
     }
 
+    fn denylist(&self) -> &Denylist {
+        &self.denylist
+    }
+
+    async fn put_name_record(&self, name: &PeerId, record: &[u8]) -> Result<(), IpfsError> {
+        self.dht_put(ipns::routing_key(name), record.to_vec())
+            .await
+            .map(drop)
+    }
+
+    async fn name_records(&self, name: &PeerId) -> Vec<Vec<u8>> {
+        let in_dht = self.dht_get(ipns::routing_key(name));
+        let (in_dht, routed) = tokio::join!(in_dht, self.routing.name_records(name));
+        [in_dht, routed].concat()
+    }
+
     fn begin_upload(&self) -> Box<dyn Upload> {
         Box::new(EmbeddedUpload {
             guard: self.store.gc_guard().begin_upload(),
@@ -498,18 +537,27 @@ impl IpfsNode for Embedded {
 }
 
 #[derive(Debug)]
-struct LocalBlocks(BlockStore);
+struct LocalBlocks {
+    store: BlockStore,
+    denylist: Denylist,
+}
 
 #[async_trait]
 impl BlockSource for LocalBlocks {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         check_supported(cid)?;
-        let block = self.0.get(cid).await?;
+        self.denylist.check_cid(cid)?;
+        let block = self.store.get(cid).await?;
         block.ok_or_else(|| {
             IpfsError::NotFound(format!(
                 "block was not found locally (offline): ipld: could not find {cid}"
             ))
         })
+    }
+
+    async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
+        self.denylist.check_resolution(path)?;
+        read::resolve(self, path).await
     }
 }
 

@@ -20,6 +20,7 @@ impl Embedded {
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<bool, IpfsError> {
         let cid = request.cid;
+        self.denylist.check_cid(&cid)?;
         let record = PinRecord {
             mode: request.mode,
             name: request.name,

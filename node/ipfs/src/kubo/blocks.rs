@@ -111,6 +111,7 @@ impl Upload for Kubo {
 #[async_trait]
 impl BlockSource for Kubo {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        self.denylist.check_cid(cid)?;
         if let Some(data) = inline_data(cid) {
             return Ok(Bytes::copy_from_slice(data));
         }
@@ -124,6 +125,7 @@ impl BlockSource for Kubo {
 
     /// Resolves a path on the node, which also knows IPNS names.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
+        self.denylist.check_resolution(path)?;
         let as_cid = |path: &str| {
             let path = ContentPath::parse(path).ok()?;
             path.segments.is_empty().then_some(path.root)
@@ -143,8 +145,7 @@ impl BlockSource for Kubo {
 impl Kubo {
     /// Sends blocks of one format. Returns how many of the first blocks the node stored.
     async fn post_batch(&self, format: BlockFormat, blocks: &[Block]) -> Result<usize, IpfsError> {
-        let (boundary, body) = multipart(blocks);
-        let content_type = format!("multipart/form-data; boundary={boundary}");
+        let (content_type, body) = multipart(blocks.iter().map(|block| &block.data[..]));
         let timeout = self.timeouts.request;
         let deadline = Instant::now() + timeout;
         let response = self.rpc.post_with_body(
@@ -191,19 +192,21 @@ fn block_put_batch(format: BlockFormat, blocks: &[Block]) -> Result<usize, IpfsE
     Ok(n)
 }
 
-/// Returns a form with one part per block, and its boundary. The boundary is random, so that no
-/// block can contain it.
-fn multipart(blocks: &[Block]) -> (String, Bytes) {
+/// Returns the content type and the body of a form with files.
+pub(super) fn multipart<'a>(files: impl Iterator<Item = &'a [u8]> + Clone) -> (String, Bytes) {
     let boundary = format!("{:032x}", rand::random::<u128>());
-    let size: usize = blocks.iter().map(|block| block.data.len() + 160).sum();
+    let size: usize = files.clone().map(|file| file.len() + 160).sum();
     let mut body = BytesMut::with_capacity(size + 64);
-    for block in blocks {
+    for file in files {
         body.put_slice(format!("--{boundary}\r\n").as_bytes());
         body.put_slice(b"Content-Disposition: form-data; name=\"data\"; filename=\"data\"\r\n");
         body.put_slice(b"Content-Type: application/octet-stream\r\n\r\n");
-        body.put_slice(&block.data);
+        body.put_slice(file);
         body.put_slice(b"\r\n");
     }
     body.put_slice(format!("--{boundary}--\r\n").as_bytes());
-    (boundary, body.freeze())
+    (
+        format!("multipart/form-data; boundary={boundary}"),
+        body.freeze(),
+    )
 }

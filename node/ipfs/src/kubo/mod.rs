@@ -4,6 +4,7 @@
 //! module handles the pins, and the identity, size and connections of the node.
 
 mod blocks;
+mod records;
 mod rpc;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use self::rpc::{Command, JsonLines, RpcClient};
 use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
-    RepoStat, Upload,
+    RepoStat, Upload, denylist::Denylist,
 };
 
 pub use self::rpc::RequestDurations;
@@ -72,6 +73,7 @@ pub struct Kubo {
     pin_names_supported: Arc<OnceCell<bool>>,
     /// Whether the node accepts only one block per `block/put`, as js-ipfs does.
     single_block_puts: Arc<AtomicBool>,
+    denylist: Denylist,
 }
 
 #[derive(Deserialize)]
@@ -213,7 +215,14 @@ impl Kubo {
             timeouts,
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
+            denylist: Denylist::default(),
         }
+    }
+
+    /// Refuses requests for denied content. The gateway and bitswap of Kubo do not know the rules.
+    #[must_use]
+    pub fn with_denylist(self, denylist: Denylist) -> Self {
+        Self { denylist, ..self }
     }
 
     /// Returns the metric of the response times.
@@ -377,6 +386,7 @@ impl IpfsNode for Kubo {
         request: NodePinRequest,
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
+        self.denylist.check_cid(&request.cid)?;
         if request.mode == PinMode::Recursive && self.update_pin(&request).await {
             return Ok(());
         }
@@ -471,7 +481,20 @@ impl IpfsNode for Kubo {
         Arc::new(self.clone())
     }
 
+    fn denylist(&self) -> &Denylist {
+        &self.denylist
+    }
+
+    async fn put_name_record(&self, name: &PeerId, record: &[u8]) -> Result<(), IpfsError> {
+        self.put_record(name, record).await
+    }
+
+    async fn name_records(&self, name: &PeerId) -> Vec<Vec<u8>> {
+        Vec::from_iter(self.get_record(name).await)
+    }
+
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
+        self.denylist.check_path(&path)?;
         let timeout = self.timeouts.request;
         let command = Command::new("cat").with_argument("arg", path);
         let response = self.rpc.post(command, timeout).await?;

@@ -1,11 +1,18 @@
 //! URLs of servers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use http::Uri;
+use http::{HeaderMap, Request, Response, StatusCode, Uri, header};
 
-use super::{client::HttpClient, tls::TlsConnect};
+use super::{
+    client::{HttpClient, ResponseBody},
+    empty_body,
+    tls::TlsConnect,
+};
 use crate::env::{Addr, Connect};
+
+/// Maximum number of requests for one resource, including redirects.
+const REQUESTS_MAX: usize = 10;
 
 /// Parsed `http` or `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +94,33 @@ impl HttpUrl {
             connect.clone()
         };
         Ok(HttpClient::new(connect, self.addr()))
+    }
+
+    /// Sends a GET request and follows redirects. The timeout applies to the headers of each
+    /// response.
+    pub async fn get(
+        &self,
+        connect: &Arc<dyn Connect>,
+        headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Response<ResponseBody>, String> {
+        let mut url = self.clone();
+        for _ in 0..REQUESTS_MAX {
+            let request = Request::get(url.path()).header(header::HOST, url.authority());
+            let mut request = request.body(empty_body()).map_err(|e| e.to_string())?;
+            request.headers_mut().extend(headers.clone());
+            let response = url.client(connect)?.request(request, timeout).await;
+            let response = response.map_err(|e| e.to_string())?;
+            let status = response.status();
+            if !status.is_redirection() || status == StatusCode::NOT_MODIFIED {
+                return Ok(response);
+            }
+            let location = response.headers().get(header::LOCATION);
+            let location = location.and_then(|value| value.to_str().ok());
+            let missing = || format!("response {status} has no location");
+            url = url.redirect(location.ok_or_else(missing)?)?;
+        }
+        Err("too many redirects".to_owned())
     }
 }
 

@@ -2,8 +2,16 @@
 
 use std::fmt;
 
-use ipfs_cluster_protocol::id::PeerId;
-use libp2p::identity::Keypair;
+use ipfs_cluster_protocol::{
+    api::input::decode_file,
+    content::protobuf::{put_bytes_field, put_varint_field},
+    id::PeerId,
+};
+use libp2p::identity::{Keypair, PublicKey};
+use tokio_rustls::rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
+
+/// Object identifier of Ed25519 keys.
+const ED25519: [u64; 4] = [1, 3, 101, 112];
 
 /// Error of decoding a private key.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -50,9 +58,82 @@ impl KeyPair {
         from_libp2p_id(&self.0.public().to_peer_id()).expect("the ID of a key is valid")
     }
 
+    /// Signs a message.
+    #[must_use]
+    pub fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        self.0.sign(message).ok()
+    }
+
+    /// Returns the encoded public key, unless the peer ID contains it.
+    #[must_use]
+    pub fn separate_public_key(&self) -> Option<Vec<u8>> {
+        let is_separate = inline_public_key(&self.peer_id()).is_none();
+        is_separate.then(|| self.0.public().encode_protobuf())
+    }
+
     pub fn keypair(&self) -> &Keypair {
         &self.0
     }
+}
+
+fn inline_public_key(id: &PeerId) -> Option<&[u8]> {
+    id.as_bytes().strip_prefix(&[0])?.get(1..)
+}
+
+/// Checks that the key of an ID has signed a message. RSA needs the public key.
+pub fn verify_signature(
+    id: &PeerId,
+    public_key: Option<&[u8]>,
+    message: &[u8],
+    signature: &[u8],
+) -> Result<(), String> {
+    let key = public_key.or(inline_public_key(id));
+    let key = PublicKey::try_decode_protobuf(key.ok_or("the public key is missing")?);
+    let key = key.map_err(|_| "the public key is neither Ed25519 nor RSA")?;
+    match key.to_peer_id() == to_libp2p_id(id) && key.verify(message, signature) {
+        true => Ok(()),
+        false => Err("the signature does not belong to the name".to_owned()),
+    }
+}
+
+/// Converts a private key in libp2p's protobuf format or in PEM with PKCS #8 to the first format.
+pub fn private_key_from_file(file: &[u8]) -> Result<Vec<u8>, String> {
+    let key = match PrivatePkcs8KeyDer::from_pem_slice(&decode_file(file)) {
+        Ok(der) => from_pkcs8(der.secret_pkcs8_der()),
+        Err(_) => Some(file.to_vec()),
+    };
+    let valid = key.filter(|key| KeyPair::from_protobuf(key).is_ok());
+    valid.ok_or_else(|| {
+        "invalid key: use an unchanged file of `ipfs key export`, or an unencrypted PEM file with \
+         Ed25519 or RSA"
+            .to_owned()
+    })
+}
+
+fn from_pkcs8(der: &[u8]) -> Option<Vec<u8>> {
+    let parts = yasna::parse_der(der, |reader| {
+        reader.read_sequence(|fields| {
+            fields.next().read_u8()?;
+            let algorithm = fields.next().read_sequence(|algorithm| {
+                let id = algorithm.next().read_oid()?;
+                algorithm.read_optional(|parameters| parameters.read_der())?;
+                Ok(id)
+            })?;
+            let key = fields.next().read_bytes()?;
+            while fields.read_optional(|field| field.read_der())?.is_some() {}
+            Ok((algorithm, key))
+        })
+    });
+    let (algorithm, key) = parts.ok()?;
+    if *algorithm.components() == ED25519 {
+        let seed = yasna::parse_der(&key, |reader| reader.read_bytes()).ok()?;
+        return KeyPair(Keypair::ed25519_from_bytes(seed).ok()?).to_protobuf();
+    }
+    // The type 0 stands for RSA. The caller rejects other keys.
+    let mut encoded = Vec::new();
+    put_varint_field(&mut encoded, 1, 0);
+    put_bytes_field(&mut encoded, 2, &key);
+    Some(encoded)
 }
 
 /// Returns `None` for IDs that no key has. libp2p accepts such IDs in messages.

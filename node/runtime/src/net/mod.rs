@@ -67,7 +67,7 @@ pub use self::{
     error::{DialError, NetError, PublishError, StreamError, StreamOpenError},
     gossip::GossipMessage,
     http_host::{HttpClientStreams, HttpHost, serve_http},
-    key_pair::{InvalidKey, KeyPair},
+    key_pair::{InvalidKey, KeyPair, private_key_from_file, verify_signature},
     protocols::{Protocol, Topic},
     start::{NetConfig, start},
     stream::{PeerReceiver, PeerSender, PeerStream},

@@ -8,12 +8,11 @@
 //! [`directory`] renders directory listings.
 //!
 //! [`service`] routes a request by its host. The host contains a root ([`subdomain`]), or [`names`]
-//! finds it in the table of the websites or through [`dnslink`]. On such hosts, [`website`] applies
+//! finds the root of a website, a DNSLink or an IPNS key. On such hosts, [`website`] applies
 //! [`redirects`]. [`pages`] keeps small responses in memory.
 
 mod content_type;
 mod directory;
-mod dnslink;
 mod names;
 mod pages;
 pub(crate) mod redirects;
@@ -31,8 +30,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs};
-use ipfs_cluster_ipfs::{BlockSource, IpfsError, IpfsStream, embedded::Embedded, export, read};
+use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs, names::Reach};
+use ipfs_cluster_ipfs::{
+    BlockSource, IpfsError, IpfsNode, IpfsStream, denylist::Subject, embedded::Embedded, export,
+    read,
+};
 use ipfs_cluster_protocol::{
     api::{
         content::{ContentEntry, ContentKind},
@@ -50,7 +52,6 @@ use tokio::time::timeout;
 use warp::Filter;
 
 use self::{
-    dnslink::DnsLinks,
     names::Names,
     request::{Codec, DagScope, Format, GatewayRequest},
     service::GatewayService,
@@ -117,9 +118,8 @@ async fn handle<B>(
 /// Adds the CORS headers, and removes the body from a response to `HEAD`.
 fn complete(method: &Method, mut response: Response) -> Response {
     for (name, value) in CORS_HEADERS {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+        let entry = response.headers_mut().entry(name);
+        entry.or_insert(HeaderValue::from_static(value));
     }
     if method == Method::HEAD {
         *response.body_mut() = empty_body();
@@ -161,8 +161,11 @@ async fn respond(
     request: &GatewayRequest,
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
+    node.denylist().check(&Subject::of_path(&request.path))?;
     let roots = request::resolve_roots(node, source, request).await?;
     let cid = *roots.last().unwrap_or(&request.path.root);
+    // Status 304 needs no block.
+    node.denylist().check_cid(&cid)?;
     let etag = match request.format {
         Format::UnixFs => format!("\"{cid}\""),
         Format::Raw => format!("\"{cid}.raw\""),
@@ -504,11 +507,16 @@ pub async fn serve_gateway(
         ("/ipfs/{path}", always(Endpoint::Content)),
         ("/ipns/{path}", always(Endpoint::Names)),
     ];
+    let reach = match config.gateway_no_fetch {
+        true => Reach::Cluster,
+        false => Reach::Network,
+    };
     if config.gateway_routing_api {
         let api = Arc::new(RoutingApi {
             cluster: cluster.clone(),
             node: node.clone(),
             private_networks: config.address_filters.clone(),
+            reach,
         });
         let endpoint = |resource| always(Endpoint::Routing(api.clone(), resource));
         paths.extend(RESOURCES.map(|(path, resource)| (path, endpoint(resource))));
@@ -516,15 +524,14 @@ pub async fn serve_gateway(
     let endpoint = recovered(by_path(paths), |_| {
         response::text(StatusCode::NOT_FOUND, "404 page not found: use /ipfs/CID\n")
     });
-    let dns = || DnsLinks::new(env.connect.clone(), config.gateway_dns_servers.clone());
     let service = Arc::new(GatewayService {
         node,
         cluster_only: config.gateway_no_fetch,
         hosts: config.gateway_hosts.clone(),
         timeout: config.gateway_timeout,
         names: Names {
-            sites: cluster.watch_sites(),
-            dns: (!config.gateway_no_dnslink).then(dns),
+            resolver: cluster.resolver().clone(),
+            reach,
         },
         pages: pages::PageCache::default(),
         rules: redirects::RuleCache::default(),
@@ -550,7 +557,7 @@ pub async fn serve_gateway(
 #[derive(Clone)]
 enum Endpoint {
     Content,
-    /// Hosts of websites and DNSLinks.
+    /// Websites, DNSLinks and IPNS keys.
     Names,
     Routing(Arc<RoutingApi>, Resource),
 }

@@ -22,6 +22,7 @@ use ipfs_cluster_protocol::{
 use crate::{
     error::ApiError,
     response::{self, Response},
+    routing::records::names_record,
 };
 
 /// Requested format.
@@ -268,6 +269,14 @@ pub(super) fn respond_without_content<B>(request: &Request<B>) -> Option<Respons
         return Some(ApiError::bad_request(text).gateway());
     }
     uri_redirect(request.uri())
+}
+
+/// Returns whether a client requests the record of a name instead of its content.
+pub(super) fn wants_record<B>(request: &Request<B>) -> bool {
+    match Query::parse(request.uri().query().unwrap_or_default()).get("format") {
+        "" => names_record(request.headers(), header::ACCEPT),
+        format => format == "ipns-record",
+    }
 }
 
 /// Redirects `/ipfs/?uri=ipfs://CID/…`, which browsers with a protocol handler for `ipfs://`

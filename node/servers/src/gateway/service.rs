@@ -3,12 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Request, StatusCode};
+use ipfs_cluster_control::names::Resolver;
 use ipfs_cluster_ipfs::{BlockSource, IpfsNode, embedded::Embedded};
-use ipfs_cluster_protocol::api::site::{is_domain, split_name};
+use ipfs_cluster_protocol::api::{
+    name::parse_name,
+    site::{is_domain, split_name},
+};
 
 use super::{
     Endpoint, handle,
-    names::{Names, unknown_name},
+    names::Names,
     pages::{PageCache, page_key},
     redirects::RuleCache,
     request::{self, Format, GatewayRequest},
@@ -19,6 +23,7 @@ use crate::{
     error::ApiError,
     filters::{Matched, RequestBody},
     response::Response,
+    routing::records::record_response,
 };
 
 pub(super) struct GatewayService {
@@ -64,7 +69,7 @@ impl GatewayService {
             Endpoint::Routing(api, resource) => {
                 let gateway = subdomain::gateway_address(request.headers());
                 let rest = found.parameters.concat();
-                Box::pin(api.handle((resource, &rest), gateway, &request)).await
+                Box::pin(api.handle((resource, &rest), gateway, request)).await
             }
         }
     }
@@ -89,8 +94,9 @@ impl GatewayService {
             Some(Endpoint::Content) if GatewayRequest::parse(request).is_ok_and(is_download) => {
                 Ok(None)
             }
+            Some(Endpoint::Names) if request::wants_record(request) => Ok(None),
             // Links with a CID must not depend on DNS.
-            Some(_) if !self.names.is_site(&host) => {
+            Some(_) if !self.names.resolver.is_site(&host) => {
                 Ok(self.names.resolve(&host).await.ok().flatten())
             }
             _ => self.names.require(&host).await.map(Some),
@@ -103,11 +109,27 @@ impl GatewayService {
             return Ok(response);
         }
         let uri = request.uri().clone();
-        let (name, path) = split_name(uri.path()).ok_or_else(|| unknown_name(uri.path()))?;
-        let site = self.names.require(&name.to_ascii_lowercase()).await?;
-        *request.uri_mut() = site.uri(path, uri.query())?;
+        let (name, path) = split_name(uri.path()).unwrap_or_default();
+        if request::wants_record(&request) {
+            return self.record(name, path).await;
+        }
+        let site = self.names.require(name).await?;
+        *request.uri_mut() = self.allowed_uri(&site, path, uri.query())?;
         let response = self.content(&request).await;
         Ok(site.finish(response, &format!("/ipns/{name}")))
+    }
+
+    /// Returns the signed record of a key, which clients verify themselves.
+    async fn record(&self, name: &str, path: &str) -> Result<Response, ApiError> {
+        let id = parse_name(name).map_err(ApiError::bad_request)?;
+        if path.len() > 1 {
+            return Err(ApiError::bad_request(
+                "an IPNS record has no paths; use /ipns/NAME",
+            ));
+        }
+        self.node.denylist().check_name(&id)?;
+        let record = record_response(&self.names.resolver, &id, self.names.reach).await;
+        record.ok_or_else(|| Resolver::unknown_name(name).into())
     }
 
     /// Returns the blocks that clients may read.
@@ -120,7 +142,7 @@ impl GatewayService {
 
     /// Responds to `/ipfs/CID/…`.
     pub(super) async fn content<B>(&self, request: &Request<B>) -> Response {
-        let (key, removals) = (page_key(request), self.node.removed_blocks());
+        let (key, removals) = (page_key(request), self.node.removals());
         if let Some(page) = key.as_ref().and_then(|key| self.pages.get(key, removals)) {
             return page.response(request.headers());
         }

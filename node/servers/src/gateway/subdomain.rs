@@ -11,13 +11,13 @@ use ipfs_cluster_protocol::{
         error::parse_cid,
         site::{is_domain, split_name},
     },
-    content::DAG_PB,
+    content::{DAG_PB, ipns::format_name},
     id::Cid,
     limits::HOST_LABEL_BYTES_MAX,
 };
 use multibase::Base;
 
-use super::request::{Format, GatewayRequest};
+use super::request::{Format, GatewayRequest, wants_record};
 use crate::response::{self, Response};
 
 /// Prefix of the multihash of a CIDv0: SHA2-256, 32 bytes.
@@ -31,7 +31,7 @@ pub(super) enum HostRoute {
     Path,
     /// The host name contains this root.
     Root(Cid),
-    /// The host name contains this name of a website or a DNSLink.
+    /// The host name contains this name of a website, a DNSLink or an IPNS key.
     Name(String),
     /// Redirect to the host of the root, or an error.
     Response(Response),
@@ -119,6 +119,12 @@ fn rejected(error: &str) -> HostRoute {
 /// Redirects to the host of the root. Clients that request blocks or archives need no own origin.
 fn redirect_to_subdomain<B>(request: &Request<B>, host: &str) -> HostRoute {
     if let Some((name, _)) = split_name(request.uri().path()) {
+        if wants_record(request) {
+            return HostRoute::Path;
+        }
+        if let Ok(id) = name.parse() {
+            return redirect_to_host(request, &format!("{}.ipns.{host}", format_name(&id)));
+        }
         let name = name.to_ascii_lowercase();
         let label = name.replace('-', "--").replace('.', "-");
         return match is_domain(&name) {

@@ -1,9 +1,7 @@
 use std::{path::Path, time::Duration};
 
-use ipfs_cluster_ipfs::{
-    IpfsNode,
-    embedded::{self, EmbeddedConfig},
-};
+use ipfs_cluster_control::names::Resolver;
+use ipfs_cluster_ipfs::embedded::{self, EmbeddedConfig};
 use ipfs_cluster_protocol::content::{
     Block, DAG_CBOR, DAG_JSON,
     car::{CarItem, CarReader},
@@ -15,6 +13,7 @@ use ipfs_cluster_protocol::content::{
 };
 use ipfs_cluster_runtime::env::real;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use super::*;
 
@@ -82,8 +81,12 @@ async fn site() -> Site {
         hosts: vec![],
         timeout: Duration::from_secs(5),
         names: Names {
-            sites: tokio::sync::watch::channel(Arc::default()).1,
-            dns: None,
+            resolver: Resolver::new(
+                node.clone(),
+                watch::channel(Arc::default()).1,
+                watch::channel(Arc::default()).1,
+            ),
+            reach: Reach::Cluster,
         },
         pages: pages::PageCache::default(),
         rules: redirects::RuleCache::default(),

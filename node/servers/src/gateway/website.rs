@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_ipfs::IpfsNode;
+use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
 
 use super::{
     handle, redirects,
@@ -26,8 +27,9 @@ const ERROR_PAGES: [&str; 2] = ["/ipfs-404.html", "/404.html"];
 pub(super) struct Website {
     /// `/ipfs/CID` or `/ipfs/CID/PATH`, with escapes.
     pub(super) base: String,
-    /// Time for which clients may keep responses. `None` if the content never changes.
-    pub(super) max_age: Option<Duration>,
+    /// `/ipns/NAME`, and the time for which clients may keep responses. `None` if the content never
+    /// changes.
+    pub(super) name: Option<(String, Duration)>,
     /// Base before a recent change.
     pub(super) previous: Option<String>,
 }
@@ -44,13 +46,13 @@ impl Website {
     pub(super) fn of_root(root: &Cid) -> Self {
         Self {
             base: format!("/ipfs/{root}"),
-            max_age: None,
+            name: None,
             previous: None,
         }
     }
 
     /// Returns the address of a path in the path gateway.
-    pub(super) fn uri(&self, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
+    fn uri(&self, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
         join(&self.base, path, query)
     }
 
@@ -67,7 +69,7 @@ impl Website {
             }
         }
         // Without the header, browsers would keep a permanent redirect after the next deployment.
-        let cache = self.max_age.map(|max_age| match is_error {
+        let cache = self.name.as_ref().map(|(_, max_age)| match is_error {
             true => "no-cache".to_owned(),
             false => format!("public, max-age={}", max_age.as_secs()),
         });
@@ -92,17 +94,31 @@ fn is_part_of_page(headers: &HeaderMap) -> bool {
 }
 
 impl GatewayService {
+    /// Returns the address of a path in the path gateway, unless a rule denies the path below the name.
+    pub(super) fn allowed_uri(
+        &self,
+        site: &Website,
+        path: &str,
+        query: Option<&str>,
+    ) -> Result<Uri, ApiError> {
+        if let Some((name, _)) = &site.name {
+            let path = unescape(path).unwrap_or_default();
+            self.node.denylist().check_path(&format!("{name}{path}"))?;
+        }
+        site.uri(path, query)
+    }
+
     /// Responds to a request to the host of a website.
     pub(super) async fn website(&self, mut request: Request<()>, site: &Website) -> Response {
         let uri = request.uri().clone();
-        *request.uri_mut() = match site.uri(uri.path(), uri.query()) {
+        *request.uri_mut() = match self.allowed_uri(site, uri.path(), uri.query()) {
             Ok(uri) => uri,
             Err(error) => return error.gateway(),
         };
         let mut response = self.content(&request).await;
         // A website can have its own use for parameters such as `format=webp`.
         if response.status() == StatusCode::BAD_REQUEST
-            && site.max_age.is_some()
+            && site.name.is_some()
             && let Ok(without_query) = site.uri(uri.path(), None)
         {
             *request.uri_mut() = without_query;

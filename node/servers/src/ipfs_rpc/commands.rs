@@ -12,7 +12,7 @@ const NO_MFS: &str = "there is no MFS; run \"ipfs files cp\" on an IPFS node wit
 const NO_FILESTORE: &str = "the content must be stored in blocks";
 
 /// One argument, which can also be in the body.
-const fn one(names: &'static [&'static str; 1]) -> Arguments {
+pub(super) const fn one(names: &'static [&'static str; 1]) -> Arguments {
     Arguments::Fixed {
         names,
         required: 1,
@@ -303,7 +303,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "resolve",
         arguments: one(&["name"]),
         options: &[
-            // IPNS names are not supported.
             client("dht-record-count", "dhtrc"),
             client("dht-timeout", "dhtt"),
             client("recursive", "r"),

@@ -363,7 +363,7 @@ pub(super) fn file(content_type: &'static str, content: IpfsStream<Bytes>) -> Re
 }
 
 /// Adds the header by which clients of Kubo recognize content.
-fn with_stream_header(mut response: Response) -> Response {
+pub(super) fn with_stream_header(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert("x-stream-output", HeaderValue::from_static("1"));
     response

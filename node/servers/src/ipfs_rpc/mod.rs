@@ -10,6 +10,7 @@ mod add;
 mod commands;
 mod content;
 mod dag;
+mod names;
 mod network;
 mod pins;
 mod repo;
@@ -36,6 +37,7 @@ pub(super) use self::{
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
 };
+use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded};
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
@@ -82,7 +84,7 @@ pub async fn serve_ipfs_rpc(
                 let mut response = match (checked, redirect_to_clean_path(request.uri())) {
                     (Err(rejected), _) => rejected.response(),
                     (Ok(()), Some(redirect)) => redirect,
-                    (Ok(()), None) => respond(node, command, request).await,
+                    (Ok(()), None) => respond(node, None, command, request).await,
                 };
                 response.headers_mut().extend(cors_headers);
                 response
@@ -111,6 +113,7 @@ pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
     let unknown = ("{path}", warp::any().and_then(unknown).boxed());
     let commands = COMMANDS
         .iter()
+        .chain(names::COMMANDS)
         .map(|command| (command.name, always(command)));
     let commands = by_path(commands.chain([unknown]).collect());
     let command = warp::path!("api" / "v0" / ..).and(commands);
@@ -128,9 +131,10 @@ pub(super) fn command_by_name(name: &str) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name == name)
 }
 
-/// Executes a command.
+/// Executes a command. Names require the cluster.
 pub(super) async fn respond(
     node: Arc<Embedded>,
+    cluster: Option<&Cluster>,
     command: FoundCommand,
     request: Request<RequestBody>,
 ) -> Response {
@@ -147,9 +151,32 @@ pub(super) async fn respond(
         let request = IpfsRequest::parse(command, &query, &[], head.headers, body).await?;
         command.require_arguments(&request.arguments)?;
         let timeout = request.timeout()?;
-        respond_within(timeout, (command.run)(node, request)).await
+        respond_within(timeout, Box::pin(run(node, cluster, command, request))).await
     };
     response.await.unwrap_or_else(|error| error.kubo())
+}
+
+async fn run(
+    node: Arc<Embedded>,
+    cluster: Option<&Cluster>,
+    command: &Command,
+    mut request: IpfsRequest,
+) -> Result<Response, ApiError> {
+    if let Some(cluster) = cluster {
+        if names::COMMANDS
+            .iter()
+            .any(|of_names| of_names.name == command.name)
+        {
+            return names::run(cluster, command, request).await;
+        }
+        for argument in &mut request.arguments {
+            *argument = cluster
+                .resolver()
+                .content_path(std::mem::take(argument))
+                .await?;
+        }
+    }
+    (command.run)(node, request).await
 }
 
 /// Returns the response to requests of foreign pages, to preflights, and to requests without POST.

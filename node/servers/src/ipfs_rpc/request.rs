@@ -454,7 +454,7 @@ impl CidEncoder {
 }
 
 /// Returns a base by the name in the multibase table, or by its prefix.
-fn base_by_name(name: &str) -> Option<Base> {
+pub(super) fn base_by_name(name: &str) -> Option<Base> {
     const NAMES: [(&str, char); 23] = [
         ("base2", '0'),
         ("base8", '7'),

@@ -6,6 +6,8 @@
 //!                                                                      or the embedded node
 //! ```
 //!
+//! With the embedded node, the cluster also executes `key/*` and `name/*`. Kubo keeps its own keys.
+//!
 //! The proxy streams requests and responses. A slow reader on one side slows the writer on the
 //! other side.
 //!
@@ -16,11 +18,11 @@ mod cluster_commands;
 
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::api::query::Query;
+use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::{
@@ -44,6 +46,7 @@ use super::{
     middleware::ServerConfig,
     response::{self, BoxError, Response, empty_body},
     service::redirect_to_clean_path,
+    users::required_scope,
 };
 
 /// Value of the header `Server` in responses of the cluster.
@@ -400,9 +403,28 @@ impl ProxyService {
     /// Returns the response of the node.
     async fn forward(&self, command: FoundCommand, request: Request<RequestBody>) -> Response {
         match &self.node {
-            ProxyTarget::Http(client) => forward_to_kubo(client, request).await,
-            ProxyTarget::Embedded(node) => ipfs_rpc::respond(node.clone(), command, request).await,
+            ProxyTarget::Http(client) => match self.check_denylist(request.uri()) {
+                Ok(()) => forward_to_kubo(client, request).await,
+                Err(denied) => denied.kubo(),
+            },
+            ProxyTarget::Embedded(node) => {
+                ipfs_rpc::respond(node.clone(), Some(&self.cluster), command, request).await
+            }
         }
+    }
+
+    /// Checks the arguments of a command that reads content from Kubo.
+    fn check_denylist(&self, uri: &Uri) -> Result<(), ApiError> {
+        if required_scope(&Method::POST, uri.path()) != TokenScope::Read {
+            return Ok(());
+        }
+        let (query, denylist) = (
+            uri.query().unwrap_or_default(),
+            self.cluster.ipfs().denylist(),
+        );
+        Ok(Query::parse(query)
+            .get_all("arg")
+            .try_for_each(|path| denylist.check_path(path))?)
     }
 }
 

@@ -11,19 +11,20 @@ use crate::{
     response::{self, Response, ok},
 };
 
-fn path(request: &ApiRequest) -> Result<String, ApiError> {
-    path_argument(request.query.get("arg"))
-        .ok_or_else(|| ApiError::bad_request("missing argument: specify arg=/ipfs/CID/…"))
+async fn path(request: &ApiRequest) -> Result<String, ApiError> {
+    let path = path_argument(request.query.get("arg"))
+        .ok_or_else(|| ApiError::bad_request("missing argument: specify arg=/ipfs/CID/…"))?;
+    Ok(request.cluster.resolver().content_path(path).await?)
 }
 
 pub(super) async fn stat(request: ApiRequest) -> Result<Response, ApiError> {
-    let path = path(&request)?;
+    let path = path(&request).await?;
     let source = request.cluster.ipfs().block_source();
     ok(&read::stat(&source, &path).await?)
 }
 
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
-    let path = path(&request)?;
+    let path = path(&request).await?;
     let source = request.cluster.ipfs().block_source();
     let root = source.resolve(&path).await?;
     let entries = read::list_directory(&source, root, &LinkMemory::default()).await?;
@@ -32,7 +33,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn read(request: ApiRequest) -> Result<Response, ApiError> {
-    let path = path(&request)?;
+    let path = path(&request).await?;
     let content = request.cluster.ipfs().cat(path).await?;
     let mut response = response::file("application/octet-stream", content);
     // A page of this server, such as the console, must not run the content as a script.

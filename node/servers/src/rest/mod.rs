@@ -5,10 +5,12 @@
 
 mod bulk;
 mod content;
+mod denylist;
 mod events;
 pub(crate) mod health;
 mod lists;
 mod maintenance;
+mod names;
 mod parameters;
 mod peers;
 mod pins;
@@ -22,10 +24,14 @@ use ipfs_cluster_protocol::{
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         content::ContentEntry,
+        deny::{DenyCheck, DenyRequest, DenyResult, DenylistInfo},
         event::Event,
         explain::PinExplanation,
         health::{Alert, Metric, RepairReport},
         maintenance::PeerImpact,
+        name::{
+            ExportedName, NameInfo, PrivateKey, PublishRequest, RenameKeyRequest, ResolvedName,
+        },
         overview::{ClusterHealth, Overview, OverviewPeer, PeerHealth},
         peers::{AddPeerRequest, Bandwidth, ConnectGraph, PeerInfo, RepoGc, Version},
         pin::Pin,
@@ -97,6 +103,47 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 500, 503]);
     DELETE "/sites/{host}" => sites::remove(r).await;
         "siteRemove", "Remove a website", errors(&[400, 404, 500, 503]);
+    GET "/names" => ok(&r.cluster.names().list());
+        "names", "List the IPNS names", json::<Vec<NameInfo>>();
+    POST "/names/{name}" => names::keep(r).await;
+        "nameKeep", "Keep a name alive whose owner signs the records",
+        json::<NameInfo>(), errors(&[400, 404, 410, 500, 503]);
+    DELETE "/names/{name}" => names::forget(r).await;
+        "nameRemove", "Stop keeping a name", errors(&[404, 409, 500, 503]);
+    POST "/names/{name}/publish" => names::publish(r).await;
+        "namePublish", "Point the name of a key to content",
+        body::<PublishRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
+    GET "/names/{name}/resolve" => names::resolve(r).await;
+        "nameResolve", "Return the content of a name",
+        json::<ResolvedName>(), errors(&[400, 404, 410, 500]);
+    POST "/keys/{label}" => names::add_key(r).await;
+        "keyAdd", "Generate or import the key of a name",
+        body::<PrivateKey>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
+    POST "/keys/{label}/export" => names::export_key(r).await;
+        "keyExport", "Return a private key", json::<PrivateKey>(), errors(&[404, 409, 500, 503]);
+    POST "/keys/{label}/rename" => names::rename_key(r).await;
+        "keyRename", "Change the label of a key",
+        body::<RenameKeyRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
+    DELETE "/keys/{label}" => names::remove_key(r).await;
+        "keyRemove", "Delete a key with its name", json::<NameInfo>(), errors(&[404, 500, 503]);
+    GET "/backup/names" => names::backup(&r);
+        "backupNames", "Return all names with their encrypted keys",
+        json::<Vec<ExportedName>>(), errors(&[503]);
+    POST "/backup/names" => names::restore(r).await;
+        "restoreName", "Add a name of a backup",
+        body::<ExportedName>(), errors(&[400, 409, 500, 503]);
+    GET "/denylist" => denylist::list(r).await;
+        "denylist", "List the rules for refused content",
+        json::<DenylistInfo>(), errors(&[500, 503]);
+    GET "/denylist/check" => denylist::check(&r);
+        "denyCheck", "Return the list that denies content",
+        parameters(&[CONTENT]), json::<DenyCheck>(), errors(&[400]);
+    POST "/denylist/add" => denylist::set(r, true).await;
+        "denyAdd", "Refuse content on all peers",
+        body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
+    POST "/denylist/remove" => denylist::set(r, false).await;
+        "denyRemove", "Remove rules of the cluster",
+        body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
     POST "/add" => add::add(r).await;
         "add", "Upload content and pin it",
         parameters(&[PIN, UPLOAD]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
@@ -130,10 +177,10 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         json::<PinExplanation>(), position(), errors(&[400, 409, 500, 503]);
     POST "/pins/{hash}" => pins::pin(r).await;
         "pin", "Pin a CID",
-        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
+        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     POST "/pins/{namespace}/{path}" => pins::pin_path(r).await;
         "pinPath", "Resolve an IPFS path and pin the result",
-        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
+        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/pins/{hash}" => pins::unpin(r).await;
         "unpin", "Unpin a CID", json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
     DELETE "/pins/{namespace}/{path}" => pins::unpin_path(r).await;
@@ -144,13 +191,14 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);
     GET "/ipfs/stat" => content::stat(r).await;
         "contentStat", "Describe a file or directory",
-        parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 500, 503]);
+        parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
     GET "/ipfs/ls" => content::list(r).await;
         "contentList", "List the entries of a directory",
-        parameters(&[CONTENT]), lines::<ContentEntry>(), errors(&[400, 404, 500, 503]);
+        parameters(&[CONTENT]), lines::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
     GET "/ipfs/cat" => content::read(r).await;
         "contentRead", "Return the content of a file",
-        parameters(&[CONTENT]), content("application/octet-stream"), errors(&[400, 404, 500, 503]);
+        parameters(&[CONTENT]), content("application/octet-stream"),
+        errors(&[400, 404, 410, 500, 503]);
     GET "/overview" => health::overview(r).await;
         "overview", "Return the state of the cluster and its problems",
         json::<Overview>(), errors(&[500, 503]);

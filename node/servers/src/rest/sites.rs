@@ -26,8 +26,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
-    let body: SetSiteRequest = serde_json::from_slice(&request.read_body().await?)
-        .map_err(|e| ApiError::bad_request(format_args!("error decoding request body: {e}")))?;
+    let body: SetSiteRequest = request.read_json().await?;
     let cluster = &request.cluster;
     let change = cluster.check_site(request.path_parameter(), &body).await?;
     if change.is_new {

@@ -28,8 +28,7 @@ pub(super) async fn create(mut request: ApiRequest) -> Result<Response, ApiError
             Reason::new(message, hint),
         ));
     }
-    let body: CreateTokenRequest = serde_json::from_slice(&request.read_body().await?)
-        .map_err(|e| ApiError::bad_request(format_args!("error decoding request body: {e}")))?;
+    let body: CreateTokenRequest = request.read_json().await?;
     let created = request.cluster.create_token(body).await?;
     let (token, scope) = (&created.info.name, created.info.scope.as_str());
     tracing::info!(token, scope, user = request.user, "token created");

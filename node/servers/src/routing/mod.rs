@@ -1,15 +1,16 @@
-//! Routing API: `GET /routing/v1/providers/CID` and `GET /routing/v1/peers/ID`.
+//! Routing API: `/routing/v1/providers/CID`, `/routing/v1/peers/ID` and `/routing/v1/ipns/NAME`.
 //!
 //! IPFS nodes that use this peer as a router find the pins of the cluster without the DHT. The API
 //! follows the specification `http-routing-v1` on `specs.ipfs.tech`. [`filter`] applies the filters
 //! of a request.
 
 mod filter;
+pub(crate) mod records;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use ipfs_cluster_control::cluster::Cluster;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use ipfs_cluster_control::{cluster::Cluster, names::Reach};
 use ipfs_cluster_ipfs::{
     IpfsNode, NodeInfo,
     embedded::{Embedded, is_http_address},
@@ -31,6 +32,7 @@ use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::forma
 use self::filter::RecordFilter;
 use super::{
     error::ApiError,
+    filters::RequestBody,
     response::{self, Response, empty_body, full_body},
 };
 
@@ -50,6 +52,17 @@ const CACHE_RECORDS: HeaderValue = HeaderValue::from_static(
 const CACHE_NOTHING: HeaderValue = HeaderValue::from_static("public, max-age=15");
 /// The forwarded host determines the address of the gateway.
 const VARY: HeaderValue = HeaderValue::from_static("Accept, X-Forwarded-Host, X-Forwarded-Proto");
+/// CORS headers with which pages may send records.
+const WRITE_CORS_HEADERS: [(HeaderName, HeaderValue); 2] = [
+    (
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("GET, HEAD, PUT, OPTIONS"),
+    ),
+    (
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("Authorization, Content-Type"),
+    ),
+];
 const HTTP_DATE: &[BorrowedFormatItem<'_>] = format_description!(
     "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
 );
@@ -112,6 +125,7 @@ impl PeerRecord {
 pub(super) enum Resource {
     Providers,
     Peers,
+    Names,
     /// Resource that the specification contains, but not this router.
     Unsupported,
     Unknown,
@@ -121,7 +135,7 @@ pub(super) enum Resource {
 pub(super) const RESOURCES: [(&str, Resource); 5] = [
     ("/routing/v1/providers/{path}", Resource::Providers),
     ("/routing/v1/peers/{path}", Resource::Peers),
-    ("/routing/v1/ipns/{path}", Resource::Unsupported),
+    ("/routing/v1/ipns/{path}", Resource::Names),
     ("/routing/v1/dht/{path}", Resource::Unsupported),
     ("/routing/v1/{path}", Resource::Unknown),
 ];
@@ -133,22 +147,31 @@ pub(super) struct RoutingApi {
     /// IPFS node of this peer.
     pub(super) node: Arc<Embedded>,
     pub(super) private_networks: Vec<Multiaddr>,
+    /// Whether the router searches for the records of foreign names.
+    pub(super) reach: Reach,
 }
 
 impl RoutingApi {
     /// Handles a request. `gateway` is the multiaddr of the gateway on the same port.
-    pub(super) async fn handle<B>(
+    pub(super) async fn handle(
         &self,
         resource: (Resource, &str),
         gateway: Option<String>,
-        request: &Request<B>,
+        request: Request<RequestBody>,
     ) -> Response {
         let response = match *request.method() {
-            Method::GET | Method::HEAD => self.get(resource, gateway, request).await,
+            Method::GET | Method::HEAD => self.get(resource, gateway, &request).await,
+            Method::PUT if resource.0 == Resource::Names => {
+                records::put(&self.cluster, resource.1, request).await
+            }
             Method::OPTIONS => Ok(response::new(StatusCode::NO_CONTENT, empty_body())),
             _ => Err(not_implemented()),
         };
-        response.unwrap_or_else(|error| error.rest())
+        let mut response = response.unwrap_or_else(|error| error.rest());
+        if resource.0 == Resource::Names {
+            response.headers_mut().extend(WRITE_CORS_HEADERS);
+        }
+        response
     }
 
     async fn get<B>(
@@ -166,6 +189,9 @@ impl RoutingApi {
                 let id = parse_peer(key).map_err(unprocessable)?;
                 let node = self.cluster.ipfs_node(&id);
                 ("Peers", node.into_iter().map(|n| self.record(n)).collect())
+            }
+            Resource::Names => {
+                return records::get(&self.cluster, key, self.reach, request.headers()).await;
             }
             Resource::Unsupported => return Err(not_implemented()),
             Resource::Unknown => {
@@ -187,6 +213,9 @@ impl RoutingApi {
         gateway: Option<String>,
         cid: &Cid,
     ) -> Result<Vec<PeerRecord>, ApiError> {
+        if self.node.denylist().check_cid(cid).is_err() {
+            return Ok(vec![]);
+        }
         let nodes = match self.cluster.providers(cid).await? {
             Some(nodes) => nodes,
             None if self.node.has_block(*cid).await? => vec![self.node.id().await?],
@@ -226,7 +255,7 @@ fn unprocessable(error: impl ToString) -> ApiError {
 }
 
 fn not_implemented() -> ApiError {
-    let text = "this router only supports GET requests for providers/CID and peers/ID";
+    let text = "this router only supports GET for providers/CID and peers/ID, and ipns/NAME";
     ApiError::new(StatusCode::NOT_IMPLEMENTED, text)
 }
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use super::{Command, CommandBatch, ENTRY_FORMAT, IfRev, Maintenance, Session, SessionCommand};
 use crate::{
+    deny::RuleHash,
     id::{Boot, ClusterId, Epoch, Incarnation, MemberNo, PinSeq, Rev},
     limits::ENTRY_BYTES_MAX,
+    name::NameChange,
     pin::{PinMode, PinType},
     request::{PinRequest, PinRequestId, PinRequestKey},
-    state::tests::{cid, peer, peers, spec},
+    state::tests::{cid, name_key, name_record, peer, peers, spec},
     time::Timestamp,
     token::{AccessToken, TokenScope},
 };
@@ -147,7 +149,20 @@ fn on_operations() -> Vec<Command> {
             host: "n".into(),
             target: Some("v".into()),
         },
+        change_name(NameChange::Keep),
+        change_name(NameChange::SetKey(name_key("n"))),
+        change_name(NameChange::SetRecord(name_record(3, "v", 4))),
+        change_name(NameChange::Remove),
+        Command::SetDenied {
+            hashes: vec![RuleHash([1; 32])],
+            note: Some("n".into()),
+        },
     ]
+}
+
+fn change_name(change: NameChange) -> Command {
+    let id = peer(1);
+    Command::ChangeName { id, change }
 }
 
 fn on_members() -> Vec<Command> {
@@ -233,6 +248,11 @@ const FORMS: &[&str] = &[
     "02a16c7265766f6b655f746f6b656ea1616e616e",
     "02a16b7365745f62616c616e6365a1616ff5",
     "02a1687365745f73697465a26168616e61746176",
+    "02a16b6368616e67655f6e616d65a2616958221220<1>61636161",
+    "02a16b6368616e67655f6e616d65a2616958221220<1>6163a1616ba3616c616e61734101616df5",
+    "02a16b6368616e67655f6e616d65a2616958221220<1>6163a16172a66162410161746176617103616302616600617504",
+    "02a16b6368616e67655f6e616d65a2616958221220<1>61636178",
+    "02a16a7365745f64656e696564a26168815820<1>616e616e",
 ];
 
 #[test]

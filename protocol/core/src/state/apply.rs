@@ -1,15 +1,19 @@
 //! Applies log entries to the state.
 
+use std::collections::BTreeSet;
+
 use super::{
+    deny,
     events::{ClusterView, changes_view, ends_between},
     hash::{HashingTx, outcome_digest},
     header::StateHeader,
     members::{MemberInfo, MemberTable},
+    names,
     pin_commands::CommandContext,
     query,
     sessions::Sessions,
     sites, tokens,
-    tx::{StateTx, StoreError},
+    tx::{StateTx, StoreError, Table},
 };
 use crate::{
     command::{Command, CommandBatch, Maintenance, Outcome, Rejection, Session, SessionCommand},
@@ -38,10 +42,8 @@ pub struct EntryResult {
     pub changes: Vec<PinChange>,
     /// Whether the entry changed the members, the cluster ID or the epoch.
     pub members_changed: bool,
-    /// Whether the entry created or deleted tokens.
-    pub tokens_changed: bool,
-    /// Whether the entry changed websites.
-    pub sites_changed: bool,
+    /// Changed tables among those of tokens, websites, names and denied content.
+    pub changed_tables: BTreeSet<Table>,
     /// Events for operators, in the order of the changes.
     pub events: Vec<StateEvent>,
     /// Rolling hash of all writes and outcomes up to this entry. It is the same on every peer. 0 if
@@ -114,8 +116,7 @@ pub fn apply(
         written: None,
         changes: Vec::new(),
         members_changed: false,
-        tokens_changed: false,
-        sites_changed: false,
+        changed_tables: BTreeSet::new(),
         events: Vec::new(),
     };
     run.record_ended_pauses(earlier);
@@ -140,8 +141,7 @@ pub fn apply(
         pins,
         changes: run.changes,
         members_changed: run.members_changed,
-        tokens_changed: run.tokens_changed,
-        sites_changed: run.sites_changed,
+        changed_tables: run.changed_tables,
         events: run.events,
         hash,
     })
@@ -156,8 +156,7 @@ struct EntryRun<'a> {
     written: Option<Pin>,
     changes: Vec<PinChange>,
     members_changed: bool,
-    tokens_changed: bool,
-    sites_changed: bool,
+    changed_tables: BTreeSet<Table>,
     events: Vec<StateEvent>,
 }
 
@@ -306,12 +305,12 @@ impl EntryRun<'_> {
             }
             Command::CreateToken { token } => {
                 tokens::create(&mut self.tx, token)?;
-                self.tokens_changed = true;
+                self.changed_tables.insert(Table::Token);
                 return Ok(Vec::new());
             }
             Command::RevokeToken { name } => {
                 tokens::revoke(&mut self.tx, name)?;
-                self.tokens_changed = true;
+                self.changed_tables.insert(Table::Token);
                 return Ok(Vec::new());
             }
             Command::SetBalance { on } => {
@@ -320,7 +319,22 @@ impl EntryRun<'_> {
                 return Ok(Vec::new());
             }
             Command::SetSite { host, target } => {
-                self.sites_changed |= sites::set(&mut self.tx, host, target.as_deref(), log_time)?;
+                if sites::set(&mut self.tx, host, target.as_deref(), log_time)? {
+                    self.changed_tables.insert(Table::Site);
+                }
+                return Ok(Vec::new());
+            }
+            Command::ChangeName { id, change } => {
+                names::change(&mut self.tx, id, change)?;
+                self.changed_tables.insert(Table::Ipns);
+                return Ok(Vec::new());
+            }
+            Command::SetDenied { hashes, note } => {
+                match note {
+                    Some(note) => deny::add(&mut self.tx, hashes, note, log_time)?,
+                    None => deny::remove(&mut self.tx, hashes)?,
+                }
+                self.changed_tables.insert(Table::Denied);
                 return Ok(Vec::new());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,

@@ -133,7 +133,9 @@ impl Converter {
             | Table::Expiry
             | Table::Requested
             | Table::Token
-            | Table::Site => Ok(value.to_vec()),
+            | Table::Site
+            | Table::Ipns
+            | Table::Denied => Ok(value.to_vec()),
         }
     }
 

@@ -51,6 +51,9 @@ fn rejection_code(rejection: &Rejection) -> u8 {
         Rejection::LimitExceeded(_) => 33,
         Rejection::TokenExists(_) => 34,
         Rejection::UnknownToken(_) => 35,
+        Rejection::UnknownName => 36,
+        Rejection::KeyExists(_) => 37,
+        Rejection::StaleRecord { .. } => 38,
     }
 }
 

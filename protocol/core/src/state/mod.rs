@@ -17,7 +17,8 @@
 //! current state. So the same entries lead to the same bytes on every peer.
 
 pub(crate) mod apply;
-pub(crate) mod events;
+pub(crate) mod deny;
+mod events;
 pub mod format1;
 pub(crate) mod hash;
 pub(crate) mod header;
@@ -25,7 +26,8 @@ pub(crate) mod index;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod model;
-pub(crate) mod pin_commands;
+pub(crate) mod names;
+mod pin_commands;
 pub mod query;
 pub(crate) mod request_commands;
 pub mod restore;

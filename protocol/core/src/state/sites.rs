@@ -53,10 +53,7 @@ pub(super) fn set(
 
 /// Returns all websites in the order of their hosts.
 pub fn sites(read: &dyn StateRead) -> Result<Vec<Site>, StoreError> {
-    let rows = read.range(Table::Site, &[], None, SITES_MAX)?;
-    rows.iter()
-        .map(|(key, value)| rows::decode(Table::Site, key, value))
-        .collect()
+    rows::load_all(read, Table::Site, SITES_MAX)
 }
 
 #[cfg(test)]

@@ -38,11 +38,15 @@ pub enum Table {
     Token = 11,
     /// Host name → website.
     Site = 12,
+    /// Hash of a public key → IPNS name.
+    Ipns = 13,
+    /// Hash of a path → rule of the denylist.
+    Denied = 14,
 }
 
 impl Table {
     /// All tables, in the order of their ordinals.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::System,
         Self::Pin,
         Self::Cid,
@@ -56,6 +60,8 @@ impl Table {
         Self::Requested,
         Self::Token,
         Self::Site,
+        Self::Ipns,
+        Self::Denied,
     ];
 }
 

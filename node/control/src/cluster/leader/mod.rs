@@ -23,7 +23,9 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    command::{Command, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_SITES, LEVEL_SIZES, Session},
+    command::{
+        Command, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_SITES, LEVEL_SIZES, Session,
+    },
     hello,
     id::LogIndex,
     rpc::{WriteError, WriteRequest, Written},
@@ -172,6 +174,15 @@ impl Leader {
             WriteRequest::SetSite { host, target } => {
                 self.ensure_feature_level(LEVEL_SITES, deadline).await?;
                 Command::SetSite { host, target }
+            }
+            WriteRequest::ChangeName { id, change } => {
+                self.ensure_feature_level(LEVEL_NAMES, deadline).await?;
+                let change = *change;
+                Command::ChangeName { id, change }
+            }
+            WriteRequest::SetDenied { hashes, note } => {
+                self.ensure_feature_level(LEVEL_NAMES, deadline).await?;
+                Command::SetDenied { hashes, note }
             }
             WriteRequest::ReportRemoved { as_of, seqs } => Command::ReportRemoved {
                 peer: session.origin.clone(),

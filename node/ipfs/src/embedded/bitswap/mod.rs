@@ -52,6 +52,7 @@ use self::{
     session::SessionKind,
 };
 use super::store::BlockStore;
+use crate::denylist::Denylist;
 
 pub(super) use self::{peer::StreamOpener, session::Session};
 
@@ -107,6 +108,8 @@ struct BitswapShared {
     stream_opener: Arc<dyn StreamOpener>,
     /// `None` if the node does not use the public network.
     finder: Option<Arc<dyn ProviderFinder>>,
+    /// Blocks that the node neither sends nor requests.
+    denylist: Denylist,
     state: Mutex<BitswapState>,
     /// One permit for each block that the node requests from other peers.
     want_permits: Semaphore,
@@ -162,11 +165,13 @@ impl Bitswap {
         store: BlockStore,
         stream_opener: Arc<dyn StreamOpener>,
         finder: Option<Arc<dyn ProviderFinder>>,
+        denylist: Denylist,
     ) -> Self {
         Self(Arc::new(BitswapShared {
             store,
             stream_opener,
             finder,
+            denylist,
             state: Mutex::default(),
             want_permits: Semaphore::new(WANTS_MAX),
             member_want_permits: Semaphore::new(MEMBER_WANTS_MAX),
@@ -220,6 +225,7 @@ impl Bitswap {
             peer.clone(),
             self.0.stream_opener.clone(),
             self.0.store.clone(),
+            self.0.denylist.clone(),
             send_queue.clone(),
         ));
         let entry = Peer {

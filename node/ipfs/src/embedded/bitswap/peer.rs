@@ -23,7 +23,7 @@ use super::{
     message::{self, MESSAGE_BYTES_MAX, Message, WantlistEntry},
     server::Reply,
 };
-use crate::embedded::store::BlockStore;
+use crate::{denylist::Denylist, embedded::store::BlockStore};
 
 /// Number of queued replies above which the node stops reading from the peer.
 const REPLIES_QUEUED_MAX: usize = 1024;
@@ -144,15 +144,21 @@ pub(super) async fn write_loop(
     peer: PeerId,
     opener: Arc<dyn StreamOpener>,
     store: BlockStore,
+    denylist: Denylist,
     queue: Arc<SendQueue>,
 ) {
     let mut stream = None;
     loop {
-        let Ok(batch) = timeout(IDLE_STREAM_TIMEOUT, queue.next_batch()).await else {
+        let Ok(mut batch) = timeout(IDLE_STREAM_TIMEOUT, queue.next_batch()).await else {
             // An open stream would keep the connection from becoming idle.
             stream = None;
             continue;
         };
+        for (cid, reply) in &mut batch.replies {
+            if denylist.check_cid(cid).is_err() {
+                *reply = Reply::DontHave;
+            }
+        }
         let message = build_message(&peer, batch, &store, &queue).await;
         if let Err(error) = send_message(&peer, &*opener, &mut stream, &message).await {
             // Both sides repeat their requests if a block does not arrive.

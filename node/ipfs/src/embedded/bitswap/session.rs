@@ -30,7 +30,7 @@ use super::{
     BitswapShared,
     client::{ReceivedBlock, SessionId, SessionScope},
 };
-use crate::{BlockSource, IpfsError};
+use crate::{BlockSource, IpfsError, read};
 
 /// Time after which the node searches for providers of a block that no peer has.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
@@ -129,6 +129,7 @@ impl Session {
     /// A session for members returns [`IpfsError::NotFound`] if no member has the block.
     pub(in super::super) async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         check_supported(cid)?;
+        self.bitswap.denylist.check_cid(cid)?;
         let store = &self.bitswap.store;
         let stored = match self.kind {
             SessionKind::Read | SessionKind::Members => store.get_for_client(cid).await,
@@ -167,6 +168,7 @@ impl Session {
         };
         let received = tokio::select! {
             biased;
+            denied = self.bitswap.denylist.wait_until_denied(cid) => return Err(denied),
             received = self.wait_for_block(cid, response) => received?,
             never = self.fetch_over_http(cid) => match never {},
         };
@@ -313,6 +315,11 @@ impl BlockSource for Session {
         };
         let fetched = timeout(limit, self.fetch(cid)).await;
         fetched.unwrap_or(Err(IpfsError::Stalled(limit)))
+    }
+
+    async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
+        self.bitswap.denylist.check_resolution(path)?;
+        read::resolve(self, path).await
     }
 }
 

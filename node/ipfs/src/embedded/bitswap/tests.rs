@@ -83,7 +83,12 @@ async fn nodes(n: u32) -> (Arc<Network>, Vec<Node>) {
             local: peer.clone(),
             network: network.clone(),
         };
-        let bitswap = Bitswap::new(store.clone(), Arc::new(streams), Some(network.clone()));
+        let bitswap = Bitswap::new(
+            store.clone(),
+            Arc::new(streams),
+            Some(network.clone()),
+            Denylist::default(),
+        );
         network.nodes.lock().insert(peer.clone(), bitswap.clone());
         nodes.push(Node {
             peer,

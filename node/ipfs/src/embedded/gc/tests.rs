@@ -202,7 +202,7 @@ async fn gc_after_restart_keeps_unrecorded_pins_of_cluster() {
     drop(a);
     let pins = Arc::new(ClusterPins::default());
     let (config, env) = (EmbeddedConfig::on_loopback(dir.path()), real::env());
-    let started = start_in_cluster(config, pins.clone(), &env);
+    let started = start_in_cluster(config, pins.clone(), Default::default(), &env);
     let a = started.await.unwrap();
     assert_eq!(collect(&a).await, Err(IpfsError::rejected("no quorum")));
     assert_eq!(used(&a).await, all);

@@ -32,6 +32,7 @@ impl Finder {
     /// Returns `None` if the configuration disables the public network.
     pub(in crate::embedded) fn new(
         network: &PublicNetwork,
+        routing: &Routing,
         swarm: &IpfsSwarm,
         env: &Env,
     ) -> Option<Self> {
@@ -44,7 +45,7 @@ impl Finder {
             HttpSources::new(env.connect.clone(), workers, filter)
         });
         Some(Self {
-            routing: Routing::new(network, swarm.clone(), env),
+            routing: routing.clone(),
             swarm: swarm.clone(),
             http,
         })

@@ -1,4 +1,4 @@
-//! Finds nodes that have a block, through the DHT and HTTP routers.
+//! Finds nodes that have a block, and records of names, through the DHT and HTTP routers.
 //!
 //! Both answer at the same time, as in Kubo. [`Finder`] connects the found nodes for bitswap.
 
@@ -11,6 +11,7 @@ use std::{collections::BTreeSet, fmt, future::ready, sync::Arc, time::Duration};
 
 use futures::{
     StreamExt,
+    future::join_all,
     stream::{self, BoxStream},
 };
 use ipfs_cluster_protocol::id::{Cid, PeerId};
@@ -78,6 +79,12 @@ impl Routing {
         let routers = self.routers.iter().map(|router| router.find(cid));
         let dht = self.uses_dht.then(|| self.swarm.find_providers(cid));
         merge(routers.collect(), dht)
+    }
+
+    /// Returns the records of an IPNS name that the routers have.
+    pub(super) async fn name_records(&self, name: &PeerId) -> Vec<Vec<u8>> {
+        let routers = self.routers.iter().map(|router| router.name_record(name));
+        join_all(routers).await.into_iter().flatten().collect()
     }
 }
 

@@ -7,8 +7,12 @@ use futures::{
     stream::{self, BoxStream},
 };
 use http::{Request, StatusCode, header};
-use http_body_util::BodyDataStream;
-use ipfs_cluster_protocol::id::Cid;
+use http_body_util::{BodyDataStream, BodyExt, Limited};
+use ipfs_cluster_protocol::{
+    content::ipns,
+    id::{Cid, PeerId},
+    limits::IPNS_RECORD_BYTES_MAX,
+};
 use ipfs_cluster_runtime::{
     env::Connect,
     http::{
@@ -21,7 +25,7 @@ use multiaddr::{Multiaddr, Protocol};
 use serde::Deserialize;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tokio_util::io::StreamReader;
 
@@ -85,6 +89,30 @@ impl Router {
             .flatten()
             .take_until(sleep(QUERY_TIMEOUT))
             .boxed()
+    }
+
+    /// Returns the record of an IPNS name. An unreachable router returns none.
+    pub(super) async fn name_record(&self, name: &PeerId) -> Option<Vec<u8>> {
+        let api = self.path.strip_suffix("/providers")?;
+        let request = Request::get(format!("{api}/ipns/{}", ipns::format_name(name)))
+            .header(header::ACCEPT, ipns::MEDIA_TYPE)
+            .header(header::USER_AGENT, USER_AGENT)
+            .body(empty_body());
+        let response = self
+            .client
+            .request(request.ok()?, QUERY_TIMEOUT)
+            .await
+            .ok()?;
+        let body = (response.status() == StatusCode::OK).then(|| response.into_body())?;
+        let body = Limited::new(body, IPNS_RECORD_BYTES_MAX).collect();
+        Some(
+            timeout(QUERY_TIMEOUT, body)
+                .await
+                .ok()?
+                .ok()?
+                .to_bytes()
+                .into(),
+        )
     }
 }
 

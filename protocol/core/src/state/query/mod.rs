@@ -24,7 +24,13 @@ pub use pins::{
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 
-pub use super::{sessions::applied_rev, sites::sites, tokens::tokens};
+pub use super::{
+    deny::{denied_hashes, deny_rules},
+    names::names,
+    sessions::applied_rev,
+    sites::sites,
+    tokens::tokens,
+};
 
 use crate::{id::PinSeq, limits::PAGE_MAX};
 

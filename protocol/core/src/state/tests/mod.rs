@@ -15,6 +15,7 @@ use super::{EntryResult, MemoryState, StateHeader, StateRead, apply, check_invar
 use crate::{
     command::{Command, CommandBatch, IfRev, Outcome, Rejection, Session, SessionCommand},
     id::{Boot, Cid, ClusterId, Epoch, Incarnation, LogIndex, PeerId, PinSeq, Rev},
+    name::{NameKey, NameRecord},
     pin::{Pin, PinSpec, Replication},
     time::Timestamp,
 };
@@ -172,6 +173,25 @@ impl TestState {
         query::seqs_to_unpin(&self.model, no, PinSeq(0), 100)
             .unwrap()
             .items
+    }
+}
+
+pub(crate) fn name_key(label: &str) -> NameKey {
+    NameKey {
+        label: label.to_owned(),
+        sealed: vec![1],
+        is_imported: true,
+    }
+}
+
+pub(crate) fn name_record(sequence: u64, target: &str, valid_until: u64) -> NameRecord {
+    NameRecord {
+        bytes: vec![1],
+        target: target.to_owned(),
+        sequence,
+        ttl_ms: 2,
+        valid_from: Timestamp(0),
+        valid_until: Timestamp(valid_until),
     }
 }
 

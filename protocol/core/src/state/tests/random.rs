@@ -11,14 +11,16 @@ use std::{
 
 use proptest::{collection::vec, prelude::*};
 
-use super::{TestState, cid, hash, incarnation, peer};
+use super::{TestState, cid, hash, incarnation, name_key, name_record, peer};
 use crate::{
     command::{
         Command, CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, IfRev, LearnedSize, Maintenance,
         Outcome, Session, SessionCommand,
     },
+    deny::RuleHash,
     id::{Boot, Epoch, Incarnation, LogIndex, MemberNo, PeerId, PinSeq, Rev},
     limits::ENTRY_BYTES_MAX,
+    name::NameChange,
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
     request::{PinRequest, PinRequestId, PinRequestKey},
     state::{EntryResult, MemoryState, StateHeader, apply, check_invariants, query},
@@ -29,7 +31,7 @@ use crate::{
 const PEERS: u8 = 6;
 const CIDS: u8 = 8;
 /// Number of command types in a history: all except `Init` and `RaiseFeatureLevel`.
-const KINDS: usize = 24;
+const KINDS: usize = 26;
 
 fn any_peer() -> impl Strategy<Value = PeerId> {
     (1..=PEERS).prop_map(peer)
@@ -141,7 +143,7 @@ fn any_step() -> impl Strategy<Value = RandomStep> {
         2 => (1..60u64, any_spec(), some_peers())
             .prop_map(|(id, spec, on)| RandomStep::Restore { id, spec, on }),
         2 => (0..6usize).prop_map(|back| RandomStep::Repeat { back }),
-        3 => any_operation().prop_map(RandomStep::Command),
+        4 => any_operation().prop_map(RandomStep::Command),
         2 => (any_peer(), 1..500u64).prop_map(|(peer, number)| RandomStep::Command(Command::AddMember {
             peer,
             incarnation: Incarnation(number),
@@ -160,6 +162,17 @@ fn any_step() -> impl Strategy<Value = RandomStep> {
             labels: BTreeMap::new(),
         })),
         1 => (0..3u64).prop_map(|e| RandomStep::Command(Command::RaiseEpoch { epoch: Epoch(e) })),
+    ]
+}
+
+fn any_name_change() -> impl Strategy<Value = NameChange> {
+    prop_oneof![
+        Just(NameChange::Keep),
+        Just(NameChange::Remove),
+        "[ab]".prop_map(|label| NameChange::SetKey(name_key(&label))),
+        (0..3u64, "[ab]", 0..3u64).prop_map(|(sequence, target, end)| {
+            NameChange::SetRecord(name_record(sequence, &target, end))
+        }),
     ]
 }
 
@@ -190,6 +203,11 @@ fn any_operation() -> impl Strategy<Value = Command> {
         "[ab]{0,1}".prop_map(|name| Command::RevokeToken { name }),
         ("[ab]{0,1}", prop::option::of("[ab]"))
             .prop_map(|(host, target)| Command::SetSite { host, target }),
+        (any_peer(), any_name_change()).prop_map(|(id, change)| Command::ChangeName { id, change }),
+        (vec(0..4u8, 0..3), prop::option::of("[ab]")).prop_map(|(bytes, note)| {
+            let hashes = bytes.into_iter().map(|n| RuleHash([n; 32])).collect();
+            Command::SetDenied { hashes, note }
+        }),
     ]
 }
 

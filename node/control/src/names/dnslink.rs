@@ -5,7 +5,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hashlink::LruCache;
-use http::StatusCode;
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::api::site::{is_domain, parse_target};
 use ipfs_cluster_runtime::env::{Connect, TxtRecords};
 use parking_lot::Mutex;
@@ -13,8 +13,6 @@ use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},
 };
-
-use crate::error::ApiError;
 
 const NAMES_MAX: usize = 10_000;
 const CONCURRENT_LOOKUPS_MAX: usize = 32;
@@ -65,14 +63,14 @@ impl DnsLinks {
     }
 
     /// Returns the link of a name, or `None` if the name has none.
-    pub(super) async fn find(&self, name: &str) -> Result<Option<Link>, ApiError> {
+    pub(super) async fn find(&self, name: &str) -> Result<Option<Link>, IpfsError> {
         if !is_domain(name) || name.ends_with(".localhost") {
             return Ok(None);
         }
         let lookup = self.current(name).await;
         let target = lookup.target.map_err(|cause| {
             let text = format!("failed to resolve _dnslink.{name}: {cause}");
-            ApiError::new(StatusCode::BAD_GATEWAY, text)
+            IpfsError::Unreachable(text)
         })?;
         let ttl = lookup.expires.saturating_duration_since(Instant::now());
         Ok(target.map(|target| (target, ttl)))
@@ -178,7 +176,7 @@ mod tests {
         assert!(
             target(&["dnslink=/ipns/k51"])
                 .unwrap_err()
-                .contains("IPNS keys")
+                .contains("a domain or a key")
         );
     }
 

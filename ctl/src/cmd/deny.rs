@@ -1,0 +1,225 @@
+//! `deny`: refuses content on all peers.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{
+        deny::{
+            DenyCheck, DenyRequest, DenyResult, DenylistInfo, RULES_PER_REQUEST_MAX, rule_lines,
+        },
+        input::{clean_value, decode_file},
+        link::ContentLink,
+        query::unescape,
+    },
+    content::DAG_PB,
+    id::{Cid, WideCid},
+    units::format_count,
+};
+
+use super::{CommandContext, read_input};
+use crate::{
+    args::help,
+    exit::{CommandError, ExitReason},
+    output::{
+        Text, format_time,
+        table::{Align, Table, printable},
+    },
+};
+
+/// Maximum size of a file with rules in bytes.
+const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DenyArgs {
+    /// Refuse to serve, fetch, pin and announce content
+    ///
+    /// A rule also covers the paths below the content. The files there stay available by their own
+    /// CIDs. The cluster stores only a hash of each rule.
+    Add {
+        #[command(flatten)]
+        rules: RuleArgs,
+        /// Store this comment with the rules, such as the number of a complaint
+        #[arg(long, default_value = "", hide_default_value = true)]
+        note: String,
+        /// Also remove the pins of the CIDs
+        #[arg(long)]
+        unpin: bool,
+    },
+    /// List the rules of the cluster, and the subscribed lists of the peer
+    Ls,
+    /// Show which list denies content; exit with code 4 if one does
+    Check {
+        /// Check these CIDs, paths or links
+        #[arg(required = true)]
+        contents: Vec<String>,
+    },
+    /// Remove rules of the cluster
+    Rm(RuleArgs),
+}
+
+/// Rules in the arguments and in a file.
+#[derive(Debug, Args)]
+pub(crate) struct RuleArgs {
+    /// Use these CIDs, /ipfs/CID/PATH, /ipns/NAME, links, or hashes of `deny ls`
+    #[arg(required_unless_present = "from")]
+    rules: Vec<String>,
+    /// Read one rule from each line of this file, or of standard input (-)
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+}
+
+/// Rules by their notes.
+pub(super) type Rules = BTreeMap<String, Vec<String>>;
+
+/// Reads a file in the format of denylists. `note` applies to rules without their own note.
+pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError> {
+    let action = "reading the rules";
+    let invalid = |cause| CommandError::local(action, format!("{}: {cause}", path.display()));
+    let file = read_input(action, path, FILE_BYTES_MAX)?;
+    let (file, mut rules) = (decode_file(&file), Rules::new());
+    for (number, line) in rule_lines(&file).map_err(invalid)? {
+        let line = line.map_err(|cause| invalid(format!("line {number}: {cause}")))?;
+        // The peer decodes the escapes of links.
+        let rule = unescape(line.rule).filter(|_| !line.rule.contains("://"));
+        let rules = rules.entry(line.note().unwrap_or_else(|| note.to_owned()));
+        rules
+            .or_default()
+            .push(rule.unwrap_or_else(|| line.rule.to_owned()));
+    }
+    Ok(rules)
+}
+
+impl RuleArgs {
+    fn read(self, note: &str) -> Result<Rules, CommandError> {
+        let file = self.from.map(|path| read_rules(&path, note));
+        let mut rules = file.transpose()?.unwrap_or_default();
+        rules.entry(note.to_owned()).or_default().extend(self.rules);
+        Ok(rules)
+    }
+}
+
+/// Returns the CIDs under which a block can be pinned: that of a rule, and its other version.
+fn versions(rule: &str) -> Vec<Cid> {
+    let Ok(ContentLink::Cid(cid)) = clean_value(rule).parse() else {
+        return Vec::new();
+    };
+    let (codec, hash) = (cid.0.codec(), *cid.0.hash());
+    let first = WideCid::new_v0(hash).ok().filter(|_| codec == DAG_PB);
+    let versions = first.into_iter().chain([WideCid::new_v1(codec, hash)]);
+    versions.map(Cid).collect()
+}
+
+impl CommandContext {
+    pub(super) async fn deny(&self, command: Option<DenyArgs>) -> Result<ExitReason, CommandError> {
+        match command {
+            None => return Ok(help(&["deny"])),
+            Some(DenyArgs::Add { rules, note, unpin }) => {
+                let rules = rules.read(&note)?;
+                self.encoding.print(&self.set_denied(&rules, true).await?)?;
+                if unpin {
+                    self.unpin_denied(&rules).await?;
+                }
+            }
+            Some(DenyArgs::Ls) => self.print(self.client.denylist().await)?,
+            Some(DenyArgs::Check { contents }) => {
+                let mut exit = ExitReason::Success;
+                for content in contents {
+                    let checked = self.client.check_denied(&content).await?;
+                    self.encoding.print(&checked)?;
+                    if checked.denied_by.is_some() {
+                        exit = ExitReason::ProblemFound;
+                    }
+                }
+                return Ok(exit);
+            }
+            Some(DenyArgs::Rm(rules)) => {
+                let result = self.set_denied(&rules.read("")?, false).await?;
+                self.encoding.print(&result)?;
+                if result.changed == 0 {
+                    eprintln!("next: find the list with the rule: `ipfs-cluster-ctl deny check`");
+                }
+            }
+        }
+        Ok(ExitReason::Success)
+    }
+
+    pub(super) async fn set_denied(
+        &self,
+        rules: &Rules,
+        denied: bool,
+    ) -> Result<DenyResult, Error> {
+        let mut changed = 0;
+        for (note, rules) in rules {
+            for rules in rules.chunks(RULES_PER_REQUEST_MAX) {
+                let (rules, note) = (rules.to_vec(), note.clone());
+                let request = DenyRequest { rules, note };
+                let result = match denied {
+                    true => self.client.deny(&request).await?,
+                    false => self.client.remove_deny_rules(&request).await?,
+                };
+                changed += result.changed;
+            }
+        }
+        Ok(DenyResult { changed })
+    }
+
+    async fn unpin_denied(&self, rules: &Rules) -> Result<(), Error> {
+        let mut removed = 0;
+        for cid in rules.values().flatten().flat_map(|rule| versions(rule)) {
+            match self.client.unpin(cid).await {
+                Ok(_) => removed += 1,
+                Err(Error::Api { code: 404, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        eprintln!("pins removed: {removed}\nnext: delete their blocks: `ipfs-cluster-ctl ipfs gc`");
+        Ok(())
+    }
+}
+
+impl Text for DenyResult {
+    fn text(&self) -> String {
+        format!("rules changed: {}\n", format_count(self.changed))
+    }
+}
+
+impl Text for DenyCheck {
+    fn text(&self) -> String {
+        let path = printable(&self.path);
+        match &self.denied_by {
+            Some(list) => format!("{path} is denied by {}\n", printable(list)),
+            None => format!("{path} is allowed\n"),
+        }
+    }
+}
+
+impl Text for DenylistInfo {
+    fn text(&self) -> String {
+        let mut rules = Table::new(&["RULE", "ADDED", "NOTE"].map(|name| (name, Align::Left)));
+        for rule in &self.rules {
+            let added = format_time(rule.added_at.whole_seconds());
+            rules.row([printable(&rule.rule), added, printable(&rule.note)]);
+        }
+        if self.lists.is_empty() {
+            return rules.render();
+        }
+        let columns = ["LIST", "RULES", "INVALID LINES", "UPDATED", "ERROR"];
+        let mut lists = Table::new(&columns.map(|name| (name, Align::Left)));
+        for list in &self.lists {
+            let updated = list.updated_at.map(|at| format_time(at.whole_seconds()));
+            lists.row([
+                printable(&list.source),
+                format_count(list.rules),
+                format_count(list.invalid_lines),
+                updated.unwrap_or_else(|| "never".to_owned()),
+                printable(list.error.as_deref().unwrap_or("-")),
+            ]);
+        }
+        format!("{}\n{}", rules.render(), lists.render())
+    }
+}

@@ -1,0 +1,158 @@
+//! Lists on web servers. The directory `denylist-cache` contains the last good version of each list.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
+use ipfs_cluster_ipfs::denylist::RuleList;
+use ipfs_cluster_protocol::{limits::CONFIG_BYTES_MAX, time::Timestamp};
+use ipfs_cluster_runtime::{
+    env::{Connect, Disk, Env, wall_clock},
+    http::url::HttpUrl,
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+
+use super::{LIST_BYTES_MAX, ListDisk, REFRESH_MS, Update, UpdateError};
+
+/// Timeout for the headers of a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the body of a response.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Result of the last successful request.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Checked {
+    at: Timestamp,
+    etag: Option<String>,
+}
+
+/// List at a URL.
+pub(super) struct Download {
+    url: HttpUrl,
+    name: String,
+    connect: Arc<dyn Connect>,
+    disk: ListDisk,
+    /// Copy of the list. The file with the extension `json` contains [`Checked`].
+    path: PathBuf,
+    checked: Option<Checked>,
+    /// Number of rules in use.
+    rules: usize,
+    /// Time and error of a version that the peer did not apply.
+    refused: Option<(Timestamp, UpdateError)>,
+}
+
+/// Returns whether the file was written. A full disk must not prevent new rules.
+fn save(disk: &dyn Disk, path: &Path, content: &[u8]) -> bool {
+    let created = path.parent().map_or(Ok(()), |dir| disk.create_dir_all(dir));
+    let saved = created.and_then(|()| disk.write_atomic(path, content));
+    let log = |error: &_| tracing::warn!(path = %path.display(), %error, "failed to save denylist");
+    saved.inspect_err(log).is_ok()
+}
+
+impl Download {
+    pub(super) fn new(url: HttpUrl, name: String, dir: &Path, env: &Env, disk: ListDisk) -> Self {
+        let hash = hex::encode(&Sha256::digest(url.authority() + url.path())[..8]);
+        Self {
+            url,
+            name,
+            connect: env.connect.clone(),
+            disk,
+            path: dir.join("denylist-cache").join(format!("{hash}.deny")),
+            checked: None,
+            rules: 0,
+            refused: None,
+        }
+    }
+
+    /// Returns the time of the last successful request.
+    pub(super) fn checked_at(&self) -> Option<Timestamp> {
+        self.checked.as_ref().map(|checked| checked.at)
+    }
+
+    /// Reads the copy of the last run. A download replaces a missing or damaged copy.
+    pub(super) async fn read_saved(&mut self) -> Option<Vec<Arc<RuleList>>> {
+        let (path, name) = (self.path.clone(), self.name.clone());
+        let saved = self.disk.run(move |disk| {
+            let file = disk.read(&path, LIST_BYTES_MAX).map_err(|e| e.to_string());
+            let checked = disk.read(&path.with_extension("json"), CONFIG_BYTES_MAX);
+            let checked = serde_json::from_slice(&checked.unwrap_or_default()).ok();
+            Ok((RuleList::parse(&name, &file?)?, checked))
+        });
+        let (list, checked) = saved.await.ok()?;
+        (self.rules, self.checked) = (list.len(), checked);
+        Some(vec![Arc::new(list)])
+    }
+
+    /// Downloads the list if a day has passed.
+    pub(super) async fn update(&mut self) -> Update {
+        let now = wall_clock();
+        let is_recent = |at: Timestamp| now.0.abs_diff(at.0) < REFRESH_MS;
+        if let Some((_, error)) = self.refused.clone().filter(|(at, _)| is_recent(*at)) {
+            return Err(error);
+        }
+        if self.checked_at().is_some_and(is_recent) {
+            return Ok(None);
+        }
+        let (body, etag) = self.get().await.map_err(UpdateError::Unreachable)?;
+        let checked = Checked { at: now, etag };
+        let json = serde_json::to_vec(&checked).unwrap_or_default();
+        let (path, name, rules) = (self.path.clone(), self.name.clone(), self.rules);
+        let parsed = self.disk.run(move |disk| {
+            let list = body.as_ref().map(|body| RuleList::parse(&name, body));
+            let list = list.transpose()?;
+            if let Some(new) = list
+                .as_ref()
+                .map(RuleList::len)
+                .filter(|new| new * 2 < rules)
+            {
+                return Err(format!(
+                    "the new version has only {new} rules; to accept it, delete {} and restart \
+                     the peer",
+                    path.display()
+                ));
+            }
+            if body.is_none_or(|body| save(disk, &path, &body)) {
+                save(disk, &path.with_extension("json"), &json);
+            }
+            Ok(list)
+        });
+        let parsed = parsed.await;
+        self.refused = parsed.as_ref().err().map(|error| (now, error.clone()));
+        let list = parsed?;
+        self.checked = Some(checked);
+        self.rules = list.as_ref().map_or(self.rules, RuleList::len);
+        Ok(list.map(|list| vec![Arc::new(list)]))
+    }
+
+    /// Returns the list, or `None` if it is unchanged, and its ETag.
+    async fn get(&self) -> Result<(Option<Vec<u8>>, Option<String>), String> {
+        let known = self.checked.as_ref().and_then(|last| last.etag.clone());
+        let condition = known.as_deref().and_then(|t| HeaderValue::from_str(t).ok());
+        let headers = HeaderMap::from_iter(condition.map(|tag| (header::IF_NONE_MATCH, tag)));
+        let response = self.url.get(&self.connect, &headers, RESPONSE_TIMEOUT);
+        let (head, body) = response.await?.into_parts();
+        match head.status {
+            StatusCode::OK => {}
+            StatusCode::NOT_MODIFIED if known.is_some() => return Ok((None, known)),
+            status => return Err(format!("response {status}")),
+        }
+        let (mut frames, mut file) = (Limited::new(body, LIST_BYTES_MAX as usize), Vec::new());
+        let read = timeout(BODY_TIMEOUT, async {
+            while let Some(frame) = frames.frame().await {
+                let frame = frame.map_err(|e| format!("{e} (limit: {LIST_BYTES_MAX} bytes)"))?;
+                file.extend_from_slice(&frame.into_data().unwrap_or_default());
+            }
+            Ok::<_, String>(())
+        });
+        let late = |_| format!("incomplete response after {BODY_TIMEOUT:?}");
+        read.await.map_err(late)??;
+        let etag = head.headers.get(header::ETAG).and_then(|t| t.to_str().ok());
+        Ok((Some(file), etag.map(str::to_owned)))
+    }
+}

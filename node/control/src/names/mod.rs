@@ -1,0 +1,314 @@
+//! IPNS names of the cluster.
+//!
+//! The state contains the newest record of each name, and its encrypted key if the cluster signs the
+//! records. Sending a record to the DHT needs no key, so each peer does it in turn (`publisher`).
+//! The leader signs a record again before it expires (`renewal`). `keyring` contains the secrets
+//! that encrypt the keys, and [`Resolver`] follows names to their content.
+
+mod backup;
+mod dnslink;
+mod keyring;
+mod keys;
+mod publisher;
+mod renewal;
+mod resolver;
+
+use std::{sync::Arc, time::Duration};
+
+use ipfs_cluster_consensus::Consensus;
+use ipfs_cluster_ipfs::{SharedIpfs, ipns};
+use ipfs_cluster_protocol::{
+    api::{
+        error::truncate_for_error,
+        hint::Reason,
+        name::{NameInfo, PublishRequest, parse_name},
+        site::parse_target,
+        time::{format_go_duration, parse_go_duration},
+    },
+    command::Rejection,
+    content::ipns::{RecordData, format_name},
+    id::PeerId,
+    name::{Name, NameChange, NameKey, NameRecord, NameTable},
+    rpc::WriteRequest,
+    time::Timestamp,
+};
+use ipfs_cluster_runtime::{
+    env::{Env, wall_clock},
+    worker::Tasks,
+};
+use parking_lot::Mutex;
+
+use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
+use crate::{
+    causes::Cause,
+    cluster::{Cluster, ClusterError, RequestError},
+    config::{Config, IpfsConnector},
+};
+
+pub use self::resolver::{Reach, Resolved, Resolver};
+
+/// Default time for which clients cache a record.
+const TTL: Duration = Duration::from_secs(5 * 60);
+/// Default validity of a signature.
+const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Minimum validity of a signature. Each renewal is an entry of the log.
+const LIFETIME_MIN: Duration = Duration::from_secs(10);
+/// Maximum number of attempts to publish while other clients publish the same name.
+const PUBLISH_ATTEMPTS_MAX: usize = 32;
+
+/// Data of the names on this peer.
+#[derive(Debug)]
+pub struct NameParts {
+    pub(crate) keyring: Keyring,
+    pub(crate) resolver: Resolver,
+    publications: Publications,
+    /// Result of the last check of keys and records.
+    pub(crate) problem: Mutex<Option<Cause>>,
+}
+
+impl NameParts {
+    /// Creates the data without reading a file.
+    #[must_use]
+    pub fn new(config: &Config, env: &Env, consensus: &Consensus, ipfs: SharedIpfs) -> Self {
+        let mut resolver = Resolver::new(ipfs, consensus.sites(), consensus.names());
+        if let IpfsConnector::Embedded(node) = &config.ipfs {
+            let dns = || DnsLinks::new(env.connect.clone(), node.gateway_dns_servers.clone());
+            resolver.replace_node_resolution((!node.gateway_no_dnslink).then(dns));
+        }
+        Self::with_resolver(&config.dir, env, resolver)
+    }
+
+    pub(crate) fn with_resolver(dir: &std::path::Path, env: &Env, resolver: Resolver) -> Self {
+        Self {
+            keyring: Keyring::new(dir, env),
+            resolver,
+            publications: Publications::default(),
+            problem: Mutex::default(),
+        }
+    }
+}
+
+/// Operations on names and their keys. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Names(pub(crate) Cluster);
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn parse_duration(
+    field: &str,
+    text: Option<&str>,
+    default: Duration,
+) -> Result<Duration, RequestError> {
+    let parsed = text.map_or(Ok(default), parse_go_duration);
+    parsed.map_err(|e| RequestError::invalid(format!("invalid {field}: {e}")))
+}
+
+/// Returns the error for a record that does not replace the current one.
+fn stale_record(current: &NameRecord) -> RequestError {
+    let current = current.sequence;
+    let hint = "publish with a higher number in --sequence";
+    RequestError::Invalid(Reason::new(Rejection::StaleRecord { current }, hint))
+}
+
+impl Names {
+    /// Starts the tasks that keep the names alive.
+    pub fn start(&self, workers: &mut Tasks) {
+        workers.spawn("name publisher", self.clone().run_publisher());
+        workers.spawn("name renewal", self.clone().run_renewal());
+    }
+
+    fn parts(&self) -> &NameParts {
+        self.0.name_parts()
+    }
+
+    fn table(&self) -> Arc<NameTable> {
+        self.0.consensus().names().borrow().clone()
+    }
+
+    /// Describes all names, also without a quorum. Those with keys come first, by their labels.
+    #[must_use]
+    pub fn list(&self) -> Vec<NameInfo> {
+        let mut names: Vec<_> = self.table().values().map(|n| self.describe(n)).collect();
+        names.sort_by_cached_key(|name| (name.key.is_none(), name.key.clone()));
+        names
+    }
+
+    fn describe(&self, name: &Name) -> NameInfo {
+        let record = name.record.as_ref();
+        let (published_at, error) = self.parts().publications.result(name);
+        NameInfo {
+            name: format_name(&name.id),
+            key: name.label().map(str::to_owned),
+            target: record.map(|record| record.target.clone()),
+            sequence: record.map(|record| record.sequence),
+            valid_until: record.map(|record| record.valid_until.into()),
+            published_at: published_at.map(Into::into),
+            error,
+        }
+    }
+
+    /// Finds a name in the state of this peer, also by the label of its key.
+    fn find(&self, text: &str) -> Option<Name> {
+        let table = self.table();
+        match parse_name(text) {
+            Ok(id) => table.get(&id).cloned(),
+            Err(_) => table.values().find(|n| n.label() == Some(text)).cloned(),
+        }
+    }
+
+    /// Returns the name for the label of a key. Returns other texts unchanged.
+    #[must_use]
+    pub fn expand_label(&self, text: &str) -> String {
+        self.find(text)
+            .map_or_else(|| text.to_owned(), |name| format_name(&name.id))
+    }
+
+    /// Finds a name that has a key, after the writes through other peers.
+    async fn require_key(&self, text: &str) -> Result<(Name, NameKey), RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        let found = self.find(text);
+        let found = found.and_then(|name| Some((name.key.clone()?, name)));
+        found.map(|(key, name)| (name, key)).ok_or_else(|| {
+            let message = format!("key {:?} does not exist", truncate_for_error(text));
+            let hint = "list the keys: `ipfs-cluster-ctl key ls`, or create one with `key gen`";
+            RequestError::NotFound(Reason::new(message, hint))
+        })
+    }
+
+    /// Commits a change, and waits until this peer has applied it.
+    async fn write(&self, id: &PeerId, change: NameChange) -> Result<(), ClusterError> {
+        let (id, change) = (id.clone(), Box::new(change));
+        let written = self.0.write(WriteRequest::ChangeName { id, change });
+        self.0.wait_for_events(written.await?.index).await;
+        Ok(())
+    }
+
+    /// Keeps the records of a name alive, starting with the newest one in the network.
+    pub async fn keep(&self, id: &PeerId) -> Result<NameInfo, RequestError> {
+        self.0.ipfs().denylist().check_name(id)?;
+        self.write(id, NameChange::Keep).await?;
+        let (id, key, record) = (id.clone(), None, None);
+        let name = self.table().get(&id).cloned();
+        let name = self.refresh(name.unwrap_or(Name { id, key, record })).await;
+        Ok(self.describe(&name))
+    }
+
+    /// Stops keeping a name whose owner signs the records.
+    pub async fn forget(&self, text: &str) -> Result<(), RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        let Some(name) = self.find(text) else {
+            let message = format!("name {:?} does not exist", truncate_for_error(text));
+            let hint = "list the names: `ipfs-cluster-ctl name ls`";
+            return Err(RequestError::NotFound(Reason::new(message, hint)));
+        };
+        if let Some(label) = name.label() {
+            let hint = format!("delete the key with the name: `ipfs-cluster-ctl key rm {label}`");
+            let reason = Reason::new("cannot remove name: the cluster has its key", hint);
+            return Err(RequestError::Conflict(reason));
+        }
+        Ok(self.write(&name.id, NameChange::Remove).await?)
+    }
+
+    /// Returns whether the cluster keeps a name.
+    #[must_use]
+    pub fn contains(&self, id: &PeerId) -> bool {
+        self.table().contains_key(id)
+    }
+
+    /// Stores a record that the owner of a name has signed. Keeps the name from now on.
+    pub async fn put_record(&self, id: &PeerId, bytes: Vec<u8>) -> Result<(), RequestError> {
+        self.0.ipfs().denylist().check_name(id)?;
+        let record = ipns::verify(id, bytes, wall_clock()).map_err(RequestError::invalid)?;
+        if record.lifetime_ms() == 0 {
+            let reason = Reason::new("invalid IPNS record: expired", "publish the name again");
+            return Err(RequestError::Invalid(reason));
+        }
+        if !self.contains(id) {
+            self.write(id, NameChange::Keep).await?;
+        }
+        self.store_record(id, record).await
+    }
+
+    /// Stores a record that this peer did not sign. A repeated record needs no quorum.
+    async fn store_record(&self, id: &PeerId, mut record: NameRecord) -> Result<(), RequestError> {
+        let name = self.table().get(id).cloned();
+        if name.as_ref().is_some_and(|name| name.key.is_some()) {
+            // Renewals must not repeat the short rest of its validity.
+            let start = record.valid_until.0.saturating_sub(millis(LIFETIME));
+            record.valid_from = record.valid_from.min(Timestamp(start));
+        }
+        match name.and_then(|name| name.record) {
+            Some(current) if current.bytes == record.bytes => Ok(()),
+            Some(current) if !record.replaces(&current) => Err(stale_record(&current)),
+            _ => Ok(self.write(id, NameChange::SetRecord(record)).await?),
+        }
+    }
+
+    /// Signs a new record, stores it, and sends it to the DHT. After a failure of the last step, the
+    /// result contains the error, and the peers repeat the step.
+    pub async fn publish(
+        &self,
+        key: &str,
+        request: &PublishRequest,
+    ) -> Result<NameInfo, RequestError> {
+        let target = parse_target(&request.target).map_err(RequestError::invalid)?;
+        let ttl = parse_duration("ttl", request.ttl.as_deref(), TTL)?;
+        let lifetime = parse_duration("lifetime", request.lifetime.as_deref(), LIFETIME)?;
+        if lifetime < LIFETIME_MIN {
+            let min = format_go_duration(LIFETIME_MIN);
+            let message = format!("invalid lifetime: the minimum is {min}");
+            return Err(RequestError::invalid(message));
+        }
+        let (name, key) = self.require_key(key).await?;
+        let denylist = self.0.ipfs().denylist();
+        denylist.check_name(&name.id)?;
+        denylist.check_path(&target)?;
+        if !request.force {
+            self.0.require_pin(&target).await?;
+        }
+        let signer = self.open_key(&name.id, &key).await?.0;
+        if key.is_imported {
+            // The network ignores a sequence below that of the earlier owner.
+            self.adopt_newer_record(&name.id).await;
+            let is_imported = false;
+            let key = NameChange::SetKey(NameKey { is_imported, ..key });
+            self.write(&name.id, key).await?;
+        }
+        let mut attempts = 1;
+        let record = loop {
+            let (current, now) = (self.record(&name.id), wall_clock());
+            let next = current.as_ref().map_or(0, |r| r.sequence.saturating_add(1));
+            let data = RecordData {
+                target: target.clone(),
+                sequence: request.sequence.unwrap_or(next),
+                valid_until: now.plus_ms(millis(lifetime)).into(),
+                ttl,
+            };
+            let record = ipns::sign(&signer, &data, now).map_err(RequestError::invalid)?;
+            if let Some(current) = current.as_ref().filter(|c| !record.replaces(c)) {
+                return Err(stale_record(current));
+            }
+            let change = NameChange::SetRecord(record.clone());
+            let error = match self.write(&name.id, change).await {
+                Ok(()) => break record,
+                Err(error @ ClusterError::Invalid(_)) => error,
+                Err(error) => return Err(error.into()),
+            };
+            self.0.wait_for_latest_writes().await?;
+            if self.record(&name.id) == current || attempts == PUBLISH_ATTEMPTS_MAX {
+                return Err(error.into());
+            }
+            attempts += 1;
+        };
+        let record = Some(record);
+        let name = Name { record, ..name };
+        self.send(&name).await;
+        Ok(self.describe(&name))
+    }
+
+    fn record(&self, id: &PeerId) -> Option<NameRecord> {
+        self.table().get(id)?.record.clone()
+    }
+}

@@ -1,0 +1,149 @@
+//! Content that the node refuses to serve, fetch, pin and announce.
+//!
+//! The rules of the cluster come from the replicated state, and always apply. Subscribed lists have
+//! the format `compact-denylist-format` on `specs.ipfs.tech`. In these lists, the last matching
+//! rule decides.
+
+mod rules;
+mod subject;
+#[cfg(test)]
+mod tests;
+
+use std::{future::pending, sync::Arc};
+
+use ipfs_cluster_protocol::{
+    content::path::ContentPath,
+    deny::DeniedHashes,
+    id::{Cid, PeerId},
+};
+use tokio::sync::watch;
+
+use crate::IpfsError;
+
+pub use self::{
+    rules::RuleList,
+    subject::{Subject, format_rule, parse_rule},
+};
+
+/// Name of the rules of the cluster in errors.
+const CLUSTER_LIST: &str = "the denylist of the cluster";
+
+/// All rules of a peer. Cheap to clone. The default has no rules.
+#[derive(Debug, Clone)]
+pub struct Denylist {
+    cluster: watch::Receiver<DeniedHashes>,
+    subscribed: watch::Sender<Subscribed>,
+}
+
+#[derive(Debug, Default)]
+struct Subscribed {
+    version: u64,
+    lists: Vec<Arc<RuleList>>,
+}
+
+impl Default for Denylist {
+    fn default() -> Self {
+        Self::new(watch::Sender::default().subscribe())
+    }
+}
+
+impl Denylist {
+    /// Creates a list that follows the rules of a cluster.
+    #[must_use]
+    pub fn new(cluster: watch::Receiver<DeniedHashes>) -> Self {
+        let subscribed = watch::Sender::default();
+        Self {
+            cluster,
+            subscribed,
+        }
+    }
+
+    /// Replaces the subscribed lists. Later lists override earlier ones.
+    pub fn set_lists(&self, lists: Vec<Arc<RuleList>>) {
+        let version = self.subscribed.borrow().version + 1;
+        self.subscribed.send_replace(Subscribed { version, lists });
+    }
+
+    /// Returns the number of changes since the start. Caches of content compare it.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.cluster.borrow().version + self.subscribed.borrow().version
+    }
+
+    fn is_empty(&self) -> bool {
+        self.cluster.borrow().hashes.is_empty() && self.subscribed.borrow().lists.is_empty()
+    }
+
+    /// Returns [`IpfsError::Denied`] if a rule denies a block.
+    pub fn check_cid(&self, cid: &Cid) -> Result<(), IpfsError> {
+        self.check(&Subject::of_cid(*cid))
+    }
+
+    /// Returns [`IpfsError::Denied`] if a rule denies an IPNS name.
+    pub fn check_name(&self, id: &PeerId) -> Result<(), IpfsError> {
+        self.check(&Subject::of_name(id.clone()))
+    }
+
+    /// Checks a path before its resolution. A CID alone reveals no content, and `pin rm` needs it.
+    pub(crate) fn check_resolution(&self, path: &str) -> Result<(), IpfsError> {
+        match ContentPath::parse(path) {
+            Ok(path) if path.segments.is_empty() => Ok(()),
+            _ => self.check_path(path),
+        }
+    }
+
+    /// Returns [`IpfsError::Denied`] if a rule denies a CID, `/ipfs/…` or `/ipns/…`. An invalid path
+    /// is not denied.
+    pub fn check_path(&self, path: &str) -> Result<(), IpfsError> {
+        match self.is_empty() {
+            true => Ok(()),
+            false => Subject::parse(path).map_or(Ok(()), |subject| self.check(&subject)),
+        }
+    }
+
+    /// Returns [`IpfsError::Denied`] if a rule denies a path or its root.
+    pub fn check(&self, subject: &Subject) -> Result<(), IpfsError> {
+        match self.denied_by(subject) {
+            None => Ok(()),
+            Some(list) => Err(IpfsError::Denied {
+                path: subject.to_string(),
+                list,
+            }),
+        }
+    }
+
+    /// Returns the name of the list that denies a path or its root.
+    #[must_use]
+    pub fn denied_by(&self, subject: &Subject) -> Option<String> {
+        let denied = self.cluster.borrow();
+        let is_listed = |hash| denied.hashes.binary_search(&hash).is_ok();
+        if !denied.hashes.is_empty() && subject.hashes_up_to_root().any(is_listed) {
+            return Some(CLUSTER_LIST.to_owned());
+        }
+        drop(denied);
+        let lists = &self.subscribed.borrow().lists;
+        let decide = |subject: &Subject| {
+            let mut lists = lists.iter().rev();
+            let (list, denies) = lists.find_map(|list| Some((list, list.denies(subject)?)))?;
+            denies.then(|| list.name().to_owned())
+        };
+        decide(subject).or_else(|| decide(&subject.parent_root()?))
+    }
+
+    /// Waits until a rule denies a block.
+    pub(crate) async fn wait_until_denied(&self, cid: &Cid) -> IpfsError {
+        let (mut cluster, mut subscribed) = (self.cluster.clone(), self.subscribed.subscribe());
+        loop {
+            cluster.mark_unchanged();
+            if let Err(denied) = self.check_cid(cid) {
+                return denied;
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = cluster.changed() => {}
+                Ok(()) = subscribed.changed() => {}
+                else => return pending().await,
+            }
+        }
+    }
+}

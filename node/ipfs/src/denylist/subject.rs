@@ -1,0 +1,170 @@
+//! Paths that rules name, and their hashes.
+
+use std::fmt;
+
+use ipfs_cluster_protocol::{
+    api::{error::truncate_for_error, input::clean_value, link::ContentLink, site::parse_host},
+    content::{ipns, path::ContentPath},
+    deny::RuleHash,
+    id::{Cid, PeerId, WideCid},
+    limits::PATH_DEPTH_MAX,
+};
+use multibase::Base;
+use sha2::{Digest, Sha256};
+
+/// Start of a multihash with SHA-256.
+pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
+
+/// Content at a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subject {
+    root: Root,
+    /// Names below the root, each after a slash and without escapes.
+    path: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "nearly all of them are CIDs")]
+enum Root {
+    Cid(Cid),
+    Key(PeerId),
+    Domain(String),
+}
+
+pub(super) fn sha256(bytes: impl AsRef<[u8]>) -> RuleHash {
+    RuleHash(Sha256::digest(bytes).into())
+}
+
+fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    names.flat_map(|name| ["/", name]).collect()
+}
+
+impl Subject {
+    pub(super) fn of_cid(cid: Cid) -> Self {
+        let (root, path) = (Root::Cid(cid), String::new());
+        Self { root, path }
+    }
+
+    pub(super) fn of_name(id: PeerId) -> Self {
+        let (root, path) = (Root::Key(id), String::new());
+        Self { root, path }
+    }
+
+    /// Returns the subject of a path below a CID.
+    #[must_use]
+    pub fn of_path(path: &ContentPath) -> Self {
+        Self {
+            root: Root::Cid(path.root),
+            path: join(path.segments.iter().map(String::as_str)),
+        }
+    }
+
+    /// Parses `CID/…`, `/ipfs/CID/…` or `/ipns/NAME/…` without escapes.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut names = text.split('/').filter(|name| !name.is_empty()).peekable();
+        let namespace = names.next_if(|name| ["ipfs", "ipld", "ipns"].contains(name));
+        let root = names.next().unwrap_or_default();
+        let root = match namespace {
+            Some("ipns") if root.contains('.') => Root::Domain(parse_host(root)?),
+            Some("ipns") => Root::Key(root.parse().map_err(|e| format!("{e}"))?),
+            _ => Root::Cid(root.parse().map_err(|e| format!("{e}"))?),
+        };
+        let path = join(names.take(PATH_DEPTH_MAX + 1));
+        Ok(Self { root, path })
+    }
+
+    /// Parses a path or the link of a gateway.
+    pub fn parse_link(text: &str) -> Result<Self, String> {
+        let link = text.parse::<ContentLink>().map_err(|e| e.to_string());
+        let parsed = link.and_then(|link| Self::parse(&link.to_string()));
+        parsed.map_err(|cause| {
+            let text = truncate_for_error(text);
+            format!("invalid rule {text:?}: {cause}; use a CID, /ipfs/CID/PATH or /ipns/NAME")
+        })
+    }
+
+    /// Returns the root of a longer path.
+    pub(super) fn parent_root(&self) -> Option<Self> {
+        (!self.path.is_empty()).then(|| Self {
+            root: self.root.clone(),
+            path: String::new(),
+        })
+    }
+
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the root as rules with a multihash cover it. All CIDs of a block have the same text.
+    pub(super) fn root_text(&self) -> String {
+        match &self.root {
+            Root::Cid(cid) => Base::Base58Btc.encode(cid.0.hash().to_bytes()),
+            Root::Key(id) => id.to_string(),
+            Root::Domain(domain) => format!("/ipns/{domain}"),
+        }
+    }
+
+    /// Returns the path as rules with a hexadecimal hash cover it.
+    pub(super) fn legacy_text(&self) -> String {
+        let root = match &self.root {
+            Root::Cid(cid) => Cid(WideCid::new_v1(cid.0.codec(), *cid.0.hash())).to_string(),
+            Root::Key(id) => ipns::name_cid(id).to_string(),
+            Root::Domain(domain) => domain.clone(),
+        };
+        format!("{root}/{}", self.path.trim_start_matches('/'))
+    }
+
+    pub(super) fn hash(&self) -> RuleHash {
+        sha256(self.root_text() + &self.path)
+    }
+
+    /// Returns the hashes of the root and of each path from there to the content.
+    pub(super) fn hashes_up_to_root(&self) -> impl Iterator<Item = RuleHash> {
+        let mut hasher = Sha256::new_with_prefix(self.root_text());
+        self.path.split('/').map(move |name| {
+            if !name.is_empty() {
+                hasher.update("/");
+                hasher.update(name);
+            }
+            RuleHash(hasher.clone().finalize().into())
+        })
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = truncate_for_error(&self.path);
+        match &self.root {
+            Root::Cid(cid) => write!(f, "/ipfs/{cid}{path}"),
+            Root::Key(id) => write!(f, "/ipns/{}{path}", ipns::format_name(id)),
+            Root::Domain(domain) => write!(f, "/ipns/{domain}{path}"),
+        }
+    }
+}
+
+/// Parses a rule for the cluster: a path, a link, or the result of [`format_rule`].
+pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
+    let text = clean_value(text);
+    let only_in_files = |what: &str| {
+        let text = truncate_for_error(text);
+        format!("invalid rule {text:?}: {what} work only in the files of cluster.denylists")
+    };
+    if text.starts_with('!') || text.ends_with('*') {
+        return Err(only_in_files("exceptions and rules with *"));
+    }
+    let Some(hash) = text.strip_prefix("//").filter(|hash| !hash.contains('/')) else {
+        return Ok(Subject::parse_link(text)?.hash());
+    };
+    let bytes = Base::Base58Btc.decode(truncate_for_error(hash));
+    let bytes = bytes.unwrap_or_default();
+    let digest = bytes.strip_prefix(&SHA256_PREFIX).unwrap_or_default();
+    let hash = digest.try_into().map(RuleHash);
+    hash.map_err(|_| only_in_files("hashes other than //Qm…"))
+}
+
+/// Returns a rule of the cluster as a line of a denylist.
+#[must_use]
+pub fn format_rule(hash: &RuleHash) -> String {
+    let multihash = [&SHA256_PREFIX[..], &hash.0].concat();
+    format!("//{}", Base::Base58Btc.encode(multihash))
+}

@@ -1,0 +1,110 @@
+use ipfs_cluster_tests::stubs::cid;
+use proptest::prelude::*;
+
+use super::*;
+
+fn with_lists(files: &[&str]) -> Denylist {
+    let denylist = Denylist::default();
+    let parse = |(n, file): (u8, &&str)| RuleList::parse(&format!("list {n}"), file.as_bytes());
+    let lists = (1..).zip(files).map(|file| Arc::new(parse(file).unwrap()));
+    denylist.set_lists(lists.collect());
+    denylist
+}
+
+fn denied_by(denylist: &Denylist, path: &str) -> Option<String> {
+    denylist.denied_by(&Subject::parse(path).unwrap())
+}
+
+/// Checks rules against paths that they deny and allow. `@` stands for the path of a CID.
+fn assert_rules(rules: &str, denied: &[&str], allowed: &[&str]) {
+    let expand = |text: &str| text.replace('@', &format!("/ipfs/{}", cid(1)));
+    let denylist = with_lists(&[&expand(rules)]);
+    for path in denied.iter().chain(allowed) {
+        let is_denied = denied_by(&denylist, &expand(path)).is_some();
+        assert_eq!(is_denied, denied.contains(path), "{rules}: {path}");
+    }
+}
+
+#[test]
+fn plain_rules_match_paths_and_prefixes() {
+    assert_rules("@", &["@", "@/", "@/a"], &["bafkqaaa"]);
+    assert_rules("@/a%20b/", &["@/a b", "@//a b/"], &["@", "@/a", "@/a b/c"]);
+    assert_rules("@/*", &["@", "@/a"], &[]);
+    for rule in ["@/test*", "@/test/*"] {
+        assert_rules(rule, &["@/test", "@/test2", "@/test/a"], &["@", "@/tes"]);
+    }
+    assert_rules(
+        "@/blocked*\n!@/blockednot\n!@/blocked/exceptions*",
+        &["@/blocked", "@/blockednot/a", "@/blocked/yes"],
+        &["@/blockednot", "@/blocked/exceptions/a"],
+    );
+    assert_rules("!/ipns/a.test\n/ipns/a.test", &["/ipns/A.test/x"], &[]);
+    assert_rules("/ipns/a.test\n!/ipns/a.test", &[], &["/ipns/a.test"]);
+    assert_rules("/ipns/a.test/x", &["/ipns/a.test/x"], &["/ipns/a.test"]);
+}
+
+/// The hashes are the examples of the specification.
+#[test]
+fn hashed_rules_match_examples_of_specification() {
+    assert_rules(
+        "//QmX9dhRcQcKUw3Ws8485T5a9dtjrSCQaUAHnG4iK9i4ceM",
+        &[
+            "bafybeidjwik6im54nrpfg7osdvmx7zojl5oaxqel5cmsz46iuelwf5acja",
+            "QmVTF1yEejXd9iMgoRTFDxBv7HAz9kuZcQNBzHrceuK9HR",
+        ],
+        &["@"],
+    );
+    let root = "bafyb4ieqht3b2rssdmc7sjv2cy2gfdilxkfh7623nvndziyqnawkmo266a";
+    assert_rules(
+        "//gW813G35CnLsy7gRYYHuf63hrz71U1xoLFDVeV7actx6oX",
+        &[&format!("{root}/path")],
+        &[root, &format!("{root}/path2")],
+    );
+    let root = "bafybeiefwqslmf6zyyrxodaxx4vwqircuxpza5ri45ws3y5a62ypxti42e";
+    let rule = "//d9d295bde21f422d471a90f2a37ec53049fdf3e5fa3ee2e8f20e10003da429e7";
+    assert_rules(rule, &[root], &[&root.replace("bafyb", "bafkr")]);
+    let rule = "//3f8b9febd851873b3774b937cce126910699ceac56e72e64b866f8e258d09572";
+    assert_rules(rule, &[&format!("{root}/path")], &[root]);
+    let rule = "//c555c4de78827ba42527dd3dc5398db38d6c0a8c345a88e0158b2d100f317e50";
+    assert_rules(rule, &["/ipns/bad-domain-name.tld"], &["/ipns/a.test"]);
+}
+
+#[test]
+fn files_from_any_editor_have_same_rules() {
+    let plain = format!("version: 1\nname: x\n---\n# note\n\n{} a:b\n?\n", cid(1));
+    let windows = format!("\u{feff}---\n{plain}").replace('\n', " \r\n");
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [plain.as_bytes(), windows.as_bytes(), &utf16] {
+        let list = RuleList::parse("", file).unwrap();
+        assert_eq!((list.len(), list.invalid_lines()), (1, 1));
+        assert_eq!(list.denies(&Subject::of_cid(cid(1))), Some(true));
+    }
+    for (file, cause) in [("version: 2\n---\n", "version"), ("<html>", "no valid")] {
+        let error = RuleList::parse("", file.as_bytes()).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn later_list_decides_but_cluster_prevails() {
+    let (one, two) = (format!("/ipfs/{}", cid(1)), format!("/ipfs/{}", cid(2)));
+    let mut denylist = with_lists(&[&format!("{one}\n{two}"), &format!("!{one}\n!{one}/a")]);
+    assert_eq!(denied_by(&denylist, &one), None);
+    assert_eq!(denied_by(&denylist, &two).unwrap(), "list 1");
+    let hash = parse_rule(&format!("https://gw.test{one}/a/")).unwrap();
+    assert_eq!(parse_rule(&format_rule(&hash)), Ok(hash));
+    let (version, hashes) = (1, vec![hash]);
+    denylist.cluster = watch::channel(DeniedHashes { version, hashes }).1;
+    for (path, is_denied) in [("", false), ("/a", true), ("/a/b", true), ("/ab", false)] {
+        let list = denied_by(&denylist, &format!("{one}{path}"));
+        assert_eq!(list.as_deref(), is_denied.then_some(CLUSTER_LIST), "{path}");
+    }
+    assert!(parse_rule(&format!("{one}/*")).is_err());
+}
+
+proptest! {
+    #[test]
+    fn garbage_never_panics(text in "(!?(//|/ipfs/|/ipns/|---\n)?\\PC{0,70}\\*?\n){0,5}") {
+        let _ = (RuleList::parse("", text.as_bytes()), parse_rule(&text));
+    }
+}

@@ -1,0 +1,261 @@
+//! Commands `key/…` and `name/…`. The cluster executes them, so only the IPFS proxy offers them.
+
+use std::sync::Arc;
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
+use http::{HeaderValue, StatusCode};
+use ipfs_cluster_control::{
+    cluster::Cluster,
+    names::{Reach, Resolver},
+};
+use ipfs_cluster_ipfs::embedded::Embedded;
+use ipfs_cluster_protocol::{
+    api::name::{NameInfo, PublishRequest, parse_name},
+    content::ipns,
+    limits::IPNS_RECORD_BYTES_MAX,
+};
+use multibase::Base;
+use serde_json::{Value, json};
+
+use super::{
+    content::with_stream_header,
+    parse_path,
+    request::{
+        Arguments, Command, CommandOption, IpfsRequest, base_by_name, client, enabled, flag,
+        number, text,
+    },
+};
+use crate::{
+    add::UploadParts,
+    error::ApiError,
+    response::{self, Response, full_body, kubo_ok},
+};
+
+/// Label of the key for requests without one. The first `name publish` creates the key.
+const DEFAULT_KEY: &str = "self";
+/// Format of keys in `key export`.
+const KEY_FORMAT: &str = "libp2p-protobuf-cleartext";
+
+const BASE: CommandOption = text("ipns-base", "");
+const LIST: &[CommandOption] = &[BASE, client("l", "")];
+
+const fn command(
+    name: &'static str,
+    arguments: Arguments,
+    options: &'static [CommandOption],
+) -> Command {
+    Command {
+        name,
+        arguments,
+        options,
+        run: without_cluster,
+    }
+}
+
+/// Required arguments. The body is free for a file.
+const fn required(names: &'static [&'static str]) -> Arguments {
+    Arguments::Fixed {
+        names,
+        required: names.len(),
+        in_body: false,
+    }
+}
+
+/// Commands with the options of Kubo.
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("key/export", required(&["name"]), &[text("format", "f"), client("output", "o")]),
+    command("key/gen", required(&["name"]), &[BASE, client("size", "s"), text("type", "t")]),
+    // The content of the file shows its format.
+    command("key/import", required(&["name"]), &[
+        BASE, client("allow-any-key-type", ""), client("format", "f"),
+    ]),
+    command("key/list", Arguments::None, LIST),
+    command("key/ls", Arguments::None, LIST),
+    command("key/rename", required(&["name", "newName"]), &[BASE, flag("force", "f")]),
+    command("key/rm", Arguments::Several("name"), LIST),
+    command("name/get", required(&["name"]), &[]),
+    // The peers repeat a failed attempt to reach the DHT, and all records have both signatures.
+    command("name/publish", super::commands::one(&["ipfs-path"]), &[
+        BASE, client("allow-delegated", ""), client("allow-offline", ""), text("key", "k"),
+        text("lifetime", "t"), client("quieter", "Q"), enabled("resolve", ""),
+        number("sequence", ""), text("ttl", ""), client("v1compat", ""),
+    ]),
+    command("name/put", required(&["name"]), &[
+        client("allow-delegated", ""), client("allow-offline", ""), client("quiet", "q"),
+    ]),
+    command("name/resolve", Arguments::Fixed { names: &["name"], required: 0, in_body: false }, &[
+        client("dht-record-count", "dhtrc"), client("dht-timeout", "dhtt"), flag("nocache", "n"),
+        enabled("recursive", "r"), client("stream", "s"),
+    ]),
+];
+
+fn without_cluster(
+    _: Arc<Embedded>,
+    _: IpfsRequest,
+) -> BoxFuture<'static, Result<Response, ApiError>> {
+    let text = "keys and names belong to the cluster; use the address of the IPFS proxy";
+    ready(Err(ApiError::new(StatusCode::NOT_FOUND, text))).boxed()
+}
+
+/// Executes a command of [`COMMANDS`].
+pub(super) async fn run(
+    cluster: &Cluster,
+    command: &Command,
+    mut request: IpfsRequest,
+) -> Result<Response, ApiError> {
+    let (names, base) = (cluster.names(), NameBase::of(&request)?);
+    let argument = request.argument(0).to_owned();
+    let output = match command.name {
+        "key/export" if !["", KEY_FORMAT].contains(&request.text("format")) => {
+            return Err(ApiError::bad_request(format!(
+                "unsupported format; use {KEY_FORMAT}"
+            )));
+        }
+        "key/export" => {
+            let key = names.export_key(&argument).await?;
+            tracing::info!(label = argument, "key exported");
+            return Ok(file("application/octet-stream", key));
+        }
+        "key/gen" if !["", "ed25519"].contains(&request.text("type")) => {
+            let text = "the cluster generates only ed25519 keys; import an RSA key instead";
+            return Err(ApiError::bad_request(text));
+        }
+        "key/gen" => base.key(&names.add_key(&argument, None).await?),
+        "key/import" => {
+            let key = read_file(&mut request).await?;
+            base.key(&names.add_key(&argument, Some(&key)).await?)
+        }
+        "key/list" | "key/ls" => {
+            let keys = names.list().into_iter().filter(|name| name.key.is_some());
+            json!({"Keys": keys.map(|key| base.key(&key)).collect::<Vec<_>>()})
+        }
+        "key/rename" => {
+            let renamed = names.rename_key(&argument, request.argument(1), request.flag("force"));
+            let (key, overwrite) = renamed.await?;
+            json!({"Was": argument, "Now": key.key, "Id": base.name(&key), "Overwrite": overwrite})
+        }
+        "key/rm" => {
+            let mut keys = Vec::new();
+            for label in &request.arguments {
+                keys.push(base.key(&names.remove_key(label).await?));
+            }
+            json!({"Keys": keys})
+        }
+        "name/get" => {
+            let id = parse_name(&argument).map_err(ApiError::bad_request)?;
+            let record = cluster.resolver().record(&id, reach(&request)).await;
+            let record = record.ok_or_else(|| ApiError::internal("routing: not found"))?;
+            return Ok(file(ipns::MEDIA_TYPE, record.0.bytes));
+        }
+        "name/publish" => {
+            let published = publish(cluster, &request).await?;
+            json!({"Name": base.name(&published), "Value": published.target})
+        }
+        "name/put" => {
+            let id = parse_name(&argument).map_err(ApiError::bad_request)?;
+            names
+                .put_record(&id, read_file(&mut request).await?)
+                .await?;
+            return Ok(response::empty(StatusCode::OK));
+        }
+        _ => json!({"Path": resolve(cluster, &request).await?}),
+    };
+    kubo_ok(&output)
+}
+
+/// Base of the names in a response. `None` stands for a multihash in base58.
+struct NameBase(Option<Base>);
+
+impl NameBase {
+    fn of(request: &IpfsRequest) -> Result<Self, ApiError> {
+        Ok(Self(match request.text("ipns-base") {
+            "b58mh" | "v0" => None,
+            "" => Some(Base::Base36Lower),
+            name => Some(base_by_name(name).ok_or_else(|| {
+                ApiError::bad_request(format_args!("unsupported multibase encoding: {name}"))
+            })?),
+        }))
+    }
+
+    fn name(&self, info: &NameInfo) -> Option<String> {
+        let id = parse_name(&info.name).ok()?;
+        Some(match self.0 {
+            Some(base) => multibase::encode(base, ipns::name_cid(&id).to_bytes()),
+            None => id.to_string(),
+        })
+    }
+
+    fn key(&self, info: &NameInfo) -> Value {
+        json!({"Name": info.key, "Id": self.name(info)})
+    }
+}
+
+fn file(content_type: &'static str, content: Vec<u8>) -> Response {
+    let content_type = HeaderValue::from_static(content_type);
+    with_stream_header(response::typed(
+        StatusCode::OK,
+        content_type,
+        full_body(content),
+    ))
+}
+
+/// Reads the key or the record in the body.
+async fn read_file(request: &mut IpfsRequest) -> Result<Vec<u8>, ApiError> {
+    let parts = UploadParts::open(&request.headers, std::mem::take(&mut request.body));
+    let files = parts.map_err(ApiError::bad_request)?.read_blocks().await?;
+    match &files[..] {
+        [file] if file.len() <= IPNS_RECORD_BYTES_MAX => Ok(file.to_vec()),
+        _ => Err(ApiError::bad_request(format_args!(
+            "send one file of at most {IPNS_RECORD_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+fn reach(request: &IpfsRequest) -> Reach {
+    match (request.flag("offline"), request.flag("nocache")) {
+        (true, _) => Reach::Cluster,
+        (false, true) => Reach::NetworkWithoutCache,
+        (false, false) => Reach::Network,
+    }
+}
+
+async fn publish(cluster: &Cluster, request: &IpfsRequest) -> Result<NameInfo, ApiError> {
+    let option = |name| Some(request.text(name).to_owned()).filter(|text| !text.is_empty());
+    let (names, target) = (cluster.names(), parse_path(request.argument(0))?);
+    let sequence = request.number("sequence").map(u64::try_from).transpose();
+    let sequence = sequence.map_err(|_| ApiError::bad_request("sequence is negative"))?;
+    if request.flag("resolve") {
+        cluster.resolve(target.clone()).await?;
+    }
+    let key = option("key").unwrap_or_else(|| DEFAULT_KEY.to_owned());
+    if key == DEFAULT_KEY {
+        names.ensure_key(DEFAULT_KEY).await?;
+    }
+    let publication = PublishRequest {
+        target,
+        ttl: option("ttl"),
+        lifetime: option("lifetime"),
+        sequence,
+        force: true,
+    };
+    Ok(names.publish(&key, &publication).await?)
+}
+
+async fn resolve(cluster: &Cluster, request: &IpfsRequest) -> Result<String, ApiError> {
+    let name = match request.argument(0).trim_start_matches("/ipns/") {
+        "" => cluster.names().expand_label(DEFAULT_KEY),
+        name => name.to_owned(),
+    };
+    let (path, resolver) = (format!("/ipns/{name}"), cluster.resolver());
+    let resolved = match request.flag("recursive") {
+        true => resolver.resolve(&path, reach(request)).await?,
+        false => resolver.follow(&path, reach(request)).await?,
+    };
+    let root = name.split('/').next().unwrap_or_default();
+    let missing = || ApiError::internal(Resolver::unknown_name(root));
+    Ok(resolved.ok_or_else(missing)?.path)
+}

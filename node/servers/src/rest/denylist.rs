@@ -1,0 +1,25 @@
+//! Handlers of `/denylist`.
+
+use ipfs_cluster_control::denylists::rules;
+
+use crate::{
+    error::ApiError,
+    request::ApiRequest,
+    response::{Response, ok},
+};
+
+pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
+    ok(&rules::list(&request.cluster).await?)
+}
+
+pub(super) fn check(request: &ApiRequest) -> Result<Response, ApiError> {
+    ok(&rules::check(&request.cluster, request.query.get("arg"))?)
+}
+
+pub(super) async fn set(mut request: ApiRequest, denied: bool) -> Result<Response, ApiError> {
+    let body = request.read_json().await?;
+    let result = rules::set(&request.cluster, body, denied).await?;
+    let rules = result.changed;
+    tracing::info!(rules, denied, user = request.user, "denylist changed");
+    ok(&result)
+}

@@ -1,0 +1,188 @@
+//! Rules for content that the cluster refuses to serve, fetch and pin.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    error::truncate_for_error,
+    input::unquote,
+    query::{escape_component, unescape},
+    time::Time,
+};
+
+/// Maximum number of rules in a request.
+pub const RULES_PER_REQUEST_MAX: usize = 1024;
+/// Maximum size of the header of a file in bytes.
+const HEADER_BYTES_MAX: usize = 1024 * 1024;
+/// Start of the hint with the note of a rule.
+const NOTE_HINT: &str = "note:";
+
+/// Rules of the cluster, and the lists of the contacted peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DenylistInfo {
+    /// Rules of the cluster, the oldest first.
+    pub rules: Vec<DenyRuleInfo>,
+    /// Files and URLs in `cluster.denylists`.
+    pub lists: Vec<SubscribedList>,
+}
+
+/// Rule of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DenyRuleInfo {
+    /// Hash of the denied path as a line of a denylist: `//Qm…`.
+    pub rule: String,
+    /// Comment of the operator. May be empty.
+    pub note: String,
+    /// Time of the creation.
+    pub added_at: Time,
+}
+
+impl DenyRuleInfo {
+    /// Returns the rule and its note as a line of a file.
+    #[must_use]
+    pub fn to_line(&self) -> String {
+        match self.note.as_str() {
+            "" => format!("{}\n", self.rule),
+            note => format!("{} {NOTE_HINT}{}\n", self.rule, escape_component(note)),
+        }
+    }
+}
+
+/// File or URL with rules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SubscribedList {
+    /// Path, or URL without its query.
+    pub source: String,
+    /// Number of rules in use.
+    pub rules: u64,
+    /// Number of skipped lines.
+    pub invalid_lines: u64,
+    /// Time of the last successful read or download.
+    pub updated_at: Option<Time>,
+    /// Error of the last attempt.
+    pub error: Option<String>,
+}
+
+/// Request to add or remove rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DenyRequest {
+    /// At most 1024 CIDs, paths, links or hashes of paths (`//Qm…`).
+    pub rules: Vec<String>,
+    /// Comment for new rules, at most 256 bytes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub note: String,
+}
+
+/// Result of a change of the rules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DenyResult {
+    /// Number of added or removed rules. The other rules needed no change.
+    pub changed: u64,
+}
+
+/// Result of a check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DenyCheck {
+    /// Checked path.
+    pub path: String,
+    /// List that denies the content, or `null`.
+    pub denied_by: Option<String>,
+}
+
+/// Line of a file in the compact denylist format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RuleLine<'a> {
+    /// Rule with its escapes.
+    pub rule: &'a str,
+    hints: &'a [u8],
+}
+
+impl<'a> RuleLine<'a> {
+    fn parse(line: &'a [u8]) -> Result<Self, String> {
+        let end = line.iter().position(u8::is_ascii_whitespace);
+        let (rule, hints) = line.split_at(end.unwrap_or(line.len()));
+        let rule = unquote(str::from_utf8(rule).map_err(|_| "the rule is not UTF-8")?);
+        let mut names = rule.trim_start_matches('!').split('/');
+        names.find(|name| !["", "ipfs", "ipns"].contains(name));
+        let has_path = names.any(|name| !name.is_empty());
+        let mut words = hints.trim_ascii().split(u8::is_ascii_whitespace);
+        let is_hint = |word: &[u8]| word.first().is_none_or(|b| *b == b'#') || word.contains(&b':');
+        // The first part of a path with a space would deny other content.
+        match has_path && !words.next().is_none_or(is_hint) {
+            true => Err("text follows the path; write a space as %20".to_owned()),
+            false => Ok(Self { rule, hints }),
+        }
+    }
+
+    /// Returns the note that [`DenyRuleInfo::to_line`] wrote.
+    #[must_use]
+    pub fn note(&self) -> Option<String> {
+        let mut hints = str::from_utf8(self.hints).ok()?.split_ascii_whitespace();
+        unescape(hints.find_map(|hint| hint.strip_prefix(NOTE_HINT))?)
+    }
+}
+
+/// Returns the number of lines of the header, including `---`.
+fn header_lines(file: &[u8]) -> Result<usize, String> {
+    let start = &file[..file.len().min(HEADER_BYTES_MAX)];
+    let lines = || start.split(|byte| *byte == b'\n');
+    let is_before_rules = |line: &&[u8]| {
+        let starts = [&b"/"[..], b"!", b"Qm", b"baf"];
+        !starts.iter().any(|start| line.starts_with(start))
+    };
+    // YAML also permits `---` before the header.
+    let ends = (1..).zip(lines().take_while(is_before_rules));
+    let ends = ends.filter(|(_, line)| line.trim_ascii() == b"---");
+    let count = ends.last().map_or(0, |(count, _)| count);
+    let version = lines()
+        .take(count)
+        .find_map(|l| l.strip_prefix(b"version:"));
+    let version = String::from_utf8_lossy(version.unwrap_or(b"1"));
+    match unquote(version.split('#').next().unwrap_or_default().trim()) {
+        "1" => Ok(count),
+        other => Err(format!(
+            "unsupported version {:?}; use version 1",
+            truncate_for_error(other)
+        )),
+    }
+}
+
+/// Returns the rules of a file with their line numbers. Skips the header and the comments.
+pub fn rule_lines(
+    file: &[u8],
+) -> Result<impl Iterator<Item = (u64, Result<RuleLine<'_>, String>)>, String> {
+    let lines = (1..).zip(file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    let lines = lines.skip(header_lines(file)?);
+    let rules = lines.filter(|(_, line)| line.first().is_some_and(|first| *first != b'#'));
+    Ok(rules.map(|(number, line)| (number, RuleLine::parse(line))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn first_line(file: &str) -> Result<RuleLine<'_>, String> {
+        rule_lines(file.as_bytes()).unwrap().next().unwrap().1
+    }
+
+    #[test]
+    fn note_survives_a_file() {
+        let rule = DenyRuleInfo {
+            rule: "//Qm".to_owned(),
+            note: "case 1+2:\n100 %".to_owned(),
+            added_at: Time::ZERO,
+        };
+        let file = rule.to_line();
+        let line = first_line(&file).unwrap();
+        assert_eq!((line.rule, line.note()), ("//Qm", Some(rule.note)));
+    }
+
+    #[test]
+    fn space_in_path_is_rejected() {
+        assert!(first_line("/ipfs/Qm/my file").unwrap_err().contains("%20"));
+        for line in ["/ipfs/Qm spam", "Qm/ spam", "/ipfs/Qm/a # spam", "Qm/a b:c"] {
+            assert!(first_line(line).is_ok(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Denies content with `ipfs-cluster-ctl deny`, with files and with URLs.
+
+use std::{
+    fs,
+    sync::{Arc, Mutex},
+};
+
+use ipfs_cluster_tests::{Cluster, Peer, http, random_cid, server::Server, wait_until};
+use serde_json::json;
+
+use crate::{
+    add, get, run_test, single_peer,
+    sites::{LIMIT, assert_pages, assert_refused, ctl, deploy, until_shown, visit, with_gateways},
+};
+
+async fn assert_denied(peer: &Peer, cid: &str) {
+    let page = format!("127.0.0.1/ipfs/{cid}");
+    let router = format!("127.0.0.1/routing/v1/providers/{cid}");
+    let pages = [
+        (&*page, 410, "denied by"),
+        (&format!("{page}?format=car"), 410, "denied by"),
+        (&router, 200, r#"{"Providers":[]}"#),
+    ];
+    assert_pages(peer, &pages).await;
+    assert_eq!(visit(peer, &page, "If-None-Match: *\r\n").await.status, 410);
+    for port in [peer.proxy_port(), peer.ipfs_rpc_port()] {
+        for command in ["cat", "block/get", "dag/get", "pin/add"] {
+            let path = format!("/api/v0/{command}?arg={cid}");
+            let response = http::request(port, "POST", &path).await.unwrap();
+            assert!(
+                response.text().contains("denied by"),
+                "{path}: {response:?}"
+            );
+        }
+    }
+    let pinned = peer.request("POST", &format!("/pins/{cid}")).await;
+    assert_eq!(pinned.unwrap().status, 410);
+}
+
+#[test]
+fn rule_applies_on_all_peers_until_removal() {
+    run_test(async {
+        let mut cluster = Cluster::start(with_gateways(3).with_ipfs_rpc()).await;
+        let cid = add(&cluster.peers[0], "", b"forbidden").await;
+        cluster.wait_for_status(0, &cid, "pinned", 3).await;
+        let page = format!("127.0.0.1/ipfs/{cid}");
+        for peer in &cluster.peers {
+            assert_pages(peer, &[(&page, 200, "forbidden")]).await;
+        }
+        let link = format!("https://gw.test/ipfs/{cid}");
+        ctl(&cluster.peers[1], &["deny", "add", "--note=case 7", &link]);
+        assert_denied(&cluster.peers[1], &cid).await;
+        for peer in &cluster.peers {
+            until_shown(peer, &page, "denied by").await;
+            assert_denied(peer, &cid).await;
+        }
+        let listed = ctl(&cluster.peers[0], &["deny", "ls"]);
+        assert!(listed.contains("case 7") && !listed.contains(&cid));
+        assert_eq!(cluster.peers[0].ctl(&["deny", "check", &cid]).0, 4);
+
+        // The rule needs no quorum after a crash.
+        cluster.peers.iter_mut().for_each(Peer::kill);
+        cluster.restart(0).await;
+        assert_pages(&cluster.peers[0], &[(&page, 410, "")]).await;
+        cluster.restart(1).await;
+        cluster.leader().await;
+        let peer = &cluster.peers[0];
+        let dir = tempfile::tempdir().unwrap();
+        let backup = dir.path().join("backup").to_str().unwrap().to_owned();
+        peer.wait_for_ctl(&["backup", &backup], "written").await;
+        ctl(peer, &["deny", "rm", &cid]);
+        assert_pages(peer, &[(&page, 200, "forbidden")]).await;
+        ctl(peer, &["restore", &backup]);
+        assert_eq!(get(peer, "/denylist").await["rules"][0]["note"], "case 7");
+        ctl(peer, &["deny", "add", "--unpin", &cid]);
+        assert_eq!(ctl(peer, &["pin", "ls"]), "");
+    });
+}
+
+#[test]
+fn paths_sites_and_names_can_be_denied() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let files = [
+            ("index.html", "home"),
+            ("a b/c", "c"),
+            ("d", "d"),
+            ("e", "e"),
+        ];
+        let root = deploy(peer, &files).await;
+        ctl(peer, &["key", "gen", "blog"]);
+        let name = ctl(peer, &["name", "publish", "--key=blog", &root]);
+        let name = format!("/ipns/{}", name.trim());
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("rules").to_str().unwrap().to_owned();
+        fs::write(&file, format!("{root}/a b")).unwrap();
+        assert_refused(peer, &["deny", "add", "--from", &file], "line 1");
+        assert_refused(peer, &["deny", "add", &format!("{root}/*")], "denylists");
+        let rules = format!("\u{feff}# list\r\n{root}/a%20b\r\n/ipns/example.test/d\r\n{name}\r\n");
+        fs::write(&file, rules).unwrap();
+        assert_eq!(
+            ctl(peer, &["deny", "add", "--from", &file]),
+            "rules changed: 3\n"
+        );
+        let pages = [
+            ("example.test/", 200, "home"),
+            ("example.test/a%20b/c", 410, "denied by"),
+            ("example.test/d", 410, "denied by"),
+            ("example.test/e", 200, "e"),
+            (&format!("127.0.0.1{root}//a%20b/c"), 410, "denied by"),
+            (&format!("127.0.0.1{root}/d"), 200, "d"),
+            (&format!("127.0.0.1{name}/e"), 410, "denied by"),
+            (&format!("127.0.0.1/routing/v1{name}"), 200, "not found"),
+        ];
+        assert_pages(peer, &pages).await;
+        assert_refused(peer, &["cat", &format!("{root}/a b/c")], "denied by");
+    });
+}
+
+#[test]
+fn file_of_peer_applies_without_restart() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let setup = with_gateways(1).with_ipfs_rpc();
+        let setup = setup.with_env("CLUSTER_DENYLISTS", dir.path().to_str().unwrap());
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let (cid, missing) = (add(peer, "", b"forbidden").await, random_cid());
+        ctl(peer, &["pin", "add", "--no-status", &missing]);
+        let page = format!("127.0.0.1/ipfs/{cid}");
+        until_shown(peer, &page, "forbidden").await;
+        let list = dir.path().join("a.deny");
+        fs::write(&list, format!("/ipfs/{cid}\n/ipfs/{missing}\n")).unwrap();
+        until_shown(peer, &page, "denied by a.deny").await;
+        assert_denied(peer, &cid).await;
+        peer.wait_for_ctl(&["status", &missing], "denied by a.deny")
+            .await;
+
+        fs::write(dir.path().join("new"), "nonsense").unwrap();
+        fs::rename(dir.path().join("new"), &list).unwrap();
+        peer.wait_for_ctl(&["overview"], "stays at 2 rules").await;
+        assert_pages(peer, &[(&page, 410, "")]).await;
+        fs::write(&list, format!("/ipfs/{cid}\n")).unwrap();
+        fs::write(dir.path().join("b.deny"), format!("!/ipfs/{cid}\n")).unwrap();
+        until_shown(peer, &page, "forbidden").await;
+    });
+}
+
+#[test]
+fn missing_file_prevents_start() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut peer = single_peer(dir.path());
+        peer.edit_config(|config| config["cluster"]["denylists"] = json!("none.deny"));
+        peer.spawn(&[]);
+        assert_eq!(peer.wait_ready_or_exit().await, Err(Some(1)));
+        assert!(peer.log().contains("none.deny"), "{}", peer.log());
+    });
+}
+
+#[test]
+fn download_keeps_last_good_list() {
+    run_test(async {
+        let cids = [random_cid(), random_cid(), random_cid()];
+        let list = Arc::new(Mutex::new(cids.join("\n")));
+        let conditions = Arc::new(Mutex::new(Vec::new()));
+        let (served, seen) = (list.clone(), conditions.clone());
+        let server = Server::start(move |request| {
+            let (list, known) = (served.lock().unwrap(), request.header("if-none-match"));
+            let (len, etag) = (list.len(), format!("\"{}\"", list.len()));
+            seen.lock().unwrap().push(known.to_owned());
+            let response = match known == etag {
+                true => "HTTP/1.1 304 Not Modified\r\n\r\n".to_owned(),
+                false => format!(
+                    "HTTP/1.1 200 OK\r\nETag: {etag}\r\nContent-Length: {len}\r\n\r\n{list}"
+                ),
+            };
+            response.into_bytes()
+        });
+        let server = server.await;
+        let dir = tempfile::tempdir().unwrap();
+        let mut peer = single_peer(dir.path());
+        let url = format!("http://127.0.0.1:{}/bad.deny?token=secret", server.port());
+        peer.set_env("CLUSTER_DENYLISTS", &url);
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        let denial = peer
+            .wait_for_ctl(&["deny", "check", &cids[2]], "denied")
+            .await;
+        assert!(denial.ends_with("/bad.deny\n"), "{denial}");
+
+        let start_next_day = async |peer: &mut Peer| {
+            peer.kill();
+            let mut files = fs::read_dir(peer.dir.join("denylist-cache"))
+                .unwrap()
+                .flatten();
+            let state = files.find(|file| file.path().extension().unwrap() == "json");
+            let state = state.unwrap().path();
+            let mut checked: serde_json::Value =
+                serde_json::from_slice(&fs::read(&state).unwrap()).unwrap();
+            checked["at"] = json!(1);
+            fs::write(state, checked.to_string()).unwrap();
+            peer.spawn(&[]);
+            peer.wait_ready().await;
+            assert_eq!(peer.ctl(&["deny", "check", &cids[2]]).0, 4);
+        };
+        start_next_day(&mut peer).await;
+        wait_until("conditional request", LIMIT, || async {
+            let status = get(&peer, "/denylist").await["lists"][0].clone();
+            let is_new = !status["updated_at"].as_str().unwrap().starts_with("1970");
+            is_new.then_some(()).ok_or(status)
+        })
+        .await;
+        assert!(!conditions.lock().unwrap()[1].is_empty());
+        list.lock().unwrap().clone_from(&cids[0]);
+        start_next_day(&mut peer).await;
+        peer.wait_for_ctl(&["overview"], "has only 1 rules").await;
+        drop(server);
+        start_next_day(&mut peer).await;
+        peer.wait_for_ctl(&["overview"], "stays at 3 rules").await;
+    });
+}
