@@ -46,7 +46,7 @@ pub(crate) enum DenyArgs {
         /// Store this comment with the rules, such as the number of a complaint
         #[arg(long, default_value = "", hide_default_value = true)]
         note: String,
-        /// Also remove the pins of the CIDs
+        /// Remove the pins of the CIDs, too
         #[arg(long)]
         unpin: bool,
     },
@@ -98,6 +98,12 @@ impl RuleArgs {
     fn read(self, note: &str) -> Result<Rules, CommandError> {
         let file = self.from.map(|path| read_rules(&path, note));
         let mut rules = file.transpose()?.unwrap_or_default();
+        if rules.is_empty() && self.rules.is_empty() {
+            return Err(CommandError::local(
+                "reading the rules",
+                "the file contains no rule",
+            ));
+        }
         rules.entry(note.to_owned()).or_default().extend(self.rules);
         Ok(rules)
     }

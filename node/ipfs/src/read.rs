@@ -179,13 +179,21 @@ pub(super) async fn named_entries(
         let source = source.clone();
         async move {
             let link = link?;
-            let info = match link.cid.0.codec() {
-                RAW => EntryInfo {
+            let block = match link.cid.0.codec() {
+                RAW => None,
+                _ => match source.get(&link.cid).await {
+                    // One denied entry must not hide the others.
+                    Err(IpfsError::Denied { .. }) => None,
+                    block => Some(block?),
+                },
+            };
+            let info = match block {
+                Some(block) => entry_info(&link.cid, &block)?,
+                None => EntryInfo {
                     kind: EntryKind::File,
                     size: link.dag_size,
                     attributes: Attributes::default(),
                 },
-                _ => entry_info(&link.cid, &source.get(&link.cid).await?)?,
             };
             let name = String::from_utf8_lossy(&link.name).into_owned();
             Ok((link.name, ContentEntry::new(name, link.cid, info)))

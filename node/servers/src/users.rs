@@ -483,6 +483,29 @@ mod tests {
     }
 
     #[test]
+    fn server_without_users_checks_token_and_scope() {
+        let tokens = TokenList::new(vec![AccessToken {
+            name: "ci".to_owned(),
+            scope: TokenScope::Pin,
+            created_at: Timestamp(0),
+            expires_at: None,
+            digest: digest(b"ict_a"),
+        }]);
+        let accepts = |value: &str, scope| {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
+            has_cluster_token(&headers, &tokens, scope)
+        };
+        assert!(accepts("Bearer ict_a", TokenScope::Pin));
+        assert!(!accepts("Bearer ict_a", TokenScope::Admin));
+        assert!(!accepts("Bearer ict_b", TokenScope::Read));
+        assert!(!has_cluster_token(
+            &HeaderMap::new(),
+            &tokens,
+            TokenScope::Read
+        ));
+    }
+
+    #[test]
     fn cluster_token_is_valid_until_expiry() {
         let caller = with_token("ict_a", 86_399).unwrap();
         assert_eq!(caller.name.as_deref(), Some("ci"));

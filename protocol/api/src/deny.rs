@@ -123,10 +123,16 @@ impl<'a> RuleLine<'a> {
     }
 }
 
+/// Splits a file at its line ends, also at those of old Mac programs.
+fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let end = if file.contains(&b'\n') { b'\n' } else { b'\r' };
+    file.split(move |byte| *byte == end)
+}
+
 /// Returns the number of lines of the header, including `---`.
 fn header_lines(file: &[u8]) -> Result<usize, String> {
     let start = &file[..file.len().min(HEADER_BYTES_MAX)];
-    let lines = || start.split(|byte| *byte == b'\n');
+    let lines = || lines(start);
     let is_before_rules = |line: &&[u8]| {
         let starts = [&b"/"[..], b"!", b"Qm", b"baf"];
         !starts.iter().any(|start| line.starts_with(start))
@@ -152,7 +158,7 @@ fn header_lines(file: &[u8]) -> Result<usize, String> {
 pub fn rule_lines(
     file: &[u8],
 ) -> Result<impl Iterator<Item = (u64, Result<RuleLine<'_>, String>)>, String> {
-    let lines = (1..).zip(file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    let lines = (1..).zip(lines(file).map(<[u8]>::trim_ascii));
     let lines = lines.skip(header_lines(file)?);
     let rules = lines.filter(|(_, line)| line.first().is_some_and(|first| *first != b'#'));
     Ok(rules.map(|(number, line)| (number, RuleLine::parse(line))))

@@ -1,6 +1,6 @@
 //! Content that the operators of the cluster deny.
 //!
-//! **Invariant:** the state contains only hashes of the paths, so it is no directory of bad content.
+//! **Invariant:** the state contains only hashes of the paths, so it does not list bad content.
 
 use serde::{Deserialize, Serialize};
 

@@ -115,6 +115,11 @@ fn paths_sites_and_names_can_be_denied() {
         ];
         assert_pages(peer, &pages).await;
         assert_refused(peer, &["cat", &format!("{root}/a b/c")], "denied by");
+
+        let listed = ctl(peer, &["ls", &root]);
+        let directory = listed.lines().find(|line| line.contains("a b")).unwrap();
+        ctl(peer, &["deny", "add", directory.split(' ').next().unwrap()]);
+        assert_eq!(ctl(peer, &["ls", &root]).lines().count(), files.len());
     });
 }
 

@@ -101,10 +101,17 @@ fn opens_whole(commit: &str) {
         for peer in &peers {
             check(peer, &expected).await;
         }
-        // The old files have no table for sites, and a lower feature level.
+        // The old files have no tables for sites, names and rules, and a lower feature level.
         let set = ["site", "set", "--force", "a.test", "bafkqaaa"];
         peers[0].wait_for_ctl(&set, "a.test").await;
         peers[1].wait_for_ctl(&["site", "ls"], "a.test").await;
+        peers[0].wait_for_ctl(&["key", "gen", "blog"], "k51").await;
+        let publish = ["name", "publish", "--key=blog", "--force", "bafkqaaa"];
+        peers[1].wait_for_ctl(&publish, "k51").await;
+        peers[0]
+            .wait_for_ctl(&["deny", "add", "/ipns/b.test"], "1")
+            .await;
+        peers[1].wait_for_ctl(&["deny", "ls"], "//Qm").await;
     });
 }
 

@@ -52,7 +52,7 @@ pub enum Reach {
     Cluster,
     /// The cache, then the network.
     Network,
-    /// The network.
+    /// A new search in the network.
     NetworkWithoutCache,
 }
 

@@ -84,7 +84,7 @@ impl Denylist {
         self.check(&Subject::of_name(id.clone()))
     }
 
-    /// Checks a path before its resolution. A CID alone reveals no content, and `pin rm` needs it.
+    /// Checks a path before its resolution. Accepts a plain CID, which `pin rm` needs.
     pub(crate) fn check_resolution(&self, path: &str) -> Result<(), IpfsError> {
         match ContentPath::parse(path) {
             Ok(path) if path.segments.is_empty() => Ok(()),

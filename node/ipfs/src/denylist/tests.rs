@@ -74,7 +74,8 @@ fn files_from_any_editor_have_same_rules() {
     let plain = format!("version: 1\nname: x\n---\n# note\n\n{} a:b\n?\n", cid(1));
     let windows = format!("\u{feff}---\n{plain}").replace('\n', " \r\n");
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for file in [plain.as_bytes(), windows.as_bytes(), &utf16] {
+    let mac = plain.replace('\n', "\r");
+    for file in [plain.as_bytes(), mac.as_bytes(), windows.as_bytes(), &utf16] {
         let list = RuleList::parse("", file).unwrap();
         assert_eq!((list.len(), list.invalid_lines()), (1, 1));
         assert_eq!(list.denies(&Subject::of_cid(cid(1))), Some(true));
