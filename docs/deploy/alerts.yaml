@@ -43,11 +43,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot pin {{ $value }} CIDs. See ipfs-cluster-ctl status --filter error."
       - alert: ClusterPinsNotAnnounced
-        expr: ipfscluster_pins_by_announcement{state="over_limit"} > 0
+        expr: ipfscluster_announcement_delay_seconds > 4 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Other IPFS nodes cannot find {{ $value }} pins of {{ $labels.instance }}. Add a peer."
+          summary: "The announcements of {{ $labels.instance }} are late. See ipfs-cluster-ctl announcements."
       - alert: ClusterWithoutPublicAddress
         expr: ipfscluster_public_addresses < 1
         for: 1h

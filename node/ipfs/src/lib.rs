@@ -108,20 +108,62 @@ pub struct RepoStat {
 }
 
 /// Announcements of the node on the public IPFS network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncementTotals {
     /// Number of addresses at which other IPFS nodes reach the node.
     pub public_addresses: usize,
-    /// Number of pins that other nodes can find.
+    /// Clients that the records serve. `None` without a public address and after repeated failures.
+    pub reach: Option<Reach>,
+    /// Estimated number of pins that other nodes can find at this node.
     pub announced: usize,
-    /// Number of pins that the node has yet to announce.
+    /// Estimated number of pins that the node has yet to announce or to leave to other members.
     pub pending: usize,
-    /// Number of pins above the limit.
-    pub over_limit: usize,
-    /// Number of successful announcements since the start.
+    /// Number of successful announcements of pins since the start.
     pub succeeded: u64,
-    /// Number of failed announcements since the start.
+    /// Number of failed announcements of pins since the start.
     pub failed: u64,
+    /// Number of records that servers confirmed since the start.
+    pub records: u64,
+    /// Number of servers that confirmed records within the last interval.
+    pub servers: usize,
+    /// Number of slices into which the node divides its pins.
+    pub slices: usize,
+    /// Number of slices that are not due.
+    pub slices_done: usize,
+    /// Estimated time for the due slices.
+    pub time_left: Option<Duration>,
+    /// Time for which the oldest due slice has waited.
+    pub delay: Duration,
+    /// Error of the last announcement.
+    pub error: Option<String>,
+}
+
+/// Kinds of the public addresses of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Reach {
+    /// Whether IPFS nodes can connect.
+    pub libp2p: bool,
+    /// Whether browsers can connect.
+    pub https: bool,
+}
+
+impl Reach {
+    /// Returns `None` if there are no addresses.
+    fn of(addresses: &[String]) -> Option<Self> {
+        let has = |is_http| {
+            addresses
+                .iter()
+                .any(|a| embedded::is_http_address(a) == is_http)
+        };
+        let (libp2p, https) = (has(false), has(true));
+        (libp2p || https).then_some(Self { libp2p, https })
+    }
+
+    /// Returns whether this node serves all clients that the other node serves.
+    #[must_use]
+    pub fn covers(self, other: Self) -> bool {
+        (self.libp2p || !other.libp2p) && (self.https || !other.https)
+    }
 }
 
 /// Event of a garbage collection.
@@ -257,8 +299,19 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// limits.
     fn set_members(&self, _members: &[PeerId]) {}
 
+    /// Lets the node share announcements and DHT servers with the other members.
+    fn join_cluster(&self, _members: Arc<dyn embedded::Members>) {}
+
+    /// Returns DHT servers that the node knows, as multiaddrs with `/p2p/`.
+    fn dht_servers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Announces a pin soon, because its announcers may have changed.
+    fn announce_again(&self, _cid: &Cid) {}
+
     /// Returns whether nodes outside the cluster can find a pin. Kubo does not report this.
-    fn announcement(&self, _cid: &Cid) -> PinAnnouncement {
+    async fn announcement(&self, _cid: &Cid) -> PinAnnouncement {
         DiscoveryStatus::Kubo.into()
     }
 

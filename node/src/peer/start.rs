@@ -247,6 +247,7 @@ impl Components {
         workers.spawn("pin count", self.cluster.clone().run_pin_counter());
         workers.spawn("observer", self.cluster.clone().run_observer());
         workers.spawn("stall checks", self.cluster.clone().run_stall_checks());
+        workers.spawn("announcements", self.cluster.clone().run_announcements());
         workers.spawn("epoch alert", self.cluster.clone().run_epoch_alert());
     }
 

@@ -77,7 +77,7 @@ pub enum DiscoveryStatus {
     Pending,
     /// Other IPFS nodes cannot connect to the peer.
     NoPublicAddress,
-    /// The peer has more pins than it can announce.
+    /// The peer has more pins than its earlier version can announce.
     OverLimit,
     /// The configuration of the peer disables announcements.
     Disabled,

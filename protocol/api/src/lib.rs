@@ -4,6 +4,7 @@
 //! document.
 
 pub mod add;
+pub mod announcements;
 pub mod balance;
 pub mod bulk;
 pub mod content;

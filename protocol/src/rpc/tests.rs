@@ -90,6 +90,8 @@ impl Sample {
             RpcRequest::Alerts,
             RpcRequest::Balance,
             RpcRequest::NameSecrets(vec![SealingSecret([7; 32])]),
+            RpcRequest::Announcements,
+            RpcRequest::DhtServers,
             RpcRequest::Announcement { cid: self.cid() },
             RpcRequest::Acme(AcmeRequest::Certificate {
                 directory: self.text.clone(),
@@ -133,6 +135,14 @@ impl Sample {
                 age_ms: self.maybe(self.number),
                 error: self.text.clone(),
             })),
+            RpcResponse::Announcements(Box::new(api::announcements::PeerAnnouncements {
+                id: self.peer(),
+                name: self.text.clone(),
+                status: DiscoveryStatus::Pending,
+                progress: self.maybe(api::announcements::AnnouncementProgress::default()),
+                error: self.text.clone(),
+            })),
+            RpcResponse::DhtServers(vec![self.text.clone()]),
             RpcResponse::Certificate(SharedCertificate {
                 pem: self.maybe(SecretPem(self.text.clone())),
                 ..SharedCertificate::default()
@@ -351,6 +361,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
         RpcRequest::NameSecrets(_) => {}
+        RpcRequest::Announcements | RpcRequest::DhtServers => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
@@ -358,6 +369,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcResponse::RepoStat { .. } | RpcResponse::Error(_) | RpcResponse::Metrics(_) => {}
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) | RpcResponse::NameSecrets(_) => {}
         RpcResponse::Announcement(_) | RpcResponse::Certificate(_) | RpcResponse::Balance(_) => {}
+        RpcResponse::Announcements(_) | RpcResponse::DhtServers(_) => {}
     }
     match w {
         WriteRequest::Pin { .. } | WriteRequest::Update { .. } | WriteRequest::Unpin { .. } => {}

@@ -49,6 +49,11 @@ impl KuboDaemon {
         })
     }
 
+    /// Starts a client of the DHT for local networks.
+    pub(crate) fn dht_client() -> Self {
+        Self::start(|config| config["Routing"]["Type"] = json!("dhtclient"))
+    }
+
     /// Starts a node that searches only through an HTTP router.
     pub(crate) fn with_router(url: &str) -> Self {
         Self::start(|config| {

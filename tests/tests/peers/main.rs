@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 mod acme;
+mod announcements;
 mod clients;
 mod console;
 mod foreign;
@@ -158,6 +159,26 @@ const TESTS: &[(&str, &str, fn())] = &[
         "bitswap_refuses_denied_blocks",
         KUBO,
         names::bitswap_refuses_denied_blocks,
+    ),
+    (
+        "kubo_finds_two_announcing_peers",
+        KUBO,
+        announcements::two_providers,
+    ),
+    (
+        "others_announce_pins_of_lost_peer",
+        KUBO,
+        announcements::takeover,
+    ),
+    (
+        "remaining_holder_announces_pins",
+        KUBO,
+        announcements::remaining_holder_announces,
+    ),
+    (
+        "peers_announce_without_entry_point",
+        KUBO,
+        announcements::lost_entry_point,
     ),
     ("https_serves_kubo_with_http2", KUBO, https::kubo),
     (

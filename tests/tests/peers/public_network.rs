@@ -167,5 +167,10 @@ pub(crate) fn search_through_kubo() {
         });
         let peer = start_peer(temp_dir.path(), settings).await;
         check_download(&peer, &theirs, &data).await;
+
+        let doctor = || String::from_utf8(peer.command(&["doctor"]).output().unwrap().stdout);
+        assert!(doctor().unwrap().contains("ok    routers   1 of 1"));
+        drop(router);
+        assert!(doctor().unwrap().contains("warn  routers   0 of 1"));
     });
 }

@@ -211,10 +211,13 @@ impl Cluster {
         };
         let queries = members.iter().filter(has_content).map(|member| async move {
             let request = self.call(&member.peer, RpcRequest::Announcement { cid });
-            let announcement = match timeout_at(deadline, request).await {
+            let mut announcement = match timeout_at(deadline, request).await {
                 Ok(Ok(RpcResponse::Announcement(announcement))) => *announcement,
                 _ => DiscoveryStatus::Unknown.into(),
             };
+            // A peer may know only the time of its last sweep, which precedes a new pin.
+            let pin_age = wall_clock().ms_since(pin.submitted_at);
+            announcement.age_ms = announcement.age_ms.map(|age| age.min(pin_age));
             let access = self
                 .browser_access(&member.peer, announcement.status, deadline)
                 .await;

@@ -10,6 +10,7 @@
 //! applies them.
 
 pub mod add;
+mod announcements;
 mod backup;
 pub(crate) mod balance;
 mod bulk;

@@ -105,8 +105,12 @@ impl Cluster {
             }
             RpcRequest::Acme(request) => self.0.https.respond(request),
             RpcRequest::Announcement { cid } => {
-                RpcResponse::Announcement(Box::new(self.0.ipfs.announcement(&cid)))
+                RpcResponse::Announcement(Box::new(self.0.ipfs.announcement(&cid).await))
             }
+            RpcRequest::Announcements => {
+                RpcResponse::Announcements(Box::new(self.local_announcements().await))
+            }
+            RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         }
     }
 }
@@ -118,7 +122,7 @@ pub(super) fn call_error(result: Result<RpcResponse, String>) -> String {
         .unwrap_or_else(|| "unexpected response".to_owned())
 }
 
-async fn call_remote(
+pub(super) async fn call_remote(
     net: &Net,
     peer: &PeerId,
     request: &RpcRequest,

@@ -126,6 +126,7 @@ impl EmbeddedIpfs {
             delegated_routers: self.delegated_routers.clone(),
             provide: self.provide,
             provide_interval: self.provide_interval,
+            provide_workers: self.provide_workers,
             announce: texts(&self.announce),
             address_filters: texts(&self.address_filters),
             http_retrieval_workers: if self.http_retrieval {

@@ -350,6 +350,8 @@ section! {
         "Provide.Enabled" provide: bool = true,
         /// Interval at which the node repeats each announcement, at most 48 hours.
         "Provide.DHT.Interval" provide_interval: Duration = "22h0m0s" => provide_interval,
+        /// Number of DHT servers that receive the announcements of a slice of the pins concurrently.
+        "Provide.DHT.MaxWorkers" provide_workers: usize = 16 => positive,
         /// Public addresses to announce instead of the detected addresses. An address that ends in
         /// `/tls/http` replaces that of the gateway.
         "Addresses.Announce" announce: Vec<Multiaddr> = [] => tcp_addresses,

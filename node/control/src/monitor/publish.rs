@@ -19,7 +19,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::SharedIpfs;
+use ipfs_cluster_ipfs::{Reach, SharedIpfs};
 use ipfs_cluster_protocol::{
     gossip::{Metric, MetricVersion, MetricsMessage},
     id::{PeerId, PinSeq},
@@ -285,6 +285,10 @@ impl Sampler {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             storage_max: Some(self.storage_max.load(Ordering::Relaxed)).filter(|max| *max > 0),
             certificate_problem: self.https.as_ref().and_then(Https::problem),
+            announces: self
+                .ipfs
+                .announcement_totals()
+                .and_then(|totals| totals.reach),
             ..Ping::default()
         };
         // The peer is alive without its IPFS node, and the previous ping must not expire.
@@ -406,6 +410,9 @@ pub struct Ping {
     /// First problem with a TLS certificate of the peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_problem: Option<CertificateProblem>,
+    /// Clients that the peer's announcements serve. None if other members cannot rely on them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announces: Option<Reach>,
 }
 
 impl Ping {

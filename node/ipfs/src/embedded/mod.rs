@@ -18,6 +18,7 @@ mod block_filter;
 pub(crate) mod fetch;
 mod gc;
 mod gc_guard;
+mod members;
 mod pin;
 mod pin_check;
 mod pin_store;
@@ -26,6 +27,7 @@ mod public;
 mod recent_blocks;
 mod retrieval;
 mod routing;
+mod saved;
 mod store;
 mod swarm;
 #[cfg(test)]
@@ -59,12 +61,13 @@ use tokio::{sync::watch, task::JoinSet};
 use self::{
     bitswap::Bitswap,
     gc_guard::UploadGuard,
+    members::Membership,
     pin_check::PinChecks,
     pin_store::PinStore,
     provide::Announcer,
     routing::{Finder, Routing},
     store::BlockStore,
-    swarm::IpfsSwarm,
+    swarm::{IpfsSwarm, KnownServers},
 };
 use super::{
     AnnouncementTotals, BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo,
@@ -72,6 +75,7 @@ use super::{
 };
 
 pub use self::{
+    members::Members,
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
     retrieval::{is_http_address, server_url},
@@ -81,7 +85,7 @@ pub use self::{
 pub use self::{
     public::{PublicNetwork, RoutingType},
     store::StoreError,
-    swarm::{ConnectedPeer, PeerIdentity},
+    swarm::{ConnectedPeer, EntryPoint, PeerIdentity, check_bootstrap, check_routers},
 };
 
 /// Version of the directory layout, in the file `format`.
@@ -176,6 +180,8 @@ pub struct Embedded {
     announcer: Announcer,
     routing: Routing,
     denylist: Denylist,
+    membership: Membership,
+    dht_servers: KnownServers,
     pin_timeout: Duration,
     /// Permits only one garbage collection at a time.
     gc_lock: Arc<tokio::sync::Mutex<()>>,
@@ -237,14 +243,22 @@ async fn start_with(
         denylist.clone(),
     );
     let mut tasks = JoinSet::new();
-    tasks.spawn(event_loop.run(bitswap.clone()));
+    tasks.spawn(event_loop.run(Some(bitswap.clone())));
     let counted = store.clone();
     tasks.spawn(async move { counted.count_blocks_with_retry().await });
+    let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
+    let path = config.directory.join("dht-servers");
+    tasks.spawn(
+        dht_servers
+            .clone()
+            .run(swarm.clone(), path, membership.clone(), env.clone()),
+    );
     let announcer = Announcer::open(
         config.directory.join("announced"),
         &config.public,
         Arc::new(swarm.clone()),
         pins.clone(),
+        membership.clone(),
         env,
     );
     let announcer = announcer.await;
@@ -259,6 +273,8 @@ async fn start_with(
         announcer,
         routing,
         denylist,
+        membership,
+        dht_servers,
         pin_timeout: config.pin_timeout,
         gc_lock: Arc::default(),
         tasks: Mutex::new(tasks),
@@ -499,8 +515,20 @@ impl IpfsNode for Embedded {
         self.bitswap.set_members(members);
     }
 
-    fn announcement(&self, cid: &Cid) -> PinAnnouncement {
-        self.announcer.announcement(cid)
+    fn join_cluster(&self, members: Arc<dyn Members>) {
+        self.membership.set(members);
+    }
+
+    fn dht_servers(&self) -> Vec<String> {
+        self.dht_servers.list()
+    }
+
+    fn announce_again(&self, cid: &Cid) {
+        self.announcer.pinned(cid);
+    }
+
+    async fn announcement(&self, cid: &Cid) -> PinAnnouncement {
+        self.announcer.announcement(cid).await
     }
 
     fn announcement_totals(&self) -> Option<AnnouncementTotals> {

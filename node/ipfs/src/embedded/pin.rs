@@ -44,12 +44,12 @@ impl Embedded {
             return Ok(false);
         }
         self.pins.wait_for_capacity().await?;
-        let written = self.pins.set(cid, Some(record.clone()));
+        let written = self.pins.set(cid, Some(record));
         let announcer = self.announcer.clone();
         let recorded = tokio::spawn(async move {
             written.await?;
             guard.complete();
-            announcer.pinned(cid, &record);
+            announcer.pinned(&cid);
             Ok::<_, StoreError>(())
         });
         recorded.await.map_err(|_| StoreError::Closed)??;
@@ -59,13 +59,7 @@ impl Embedded {
     /// Removes a pin. Its blocks stay until a garbage collection.
     pub(super) async fn remove_pin(&self, cid: Cid) -> Result<(), IpfsError> {
         self.pins.wait_for_capacity().await?;
-        let (written, announcer) = (self.pins.set(cid, None), self.announcer.clone());
-        let removed = tokio::spawn(async move {
-            let previous = written.await?;
-            announcer.unpinned(&cid);
-            Ok::<_, StoreError>(previous)
-        });
-        let previous = removed.await.map_err(|_| StoreError::Closed)??;
+        let previous = self.pins.set(cid, None).await?;
         previous.map(drop).ok_or(IpfsError::NotPinned)
     }
 }

@@ -48,6 +48,8 @@ pub use self::record::{PinDepth, PinRecord};
 
 /// Maximum size of the file's page cache in bytes.
 const CACHE_BYTES: usize = 32 << 20;
+/// Number of rows that a scan reads at once. Other reads wait for them.
+const SCANNED_ROWS: usize = 2048;
 /// Time for which a start waits for the pins. The file of an earlier version may take longer.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -205,6 +207,38 @@ impl PinStore {
         let state = self.0.clone();
         let read = self.0.read_executor.run(move || state.page(after, n));
         read.await?
+    }
+
+    /// Passes the encoded CIDs of all pins to `convert`, and its results to `collect`. CIDs may
+    /// repeat, and their pins may be removed.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        convert: impl Fn(Vec<u8>) -> Option<T> + Copy + Send + 'static,
+        mut collect: impl FnMut(T),
+    ) -> Result<(), StoreError> {
+        self.loaded().await?;
+        // A change moves from this table to the file, so the table must be read first.
+        let state = self.0.clone();
+        let recent = self.0.read_executor.run(move || {
+            let cids = state.recent.lock().pinned_cids();
+            cids.into_iter().filter_map(convert).collect::<Vec<T>>()
+        });
+        recent.await?.into_iter().for_each(&mut collect);
+        let mut position: Option<Option<Vec<u8>>> = Some(None);
+        while let Some(after) = position {
+            let state = self.0.clone();
+            let read = self.0.read_executor.run(move || {
+                let rows = state.files()?.pins.page(after.as_deref(), SCANNED_ROWS);
+                let rows = rows.map_err(|e| state.file_error(&e))?;
+                let last = rows.last().map(|(cid, _)| cid.clone());
+                let found = rows.into_iter().filter_map(|(cid, _)| convert(cid));
+                Ok::<_, StoreError>((found.collect::<Vec<T>>(), last))
+            });
+            let (found, last) = read.await??;
+            found.into_iter().for_each(&mut collect);
+            position = last.map(Some);
+        }
+        Ok(())
     }
 
     /// Returns the number of pins. It is an estimate during the first seconds after a start.

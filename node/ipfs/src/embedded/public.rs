@@ -43,6 +43,8 @@ pub struct PublicNetwork {
     pub provide: bool,
     /// Interval at which the node repeats each announcement. Above 0 if `provide` is true.
     pub provide_interval: Duration,
+    /// Number of DHT servers that receive the records of a slice concurrently.
+    pub provide_workers: usize,
     /// Multiaddrs that replace the detected public addresses, without `/p2p/`.
     pub announce: Vec<String>,
     /// Address ranges that the node never contacts because of the public network, such as

@@ -21,6 +21,7 @@ use http::{HeaderValue, StatusCode};
 use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
+        announcements::Announcements,
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         content::ContentEntry,
@@ -231,6 +232,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/repair/resume" => maintenance::resume_repair(r).await;
         "repairResume", "Resume the repair",
         parameters(&[RESUME]), json::<RepairReport>(), errors(&[400, 500, 503]);
+    GET "/announcements" => ok(&r.cluster.announcements().await?);
+        "announcements", "Return the progress of the announcements on the public IPFS network",
+        json::<Announcements>(), errors(&[500, 503]);
     GET "/balance" => ok(&r.cluster.balance_status().await?);
         "balance", "Return the progress of the balance",
         json::<BalanceReport>(), errors(&[500, 503]);

@@ -2,9 +2,11 @@
 //!
 //! The command works while the peer runs and while it is stopped. It has a temporary peer ID and
 //! changes nothing. `machine` and `files` contain the checks of this machine, and `cluster` those that
-//! contact other peers. `https` checks the certificates and the gateway.
+//! contact other peers. `https` checks the certificates and the gateway, and `entry_points` the access to
+//! the public network.
 
 mod cluster;
+mod entry_points;
 mod files;
 mod https;
 mod machine;
@@ -175,6 +177,7 @@ impl CommandContext {
         report.add(files::check_owners(&self.config_dir, &config));
         report.add(https::check(&config, &self.env, &process).await);
         report.add([machine::check_ipfs(&config, &self.env, &process).await]);
+        report.add(entry_points::check(&config, &self.env).await);
         report.add(machine::check_ports(&config, &self.env, &process).await);
         report.add(machine::check_exposure(&config));
         report.add([machine::check_repair(&config)]);

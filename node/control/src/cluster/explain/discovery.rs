@@ -48,7 +48,9 @@ pub(super) fn explain(cid: Cid, peers: &[(String, PinAnnouncement)]) -> PinDisco
             format!("{names} {have} not announced it yet{error}")
         }
         DiscoveryStatus::NoPublicAddress => format!("{names} {have} no public address"),
-        DiscoveryStatus::OverLimit => format!("{names} {have} more pins than a peer announces"),
+        DiscoveryStatus::OverLimit => {
+            format!("{names} {have} more pins than earlier versions announce")
+        }
         DiscoveryStatus::Disabled => {
             format!("the configuration of {names} disables announcements")
         }
@@ -70,7 +72,7 @@ fn next_step(status: DiscoveryStatus, cid: Cid) -> String {
         DiscoveryStatus::NoPublicAddress => {
             "open the port of the IPFS node in the firewall, or set Addresses.Announce"
         }
-        DiscoveryStatus::OverLimit => "add a peer, or use Kubo, which announces more pins",
+        DiscoveryStatus::OverLimit => "upgrade these peers",
         DiscoveryStatus::Disabled => {
             "to announce pins, set Routing.Type to autoclient in ipfs_connector.embedded"
         }
@@ -134,7 +136,7 @@ mod tests {
             ),
             (
                 DiscoveryStatus::OverLimit,
-                "peer1 and peer2 have more pins than a peer announces (",
+                "peer1 and peer2 have more pins than earlier versions announce (",
             ),
             (
                 DiscoveryStatus::Disabled,

@@ -45,6 +45,7 @@ fn keys_with_names_of_kubo_are_read() {
         bootstrap: Vec::new(),
         delegated_routers: vec!["https://cid.contact/routing/v1/providers".to_owned()],
         provide: true,
+        provide_workers: 16,
         provide_interval: Duration::from_secs(3600),
         announce: vec!["/dns4/ipfs.example.org/tcp/4001".to_owned()],
         address_filters: vec!["/ip4/10.0.0.0/ipcidr/8".to_owned()],

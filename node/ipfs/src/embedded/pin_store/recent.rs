@@ -80,6 +80,12 @@ impl RecentChanges {
         self.layers().map(changes).collect()
     }
 
+    /// Returns the encoded CIDs that a change has pinned.
+    pub(super) fn pinned_cids(&self) -> Vec<Vec<u8>> {
+        let pinned = self.layers().flatten().filter(|(_, pin)| pin.is_some());
+        pinned.map(|(cid, _)| cid.clone()).collect()
+    }
+
     /// Adds a change of a pin, which may have existed before.
     pub(super) fn insert(&mut self, cid: Vec<u8>, pin: Option<PinRecord>, existed: bool) {
         self.active_pins += i64::from(pin.is_some()) - i64::from(existed);

@@ -1,74 +1,72 @@
 //! Announces the roots of the pins in the DHT, so that other IPFS nodes find them.
 //!
-//! Each announcement is a lookup of the DHT servers that are closest to the CID. [`schedule`]
-//! selects the next pin. A file contains the last announcements, so a restart repeats only those
-//! that are due.
+//! [`schedule`] selects the keys: new pins at once, and all pins of one slice of the key space in
+//! turn. In a cluster, [`Members`](super::Members) then removes the pins that other members announce. [`region`]
+//! finds the servers of the remaining keys and sends the records.
 //!
 //! Only a node with a public address announces, because DHT servers reject other records. The
 //! announcement of an unpinned CID expires.
 
+mod region;
 mod schedule;
 
-use std::{
-    fmt, io,
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
-    api::explain::DiscoveryStatus, codec::Format, id::Cid, rpc::PinAnnouncement,
+    api::explain::DiscoveryStatus,
+    id::{Cid, PeerId},
+    rpc::PinAnnouncement,
 };
-use ipfs_cluster_runtime::env::{Disk, Env, SerialExecutor, wall_clock};
+use ipfs_cluster_runtime::env::{Env, wall_clock};
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
-    time::{Instant, MissedTickBehavior, interval},
+    sync::watch,
+    time::{Instant, sleep},
 };
 
-use self::schedule::{Announcements, PINS_MAX, Progress, Schedule};
+use self::{
+    region::{Key, position},
+    schedule::{Announcements, Batch, Others, Outcome, Progress, SLICES, Schedule, Share, Sweep},
+};
 use super::{
     PINS_PER_PAGE, PublicNetwork,
+    members::Membership,
     pin_store::{PinRecord, PinStore},
-    swarm::{IpfsSwarm, ProvideError},
+    saved::SavedFile,
+    store::StoreError,
+    swarm::{Closest, DhtServer, ProvideError},
 };
-use crate::AnnouncementTotals;
+use crate::{AnnouncementTotals, Reach};
 
-/// Format of the file with the last announcements.
-const FILE_FORMAT: Format = Format(1);
-/// Maximum size of the file in bytes.
-const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Number of concurrent lookups.
-const CONCURRENT_LOOKUPS: usize = 4;
-/// Interval at which the node checks for due announcements and for a public address.
+/// Number of keys up to which one pass over the pins serves several slices. Each takes 72 bytes.
+const SCANNED_KEYS_MAX: usize = 256 * 1024;
+/// Number of slices whose new pins are announced concurrently.
+const CONCURRENT_BATCHES: usize = 4;
+/// Pause after a batch of new pins. In a fast DHT, each pin of an import would otherwise cost a lookup.
+const BATCH_PAUSE: Duration = Duration::from_millis(250);
+/// Interval at which the node checks for due slices, its public addresses and the other members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between two changes of the file.
-const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay of a slice that causes a warning.
+const DELAY_MAX: Duration = Duration::from_secs(4 * 3600);
 
 /// Part of the swarm that announces.
 #[async_trait]
 pub(super) trait Dht: Send + Sync {
-    /// Announces that this node has a block.
-    async fn provide(&self, cid: &Cid) -> Result<(), ProvideError>;
+    /// Returns the ID of this node.
+    fn peer(&self) -> &PeerId;
 
     /// Returns the addresses at which other nodes reach this node.
     fn public_addresses(&self) -> Vec<String>;
-}
 
-#[async_trait]
-impl Dht for IpfsSwarm {
-    async fn provide(&self, cid: &Cid) -> Result<(), ProvideError> {
-        Self::provide(self, cid).await
-    }
+    /// Looks up the servers that are closest to a key.
+    async fn closest(&self, key: &[u8]) -> Result<Closest, ProvideError>;
 
-    fn public_addresses(&self) -> Vec<String> {
-        Self::public_addresses(self)
-    }
+    /// Announces multihashes to a server, in their order. Returns how many the server confirmed.
+    async fn send(&self, server: &DhtServer, keys: &[&[u8]]) -> usize;
 }
 
 /// Announces the pins of the node. Cheap to clone.
@@ -79,22 +77,13 @@ pub(super) struct Announcer(Option<Arc<Shared>>);
 struct Shared {
     dht: Arc<dyn Dht>,
     pins: PinStore,
+    membership: Membership,
+    /// Number of servers that receive the records of a slice concurrently.
+    workers: usize,
     schedule: Mutex<Schedule>,
-    /// Whether pins may exist that have no place in the schedule.
-    is_incomplete: AtomicBool,
-    has_warned: AtomicBool,
-    /// Notified after a change of the pins.
-    changed: Notify,
-    file: AnnouncementFile,
-}
-
-/// File with the last announcements.
-struct AnnouncementFile {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-    executor: SerialExecutor,
-    /// Content of the last successful write.
-    saved: Mutex<Announcements>,
+    /// Notified after a change of the schedule, and periodically.
+    changed: watch::Sender<()>,
+    file: SavedFile<Announcements>,
 }
 
 impl fmt::Debug for Announcer {
@@ -110,121 +99,82 @@ impl Announcer {
         network: &PublicNetwork,
         dht: Arc<dyn Dht>,
         pins: PinStore,
+        membership: Membership,
         env: &Env,
     ) -> Self {
         if !network.announces() {
             return Self(None);
         }
-        let file = AnnouncementFile {
-            disk: env.disk.clone(),
-            path,
-            executor: env.executors.serial_executor("ipfs-announced"),
-            saved: Mutex::default(),
-        };
-        let previous = file.load().await;
-        let schedule = Schedule::new(network.provide_interval, previous, wall_clock());
+        let (file, previous) = SavedFile::open(path, "ipfs-announced", env).await;
+        let offset = position(dht.peer().as_bytes());
         Self(Some(Arc::new(Shared {
             dht,
             pins,
-            schedule: Mutex::new(schedule),
-            is_incomplete: AtomicBool::new(true),
-            has_warned: AtomicBool::new(false),
-            changed: Notify::new(),
+            membership,
+            workers: network.provide_workers,
+            schedule: Mutex::new(Schedule::new(network.provide_interval, offset, previous)),
+            changed: watch::Sender::default(),
             file,
         })))
     }
 
-    /// Announces a new pin soon.
-    pub(super) fn pinned(&self, cid: Cid, pin: &PinRecord) {
-        if let Some(shared) = &self.0
-            && is_announced(pin)
-        {
-            shared.add([cid]);
-            shared.changed.notify_one();
-        }
-    }
-
-    /// Ends the announcements of a pin.
-    pub(super) fn unpinned(&self, cid: &Cid) {
+    /// Announces a new or changed pin soon.
+    pub(super) fn pinned(&self, cid: &Cid) {
         if let Some(shared) = &self.0 {
-            shared.schedule.lock().remove(cid);
-            shared.changed.notify_one();
+            let key = Key::new(cid);
+            shared.schedule.lock().add(key);
+            shared.changed.send_replace(());
         }
     }
 
-    /// Returns whether other nodes can find a pin.
-    pub(super) fn announcement(&self, cid: &Cid) -> PinAnnouncement {
+    /// Returns whether other nodes can find a pin at this node.
+    pub(super) async fn announcement(&self, cid: &Cid) -> PinAnnouncement {
         let Some(shared) = &self.0 else {
             return DiscoveryStatus::Disabled.into();
         };
         if shared.dht.public_addresses().is_empty() {
             return DiscoveryStatus::NoPublicAddress.into();
         }
-        let schedule = shared.schedule.lock();
-        match schedule.progress(cid, wall_clock()) {
-            Some(Progress::Announced(age)) => PinAnnouncement {
+        let key = Key::new(cid);
+        let progress = shared.schedule.lock().progress(&key, wall_clock());
+        let (age, others) = match progress {
+            Progress::Announced(age) => (age, Others::default()),
+            Progress::Swept(age, others) => (age, others),
+            Progress::Pending(error) => {
+                return PinAnnouncement {
+                    error: error.map_or_else(String::new, |error| error.to_string()),
+                    ..DiscoveryStatus::Pending.into()
+                };
+            }
+        };
+        match shared.select(vec![key], &others).await {
+            Ok((keys, _)) if !keys.is_empty() => PinAnnouncement {
                 age_ms: u64::try_from(age.as_millis()).ok(),
                 ..DiscoveryStatus::Announced.into()
             },
-            Some(Progress::Pending(error)) => PinAnnouncement {
-                error: error.map_or_else(String::new, |error| error.to_string()),
-                ..DiscoveryStatus::Pending.into()
-            },
-            None if schedule.is_full() => DiscoveryStatus::OverLimit.into(),
-            None => DiscoveryStatus::Pending.into(),
+            _ => DiscoveryStatus::Pending.into(),
         }
     }
 
-    /// Returns the numbers for the metrics, or `None` if announcements are disabled.
+    /// Returns the progress, or `None` if announcements are disabled.
     pub(super) fn totals(&self) -> Option<AnnouncementTotals> {
-        let shared = self.0.as_ref()?;
-        let public_addresses = shared.dht.public_addresses().len();
-        let schedule = shared.schedule.lock();
-        let announced = schedule.announced(wall_clock());
-        let [succeeded, failed] = schedule.outcomes();
-        Some(AnnouncementTotals {
-            public_addresses,
-            announced,
-            pending: schedule.len() - announced,
-            over_limit: match schedule.is_full() {
-                true => shared.pins.len().saturating_sub(schedule.len()),
-                false => 0,
-            },
-            succeeded,
-            failed,
-        })
+        self.0.as_deref().map(Shared::totals)
     }
 
     /// Announces pins until the future is dropped.
     pub(super) async fn run(self) {
-        let Some(shared) = self.0 else { return };
-        shared.remove_unpinned().await;
-        let mut running = FuturesUnordered::new();
-        let mut timer = interval(CHECK_INTERVAL);
-        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut saved_at = Instant::now();
-        loop {
-            shared.complete_schedule().await;
-            while running.len() < CONCURRENT_LOOKUPS
-                && let Some(cid) = shared.begin_next().await
-            {
-                running.push(shared.announce(cid));
-            }
-            tokio::select! {
+        if let Some(shared) = self.0 {
+            tokio::join!(
                 biased;
-                Some(()) = running.next() => {}
-                () = shared.changed.notified() => {}
-                _ = timer.tick() => {
-                    if saved_at.elapsed() >= SAVE_INTERVAL {
-                        shared.save().await;
-                        saved_at = Instant::now();
-                    }
-                }
-            }
+                shared.observe(),
+                shared.run_sweeps(),
+                shared.run_batches(),
+                shared.run_saves()
+            );
         }
     }
 
-    /// Writes the last announcements.
+    /// Writes the progress.
     pub(super) async fn flush(&self) {
         if let Some(shared) = &self.0 {
             shared.save().await;
@@ -232,140 +182,190 @@ impl Announcer {
     }
 }
 
-/// Returns whether the node announces a pin. Only this cluster knows the CIDs of shards.
-fn is_announced(pin: &PinRecord) -> bool {
-    !pin.links_only
-}
-
 impl Shared {
-    /// Adds pins to the schedule. Returns false if the schedule is full.
-    fn add(&self, cids: impl IntoIterator<Item = Cid>) -> bool {
-        let now = wall_clock();
-        let mut schedule = self.schedule.lock();
-        let has_place = cids.into_iter().all(|cid| schedule.add(cid, now));
-        drop(schedule);
-        if !has_place {
-            self.is_incomplete.store(true, Ordering::Relaxed);
-            if !self.has_warned.swap(true, Ordering::Relaxed) {
+    /// Returns whether other nodes may learn of a pin. Every announcement passes this check.
+    fn is_public(&self, _cid: &Cid, pin: &PinRecord) -> bool {
+        // Only this cluster knows the CIDs of shards.
+        !pin.links_only
+    }
+
+    fn totals(&self) -> AnnouncementTotals {
+        let (pins, addresses) = (self.pins.len(), self.dht.public_addresses());
+        self.schedule.lock().totals(pins, &addresses, wall_clock())
+    }
+
+    /// Passes the public addresses and the other members to the schedule.
+    async fn observe(&self) {
+        let mut was_late = false;
+        loop {
+            let addresses = self.dht.public_addresses();
+            let others = match (&self.membership, Reach::of(&addresses)) {
+                (Membership::Alone, _) => Some(BTreeSet::new()),
+                (Membership::Cluster(members), Some(reach)) => match members.get() {
+                    Some(members) => members.announcers(reach).await,
+                    None => None,
+                },
+                (Membership::Cluster(_), None) => None,
+            };
+            self.schedule
+                .lock()
+                .observe(addresses, others, wall_clock());
+            self.changed.send_replace(());
+            let totals = self.totals();
+            let is_late = totals.delay > DELAY_MAX;
+            if is_late && !was_late {
                 tracing::warn!(
-                    pins = self.pins.len(),
-                    limit = PINS_MAX,
-                    hint = "add a peer, or use Kubo, which announces more pins",
-                    "failed to announce all pins"
+                    delay = ?totals.delay,
+                    error = totals.error,
+                    workers = self.workers,
+                    hint = "see `ipfs-cluster-ctl announcements`; without an error, double \
+                            Provide.DHT.MaxWorkers or add a peer",
+                    "announcements are behind schedule"
                 );
             }
-        }
-        has_place
-    }
-
-    /// Fills the free places of the schedule: at the start, and after a full schedule has lost
-    /// pins.
-    async fn complete_schedule(&self) {
-        if self.schedule.lock().is_full() || !self.is_incomplete.swap(false, Ordering::Relaxed) {
-            return;
-        }
-        let mut position = Some(None);
-        while let Some(after) = position {
-            let page = match self.pins.page(after, PINS_PER_PAGE).await {
-                Ok(page) => page,
-                Err(error) => {
-                    self.is_incomplete.store(true, Ordering::Relaxed);
-                    tracing::warn!(%error, "failed to read pins for announcements");
-                    return;
-                }
-            };
-            position = page.next.map(Some);
-            let announced = page.pins.iter().filter(|(_, pin)| is_announced(pin));
-            if !self.add(announced.map(|(cid, _)| *cid)) {
-                return;
-            }
+            was_late = is_late;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Removes pins from the schedule that disappeared while the node was stopped.
-    async fn remove_unpinned(&self) {
-        let cids = self.schedule.lock().cids();
-        // After an error, `begin_next` checks the pins again.
-        let pins = self.pins.get_all(cids.clone()).await.unwrap_or_default();
-        let mut schedule = self.schedule.lock();
-        for (cid, pin) in cids.iter().zip(pins) {
-            if !pin.is_some_and(|pin| is_announced(&pin)) {
-                schedule.remove(cid);
-            }
-        }
-    }
-
-    /// Returns the next pin to announce, if other nodes can reach this node.
-    async fn begin_next(&self) -> Option<Cid> {
-        let (addresses, now) = (self.dht.public_addresses(), wall_clock());
-        if addresses.is_empty() {
-            return None;
-        }
-        self.schedule.lock().set_addresses(addresses, now);
+    async fn run_batches(&self) {
+        let mut changed = self.changed.subscribe();
+        let mut running = FuturesUnordered::new();
         loop {
-            let cid = self.schedule.lock().begin_next(now)?;
-            // The CID may have been unpinned while `complete_schedule` read its pin.
-            match self.pins.get(&cid).await {
-                Ok(None) => self.schedule.lock().remove(&cid),
-                Ok(Some(_)) | Err(_) => return Some(cid),
+            while running.len() < CONCURRENT_BATCHES
+                && let Some(batch) = self.begin_batch()
+            {
+                running.push(self.announce_batch(batch));
+            }
+            tokio::select! {
+                biased;
+                Some(()) = running.next() => {}
+                _ = changed.changed() => {}
             }
         }
     }
 
-    async fn announce(&self, cid: Cid) {
-        let result = self.dht.provide(&cid).await;
-        if let Err(error) = &result {
-            tracing::debug!(%cid, %error, "failed to announce pin");
+    fn begin_batch(&self) -> Option<Batch> {
+        self.schedule.lock().begin_batch()
+    }
+
+    async fn announce_batch(&self, batch: Batch) {
+        let selected = self.select(batch.keys.to_vec(), &batch.others).await;
+        let outcome = self.announce(selected).await;
+        let now = wall_clock();
+        self.schedule.lock().complete_batch(&batch, outcome, now);
+        self.changed.send_replace(());
+        sleep(BATCH_PAUSE).await;
+    }
+
+    async fn run_sweeps(&self) {
+        let mut changed = self.changed.subscribe();
+        loop {
+            let max = (SCANNED_KEYS_MAX * SLICES / self.pins.len().max(1)).max(1);
+            let sweeps = self.schedule.lock().begin_sweeps(max, wall_clock());
+            if sweeps.is_empty() {
+                let _ = changed.changed().await;
+                continue;
+            }
+            let mut scanned = self.scan(&sweeps).await;
+            for sweep in sweeps {
+                let keys = scanned.as_mut().map_err(|error| error.clone());
+                let keys = keys.map(|slices| std::mem::take(&mut slices[sweep.slice]));
+                if self.schedule.lock().is_wanted(&sweep) {
+                    self.sweep(&sweep, keys).await;
+                }
+            }
         }
-        self.schedule.lock().complete(&cid, result, wall_clock());
     }
 
-    async fn save(&self) {
-        let announcements = self.schedule.lock().announcements();
-        self.file.save(announcements).await;
-    }
-}
-
-impl AnnouncementFile {
-    /// Reads the file. If the file is damaged, the node announces all pins again.
-    async fn load(&self) -> Announcements {
-        let (disk, path) = (self.disk.clone(), self.path.clone());
-        let read = self.executor.run(move || match disk.exists(&path) {
-            true => disk.read(&path, FILE_BYTES_MAX as u64).map(Some),
-            false => Ok(None),
-        });
-        let decode = |bytes: Vec<u8>| {
-            let decoded = FILE_FORMAT.decode::<Announcements>(&bytes, FILE_BYTES_MAX);
-            decoded.map_err(io::Error::other)
+    /// Returns the keys of the pins by slice, only for the slices of these sweeps.
+    async fn scan(&self, sweeps: &[Sweep]) -> Result<Vec<Vec<Key>>, StoreError> {
+        let wanted = sweeps.iter().fold(0u64, |bits, s| bits | 1 << s.slice);
+        let convert = move |cid| {
+            Some(Key::from_bytes(cid)).filter(|key| wanted >> schedule::slice_of(key) & 1 == 1)
         };
-        let bytes = read.await.map_err(io::Error::from).flatten();
-        let loaded = bytes.and_then(|bytes| bytes.map(decode).transpose());
-        let loaded = loaded.unwrap_or_else(|error| {
-            tracing::warn!(path = %self.path.display(), %error, "failed to read announcements");
-            None
-        });
-        loaded.unwrap_or_default()
+        let mut slices = vec![Vec::new(); SLICES];
+        let collect = |key| slices[schedule::slice_of(&key)].push(key);
+        self.pins.scan(convert, collect).await?;
+        Ok(slices)
     }
 
-    /// Replaces the content of the file, unless it is the same.
-    async fn save(&self, announcements: Announcements) {
-        if *self.saved.lock() == announcements {
-            return;
+    async fn sweep(&self, sweep: &Sweep, keys: Result<Vec<Key>, StoreError>) {
+        let started = Instant::now();
+        let selected = async {
+            let mut keys = keys?;
+            keys.sort_unstable();
+            keys.dedup();
+            let (mut keys, share) = self.select(keys, &sweep.others).await?;
+            if let Some(covered) = &sweep.covered {
+                let (announced, _) = self.select(keys.clone(), covered).await?;
+                keys.retain(|key| announced.binary_search(key).is_err());
+            }
+            Ok((keys, share))
+        };
+        let outcome = self.announce(selected.await).await;
+        let mut schedule = self.schedule.lock();
+        schedule.complete_sweep(sweep, outcome, started.elapsed(), wall_clock());
+        self.changed.send_replace(());
+    }
+
+    /// Returns the keys that are pinned, and that this node announces despite the other members.
+    async fn select(&self, keys: Vec<Key>, others: &Others) -> Result<Selection, StoreError> {
+        let (mut selected, mut share) = (Vec::new(), Share::default());
+        for keys in keys.chunks(PINS_PER_PAGE) {
+            let mut cids: Vec<Cid> = keys.iter().filter_map(Key::cid).collect();
+            let mut pins = self.pins.get_all(cids.clone()).await?.into_iter();
+            cids.retain(|cid| {
+                let pin = pins.next().flatten();
+                share.examined += u64::from(pin.is_some());
+                pin.is_some_and(|pin| self.is_public(cid, &pin))
+            });
+            if let Some(members) = self.membership.members().filter(|_| !others.is_empty()) {
+                cids = members.own_announcements(cids, others.clone()).await;
+            }
+            selected.extend(cids.iter().map(Key::new));
         }
-        let (disk, path) = (self.disk.clone(), self.path.clone());
-        let bytes = FILE_FORMAT.encode(&announcements);
-        let written = self
-            .executor
-            .run(move || disk.write_atomic(&path, &bytes))
-            .await;
-        match written.map_err(io::Error::from).flatten() {
-            Ok(()) => *self.saved.lock() = announcements,
-            Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "failed to save announcements");
+        share.selected = selected.len() as u64;
+        Ok((selected, share))
+    }
+
+    async fn announce(&self, selected: Result<Selection, StoreError>) -> Outcome {
+        let (result, (keys, share)) = match selected {
+            Ok(selected) => {
+                let result = region::announce(&*self.dht, &selected.0, self.workers).await;
+                (result, selected)
+            }
+            Err(error) => (Err(error.into()), Selection::default()),
+        };
+        if let Err(error) = &result {
+            tracing::debug!(pins = keys.len(), %error, "failed to announce pins");
+        }
+        Outcome {
+            share,
+            keys,
+            result,
+        }
+    }
+
+    /// Saves each change soon, so that a crash does not hide a new pin without records.
+    async fn run_saves(&self) {
+        let mut changed = self.changed.subscribe();
+        while changed.changed().await.is_ok() {
+            if self.save().await {
+                sleep(SAVE_INTERVAL).await;
             }
         }
     }
+
+    /// Returns whether the progress has changed.
+    async fn save(&self) -> bool {
+        let announcements = self.schedule.lock().announcements();
+        self.file.save(announcements).await
+    }
 }
+
+/// Sorted keys to announce, and their part of the examined pins.
+type Selection = (Vec<Key>, Share);
 
 #[cfg(test)]
 mod tests;

@@ -59,9 +59,27 @@ pub(super) fn behaviour(local: libp2p::PeerId, is_lan: bool) -> Dht {
     dht
 }
 
-/// Returns whether the node knows a server of the DHT.
-pub(super) fn has_servers(dht: &mut Dht) -> bool {
-    dht.kbuckets().next().is_some()
+/// Returns an address of each server in the routing table, with `/p2p/`. Connected ones come first.
+pub(super) fn servers(dht: &mut Dht) -> Vec<String> {
+    let mut servers = Vec::new();
+    for bucket in dht.kbuckets() {
+        for entry in bucket.iter() {
+            let address = without_last_peer(entry.node.value.first().clone());
+            let address = format!("{address}/p2p/{}", entry.node.key.preimage());
+            servers.push((entry.status != kad::NodeStatus::Connected, address));
+        }
+    }
+    servers.sort_unstable();
+    servers.into_iter().map(|(_, address)| address).collect()
+}
+
+/// Result of [`LookupReply::Servers`].
+#[derive(Default)]
+pub(super) struct FoundServers {
+    /// Closest servers that responded.
+    pub(super) servers: Vec<PeerInfo>,
+    /// Number of servers that the lookup tried.
+    pub(super) queried: usize,
 }
 
 /// Lookup that a caller requests.
@@ -77,7 +95,7 @@ pub(super) enum LookupReply {
     /// Providers of the key, a multihash. Dropping the receiver stops the lookup.
     Providers(mpsc::Sender<Provider>),
     /// Servers that are closest to the key.
-    Servers(oneshot::Sender<Vec<PeerInfo>>),
+    Servers(oneshot::Sender<FoundServers>),
     /// The lookup connects to this peer.
     Connection(libp2p::PeerId),
 }
@@ -112,7 +130,10 @@ impl Lookups {
     /// Reports results. Returns the peer of a [`LookupReply::Connection`] that ended.
     pub(super) fn on_event(&mut self, dht: &mut Dht, event: kad::Event) -> Option<libp2p::PeerId> {
         let kad::Event::OutboundQueryProgressed {
-            id, result, step, ..
+            id,
+            result,
+            step,
+            stats,
         } = event
         else {
             return None;
@@ -130,7 +151,8 @@ impl Lookups {
             ) => {
                 match self.0.swap_remove(at).reply {
                     LookupReply::Servers(reply) => {
-                        let _ = reply.send(peers);
+                        let (servers, queried) = (peers, stats.num_requests() as usize);
+                        let _ = reply.send(FoundServers { servers, queried });
                     }
                     LookupReply::Connection(peer) => return Some(peer),
                     LookupReply::Providers(_) => {}

@@ -21,7 +21,6 @@ use libp2p::{
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
     task::JoinSet,
-    time::Interval,
 };
 
 use super::{
@@ -44,6 +43,10 @@ pub(super) enum Command {
     /// Opens a stream to a server of the DHT.
     OpenDht(PeerId, StreamReply<DhtProtocol>),
     StartLookup(Lookup),
+    /// Adds a server of the DHT to the routing table.
+    AddServer(PeerId, Multiaddr),
+    /// Returns the servers in the routing table.
+    ListServers(oneshot::Sender<Vec<String>>),
     SetMembers(BTreeSet<PeerId>),
     /// Adds or removes a public address.
     SetPublic(Multiaddr, bool),
@@ -72,16 +75,14 @@ pub(in crate::embedded) struct EventLoop {
     pub(super) filter: AddressFilter,
     pub(super) lookups: Lookups,
     pub(super) dht_protocol: &'static [DhtProtocol],
-    /// First peers in the DHT. Empty if the DHT is disabled.
-    pub(super) bootstrap: Vec<(PeerId, Multiaddr)>,
-    pub(super) next_bootstrap: Interval,
 }
 
 impl EventLoop {
-    /// Runs until all handles are dropped.
-    pub(in crate::embedded) async fn run(mut self, bitswap: Bitswap) {
+    /// Runs until all handles are dropped. Without bitswap, the node exchanges no blocks.
+    pub(in crate::embedded) async fn run(mut self, bitswap: Option<Bitswap>) {
+        let bitswap = bitswap.as_ref();
         for event in mem::take(&mut self.startup_events) {
-            self.on_event(event, &bitswap);
+            self.on_event(event, bitswap);
         }
         let mut streams = JoinSet::new();
         loop {
@@ -91,12 +92,11 @@ impl EventLoop {
                     Some(command) => self.on_command(command),
                     None => return,
                 },
-                _ = self.next_bootstrap.tick(), if !self.bootstrap.is_empty() => self.bootstrap(),
-                event = self.swarm.select_next_some() => self.on_event(event, &bitswap),
+                event = self.swarm.select_next_some() => self.on_event(event, bitswap),
                 Some(_) = streams.join_next() => {}
                 Some(inbound) = self.inbound.next(), if streams.len() < IPFS_STREAMS_MAX => {
                     let InboundStream { peer, stream, .. } = inbound;
-                    if let Some(peer) = from_libp2p_id(&peer) {
+                    if let Some((peer, bitswap)) = from_libp2p_id(&peer).zip(bitswap) {
                         streams.spawn(bitswap.clone().serve(peer, Box::new(stream)));
                     }
                 }
@@ -116,6 +116,15 @@ impl EventLoop {
                 streams.open(peer, self.dht_protocol, reply);
             }
             Command::StartLookup(lookup) => self.start_lookup(lookup),
+            Command::AddServer(peer, address) => {
+                if let Some(dht) = self.swarm.behaviour_mut().dht.as_mut() {
+                    dht.add_address(&peer, address);
+                }
+            }
+            Command::ListServers(reply) => {
+                let dht = self.swarm.behaviour_mut().dht.as_mut();
+                let _ = reply.send(dht.map(dht::servers).unwrap_or_default());
+            }
             Command::SetPublic(address, is_public) => {
                 match is_public {
                     true => self.swarm.add_external_address(address),
@@ -190,25 +199,7 @@ impl EventLoop {
         }
     }
 
-    /// Connects to the first peers in the DHT while the node knows no server.
-    fn bootstrap(&mut self) {
-        let dht = self.swarm.behaviour_mut().dht.as_mut();
-        if dht.is_none_or(dht::has_servers) {
-            return;
-        }
-        for (peer, address) in self.bootstrap.clone() {
-            let dial = Dial {
-                peer,
-                addresses: vec![address],
-                is_learned: false,
-                keep_alive: Duration::ZERO,
-                lookup: None,
-            };
-            self.dial(dial, oneshot::channel().0);
-        }
-    }
-
-    fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>, bitswap: &Bitswap) {
+    fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>, bitswap: Option<&Bitswap>) {
         match event {
             SwarmEvent::NewListenAddr { .. } | SwarmEvent::ExpiredListenAddr { .. } => {
                 *self.shared.listening.lock() = self.swarm.listeners().cloned().collect();
@@ -225,7 +216,9 @@ impl EventLoop {
                 if num_established.get() == 1
                     && let Some(peer) = from_libp2p_id(&peer_id)
                 {
-                    bitswap.connected(&peer, endpoint.is_listener());
+                    if let Some(bitswap) = bitswap {
+                        bitswap.connected(&peer, endpoint.is_listener());
+                    }
                     let connected = ConnectedPeer::new(peer.clone(), &endpoint);
                     self.shared.connected.lock().insert(peer, connected);
                 }
@@ -239,7 +232,9 @@ impl EventLoop {
             } => {
                 if let Some(peer) = from_libp2p_id(&peer_id) {
                     self.shared.connected.lock().remove(&peer);
-                    bitswap.disconnected(&peer);
+                    if let Some(bitswap) = bitswap {
+                        bitswap.disconnected(&peer);
+                    }
                 }
             }
             SwarmEvent::OutgoingConnectionError {

@@ -9,10 +9,12 @@
 //! **Architecture invariant:** libp2p's types stay in this directory.
 
 mod dht;
+mod entry;
 mod event_loop;
 mod filter;
 mod paced;
 mod peers;
+mod providing;
 mod reachability;
 mod records;
 #[cfg(test)]
@@ -25,7 +27,7 @@ use async_trait::async_trait;
 use futures::{
     StreamExt,
     channel::mpsc as futures_mpsc,
-    stream::{self, BoxStream, FuturesUnordered},
+    stream::{self, BoxStream},
 };
 use ipfs_cluster_protocol::id::{Cid, PeerId};
 use ipfs_cluster_runtime::{
@@ -51,14 +53,15 @@ use libp2p::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{interval, timeout},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    time::timeout,
 };
 
 use self::{
-    dht::{Dht, LOOKUPS_MAX, Lookup, LookupReply, Lookups, PROVIDERS_MAX},
+    dht::{Dht, FoundServers, LOOKUPS_MAX, Lookup, LookupReply, Lookups, PROVIDERS_MAX},
     event_loop::{Command, Dial, EventLoop},
     paced::PacedMuxer,
+    providing::ANNOUNCING_LOOKUPS_MAX,
     records::DhtProtocol,
 };
 use super::{
@@ -68,8 +71,15 @@ use super::{
     routing::Provider,
 };
 
-pub(super) use self::filter::AddressFilter;
-pub use self::peers::{ConnectedPeer, PeerIdentity};
+pub(super) use self::{
+    entry::KnownServers,
+    filter::AddressFilter,
+    providing::{Closest, DhtServer, ProvideError, SERVERS_PER_KEY},
+};
+pub use self::{
+    entry::{EntryPoint, check_bootstrap, check_routers},
+    peers::{ConnectedPeer, PeerIdentity},
+};
 
 /// Timeout of a command to the event loop.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -87,8 +97,6 @@ const ACCEPTED_STREAMS_MAX: usize = 512;
 const NAMED_KEEP_ALIVE: Duration = Duration::from_secs(3600);
 /// Time for which a connection to a provider stays open without streams.
 const PROVIDER_KEEP_ALIVE: Duration = Duration::from_secs(120);
-/// Interval at which the node connects to the first peers in the DHT, while it knows no server.
-const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(60);
 /// Each incoming connection can take about 1 MiB of queued requests. A lookup in the DHT connects to
 /// dozens of other nodes.
 const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
@@ -138,6 +146,12 @@ pub(super) struct IpfsSwarm {
     shared: SharedState,
     /// Limits the lookups in the DHT. `None` if the DHT is disabled.
     lookups: Option<Arc<Semaphore>>,
+    /// Limits the lookups for announcements.
+    announcing: Arc<Semaphore>,
+    /// Whether a server responded to the last lookup of servers.
+    is_joined: watch::Sender<bool>,
+    /// First peers in the DHT. Empty if the DHT is disabled.
+    bootstrap: Arc<[(libp2p::PeerId, Multiaddr)]>,
     filter: AddressFilter,
 }
 
@@ -148,23 +162,6 @@ struct SharedState {
     connected: Arc<Mutex<BTreeMap<PeerId, ConnectedPeer>>>,
     /// Addresses at which other nodes reach this node.
     public: Arc<Mutex<Vec<Multiaddr>>>,
-}
-
-/// Error of [`IpfsSwarm::provide`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ProvideError {
-    /// The configuration disables the DHT.
-    #[error("the DHT is disabled")]
-    Disabled,
-    /// DHT servers reject records without a public address.
-    #[error("no public address is known")]
-    NotReachable,
-    /// No DHT server is known yet.
-    #[error("not connected to the DHT")]
-    NotConnected,
-    /// The lookup took too long, or no server accepted the record.
-    #[error("lookup in the DHT failed")]
-    LookupFailed,
 }
 
 impl fmt::Debug for IpfsSwarm {
@@ -273,56 +270,28 @@ impl IpfsSwarm {
     }
 
     /// Returns the DHT servers that are closest to a key.
-    async fn closest_servers(&self, key: Vec<u8>) -> Vec<PeerInfo> {
+    async fn closest_servers(&self, key: Vec<u8>) -> FoundServers {
         let (reply, servers) = oneshot::channel();
         self.start_lookup(key, LookupReply::Servers(reply)).await;
-        servers.await.unwrap_or_default()
-    }
-
-    /// Announces in the DHT that this node has a block. One lookup finds the closest servers, which
-    /// receive the record.
-    pub(super) async fn provide(&self, cid: &Cid) -> Result<(), ProvideError> {
-        if self.lookups.is_none() {
-            return Err(ProvideError::Disabled);
-        }
-        if self.shared.public.lock().is_empty() {
-            return Err(ProvideError::NotReachable);
-        }
-        let key = cid.0.hash().to_bytes();
-        let servers = self.closest_servers(key.clone()).await;
-        if servers.is_empty() {
-            return Err(ProvideError::NotConnected);
-        }
-        let record = records::encode(&key, &self.peer, &self.shared.public.lock());
-        let sends = servers.into_iter();
-        let mut sends: FuturesUnordered<_> = sends
-            .map(|server| self.send_record(server, &record))
-            .collect();
-        let mut is_sent = false;
-        while let Some(result) = sends.next().await {
-            match result {
-                Ok(()) => is_sent = true,
-                Err(error) => tracing::debug!(%cid, error, "failed to send provider record"),
-            }
-        }
-        is_sent.then_some(()).ok_or(ProvideError::LookupFailed)
-    }
-
-    async fn send_record(&self, server: PeerInfo, record: &[u8]) -> Result<(), String> {
-        let sent = records::send(self.open_dht(server).await?, record).await;
-        sent.map_err(|e| e.to_string())
+        let found = servers.await.unwrap_or_default();
+        self.is_joined.send_replace(!found.servers.is_empty());
+        found
     }
 
     /// Connects to a server of the DHT and opens a stream for requests.
     async fn open_dht(&self, server: PeerInfo) -> Result<Stream, String> {
-        let peer = server.peer_id;
         let dial = Dial {
-            peer,
+            peer: server.peer_id,
             addresses: server.addrs,
             is_learned: true,
             keep_alive: Duration::ZERO,
             lookup: None,
         };
+        self.dial_dht(dial).await
+    }
+
+    async fn dial_dht(&self, dial: Dial) -> Result<Stream, String> {
+        let peer = dial.peer;
         self.dial(dial).await?;
         let opened = self.call(|reply| Command::OpenDht(peer, reply)).await;
         let opened = opened.unwrap_or(Err(StreamError::TimedOut));
@@ -381,7 +350,7 @@ struct Behaviour {
     ping: ping::Behaviour,
     streams: streams::Behaviour<BitswapProtocol>,
     dht: Toggle<Dht>,
-    /// Outgoing streams with provider records.
+    /// Outgoing streams for the own messages to DHT servers.
     records: streams::Behaviour<DhtProtocol>,
     /// Disabled if the node announces nothing, or if the configuration contains its addresses.
     reachability: Toggle<reachability::Behaviour>,
@@ -405,7 +374,7 @@ pub(super) async fn start(
     let uses_dht = public.routing.uses_dht();
     let bootstrap = public.bootstrap.iter().filter(|_| uses_dht);
     let bootstrap = bootstrap.map(|text| parse_peer_address(text).map_err(NetError::InvalidConfig));
-    let bootstrap = bootstrap.collect::<Result<Vec<_>, _>>()?;
+    let bootstrap = bootstrap.collect::<Result<_, _>>()?;
     let (commands, received) = mpsc::channel(QUEUED_COMMANDS_MAX);
     let shared = SharedState::default();
     *shared.listening.lock() = swarm.listeners().cloned().collect();
@@ -419,8 +388,6 @@ pub(super) async fn start(
         filter,
         lookups: Lookups::default(),
         dht_protocol: records::protocol(public.lan_dht),
-        bootstrap,
-        next_bootstrap: interval(BOOTSTRAP_INTERVAL),
     };
     event_loop.update_public_addresses();
     let handle = IpfsSwarm {
@@ -428,6 +395,9 @@ pub(super) async fn start(
         commands,
         shared,
         lookups: uses_dht.then(|| Arc::new(Semaphore::new(LOOKUPS_MAX))),
+        announcing: Arc::new(Semaphore::new(ANNOUNCING_LOOKUPS_MAX)),
+        is_joined: watch::Sender::new(false),
+        bootstrap,
         filter: event_loop.filter.clone(),
     };
     Ok((handle, event_loop))

@@ -1,9 +1,6 @@
-//! Provider records, which announce in the DHT that a node has a block.
-//!
-//! libp2p drops a record if the connection to its server has closed since the lookup. Therefore the
-//! node sends the records on its own streams.
+//! Messages of the DHT, for the requests that the node sends on its own streams.
 
-use std::{io, time::Duration};
+use std::io;
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use ipfs_cluster_protocol::{
@@ -14,14 +11,13 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::net::streams::StreamProtocol;
 use libp2p::{Multiaddr, Stream};
-use tokio::time::timeout;
 
 use super::dht::RESPONSE_BYTES_MAX;
 
-/// Time limit for the transfer of a record.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Type of a message with a provider record.
-const ADD_PROVIDER: u64 = 2;
+/// Type of a message with a provider record. Servers do not respond.
+pub(super) const ADD_PROVIDER: u64 = 2;
+/// Type of a message that requests the closest servers.
+pub(super) const FIND_NODE: u64 = 4;
 
 /// Protocol of a DHT.
 #[derive(Debug, Clone, Copy)]
@@ -41,17 +37,15 @@ pub(super) fn protocol(is_lan: bool) -> &'static [DhtProtocol; 1] {
     }
 }
 
-/// Encodes a record and its length. The key is the multihash of the block.
-pub(super) fn encode(key: &[u8], provider: &PeerId, addresses: &[Multiaddr]) -> Vec<u8> {
-    let mut peer = Vec::new();
+/// Encodes the provider of a record. Returns `None` without addresses, which servers require.
+pub(super) fn provider_field(provider: &PeerId, addresses: &[Multiaddr]) -> Option<Vec<u8>> {
+    let (mut peer, mut field) = (Vec::new(), Vec::new());
     put_bytes_field(&mut peer, 1, provider.as_bytes());
     for address in addresses {
         put_bytes_field(&mut peer, 2, address.as_ref());
     }
-    let (mut fields, mut out) = (Vec::new(), Vec::new());
-    put_bytes_field(&mut fields, 9, &peer);
-    put_message(&mut out, ADD_PROVIDER, key, &fields);
-    out
+    put_bytes_field(&mut field, 9, &peer);
+    (!addresses.is_empty()).then_some(field)
 }
 
 /// Appends a message and its length. `fields` contains the encoded fields after the key.
@@ -88,17 +82,6 @@ pub(super) async fn exchange(stream: &mut Stream, messages: &[u8]) -> io::Result
     Ok(response)
 }
 
-/// Sends a record. Servers do not reply.
-pub(super) async fn send(mut stream: Stream, record: &[u8]) -> io::Result<()> {
-    let send = async {
-        stream.write_all(record).await?;
-        stream.close().await
-    };
-    timeout(SEND_TIMEOUT, send)
-        .await
-        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-}
-
 #[cfg(test)]
 mod tests {
     use ipfs_cluster_runtime::net::KeyPair;
@@ -109,7 +92,8 @@ mod tests {
     fn record_has_fields_of_dht_message() {
         let peer = KeyPair::generate().peer_id();
         let address: Multiaddr = "/ip4/1.2.3.4/tcp/4001".parse().unwrap();
-        let record = encode(b"key", &peer, &[address]);
+        let (provider, mut record) = (provider_field(&peer, &[address]).unwrap(), Vec::new());
+        put_message(&mut record, ADD_PROVIDER, b"key", &provider);
         let provider_len = 2 + peer.as_bytes().len() + 2 + 8;
         let mut expected = vec![8, 2, 0x12, 3];
         expected.extend(b"key");

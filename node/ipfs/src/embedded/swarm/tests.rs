@@ -19,9 +19,9 @@ use libp2p::{
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::ProvideError;
 use crate::embedded::{
-    Embedded, EmbeddedConfig, PublicNetwork, RoutingType, routing::Provider, start,
+    Embedded, EmbeddedConfig, PublicNetwork, RoutingType, check_bootstrap, provide::Dht as _,
+    routing::Provider, start,
 };
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -148,7 +148,10 @@ fn cid() -> Cid {
 impl Node {
     async fn provide(&self) {
         let swarm = &self.node.swarm;
-        wait_until("provide", LIMIT, async || swarm.provide(&cid()).await).await;
+        let key = cid().0.hash().to_bytes();
+        for server in swarm.closest(&key).await.unwrap().servers {
+            assert_eq!(swarm.send(&server, &[&key]).await, 1);
+        }
     }
 
     async fn find_provider(&self) -> Provider {
@@ -200,8 +203,8 @@ async fn unreachable_node_announces_nothing() {
     let servers = Servers::start(1).await;
     let a = node(&servers, |_, _| {}).await;
     assert_eq!(a.node.swarm.public_addresses(), Vec::<String>::new());
-    let provided = a.node.swarm.provide(&cid()).await;
-    assert_eq!(provided, Err(ProvideError::NotReachable));
+    let closest = a.node.swarm.closest(b"key").await.unwrap();
+    assert_eq!(a.node.swarm.send(&closest.servers[0], &[b"key"]).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -252,4 +255,31 @@ async fn stored_value_is_found_through_dht() {
     assert_eq!(wait_until("get", LIMIT, get).await, [value]);
     assert!(b.node.dht_get(b"/ipns/other".to_vec()).await.is_empty());
     a.node.dht_put(key, vec![0; 17 * 1024]).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_dht_servers_pass_as_entry_points() {
+    let servers = Servers::start(1).await;
+    let client = node(&servers, |_, _| {}).await;
+    let id = client.node.peer_id();
+    let public = PublicNetwork {
+        routing: RoutingType::DhtClient,
+        bootstrap: vec![
+            servers.addresses[0].clone(),
+            format!("{}/p2p/{id}", client.listen),
+            format!(
+                "/ip4/127.0.0.1/tcp/{}/p2p/{}",
+                free_port(),
+                libp2p::PeerId::random()
+            ),
+        ],
+        ..PublicNetwork::default()
+    };
+    let checked = check_bootstrap(&public, &real::env()).await.unwrap();
+    let responds = checked.iter().map(|point| point.error.is_none());
+    assert_eq!(
+        Vec::from_iter(responds),
+        [true, false, false],
+        "{checked:?}"
+    );
 }

@@ -97,7 +97,7 @@ impl IpfsSwarm {
                 }
             }
         };
-        join_all(servers.unwrap_or_default().into_iter().map(ask)).await
+        join_all(servers.unwrap_or_default().servers.into_iter().map(ask)).await
     }
 
     async fn ask(&self, server: PeerInfo, request: &[u8]) -> io::Result<Vec<u8>> {

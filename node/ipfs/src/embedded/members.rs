@@ -1,0 +1,57 @@
+//! Knowledge about the other members that the node uses on the public network.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{Arc, OnceLock},
+};
+
+use async_trait::async_trait;
+use ipfs_cluster_protocol::id::{Cid, PeerId};
+
+use crate::Reach;
+
+/// Other members of the cluster.
+#[async_trait]
+pub trait Members: Send + Sync + fmt::Debug {
+    /// Returns the other members that announce pins with at least this reach. Returns `None` while
+    /// they are unknown.
+    async fn announcers(&self, reach: Reach) -> Option<BTreeSet<PeerId>>;
+
+    /// Returns the pins that this peer announces if `others` announce too, in their order. With
+    /// fewer other members, the result loses no pin.
+    async fn own_announcements(&self, cids: Vec<Cid>, others: Arc<BTreeSet<PeerId>>) -> Vec<Cid>;
+
+    /// Returns DHT servers that other members know, as multiaddrs with `/p2p/`.
+    async fn dht_servers(&self) -> Vec<String>;
+}
+
+/// Relation of the node to a cluster. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) enum Membership {
+    Alone,
+    /// The node starts before the components that know the members.
+    Cluster(Arc<OnceLock<Arc<dyn Members>>>),
+}
+
+impl Membership {
+    pub(super) fn new(is_in_cluster: bool) -> Self {
+        match is_in_cluster {
+            true => Self::Cluster(Arc::default()),
+            false => Self::Alone,
+        }
+    }
+
+    pub(super) fn set(&self, members: Arc<dyn Members>) {
+        if let Self::Cluster(cell) = self {
+            let _ = cell.set(members);
+        }
+    }
+
+    pub(super) fn members(&self) -> Option<&dyn Members> {
+        match self {
+            Self::Alone => None,
+            Self::Cluster(cell) => cell.get().map(|members| &**members),
+        }
+    }
+}

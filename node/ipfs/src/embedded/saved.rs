@@ -1,0 +1,67 @@
+//! Small files whose loss only causes additional work.
+
+use std::{io, path::PathBuf, sync::Arc};
+
+use ipfs_cluster_protocol::codec::Format;
+use ipfs_cluster_runtime::env::{Disk, Env, SerialExecutor};
+use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
+
+const FORMAT: Format = Format(1);
+/// Maximum size of a file in bytes.
+const BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// File with one value.
+pub(super) struct SavedFile<T> {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    executor: SerialExecutor,
+    /// Content of the file. `None` during a write and after a failed one.
+    saved: Mutex<Option<T>>,
+}
+
+impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T> {
+    /// Reads the file. A missing or damaged file has the default value.
+    pub(super) async fn open(path: PathBuf, executor: &str, env: &Env) -> (Self, T) {
+        let executor = env.executors.serial_executor(executor);
+        let (disk, file) = (env.disk.clone(), path.clone());
+        let read = executor.run(move || match disk.exists(&file) {
+            true => disk.read(&file, BYTES_MAX as u64).map(Some),
+            false => Ok(None),
+        });
+        let decode = |bytes: Vec<u8>| FORMAT.decode(&bytes, BYTES_MAX).map_err(io::Error::other);
+        let bytes = read.await.map_err(io::Error::from).flatten();
+        let loaded = bytes.and_then(|bytes| bytes.map(decode).transpose());
+        let loaded = loaded.unwrap_or_else(|error| {
+            tracing::warn!(path = %path.display(), %error, "ignored unreadable file");
+            None
+        });
+        let value: T = loaded.unwrap_or_default();
+        let file = Self {
+            disk: env.disk.clone(),
+            path,
+            executor,
+            saved: Mutex::new(Some(value.clone())),
+        };
+        (file, value)
+    }
+
+    /// Replaces the content of the file. Returns false if the content is the same.
+    pub(super) async fn save(&self, value: T) -> bool {
+        if self.saved.lock().as_ref() == Some(&value) {
+            return false;
+        }
+        let has_failed = self.saved.lock().take().is_none();
+        let (disk, path) = (self.disk.clone(), self.path.clone());
+        let bytes = FORMAT.encode(&value);
+        let written = self.executor.run(move || disk.write_atomic(&path, &bytes));
+        match written.await.map_err(io::Error::from).flatten() {
+            Ok(()) => *self.saved.lock() = Some(value),
+            Err(_) if has_failed => {}
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "failed to write file");
+            }
+        }
+        true
+    }
+}
