@@ -259,6 +259,7 @@ async fn start_with(
         Arc::new(swarm.clone()),
         pins.clone(),
         membership.clone(),
+        denylist.clone(),
         env,
     );
     let announcer = announcer.await;

@@ -38,7 +38,7 @@ use super::{
     store::StoreError,
     swarm::{Closest, DhtServer, ProvideError},
 };
-use crate::{AnnouncementTotals, Reach};
+use crate::{AnnouncementTotals, Reach, denylist::Denylist};
 
 /// Number of keys up to which one pass over the pins serves several slices. Each takes 72 bytes.
 const SCANNED_KEYS_MAX: usize = 256 * 1024;
@@ -78,6 +78,7 @@ struct Shared {
     dht: Arc<dyn Dht>,
     pins: PinStore,
     membership: Membership,
+    denylist: Denylist,
     /// Number of servers that receive the records of a slice concurrently.
     workers: usize,
     schedule: Mutex<Schedule>,
@@ -100,6 +101,7 @@ impl Announcer {
         dht: Arc<dyn Dht>,
         pins: PinStore,
         membership: Membership,
+        denylist: Denylist,
         env: &Env,
     ) -> Self {
         if !network.announces() {
@@ -111,6 +113,7 @@ impl Announcer {
             dht,
             pins,
             membership,
+            denylist,
             workers: network.provide_workers,
             schedule: Mutex::new(Schedule::new(network.provide_interval, offset, previous)),
             changed: watch::Sender::default(),
@@ -184,9 +187,9 @@ impl Announcer {
 
 impl Shared {
     /// Returns whether other nodes may learn of a pin. Every announcement passes this check.
-    fn is_public(&self, _cid: &Cid, pin: &PinRecord) -> bool {
+    fn is_public(&self, cid: &Cid, pin: &PinRecord) -> bool {
         // Only this cluster knows the CIDs of shards.
-        !pin.links_only
+        !pin.links_only && self.denylist.check_cid(cid).is_ok()
     }
 
     fn totals(&self) -> AnnouncementTotals {

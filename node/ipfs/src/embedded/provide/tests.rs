@@ -126,6 +126,7 @@ fn network() -> PublicNetwork {
 struct Node {
     pins: PinStore,
     announcer: Announcer,
+    denylist: Denylist,
     tasks: JoinSet<()>,
 }
 
@@ -147,12 +148,16 @@ impl Node {
         let pins = PinStore::open(dir, DirectoryLock(Arc::new(())), &env);
         let pins = pins.await.unwrap();
         let (path, dht) = (dir.join("announced"), dht.clone());
-        let announcer = Announcer::open(path, &network, dht, pins.clone(), membership, &env).await;
+        let denylist = Denylist::default();
+        let (stored, denied) = (pins.clone(), denylist.clone());
+        let announcer =
+            Announcer::open(path, &network, dht, stored, membership, denied, &env).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(announcer.clone().run());
         Self {
             pins,
             announcer,
+            denylist,
             tasks,
         }
     }
@@ -275,6 +280,18 @@ async fn pins_wait_for_public_address() {
     assert_eq!(dht.count(2), 0);
     let totals = node.announcer.totals().unwrap();
     assert_eq!((totals.announced, totals.servers, totals.failed), (1, 1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_pins_are_not_announced() {
+    let (dir, dht) = (dir(), StubDht::new(1));
+    let node = Node::start(dir.path(), &dht).await;
+    let list = crate::denylist::RuleList::parse("", cid(1).to_string().as_bytes());
+    node.denylist.set_lists(vec![Arc::new(list.unwrap())]);
+    node.pin(1, false).await;
+    node.pin(2, false).await;
+    node.until_done().await;
+    assert_eq!([1, 2].map(|n| dht.count(n)), [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
