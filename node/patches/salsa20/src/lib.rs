@@ -102,6 +102,19 @@ fn key_stream(state: &State, first: u64, out: &mut KeyStream) {
     }
 }
 
+/// Combines data with the start of `keys`. A build that optimizes for size would not vectorize a
+/// loop over bytes.
+fn xor(data: &mut [u8], keys: &[u8]) {
+    let (keys, last_keys) = keys[..data.len()].as_chunks::<16>();
+    let (words, last) = data.as_chunks_mut::<16>();
+    for (word, key) in words.iter_mut().zip(keys) {
+        *word = (u128::from_ne_bytes(*word) ^ u128::from_ne_bytes(*key)).to_ne_bytes();
+    }
+    for (byte, key) in last.iter_mut().zip(last_keys) {
+        *byte ^= key;
+    }
+}
+
 /// Salsa20 with 20 rounds.
 pub struct Salsa20 {
     state: State,
@@ -157,9 +170,7 @@ impl StreamCipher for Salsa20 {
             }
             let keys = &self.computed.as_flattened()[self.used..];
             let (now, later) = data.split_at_mut(data.len().min(keys.len()));
-            for (byte, key) in now.iter_mut().zip(keys) {
-                *byte ^= key;
-            }
+            xor(now, keys);
             self.used += now.len();
             data = later;
         }
