@@ -183,7 +183,7 @@ fn chunk_size(line: &[u8]) -> Option<u64> {
 }
 
 /// Maximum number of bytes read from the client at once.
-const READ_BYTES: usize = 16 * 1024;
+pub(super) const READ_BYTES: usize = 64 * 1024;
 
 /// Timeouts of the requests of a connection. `None` disables a timeout.
 #[derive(Debug, Clone, Copy)]

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     Response,
-    connection::{ClientConnection, HEAD_BYTES_MAX},
+    connection::{ClientConnection, HEAD_BYTES_MAX, READ_BYTES},
     full_body, http2,
     tls::TlsServer,
 };
@@ -319,7 +319,8 @@ async fn serve_connection(
         .timer(TokioTimer::new())
         .title_case_headers(true)
         .header_read_timeout(limits.idle_timeout)
-        .max_buf_size(limits.max_header_bytes.max(8192));
+        .max_header_size(limits.max_header_bytes.max(8192))
+        .max_buf_size(limits.max_header_bytes.max(READ_BYTES));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), handler));
     // An error concerns only the client: it disconnected, or received the reason as a response.
     tokio::select! {
