@@ -33,11 +33,10 @@ pub enum LinksError {
 pub fn links(cid: &Cid, block: &[u8]) -> Result<Vec<Cid>, LinksError> {
     match cid.0.codec() {
         RAW | CBOR | JSON => Ok(vec![]),
-        DAG_PB => Ok(DagPbNode::decode(block)?
-            .links
-            .iter()
-            .map(|l| l.cid)
-            .collect()),
+        DAG_PB => {
+            let (links, _) = DagPbNode::decode_parts(block)?;
+            Ok(links.iter().map(|l| l.cid).collect())
+        }
         DAG_CBOR => Ok(ipld::links(block)?),
         DAG_JSON => json_links(block),
         other => Err(LinksError::Codec(other)),

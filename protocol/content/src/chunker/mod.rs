@@ -80,7 +80,9 @@ impl Chunker {
         }
         self.buffered.extend_from_slice(&input[..n]);
         input.advance(n);
-        Some(self.buffered.split().freeze())
+        // The next chunk has a similar size, and a growing buffer would copy its content.
+        let next = BytesMut::with_capacity(self.buffered.len());
+        Some(std::mem::replace(&mut self.buffered, next).freeze())
     }
 
     /// Returns the last chunk, unless it is empty.
