@@ -23,6 +23,8 @@ use crate::{IpfsError, PinProgress, SeenBlocks};
 const DAG_FETCHES_MAX: usize = 128;
 /// Maximum estimated size of these blocks in bytes.
 const DAG_FETCH_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// Maximum number of leaves in one lookup of the store.
+const LOOKUP_LEAVES_MAX: usize = 256;
 
 /// Walk through the DAG of a pin.
 pub(super) struct DagFetch<'a> {
@@ -67,18 +69,53 @@ impl DagFetch<'_> {
             let Some((cid, bytes, children)) = fetched? else {
                 return Ok(false);
             };
-            self.guard.visited(&cid);
-            last_block = Instant::now();
-            done.blocks += 1;
-            done.bytes = done.bytes.saturating_add(bytes);
-            progress(done);
+            self.visit(&cid, bytes, &mut done);
             if !is_injected(Mutation::PinWithoutLinks) {
+                let earlier = frontier.pending.len();
                 frontier.push_links(children)?;
+                let new = frontier.pending.split_off(earlier);
+                for cids in new.chunks(LOOKUP_LEAVES_MAX) {
+                    let others = self.visit_stored_leaves(cids, &mut done).await?;
+                    frontier.pending.extend(others);
+                }
             }
+            last_block = Instant::now();
+            progress(done);
         }
         // An earlier process may have written blocks of the DAG without syncing them.
         self.store.wait_until_counted().await?;
         Ok(true)
+    }
+
+    fn visit(&self, cid: &Cid, bytes: u64, done: &mut PinProgress) {
+        self.guard.visited(cid);
+        done.blocks += 1;
+        done.bytes = done.bytes.saturating_add(bytes);
+    }
+
+    /// Visits the stored leaves among blocks with one lookup. Returns the other blocks in their
+    /// order.
+    async fn visit_stored_leaves(
+        &self,
+        cids: &[Cid],
+        done: &mut PinProgress,
+    ) -> Result<Vec<Cid>, StoreError> {
+        let leaves = cids.iter().filter(|cid| self.store.is_leaf(cid));
+        let leaves: Vec<Cid> = leaves.copied().collect();
+        if leaves.is_empty() {
+            return Ok(cids.to_vec());
+        }
+        leaves.iter().for_each(|cid| self.guard.protect(cid));
+        let sizes = self.store.block_sizes(leaves.clone()).await?;
+        let mut leaves = leaves.iter().zip(sizes).peekable();
+        let mut others = Vec::new();
+        for cid in cids {
+            match leaves.next_if(|(leaf, _)| *leaf == cid) {
+                Some((_, Some(bytes))) => self.visit(cid, bytes, done),
+                _ => others.push(*cid),
+            }
+        }
+        Ok(others)
     }
 
     /// Returns a block with its size and its links, or `None` if it is missing. Does not read leaves

@@ -143,6 +143,25 @@ async fn file_pinned_from_peer_survives_restart() {
     assert!(read(&b, format!("/ipfs/{}", root.cid)).await == data);
 }
 
+#[tokio::test]
+async fn pin_counts_stored_and_fetched_leaves_once() {
+    let [here, there] = dirs();
+    let (a, b) = (node(&here).await, node(&there).await);
+    let (root, blocks) = import_file(&random(2_000_000), &raw_leaves());
+    let every_other = blocks.iter().step_by(2).cloned();
+    b.block_put(every_other.collect()).await.unwrap();
+    a.block_put(blocks).await.unwrap();
+    let request = pin_request(root.cid, PinMode::Recursive);
+    assert!(!b.pin_local(request.clone()).await.unwrap());
+    connect(&b, &a).await;
+    let (progress, last) = watch::channel(PinProgress::default());
+    let progress = Box::new(move |done| progress.send_modify(|last| *last = done));
+    b.pin(request, progress).await.unwrap();
+    let done = *last.borrow();
+    assert_eq!((done.blocks, done.bytes), (8 + 1, root.dag_size));
+    assert_eq!(stored_blocks(&b).await, 8 + 1);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_pin_is_absent_and_succeeds_after_restart() {
     let [here, there] = dirs();
