@@ -6,7 +6,7 @@ pub mod receive;
 mod sharded;
 pub(super) mod silent_peers;
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, mem::take, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,7 +26,8 @@ use super::{Cluster, ClusterError, pins::Commit, rules::UploadSize};
 
 /// Timeout for storing one batch on a peer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of unconfirmed batches per peer.
+/// Maximum number of unconfirmed batches per peer. Batches that arrive during a write are stored
+/// together, so they share their syncs.
 const UNACKNOWLEDGED_BATCHES: usize = 4;
 /// Maximum size in bytes of the blocks in a frame, unless a single block is larger.
 const BLOCK_BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -278,7 +279,7 @@ impl ReplicatedUpload {
         root: Cid,
     ) -> Result<Option<Vec<PeerId>>, ClusterError> {
         let mut stored = 0;
-        for destination in std::mem::take(&mut self.destinations) {
+        for destination in take(&mut self.destinations) {
             stored += usize::from(self.finish_destination(destination).await);
         }
         if stored == 0 {
@@ -290,7 +291,7 @@ impl ReplicatedUpload {
         }
         if !self.failed.is_empty() && !self.allocations.is_empty() {
             let spec = self.cluster.pin_spec(root, &self.params.options)?;
-            let selected = std::mem::take(&mut self.allocations);
+            let selected = take(&mut self.allocations);
             let replaced = self.cluster.replace_silent_peers(&spec, selected, 0);
             self.allocations = replaced.await;
         }
@@ -332,8 +333,10 @@ async fn store_local(
     mut queue: mpsc::Receiver<Vec<Block>>,
 ) -> Result<(), String> {
     let upload = cluster.ipfs().begin_upload();
-    while let Some(batch) = queue.recv().await {
-        let stored = cluster.uploads().store_blocks(&*upload, batch).await;
+    let mut batches = Vec::new();
+    while queue.recv_many(&mut batches, UNACKNOWLEDGED_BATCHES).await > 0 {
+        let blocks = take(&mut batches).concat();
+        let stored = cluster.uploads().store_blocks(&*upload, blocks).await;
         stored.map_err(|e| e.to_string())?;
     }
     upload.complete();
@@ -393,7 +396,7 @@ fn encode_frames(blocks: &[Block]) -> Vec<Bytes> {
         // Small blocks are shorter than their CIDs.
         let block_bytes = BlockBatch::bytes_of(block);
         if bytes + block_bytes > BLOCK_BATCH_BYTES_MAX && !batch.is_empty() {
-            push(std::mem::take(&mut batch));
+            push(take(&mut batch));
             bytes = 0;
         }
         bytes += block_bytes;

@@ -1,6 +1,8 @@
 //! Stores the blocks of uploads on this peer, and confirms them after they are durable.
 
 use std::{
+    mem::take,
+    pin::pin,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -13,12 +15,16 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::net::PeerStream;
 use tokio::time::timeout;
 
+use super::UNACKNOWLEDGED_BATCHES;
 use crate::cluster::Cluster;
 
 /// Maximum number of concurrent uploads from other peers.
 pub const CONCURRENT_UPLOADS_MAX: usize = 4096;
 /// Maximum time for which this peer still reads from a sender after an error.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of waiting blocks at which no further batch joins them. Kubo takes time for each block,
+/// and the sender has a timeout for each confirmation.
+const WAITING_BLOCKS_MAX: usize = 512;
 
 /// Uploaded blocks since the start of this peer.
 #[derive(Debug, Default)]
@@ -65,40 +71,146 @@ async fn drain(stream: &mut PeerStream) {
     let _ = timeout(DRAIN_TIMEOUT, rest).await;
 }
 
-async fn store_batch(
-    cluster: &Cluster,
-    upload: &dyn Upload,
-    batch: BlockBatch,
-) -> Result<(), IpfsError> {
-    for block in &batch.blocks {
-        verify(&block.cid, &block.data)?;
+/// Receives and verifies the blocks of a batch. An empty batch ends the upload. Cancel-safe.
+async fn receive_batch(stream: &mut PeerStream) -> Result<Vec<Block>, String> {
+    let batch = stream.recv_msg::<BlockBatch>().await;
+    let batch = batch.map_err(|e| e.to_string())?;
+    let blocks = batch.ok_or("sender closed the stream")?.blocks;
+    for block in &blocks {
+        verify(&block.cid, &block.data).map_err(|e| e.to_string())?;
     }
-    cluster.uploads().store_blocks(upload, batch.blocks).await
+    Ok(blocks)
+}
+
+/// Stores and confirms all batches. Receives the next ones while the disk is busy.
+async fn store_upload(
+    counters: &UploadCounters,
+    upload: &dyn Upload,
+    stream: &mut PeerStream,
+) -> Result<(), String> {
+    let mut batches = Vec::new();
+    loop {
+        if batches.is_empty() {
+            batches.push(receive_batch(stream).await?);
+        }
+        // The sender ends the upload after the last confirmation.
+        if batches.iter().all(Vec::is_empty) {
+            return Ok(());
+        }
+        let storing = batches.len();
+        let mut stored = pin!(counters.store_blocks(upload, take(&mut batches).concat()));
+        loop {
+            let has_capacity = storing + batches.len() < UNACKNOWLEDGED_BATCHES
+                && batches.iter().map(Vec::len).sum::<usize>() < WAITING_BLOCKS_MAX;
+            tokio::select! {
+                biased;
+                stored = &mut stored => break stored.map_err(|e| e.to_string())?,
+                batch = receive_batch(stream), if has_capacity => batches.push(batch?),
+            }
+        }
+        for _ in 0..storing {
+            let sent = stream.send_msg(&BlockAck::Stored).await;
+            sent.map_err(|e| e.to_string())?;
+        }
+    }
 }
 
 /// Receives an upload from another peer.
 pub async fn serve(cluster: Cluster, mut stream: PeerStream) -> Result<(), String> {
     let upload = cluster.ipfs().begin_upload();
-    loop {
-        let batch = stream
-            .recv_msg::<BlockBatch>()
-            .await
-            .map_err(|e| e.to_string())?;
-        let Some(batch) = batch else {
-            return Err("sender closed the stream".to_owned());
-        };
-        if batch.blocks.is_empty() {
-            upload.complete();
-            return Ok(());
+    let stored = store_upload(cluster.uploads(), &*upload, &mut stream).await;
+    match &stored {
+        Ok(()) => upload.complete(),
+        Err(error) => {
+            if stream
+                .send_msg(&BlockAck::Failed(error.clone()))
+                .await
+                .is_ok()
+            {
+                drain(&mut stream).await;
+            }
         }
-        let ack = match store_batch(&cluster, &*upload, batch).await {
-            Ok(()) => BlockAck::Stored,
-            Err(e) => BlockAck::Failed(e.to_string()),
-        };
-        stream.send_msg(&ack).await.map_err(|e| e.to_string())?;
-        if let BlockAck::Failed(error) = ack {
-            drain(&mut stream).await;
-            return Err(error);
+    }
+    stored
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use ipfs_cluster_protocol::{
+        content::{RAW, hash::build_cid},
+        hello::Hello,
+    };
+    use ipfs_cluster_runtime::net::{KeyPair, Protocol};
+    use parking_lot::Mutex;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const WRITE_TIME: Duration = Duration::from_secs(1);
+
+    /// Records the number of blocks in each completed write.
+    #[derive(Debug, Default)]
+    struct SlowDisk(Mutex<Vec<usize>>);
+
+    #[async_trait]
+    impl Upload for SlowDisk {
+        async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
+            sleep(WRITE_TIME).await;
+            self.0.lock().push(blocks.len());
+            Ok(())
         }
+
+        fn complete(self: Box<Self>) {}
+    }
+
+    /// Returns the sender and the receiver of a stream with a batch for each block.
+    async fn stream_with(blocks: Vec<Block>) -> (PeerStream, PeerStream) {
+        let [mut sender, receiver] = <[_; 2]>::from(tokio::io::duplex(64 * 1024)).map(|pipe| {
+            let peer = KeyPair::generate().peer_id();
+            PeerStream::new(peer, Protocol::Blocks, Box::new(pipe)).with_hello(Hello::default())
+        });
+        for block in blocks {
+            let blocks = vec![block];
+            sender.send_msg(&BlockBatch { blocks }).await.unwrap();
+        }
+        (sender, receiver)
+    }
+
+    fn block(number: usize) -> Block {
+        let data = number.to_string();
+        let cid = build_cid(1, RAW, 0x12, 32, data.as_bytes()).unwrap();
+        let data = data.into();
+        Block { cid, data }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_batches_share_write_before_confirmation() {
+        let count = UNACKNOWLEDGED_BATCHES + 1;
+        let (mut sender, mut receiver) = stream_with((0..count).map(block).collect()).await;
+        let (disk, counters) = (SlowDisk::default(), UploadCounters::default());
+        let confirmed = async {
+            for confirmed in 1..=count {
+                assert_eq!(sender.recv_msg().await.unwrap(), Some(BlockAck::Stored));
+                assert!(disk.0.lock().iter().sum::<usize>() >= confirmed);
+            }
+            sender
+                .send_msg(&BlockBatch { blocks: vec![] })
+                .await
+                .unwrap();
+        };
+        let (stored, ()) = tokio::join!(store_upload(&counters, &disk, &mut receiver), confirmed);
+        assert_eq!(stored, Ok(()));
+        assert_eq!(*disk.0.lock(), [1, UNACKNOWLEDGED_BATCHES - 1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn block_with_wrong_hash_is_not_stored() {
+        let (cid, data) = (block(1).cid, block(2).data);
+        let (_sender, mut receiver) = stream_with(vec![Block { cid, data }]).await;
+        let (disk, counters) = (SlowDisk::default(), UploadCounters::default());
+        let stored = store_upload(&counters, &disk, &mut receiver).await;
+        assert!(stored.unwrap_err().contains("does not match its hash"));
+        assert!(disk.0.lock().is_empty());
     }
 }

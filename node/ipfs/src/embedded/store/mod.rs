@@ -60,8 +60,8 @@ pub(super) use self::{damage::Damage, scan::BlockGroup};
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
 const READ_EXECUTORS: usize = 2;
-/// Maximum number of blocks that are written with one sync.
-const BATCH_BLOCKS_MAX: usize = 64;
+/// Maximum number of files of large blocks that are synced together.
+const BATCH_FILES_MAX: usize = 64;
 /// Maximum number of lookups of a block. A lookup is repeated if its pack lost blocks.
 const LOOKUPS_MAX: usize = 3;
 /// Time for which the store reports no free space after the disk was full.
@@ -277,7 +277,7 @@ impl BlockStore {
                 }
             }
             partition.packs.write(&small, &grown)?;
-            for batch in large.chunks(BATCH_BLOCKS_MAX) {
+            for batch in large.chunks(BATCH_FILES_MAX) {
                 let mut directories = partition.directories.lock();
                 store.files.write(n, &mut directories, batch, &grown)?;
             }

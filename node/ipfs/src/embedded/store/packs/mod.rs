@@ -37,7 +37,7 @@ use self::format::{
 };
 use super::{
     super::gc_guard::{BlockKey, block_key, cid_key},
-    BATCH_BLOCKS_MAX, Damage, StoreError,
+    Damage, StoreError,
 };
 
 pub(super) use self::format::PACKED_BLOCK_BYTES_MAX;
@@ -46,6 +46,8 @@ pub(super) use self::format::PACKED_BLOCK_BYTES_MAX;
 const PACK_BYTES: u64 = 16 * 1024 * 1024;
 /// Number of blocks at which a new pack begins.
 const PACK_RECORDS_MAX: usize = 8 * 1024;
+/// Maximum number of blocks that are written with one sync.
+const BATCH_BLOCKS_MAX: usize = 512;
 /// Maximum size in bytes of the blocks that are written with one sync.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Size in bytes above which a block is written without copying it to a buffer.
