@@ -36,14 +36,21 @@ impl KnownEntries {
         self.0.lock().retain(|(_, known), _| known != voter);
     }
 
-    pub(super) fn omit(&self, voter: &NodeId, request: &mut AppendEntriesRequest<TypeConfig>) {
+    /// Removes the known entries from a request. Returns whether the requests that continue this
+    /// one can contain more of them.
+    pub(super) fn omit(
+        &self,
+        voter: &NodeId,
+        request: &mut AppendEntriesRequest<TypeConfig>,
+    ) -> bool {
         let key = (request.vote.leader_id.term, voter.clone());
         let Some(last) = self.0.lock().get(&key).copied() else {
-            return;
+            return false;
         };
         let known = request.entries.partition_point(|e| e.log_id.index <= last);
         if let Some(entry) = request.entries.drain(..known).next_back() {
             request.prev_log_id = Some(entry.log_id);
         }
+        request.entries.is_empty()
     }
 }

@@ -207,6 +207,8 @@ struct AppendExchange<'s, S> {
     stream: &'s mut Option<AppendStream>,
     /// `None` after the last request.
     requests: Option<S>,
+    /// Whether the next request can contain entries that the follower already has.
+    may_omit: bool,
 }
 
 impl<S> Drop for AppendExchange<'_, S> {
@@ -263,7 +265,9 @@ where
                 self.requests = None;
                 continue;
             };
-            self.factory.known_entries.omit(self.target, &mut request);
+            if self.may_omit && !request.entries.is_empty() {
+                self.may_omit = self.factory.known_entries.omit(self.target, &mut request);
+            }
             let request = AppendRequest::from(request);
             let request = self.factory.message(self.target, request);
             if let Err(e) = stream.send(&request).await {
@@ -424,6 +428,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 target: &self.target,
                 stream: slot,
                 requests: Some(input),
+                may_omit: true,
             };
             let results = stream::unfold(exchange, |mut exchange| async {
                 let result = exchange.next_result().await?;
