@@ -122,11 +122,8 @@ pub async fn serve(cluster: Cluster, mut stream: PeerStream) -> Result<(), Strin
     match &stored {
         Ok(()) => upload.complete(),
         Err(error) => {
-            if stream
-                .send_msg(&BlockAck::Failed(error.clone()))
-                .await
-                .is_ok()
-            {
+            let failed = BlockAck::Failed(error.clone());
+            if stream.send_msg(&failed).await.is_ok() {
                 drain(&mut stream).await;
             }
         }
