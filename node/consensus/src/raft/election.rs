@@ -32,7 +32,8 @@ use crate::{peer_streams::PeerStreams, running::RunningRaft};
 /// Pause between two checks while the cluster has no leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Pause between two heartbeats. A follower receives the next one only after it confirmed the last.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// Heartbeats are most of the work at rest. [`SILENCE_MAX`] leaves time for one retransmission.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Silence after which a leader is lost, in addition to [`RECONNECT_ROUND_TRIPS`].
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// Duration of an election, in addition to [`RECONNECT_ROUND_TRIPS`]. It includes two disk writes.

@@ -120,7 +120,7 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
-/// Interval of openraft's own heartbeats, and the time limit for the response to a heartbeat.
+/// Time limit for the response to a heartbeat. openraft also derives its tick from the value.
 const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 /// Election timeouts of openraft. Normally, [`election`] replaces a lost leader earlier.
 const ELECTION_TIMEOUT_MS: std::ops::Range<u64> = 3000..5000;
@@ -132,6 +132,8 @@ pub(super) fn config() -> Result<openraft::Config, openraft::ConfigError> {
     openraft::Config {
         cluster_name: "ipfs-cluster".into(),
         heartbeat_interval: HEARTBEAT_INTERVAL_MS,
+        // `election` sends the heartbeats.
+        enable_heartbeat: false,
         election_timeout_min: ELECTION_TIMEOUT_MS.start,
         election_timeout_max: ELECTION_TIMEOUT_MS.end,
         enable_pre_vote: Some(true),
