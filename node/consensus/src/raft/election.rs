@@ -32,7 +32,7 @@ use crate::{peer_streams::PeerStreams, running::RunningRaft};
 /// Pause between two checks while the cluster has no leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Pause between two heartbeats. A follower receives the next one only after it confirmed the last.
-/// Heartbeats are most of the work at rest. [`SILENCE_MAX`] leaves time for one retransmission.
+/// A shorter pause costs processor time at rest. [`SILENCE_MAX`] leaves time for a retransmission.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Silence after which a leader is lost, in addition to [`RECONNECT_ROUND_TRIPS`].
 const SILENCE_MAX: Duration = Duration::from_millis(500);
