@@ -6,6 +6,7 @@
 //!
 //! Errors name the key and valid values. Unknown keys only cause warnings.
 
+mod checks;
 mod document;
 mod error;
 mod go_keys;
