@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::api::{
     time::Time,
     token::{CreateTokenRequest, CreatedToken, TokenInfo},
 };
-use ipfs_cluster_runtime::http::{empty_body, full_body};
+use ipfs_cluster_runtime::http::empty_body;
 
 use super::{error::Error, http::Client, response::ItemStream};
 
@@ -39,9 +39,7 @@ impl Client {
 
     /// Creates a token. Only the response contains its secret.
     pub async fn create_token(&self, request: &CreateTokenRequest) -> Result<CreatedToken, Error> {
-        let body = serde_json::to_vec(request).map_err(|e| Error::Decode(e.to_string()))?;
-        let response = self.send(Method::POST, "/tokens", full_body(body)).await?;
-        response.json().await
+        self.post_json("/tokens", request).await?.json().await
     }
 
     /// Deletes a token.
