@@ -23,10 +23,6 @@ use crate::monitor::Monitor;
 /// Maximum number of shards that the leader unpins concurrently.
 const CONCURRENT_UNPINS_MAX: usize = 64;
 
-fn invalid(reason: impl ToString) -> WriteError {
-    WriteError::invalid(reason)
-}
-
 /// Checks the options of a requested pin.
 pub(in crate::cluster) fn check_request(
     spec: &PinSpec,
@@ -34,9 +30,9 @@ pub(in crate::cluster) fn check_request(
 ) -> Result<(), WriteError> {
     let is_past = |at: Timestamp| at <= monitor.corrected_clock();
     if spec.expire_at.is_some_and(is_past) {
-        return Err(invalid("pin.ExpireAt set before current time"));
+        return Err(WriteError::invalid("pin.ExpireAt set before current time"));
     }
-    spec.check_limits().map_err(invalid)
+    spec.check_limits().map_err(WriteError::invalid)
 }
 
 impl Leader {
@@ -63,7 +59,9 @@ impl Leader {
                 spec.size = pin.spec.size;
             }
             self.admit_placement(&mut spec, deadline).await?;
-            spec.placement().check_size(spec.size).map_err(invalid)?;
+            spec.placement()
+                .check_size(spec.size)
+                .map_err(WriteError::invalid)?;
             let allocations = match (spec.holders(), &holders) {
                 (Holders::NoPeer | Holders::Everywhere, _) => Vec::new(),
                 (Holders::Allocated { .. }, Some(peers)) => {
@@ -156,12 +154,12 @@ impl Leader {
         let pin = self.latest_pin(PinRequestKey::Cid(cid), deadline).await?;
         match pin.as_ref().map(|pin| pin.spec.pin_type) {
             Some(PinType::Shard) => {
-                return Err(invalid(
+                return Err(WriteError::invalid(
                     "cannot unpin a shard directly. Unpin content root CID instead",
                 ));
             }
             Some(PinType::ClusterDag) => {
-                return Err(invalid(
+                return Err(WriteError::invalid(
                     "cannot unpin a Cluster DAG directly. Unpin content root CID instead",
                 ));
             }
@@ -219,7 +217,7 @@ impl Leader {
         let pin = self.latest_pin(key, deadline).await?;
         let pin = pin.ok_or(WriteError::NotPinned)?;
         if pin.spec.pin_type != PinType::Data {
-            return Err(invalid("this pin type cannot be updated"));
+            return Err(WriteError::invalid("this pin type cannot be updated"));
         }
         Ok(pin)
     }
@@ -276,7 +274,7 @@ impl Leader {
 
     async fn read_shard_list(&self, list: Cid, deadline: Instant) -> Result<Vec<Cid>, WriteError> {
         let failed = |cause: String| {
-            invalid(format!(
+            WriteError::invalid(format!(
                 "failed to read shard list {list}: {cause}; start a peer that stores the list, then \
                  unpin again"
             ))
