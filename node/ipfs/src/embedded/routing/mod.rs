@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use self::router::Router;
 use super::{PublicNetwork, swarm::IpfsSwarm};
 
-pub(super) use self::finder::Finder;
+pub(super) use self::{finder::Finder, router::check_router};
 
 /// Maximum number of providers of a search.
 const PROVIDERS_MAX: usize = 10;

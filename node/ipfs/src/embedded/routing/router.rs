@@ -6,7 +6,7 @@ use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use http::{Request, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyDataStream, BodyExt, Limited};
 use ipfs_cluster_protocol::{
     content::ipns,
@@ -40,6 +40,10 @@ const RESPONSE_BYTES_MAX: u64 = 1024 * 1024;
 const ADDRESSES_MAX: usize = 16;
 /// Protocols over which this node can fetch blocks.
 const PROTOCOLS: [&str; 2] = ["transport-bitswap", "transport-ipfs-gateway-http"];
+/// Media types of a list of providers.
+const PROVIDER_TYPES: &str = "application/x-ndjson, application/json";
+/// CID of the empty file, which tests of HTTP routers request.
+const PROBED_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
 
 /// HTTP router.
 pub(super) struct Router {
@@ -94,15 +98,8 @@ impl Router {
     /// Returns the record of an IPNS name. An unreachable router returns none.
     pub(super) async fn name_record(&self, name: &PeerId) -> Option<Vec<u8>> {
         let api = self.path.strip_suffix("/providers")?;
-        let request = Request::get(format!("{api}/ipns/{}", ipns::format_name(name)))
-            .header(header::ACCEPT, ipns::MEDIA_TYPE)
-            .header(header::USER_AGENT, USER_AGENT)
-            .body(empty_body());
-        let response = self
-            .client
-            .request(request.ok()?, QUERY_TIMEOUT)
-            .await
-            .ok()?;
+        let target = format!("{api}/ipns/{}", ipns::format_name(name));
+        let response = get(&self.client, &target, ipns::MEDIA_TYPE).await.ok()?;
         let body = (response.status() == StatusCode::OK).then(|| response.into_body())?;
         let body = Limited::new(body, IPNS_RECORD_BYTES_MAX).collect();
         Some(
@@ -116,14 +113,36 @@ impl Router {
     }
 }
 
-async fn query(client: &HttpClient, target: &str) -> io::Result<BoxStream<'static, Provider>> {
+/// Checks that a router responds to a query.
+pub(in crate::embedded) async fn check_router(
+    url: &str,
+    connect: &Arc<dyn Connect>,
+) -> Result<(), String> {
+    let router = Router::new(url, connect)?;
+    let target = format!("{}/{PROBED_CID}", router.path);
+    let response = get(&router.client, &target, PROVIDER_TYPES).await;
+    match response.map_err(|e| e.to_string())?.status() {
+        StatusCode::OK | StatusCode::NOT_FOUND => Ok(()),
+        status => Err(format!("response {status}")),
+    }
+}
+
+async fn get(
+    client: &HttpClient,
+    target: &str,
+    accept: &str,
+) -> io::Result<Response<ResponseBody>> {
     let request = Request::get(target)
-        .header(header::ACCEPT, "application/x-ndjson, application/json")
+        .header(header::ACCEPT, accept)
         .header(header::USER_AGENT, USER_AGENT)
         .body(empty_body())
         .map_err(io::Error::other)?;
     let response = client.request(request, QUERY_TIMEOUT).await;
-    let response = response.map_err(io::Error::other)?;
+    response.map_err(io::Error::other)
+}
+
+async fn query(client: &HttpClient, target: &str) -> io::Result<BoxStream<'static, Provider>> {
+    let response = get(client, target, PROVIDER_TYPES).await?;
     match response.status() {
         StatusCode::OK => {}
         StatusCode::NOT_FOUND => return Ok(stream::empty().boxed()),

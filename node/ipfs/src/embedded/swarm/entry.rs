@@ -11,10 +11,8 @@ use futures::{
     future::join_all,
     stream::{self, FuturesUnordered},
 };
-use http::{Request, StatusCode, header};
 use ipfs_cluster_runtime::{
     env::Env,
-    http::{empty_body, url::HttpUrl},
     net::{KeyPair, NetError},
 };
 use libp2p::{Multiaddr, PeerId};
@@ -30,7 +28,9 @@ use super::{
     event_loop::{Command, Dial},
     parse_peer_address, records,
 };
-use crate::embedded::{PublicNetwork, USER_AGENT, members::Membership, saved::SavedFile};
+use crate::embedded::{
+    PublicNetwork, members::Membership, routing::check_router, saved::SavedFile,
+};
 
 /// Maximum number of saved servers.
 const SERVERS_MAX: usize = 256;
@@ -45,8 +45,6 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Interval at which the node checks its connection to the DHT and saves the servers.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// CID of the empty file, which tests of HTTP routers request.
-const PROBED_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
 
 /// Servers that responded to this node, latest first, as multiaddrs with `/p2p/`. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -223,25 +221,10 @@ pub async fn check_routers(public: &PublicNetwork, env: &Env) -> Vec<EntryPoint>
     let checks = urls.map(|url| async move {
         EntryPoint {
             address: url.clone(),
-            error: check_router(url, env).await.err(),
+            error: check_router(url, &env.connect).await.err(),
         }
     });
     join_all(checks).await
-}
-
-async fn check_router(url: &str, env: &Env) -> Result<(), String> {
-    let url = HttpUrl::parse(url)?;
-    let request = Request::get(format!("{}/{PROBED_CID}", url.path().trim_end_matches('/')))
-        .header(header::ACCEPT, "application/x-ndjson, application/json")
-        .header(header::USER_AGENT, USER_AGENT)
-        .body(empty_body())
-        .map_err(|e| e.to_string())?;
-    let client = url.client(&env.connect)?;
-    let response = client.request(request, PROBE_TIMEOUT).await;
-    match response.map_err(|e| e.to_string())?.status() {
-        StatusCode::OK | StatusCode::NOT_FOUND => Ok(()),
-        status => Err(format!("response {status}")),
-    }
 }
 
 #[cfg(test)]
