@@ -122,10 +122,7 @@ impl Cluster {
             let text = format!("invalid target {target}: the name leads back to {host}");
             return Err(RequestError::invalid(text));
         }
-        let path = target.clone();
-        let unpinned = self
-            .read_state(move |state| is_unpinned(state, &path))
-            .await?;
+        let unpinned = self.check_pin(&target, request.force).await?;
         if !request.force {
             self.check_target(&target).await?;
         }
@@ -199,17 +196,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns an error if a target starts with a CID that has no recursive pin.
-    pub(crate) async fn require_pin(&self, target: &str) -> Result<(), RequestError> {
+    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
+    /// an error.
+    pub(crate) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
         let path = target.to_owned();
-        let unpinned = self.read_state(move |state| is_unpinned(state, &path));
-        match (target_root(target), unpinned.await?) {
-            (Some(root), true) => {
+        let unpinned = self
+            .read_state(move |state| is_unpinned(state, &path))
+            .await?;
+        match target_root(target) {
+            Some(root) if unpinned && !force => {
                 let hint =
                     format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
                 Err(refused(target, "the content is not pinned", &hint))
             }
-            _ => Ok(()),
+            _ => Ok(unpinned),
         }
     }
 
@@ -217,7 +217,6 @@ impl Cluster {
         let Some(root) = target_root(target) else {
             return Ok(());
         };
-        self.require_pin(target).await?;
         let refused = |cause: &str, hint: &str| Err(refused(target, cause, hint));
         let source = self.0.ipfs.block_source();
         match timeout(TARGET_TIMEOUT, read::stat(&source, target)).await {

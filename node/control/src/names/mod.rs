@@ -266,7 +266,7 @@ impl Names {
         denylist.check_name(&name.id)?;
         denylist.check_path(&target)?;
         if !request.force {
-            self.0.require_pin(&target).await?;
+            self.0.check_pin(&target, false).await?;
         }
         let signer = self.open_key(&name.id, &key).await?.0;
         if key.is_imported {
