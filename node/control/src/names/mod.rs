@@ -45,7 +45,7 @@ use crate::{
     config::{Config, IpfsConnector},
 };
 
-pub use self::resolver::{Reach, Resolved, Resolver};
+pub use self::resolver::{Resolved, Resolver, SearchScope};
 
 /// Default time for which clients cache a record.
 const TTL: Duration = Duration::from_secs(5 * 60);

@@ -47,7 +47,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sources of the records of foreign keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum SearchScope {
     /// Foreign keys have no records.
     Cluster,
     /// The cache, then the network.
@@ -155,11 +155,11 @@ impl Resolver {
         let Some((name, _)) = split_name(&path) else {
             return Ok(path);
         };
-        let reach = match self.node_resolves {
-            true => Reach::Cluster,
-            false => Reach::Network,
+        let scope = match self.node_resolves {
+            true => SearchScope::Cluster,
+            false => SearchScope::Network,
         };
-        let error = match Box::pin(self.resolve(&path, reach)).await {
+        let error = match Box::pin(self.resolve(&path, scope)).await {
             Ok(Some(resolved)) => return Ok(resolved.path),
             Ok(None) if self.node_resolves => return Ok(path),
             Ok(None) => Self::unknown_name(name),
@@ -173,9 +173,9 @@ impl Resolver {
     pub async fn resolve(
         &self,
         path: &str,
-        reach: Reach,
+        scope: SearchScope,
     ) -> Result<Option<Resolved>, RequestError> {
-        let Some(mut resolved) = self.follow(path, reach).await? else {
+        let Some(mut resolved) = self.follow(path, scope).await? else {
             return Ok(None);
         };
         let path = truncate_for_error(path);
@@ -190,7 +190,7 @@ impl Resolver {
             if below.len() > SITE_TARGET_BYTES_MAX {
                 return Err(RequestError::invalid(format!("path of {path} is too long")));
             }
-            let next = self.follow(&resolved.path, reach).await?;
+            let next = self.follow(&resolved.path, scope).await?;
             let mut next = next.ok_or_else(|| Self::unknown_name(name))?;
             next.max_age = next.max_age.min(resolved.max_age);
             resolved = next;
@@ -199,13 +199,17 @@ impl Resolver {
     }
 
     /// Replaces the name at the start of a path by its target, which can be another name.
-    pub async fn follow(&self, path: &str, reach: Reach) -> Result<Option<Resolved>, RequestError> {
+    pub async fn follow(
+        &self,
+        path: &str,
+        scope: SearchScope,
+    ) -> Result<Option<Resolved>, RequestError> {
         let Some((name, below)) = split_name(path) else {
             return Ok(None);
         };
         self.ipfs.denylist().check_path(path)?;
         let link = match name.parse::<PeerId>() {
-            Ok(id) => self.follow_key(&id, reach).await?,
+            Ok(id) => self.follow_key(&id, scope).await?,
             Err(_) => self.follow_domain(&name.to_ascii_lowercase()).await?,
         };
         Ok(link.map(|link| Resolved {
@@ -232,13 +236,13 @@ impl Resolver {
     async fn follow_key(
         &self,
         id: &PeerId,
-        reach: Reach,
+        scope: SearchScope,
     ) -> Result<Option<Resolved>, RequestError> {
         // The cluster decides about the names that it signs, even if it cannot renew their records.
         let own = self.names.borrow().get(id).cloned();
         let record = match own.filter(|name| name.key.is_some() && name.record.is_some()) {
             Some(name) => name.record,
-            None => self.record(id, reach).await.map(|(record, _)| record),
+            None => self.record(id, scope).await.map(|(record, _)| record),
         };
         let Some(record) = record else {
             return Ok(None);
@@ -251,22 +255,23 @@ impl Resolver {
     }
 
     /// Returns the valid record of a name, and the time for which clients may cache it.
-    pub async fn record(&self, id: &PeerId, reach: Reach) -> Option<(NameRecord, Duration)> {
+    pub async fn record(&self, id: &PeerId, scope: SearchScope) -> Option<(NameRecord, Duration)> {
         self.ipfs.denylist().check_name(id).ok()?;
         let is_valid = |record: &NameRecord| record.valid_until > wall_clock();
         let own = self.names.borrow().get(id).and_then(|n| n.record.clone());
         let record = match own.filter(is_valid) {
             Some(record) => record,
-            None if reach == Reach::Cluster => return None,
-            None => Box::pin(self.foreign_record(id, reach)).await?,
+            None if scope == SearchScope::Cluster => return None,
+            None => Box::pin(self.foreign_record(id, scope)).await?,
         };
         let max_age = max_age(&record);
         is_valid(&record).then_some((record, max_age))
     }
 
-    async fn foreign_record(&self, id: &PeerId, reach: Reach) -> Option<NameRecord> {
+    async fn foreign_record(&self, id: &PeerId, scope: SearchScope) -> Option<NameRecord> {
         let cached = || self.foreign.cache.lock().get(id).cloned();
-        let fresh = || cached().filter(|(_, end)| reach == Reach::Network && Instant::now() < *end);
+        let fresh =
+            || cached().filter(|(_, end)| scope == SearchScope::Network && Instant::now() < *end);
         if let Some((record, _)) = fresh() {
             return record;
         }

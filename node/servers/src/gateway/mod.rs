@@ -30,7 +30,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs, names::Reach};
+use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs, names::SearchScope};
 use ipfs_cluster_ipfs::{
     BlockSource, IpfsError, IpfsNode, IpfsStream, denylist::Subject, embedded::Embedded, export,
     read,
@@ -507,16 +507,16 @@ pub async fn serve_gateway(
         ("/ipfs/{path}", always(Endpoint::Content)),
         ("/ipns/{path}", always(Endpoint::Names)),
     ];
-    let reach = match config.gateway_no_fetch {
-        true => Reach::Cluster,
-        false => Reach::Network,
+    let scope = match config.gateway_no_fetch {
+        true => SearchScope::Cluster,
+        false => SearchScope::Network,
     };
     if config.gateway_routing_api {
         let api = Arc::new(RoutingApi {
             cluster: cluster.clone(),
             node: node.clone(),
             private_networks: config.address_filters.clone(),
-            reach,
+            scope,
         });
         let endpoint = |resource| always(Endpoint::Routing(api.clone(), resource));
         paths.extend(RESOURCES.map(|(path, resource)| (path, endpoint(resource))));
@@ -531,7 +531,7 @@ pub async fn serve_gateway(
         timeout: config.gateway_timeout,
         names: Names {
             resolver: cluster.resolver().clone(),
-            reach,
+            scope,
         },
         pages: pages::PageCache::default(),
         rules: redirects::RuleCache::default(),

@@ -1,6 +1,6 @@
 //! Finds the content of a host or of `/ipns/NAME`.
 
-use ipfs_cluster_control::names::{Reach, Resolver};
+use ipfs_cluster_control::names::{Resolver, SearchScope};
 use ipfs_cluster_protocol::api::query::escape_component;
 
 use super::website::Website;
@@ -9,7 +9,7 @@ use crate::error::ApiError;
 pub(super) struct Names {
     pub(super) resolver: Resolver,
     /// Whether the gateway searches for the records of foreign keys.
-    pub(super) reach: Reach,
+    pub(super) scope: SearchScope,
 }
 
 impl Names {
@@ -22,7 +22,7 @@ impl Names {
     /// Follows a name to its content. Returns `None` if the name does not exist.
     pub(super) async fn resolve(&self, name: &str) -> Result<Option<Website>, ApiError> {
         let path = format!("/ipns/{name}");
-        let resolved = self.resolver.resolve(&path, self.reach).await?;
+        let resolved = self.resolver.resolve(&path, self.scope).await?;
         Ok(resolved.map(|resolved| Website {
             base: escape_path(&resolved.path),
             name: Some((path, resolved.max_age)),

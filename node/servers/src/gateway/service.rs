@@ -128,7 +128,7 @@ impl GatewayService {
             ));
         }
         self.node.denylist().check_name(&id)?;
-        let record = record_response(&self.names.resolver, &id, self.names.reach).await;
+        let record = record_response(&self.names.resolver, &id, self.names.scope).await;
         record.ok_or_else(|| Resolver::unknown_name(name).into())
     }
 

@@ -86,7 +86,7 @@ async fn site() -> Site {
                 watch::channel(Arc::default()).1,
                 watch::channel(Arc::default()).1,
             ),
-            reach: Reach::Cluster,
+            scope: SearchScope::Cluster,
         },
         pages: pages::PageCache::default(),
         rules: redirects::RuleCache::default(),

@@ -9,7 +9,7 @@ use futures::{
 use http::{HeaderValue, StatusCode};
 use ipfs_cluster_control::{
     cluster::Cluster,
-    names::{Reach, Resolver},
+    names::{Resolver, SearchScope},
 };
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::{
@@ -147,7 +147,7 @@ pub(super) async fn run(
         }
         "name/get" => {
             let id = parse_name(&argument).map_err(ApiError::bad_request)?;
-            let record = cluster.resolver().record(&id, reach(&request)).await;
+            let record = cluster.resolver().record(&id, scope(&request)).await;
             let record = record.ok_or_else(|| ApiError::internal("routing: not found"))?;
             return Ok(file(ipns::MEDIA_TYPE, record.0.bytes));
         }
@@ -215,11 +215,11 @@ async fn read_file(request: &mut IpfsRequest) -> Result<Vec<u8>, ApiError> {
     }
 }
 
-fn reach(request: &IpfsRequest) -> Reach {
+fn scope(request: &IpfsRequest) -> SearchScope {
     match (request.flag("offline"), request.flag("nocache")) {
-        (true, _) => Reach::Cluster,
-        (false, true) => Reach::NetworkWithoutCache,
-        (false, false) => Reach::Network,
+        (true, _) => SearchScope::Cluster,
+        (false, true) => SearchScope::NetworkWithoutCache,
+        (false, false) => SearchScope::Network,
     }
 }
 
@@ -252,8 +252,8 @@ async fn resolve(cluster: &Cluster, request: &IpfsRequest) -> Result<String, Api
     };
     let (path, resolver) = (format!("/ipns/{name}"), cluster.resolver());
     let resolved = match request.flag("recursive") {
-        true => resolver.resolve(&path, reach(request)).await?,
-        false => resolver.follow(&path, reach(request)).await?,
+        true => resolver.resolve(&path, scope(request)).await?,
+        false => resolver.follow(&path, scope(request)).await?,
     };
     let root = name.split('/').next().unwrap_or_default();
     let missing = || ApiError::internal(Resolver::unknown_name(root));

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::StatusCode;
-use ipfs_cluster_control::names::{Reach, Resolver};
+use ipfs_cluster_control::names::{Resolver, SearchScope};
 use ipfs_cluster_protocol::{
     api::{
         input::clean_value,
@@ -45,7 +45,7 @@ pub(super) async fn resolve(request: ApiRequest) -> Result<Response, ApiError> {
         .names()
         .expand_label(request.path_parameter());
     let (path, resolver) = (format!("/ipns/{name}"), request.cluster.resolver());
-    let resolved = resolver.resolve(&path, Reach::Network).await?;
+    let resolved = resolver.resolve(&path, SearchScope::Network).await?;
     let path = resolved.ok_or_else(|| Resolver::unknown_name(&name))?.path;
     ok(&ResolvedName { path })
 }

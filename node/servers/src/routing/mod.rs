@@ -10,7 +10,7 @@ pub(crate) mod records;
 use std::{collections::BTreeMap, sync::Arc};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use ipfs_cluster_control::{cluster::Cluster, names::Reach};
+use ipfs_cluster_control::{cluster::Cluster, names::SearchScope};
 use ipfs_cluster_ipfs::{
     IpfsNode, NodeInfo,
     embedded::{Embedded, is_http_address},
@@ -148,7 +148,7 @@ pub(super) struct RoutingApi {
     pub(super) node: Arc<Embedded>,
     pub(super) private_networks: Vec<Multiaddr>,
     /// Whether the router searches for the records of foreign names.
-    pub(super) reach: Reach,
+    pub(super) scope: SearchScope,
 }
 
 impl RoutingApi {
@@ -191,7 +191,7 @@ impl RoutingApi {
                 ("Peers", node.into_iter().map(|n| self.record(n)).collect())
             }
             Resource::Names => {
-                return records::get(&self.cluster, key, self.reach, request.headers()).await;
+                return records::get(&self.cluster, key, self.scope, request.headers()).await;
             }
             Resource::Unsupported => return Err(not_implemented()),
             Resource::Unknown => {

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_control::{
     cluster::Cluster,
-    names::{Reach, Resolver},
+    names::{Resolver, SearchScope},
 };
 use ipfs_cluster_protocol::{
     api::{hint::Reason, name::parse_name},
@@ -39,9 +39,9 @@ fn not_acceptable(header: &str) -> ApiError {
 pub(crate) async fn record_response(
     resolver: &Resolver,
     id: &PeerId,
-    reach: Reach,
+    scope: SearchScope,
 ) -> Option<Response> {
-    let (record, max_age) = resolver.record(id, reach).await?;
+    let (record, max_age) = resolver.record(id, scope).await?;
     let (now, max_age) = (wall_clock(), max_age.as_secs());
     let valid = record.valid_until.ms_since(now) / 1000;
     let texts = [
@@ -73,7 +73,7 @@ pub(crate) async fn record_response(
 pub(super) async fn get(
     cluster: &Cluster,
     name: &str,
-    reach: Reach,
+    scope: SearchScope,
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
     let id = parse_name(name).map_err(ApiError::bad_request)?;
@@ -81,7 +81,7 @@ pub(super) async fn get(
     if !accepts_all && !names_record(headers, header::ACCEPT) {
         return Err(not_acceptable("Accept"));
     }
-    let found = record_response(cluster.resolver(), &id, reach).await;
+    let found = record_response(cluster.resolver(), &id, scope).await;
     Ok(found.unwrap_or_else(|| {
         // The specification prefers another content type to status 404.
         let mut response = response::text(StatusCode::OK, "routing: not found\n");
