@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
     api::{event::Event, query::Query, time::Time},
     event::EventCategory,
     id::PeerId,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use serde::Serialize;
 
@@ -136,7 +136,7 @@ fn parse_start(text: &str, now: Timestamp) -> Result<Start, CommandError> {
         return Ok(Start::Time(time));
     }
     let ago = parse_duration("parsing since flag", text)?;
-    let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+    let ms = millis(ago);
     Ok(Start::Time(Timestamp(now.0.saturating_sub(ms)).into()))
 }
 

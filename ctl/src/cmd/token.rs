@@ -6,6 +6,7 @@ use ipfs_cluster_protocol::{
         time::Time,
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
     },
+    time::millis,
     token::TokenScope,
 };
 use serde::Serialize;
@@ -83,7 +84,7 @@ fn expiry(text: &str) -> Result<Option<Time>, CommandError> {
         return Ok(None);
     }
     let lifetime = parse_duration("parsing expires flag", text)?;
-    let ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
+    let ms = millis(lifetime);
     Ok(Some(Time::from(units::now().plus_ms(ms)).whole_seconds()))
 }
 

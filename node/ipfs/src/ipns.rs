@@ -4,7 +4,7 @@ use ipfs_cluster_protocol::{
     content::ipns::{self, RecordData, RecordError},
     id::PeerId,
     name::NameRecord,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::net::{KeyPair, verify_signature};
 
@@ -25,7 +25,7 @@ pub fn verify(id: &PeerId, bytes: Vec<u8>, now: Timestamp) -> Result<NameRecord,
     Ok(NameRecord {
         target: data.target,
         sequence: data.sequence,
-        ttl_ms: u64::try_from(data.ttl.as_millis()).unwrap_or(u64::MAX),
+        ttl_ms: millis(data.ttl),
         valid_from: now,
         valid_until: data.valid_until.timestamp().unwrap_or_default(),
         bytes,

@@ -9,7 +9,7 @@ use ipfs_cluster_core::{
     id::{Cid, PeerId},
     pin::{self, OptionTexts, PinMode, PinSpec, PinType, Replication, ReplicationError, SpecError},
     placement::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use multiaddr::Protocol;
 use schemars::JsonSchema;
@@ -364,7 +364,7 @@ fn expiry(query: &Query, now: Timestamp) -> Result<Option<Timestamp>, PinOptions
     if negative || duration.as_secs() == 0 {
         return Err(PinOptionsError::ExpireInShort);
     }
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let ms = millis(duration);
     Ok(Some(now.plus_ms(ms)))
 }
 

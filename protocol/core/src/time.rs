@@ -1,8 +1,14 @@
 //! Wall-clock timestamps. Callers pass the current time.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
+
+/// Returns the whole milliseconds of a duration, at most `u64::MAX`.
+#[must_use]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
 
 /// Wall-clock time in milliseconds since the Unix epoch.
 #[derive(

@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     limits::FRAME_BYTES_MAX,
     rpc::{ForwardRequest, ForwardResponse, WriteError, WriteRequest, Written},
+    time::millis,
 };
 use ipfs_cluster_runtime::{
     net::{Net, PeerReceiver, PeerSender, PeerStream, Protocol},
@@ -227,7 +228,7 @@ async fn exchange_messages(queue: &mut mpsc::Receiver<QueuedWrite>, stream: Peer
                 let request = ForwardRequest {
                     id: last_id,
                     session: write.session,
-                    timeout_ms: u64::try_from(write.timeout.as_millis()).unwrap_or(u64::MAX),
+                    timeout_ms: millis(write.timeout),
                     trace: write.trace,
                     request: write.request,
                 };

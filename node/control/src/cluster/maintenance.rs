@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
     repair::{DrainEstimate, remaining_peers},
     rpc::{MaintenanceChange, WriteRequest, Written},
     state::{Member, PinSet, StateHeader, StateRead, query},
+    time::millis,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, timeout};
@@ -66,7 +67,7 @@ impl Cluster {
 
     /// Pauses the repair.
     pub async fn pause_repair(&self, duration: Duration) -> Result<RepairReport, ClusterError> {
-        let for_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let for_ms = millis(duration);
         let written = self.write(WriteRequest::PauseRepair { for_ms }).await?;
         self.wait_until_applied(written).await;
         self.repair_status().await

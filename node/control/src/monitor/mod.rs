@@ -33,7 +33,7 @@ use ipfs_cluster_protocol::{
     limits::METRICS_PER_PEER_MAX,
     placement::{Availability, FREE_SPACE, TAG_PREFIX},
     state::Member,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::{
     env::wall_clock,
@@ -91,7 +91,7 @@ impl ReceivedMetric {
     }
 
     fn age_ms(&self) -> u64 {
-        u64::try_from(self.arrived.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.arrived.elapsed())
     }
 
     fn is_current(&self) -> bool {

@@ -28,6 +28,7 @@ use ipfs_cluster_protocol::{
     placement::FREE_SPACE,
     state::query::{self, StoredPin},
     status::PhaseSet,
+    time::millis,
 };
 use ipfs_cluster_runtime::{
     env::wall_clock,
@@ -265,7 +266,7 @@ impl Sampler {
             valid: true,
             version,
             taken_at: wall_clock(),
-            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: millis(ttl),
         }
     }
 

@@ -30,7 +30,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     name::{Name, NameChange, NameKey, NameRecord, NameTable},
     rpc::WriteRequest,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::{
     env::{Env, wall_clock},
@@ -91,10 +91,6 @@ impl NameParts {
 /// Operations on names and their keys. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Names(pub(crate) Cluster);
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
 
 fn parse_duration(
     field: &str,

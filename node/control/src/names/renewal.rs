@@ -10,13 +10,13 @@ use ipfs_cluster_protocol::{
     command::Command,
     content::ipns::{RecordData, format_name},
     name::{Name, NameChange, NameRecord, NameTable},
-    time::Timestamp,
+    time::{Timestamp, millis},
     units::format_span,
 };
 use ipfs_cluster_runtime::{env::wall_clock, net::KeyPair};
 use tokio::time::timeout;
 
-use super::{LIFETIME_MIN, Names, keyring::RESTORE_FILE, millis};
+use super::{LIFETIME_MIN, Names, keyring::RESTORE_FILE};
 use crate::causes::Cause;
 
 /// Maximum interval between two checks.

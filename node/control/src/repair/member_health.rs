@@ -21,7 +21,7 @@ use ipfs_cluster_protocol::{
     repair::MemberHealth,
     rpc::{RpcRequest, RpcResponse},
     state::Member,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, timeout};
@@ -176,7 +176,7 @@ impl Downtimes {
             down_for_ms: self
                 .of(&member.peer)
                 .filter(|_| repair_enabled && !is_awaited(member, now))
-                .map(|down| u64::try_from(down.as_millis()).unwrap_or(u64::MAX)),
+                .map(millis),
             draining: member.is_draining(),
             connected: is_awaited(member, now) || is_connected(&member.peer),
             ignored_by_guard: member.ignored_by_guard,

@@ -30,7 +30,7 @@ use ipfs_cluster_protocol::{
         query::{self, RemovedMember},
     },
     status::PhaseSet,
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use roaring::RoaringBitmap;
@@ -171,7 +171,7 @@ impl Repairer {
     }
 
     fn grace_ms(&self) -> u64 {
-        u64::try_from(self.config.grace.as_millis()).unwrap_or(u64::MAX)
+        millis(self.config.grace)
     }
 
     async fn run_round(&mut self) -> Result<RepairReport, ClusterError> {

@@ -23,6 +23,7 @@ use ipfs_cluster_protocol::{
     id::{PeerId, PinSeq, Rev},
     pin::PinPhase,
     status::{AttemptInfo, Delta, OwnTable, PhaseSet, Table, TableCopy, TableDigest, TableId},
+    time::millis,
 };
 use parking_lot::Mutex;
 use roaring::RoaringBitmap;
@@ -76,7 +77,7 @@ impl StatusTables {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.0.start.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.0.start.elapsed())
     }
 
     /// Sets the phase of a pin on this peer.

@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
     pin::PinPhase,
     reconcile::Desired,
     state::query,
+    time::millis,
 };
 use roaring::RoaringTreemap;
 use tokio::{
@@ -172,7 +173,7 @@ impl Reconciler {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.start.elapsed())
     }
 
     /// Starts jobs on idle workers.

@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures::{future::BoxFuture, stream::BoxStream};
-use ipfs_cluster_protocol::time::Timestamp;
+use ipfs_cluster_protocol::time::{Timestamp, millis};
 use libp2p::{Transport as _, core::transport::Boxed as BoxedTransport};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -32,7 +32,7 @@ pub use self::{dial_filter::DialFilter, reserve::RESERVE_BYTES};
 #[must_use]
 pub fn wall_clock() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    Timestamp(since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)))
+    Timestamp(since.map_or(0, millis))
 }
 
 /// Bidirectional byte stream with the traits of tokio.

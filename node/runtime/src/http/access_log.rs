@@ -20,6 +20,7 @@ use bytes::Bytes;
 use http::{Method, Request, Uri, Version};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
+use ipfs_cluster_protocol::time::millis;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 use tokio::sync::mpsc;
 
@@ -191,7 +192,7 @@ impl LogEntry {
     }
 
     fn write_to_tracing(&self) {
-        let ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let ms = millis(self.started.elapsed());
         let (client, method, path) = (&self.client, &self.method, self.uri.path());
         let (status, bytes, user) = (self.status, self.bytes, self.user.as_deref());
         // The target must be a constant.

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
     api::{hint::Reason, time::parse_go_duration},
     id::PeerId,
     rpc::MaintenanceChange,
+    time::millis,
 };
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 /// Handles `POST /peers/{peer}/cordon`.
 pub(super) async fn cordon(request: ApiRequest) -> Result<Response, ApiError> {
     let duration = requested_duration(&request)?;
-    let for_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+    let for_ms = duration.map(millis);
     set_maintenance(request, MaintenanceChange::Cordon { for_ms }).await
 }
 

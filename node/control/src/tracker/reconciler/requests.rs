@@ -1,7 +1,5 @@
 //! Requests of other parts of the peer to the tracker.
 
-use std::time::Duration;
-
 use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
@@ -9,6 +7,7 @@ use ipfs_cluster_protocol::{
     rpc::PinAttempts,
     state::query::{self, StoredPin},
     status::PhaseSet,
+    time::millis,
 };
 use tokio::time::Instant;
 
@@ -56,7 +55,6 @@ impl Reconciler {
 
     /// Returns the progress with a pin.
     fn attempts(&self, seq: PinSeq) -> PinAttempts {
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let task = self.tasks.get(&seq);
         let running = task.and_then(|task| task.running.as_ref());
         let place = self.queue.place(seq);
@@ -76,7 +74,7 @@ impl Reconciler {
         let info = shown.as_ref().and_then(|(_, info)| info.as_ref());
         PinAttempts {
             phase: shown.as_ref().map(|(phase, _)| *phase),
-            running_ms: running.map(|job| ms(job.started_at.elapsed())),
+            running_ms: running.map(|job| millis(job.started_at.elapsed())),
             failed: task.map_or_else(|| info.map_or(0, |info| info.attempts), |t| t.failures),
             blocks: task
                 .and_then(|task| task.received.as_ref())

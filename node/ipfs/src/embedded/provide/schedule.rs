@@ -15,7 +15,7 @@ use std::{
 
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
-    time::Timestamp,
+    time::{Timestamp, millis},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -46,10 +46,6 @@ const FAILURES_MAX: u32 = 3;
 
 /// Other members that announce pins.
 pub(super) type Others = Arc<BTreeSet<PeerId>>;
-
-fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
 
 pub(super) fn slice_of(key: &Key) -> usize {
     (key.position >> (u64::BITS - SLICE_BITS)) as usize
@@ -345,7 +341,7 @@ impl Schedule {
         let Some(last) = self.slices[number].swept_at.filter(|at| *at <= now) else {
             return Timestamp(0);
         };
-        let interval = ms(self.interval).max(1);
+        let interval = millis(self.interval).max(1);
         let phase = self.offset_ms % interval + interval / SLICES as u64 * number as u64;
         let since_turn = (last.0 % interval + interval - phase % interval) % interval;
         last.plus_ms(interval - since_turn)
@@ -512,7 +508,7 @@ impl Schedule {
         addresses: &[String],
         now: Timestamp,
     ) -> AnnouncementTotals {
-        let interval = ms(self.interval);
+        let interval = millis(self.interval);
         self.servers.retain(|_, at| now.ms_since(*at) <= interval);
         let (mut share, mut pending) = (Share::default(), 0);
         for slice in &self.slices {
