@@ -14,6 +14,7 @@ pub mod event;
 pub mod explain;
 pub mod export;
 mod former_names;
+pub mod frames;
 pub mod health;
 pub mod hint;
 pub mod input;
