@@ -100,7 +100,7 @@ impl CommandContext {
         }
         let types = match (args.types.as_str(), &args.cid) {
             ("", None) => DEFAULT_TYPES,
-            ("", Some(_)) => "pin",
+            ("", Some(_)) => "pin,problem",
             (types, _) => types,
         };
         for name in types.split(',') {

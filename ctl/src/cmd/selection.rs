@@ -1,4 +1,4 @@
-//! Flags of `pin ls` and `status` that select pins.
+//! Flags of `pin ls`, `status` and `verify` that select pins.
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error, ListPage};
@@ -11,24 +11,31 @@ use serde::de::DeserializeOwned;
 use super::{item_counter, peer_names::resolve_peer};
 use crate::exit::CommandError;
 
+/// Conditions of pins.
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct ConditionFlags {
+    /// Select pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part in any case
+    #[arg(long)]
+    name: Option<String>,
+    /// Select pins with this metadata; repeat the option for several keys
+    #[arg(long, value_name = "KEY=VALUE")]
+    meta: Vec<String>,
+    /// Select pins that the peer with this name or ID should hold
+    #[arg(long)]
+    peer: Option<String>,
+    /// Select pins of this class: replicated, pending, under-replicated, unavailable
+    #[arg(long, value_name = "CLASS")]
+    replicas: Option<String>,
+    /// Select pins whose last attempt failed
+    #[arg(long)]
+    failing: bool,
+}
+
 /// Conditions and pages of a list.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct SelectionFlags {
-    /// Only list pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part in any case
-    #[arg(long)]
-    name: Option<String>,
-    /// Only list pins with this metadata; repeat the option for several keys
-    #[arg(long, value_name = "KEY=VALUE")]
-    meta: Vec<String>,
-    /// Only list pins that the peer with this name or ID should hold
-    #[arg(long)]
-    peer: Option<String>,
-    /// Only list pins of this class: replicated, pending, under-replicated, unavailable
-    #[arg(long, value_name = "CLASS")]
-    replicas: Option<String>,
-    /// Only list pins whose last attempt failed
-    #[arg(long)]
-    failing: bool,
+    #[command(flatten)]
+    conditions: ConditionFlags,
     /// List at most this many pins, the newest first
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
@@ -37,22 +44,8 @@ pub(crate) struct SelectionFlags {
     cursor: Option<String>,
 }
 
-impl SelectionFlags {
-    /// Returns whether the command line contains none of the flags.
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
-    /// Checks that no flag is set, because the command line contains CIDs.
-    pub(super) fn reject_with_cids(&self) -> Result<(), CommandError> {
-        if self.is_empty() {
-            return Ok(());
-        }
-        let text = "CIDs cannot be combined with conditions";
-        Err(CommandError::local("selecting pins", text))
-    }
-
-    async fn conditions(&self, client: &Client) -> Result<PinConditions, CommandError> {
+impl ConditionFlags {
+    pub(super) async fn conditions(&self, client: &Client) -> Result<PinConditions, CommandError> {
         let error = |text: String| CommandError::local("selecting pins", text);
         let named = self.name.as_deref().map(name_conditions).transpose()?;
         let pairs = self.meta.iter().map(|pair| match pair.split_once('=') {
@@ -71,6 +64,22 @@ impl SelectionFlags {
             ..named.unwrap_or_default()
         })
     }
+}
+
+impl SelectionFlags {
+    /// Returns whether the command line contains none of the flags.
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Checks that no flag is set, because the command line contains CIDs.
+    pub(super) fn reject_with_cids(&self) -> Result<(), CommandError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let text = "CIDs cannot be combined with conditions";
+        Err(CommandError::local("selecting pins", text))
+    }
 
     /// Prints the selected pins. `query` contains the other parameters of the list, and `fetch`
     /// requests a page.
@@ -85,7 +94,7 @@ impl SelectionFlags {
             let text = "invalid limit 0; use at least 1";
             return Err(CommandError::local("selecting pins", text));
         }
-        self.conditions(client).await?.add_to(&mut query);
+        self.conditions.conditions(client).await?.add_to(&mut query);
         let is_paged = self.limit.is_some() || self.cursor.is_some();
         let mut left = self.limit.unwrap_or(usize::MAX);
         let mut cursor = self.cursor.clone();

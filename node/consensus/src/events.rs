@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     api::{event::Event, overview::ProblemCode, time::Time},
     event::{EventCategory, EventType, StateEvent},
     id::{Cid, LogIndex, PeerId},
+    rpc::DamageEvent,
     time::Timestamp,
 };
 use parking_lot::Mutex;
@@ -64,11 +65,8 @@ impl EventFilter {
     /// Returns whether events of pins, or all other events, can match.
     fn includes(&self, pins: bool) -> bool {
         let is_kind = |category: &EventCategory| (*category == EventCategory::Pin) == pins;
-        // Only events of pins have a CID, and only the others have a peer.
-        let is_excluded = match pins {
-            true => self.peer.is_some(),
-            false => self.cid.is_some(),
-        };
+        // Events of pins have no peer.
+        let is_excluded = pins && self.peer.is_some();
         !is_excluded && (self.categories.is_empty() || self.categories.iter().any(is_kind))
     }
 
@@ -352,6 +350,27 @@ impl EventLog {
                 code: Some(problem.code),
                 detail: problem.message.into(),
             });
+        });
+    }
+
+    /// Adds damage that a member found or repaired, at the current index.
+    pub fn record_damage(&self, peer: &PeerId, events: Vec<DamageEvent>, time: Timestamp) {
+        self.update(|stored| {
+            for event in events {
+                stored.push(StoredEvent {
+                    number: 0,
+                    index: stored.applied,
+                    time,
+                    event_type: match event.is_repaired {
+                        true => EventType::DamageRepaired,
+                        false => EventType::DamageFound,
+                    },
+                    peer: Some(peer.clone()),
+                    cid: event.cid.map(|cid| cid.to_bytes().into()),
+                    code: None,
+                    detail: event.detail.into(),
+                });
+            }
         });
     }
 

@@ -3,7 +3,7 @@
 //! [`cluster`] answers the requests of all APIs, and its leader places pins on peers. [`tracker`]
 //! makes the IPFS node hold the pins of this peer, [`status`] tells the other peers about it,
 //! [`monitor`] watches them, and [`repair`] moves the pins of lost peers. [`config`] contains the
-//! settings of a peer, and [`https`] its certificates.
+//! settings of a peer, and [`https`] its certificates. [`verify`] hashes the copies of this peer.
 
 pub mod causes;
 pub mod cluster;
@@ -15,3 +15,4 @@ pub mod names;
 pub mod repair;
 pub mod status;
 pub mod tracker;
+pub mod verify;

@@ -6,6 +6,7 @@
 pub mod denylist;
 pub mod embedded;
 pub mod export;
+pub mod integrity;
 pub mod ipns;
 pub mod kubo;
 pub mod links;
@@ -36,7 +37,10 @@ use ipfs_cluster_protocol::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
-use self::denylist::Denylist;
+use self::{
+    denylist::Denylist,
+    integrity::{SourceBlocks, StoredBlocks},
+};
 
 /// Error of an operation of the IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -261,6 +265,11 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// [`IpfsError::NotPinned`] if there is no pin. Kubo does not report this.
     async fn missing_content(&self, _cid: Cid) -> Result<Option<String>, IpfsError> {
         Ok(None)
+    }
+
+    /// Returns the blocks on the disk of the node, for [`integrity::PinWalk`].
+    fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
+        Arc::new(SourceBlocks(self.block_source()))
     }
 
     /// Returns the number of times at which the node found damage that may concern any pin. The

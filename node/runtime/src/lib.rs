@@ -12,6 +12,7 @@ pub mod http;
 pub mod member_watch;
 pub mod metrics;
 pub mod net;
+pub mod saved_file;
 pub mod spans;
 pub mod stage;
 pub mod worker;

@@ -23,6 +23,7 @@ use ipfs_cluster_control::{
     repair,
     status::{self, StatusTables},
     tracker::{self, Inbox, Tracker, TrackerParts},
+    verify,
 };
 use ipfs_cluster_ipfs::{
     SharedIpfs,
@@ -289,6 +290,7 @@ impl Components {
         let sampler = sampler.with_certificates(self.cluster.https().clone());
         monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_tracker(inbox, &mut workers);
+        self.start_verification(&mut workers);
         workers.spawn("replica index", self.cluster.clone().run_replica_index());
         let repair = repair::run(
             self.cluster.clone(),
@@ -308,6 +310,17 @@ impl Components {
                 let _ = failed.send(ended.to_string()).await;
             }
         }
+    }
+
+    fn start_verification(&self, workers: &mut Tasks) {
+        let file = self.consensus.data_dir().path().join(verify::FILE_NAME);
+        let interval = match &self.config.ipfs {
+            IpfsConnector::Embedded(ipfs) => ipfs.check_interval,
+            IpfsConnector::Http(_) => Duration::from_secs(7 * 86_400),
+        };
+        let settings = verify::Settings::new(file, interval, self.config.repair.pins_per_second);
+        let run = verify::run(self.cluster.clone(), settings, self.env.clone());
+        workers.spawn("verification", run);
     }
 
     /// Starts the tracker and the tasks that send its reports to the leader.
@@ -470,7 +483,8 @@ impl LocalIpfs {
                 };
                 let embedded =
                     embedded::start_in_cluster(config, Arc::new(wanted), denylist, env).await?;
-                if !e.check_interval.is_zero() {
+                // The peer verifies the pins of the cluster. Only clients of the RPC add other pins.
+                if !e.check_interval.is_zero() && !e.rpc_listen_multiaddress.is_empty() {
                     embedded.start_periodic_checks(e.check_interval);
                 }
                 tracing::info!(addresses = ?embedded.addresses(), "embedded IPFS node listens");

@@ -31,6 +31,7 @@ pub mod selection;
 pub mod site;
 pub mod status;
 pub mod token;
+pub mod verify;
 
 pub use ipfs_cluster_core::time_text as time;
 

@@ -61,6 +61,12 @@ pub enum EventType {
     /// A problem ended.
     #[serde(rename = "problem.cleared")]
     ProblemCleared,
+    /// A peer found a damaged copy or block.
+    #[serde(rename = "problem.damage_found")]
+    DamageFound,
+    /// A damaged copy or block is whole again.
+    #[serde(rename = "problem.damage_repaired")]
+    DamageRepaired,
     /// Event that only a newer version knows.
     #[serde(rename = "unknown", other)]
     Unknown,
@@ -68,7 +74,7 @@ pub enum EventType {
 
 impl EventType {
     /// All events that this version produces.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::PinAdded,
         Self::PinChanged,
         Self::PinMoved,
@@ -85,6 +91,8 @@ impl EventType {
         Self::RepairResumed,
         Self::ProblemRaised,
         Self::ProblemCleared,
+        Self::DamageFound,
+        Self::DamageRepaired,
     ];
 
     /// Returns the name in the API.
@@ -107,6 +115,8 @@ impl EventType {
             Self::RepairResumed => "repair.resumed",
             Self::ProblemRaised => "problem.raised",
             Self::ProblemCleared => "problem.cleared",
+            Self::DamageFound => "problem.damage_found",
+            Self::DamageRepaired => "problem.damage_repaired",
             Self::Unknown => "unknown",
         }
     }
@@ -134,7 +144,7 @@ pub enum EventCategory {
     Peer,
     /// Pauses of the repair by operators.
     Repair,
-    /// Problems that the contacted peer found.
+    /// Problems that the contacted peer found, and damage that the members reported to it.
     Problem,
 }
 

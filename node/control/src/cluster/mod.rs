@@ -39,6 +39,7 @@ mod stalls;
 mod status;
 mod tokens;
 pub mod tracker_reports;
+mod verification;
 mod write;
 
 use std::{
@@ -70,6 +71,7 @@ use crate::{
     names::{NameParts, Names, Resolver},
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
+    verify::{CopyLedger, Verifier},
 };
 
 pub use self::{
@@ -143,6 +145,7 @@ struct Inner {
     observer: overview::Observer,
     stalls: stalls::StallDetector,
     site_status: sites::SiteStatus,
+    verifier: Verifier,
 }
 
 impl Deref for Inner {
@@ -168,6 +171,7 @@ impl Cluster {
             observer: overview::Observer::default(),
             stalls: stalls::StallDetector::default(),
             site_status: sites::SiteStatus::default(),
+            verifier: Verifier::default(),
             parts,
         }))
     }
@@ -240,6 +244,18 @@ impl Cluster {
 
     pub(crate) fn monitor(&self) -> &Monitor {
         &self.0.monitor
+    }
+
+    pub(crate) fn tracker(&self) -> &Tracker {
+        &self.0.tracker
+    }
+
+    pub(crate) fn ledger(&self) -> &CopyLedger {
+        &self.0.tracker.ledger
+    }
+
+    pub(crate) fn verifier(&self) -> &Verifier {
+        &self.0.verifier
     }
 
     pub(crate) fn net(&self) -> &Net {

@@ -8,7 +8,10 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{RpcRequest, RpcResponse},
 };
-use ipfs_cluster_runtime::net::{Net, PeerStream, Protocol};
+use ipfs_cluster_runtime::{
+    env::wall_clock,
+    net::{Net, PeerStream, Protocol},
+};
 
 use super::Cluster;
 use crate::monitor::MetricsQuery;
@@ -52,7 +55,7 @@ impl Cluster {
     async fn respond(&self, request: RpcRequest) -> RpcResponse {
         match request {
             RpcRequest::Id => RpcResponse::Id(Box::new(self.id().await)),
-            RpcRequest::HasPin { seq, rev } => match self.holds_pin(seq, rev).await {
+            RpcRequest::HasPin { seq, rev } => match self.confirm_copy(seq, rev).await {
                 Ok(holds) => RpcResponse::Bool(holds),
                 Err(e) => RpcResponse::Error(e.to_string()),
             },
@@ -60,10 +63,10 @@ impl Cluster {
                 let response = call_remote(&self.0.net, &peer, &RpcRequest::Id).await;
                 RpcResponse::Bool(matches!(response, Ok(RpcResponse::Id(_))))
             }
-            RpcRequest::Recover { cid } => {
-                let queued = self.0.tracker.recover(cid).await;
-                RpcResponse::Recovered(queued.then_some(cid).into_iter().collect())
-            }
+            RpcRequest::Recover { cid } => match self.recover_copy(cid).await {
+                Ok(queued) => RpcResponse::Recovered(queued.then_some(cid).into_iter().collect()),
+                Err(e) => RpcResponse::Error(e.to_string()),
+            },
             RpcRequest::RecoverAll => RpcResponse::Recovered(self.0.tracker.recover_all().await),
             RpcRequest::RepoGc => match self.local_repo_gc().await {
                 Ok(collected) => RpcResponse::RepoGc(Box::new(collected)),
@@ -109,6 +112,17 @@ impl Cluster {
             }
             RpcRequest::Announcements => {
                 RpcResponse::Announcements(Box::new(self.local_announcements().await))
+            }
+            RpcRequest::Verify { selection, action } => {
+                let report = self.0.verifier.passes.respond(self, selection, action);
+                match report.await {
+                    Ok(report) => RpcResponse::Verification(Box::new(report)),
+                    Err(e) => RpcResponse::Error(e.to_string()),
+                }
+            }
+            RpcRequest::Damage { peer, events } => {
+                self.events().record_damage(&peer, events, wall_clock());
+                RpcResponse::Bool(true)
             }
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         }

@@ -100,7 +100,7 @@ impl PinList {
         Ok(ListPosition::Pin(seq))
     }
 
-    fn position_after(&self, pin: &Pin) -> Option<ListPosition> {
+    pub(crate) fn position_after(&self, pin: &Pin) -> Option<ListPosition> {
         if self.is_in_name_order() {
             let key = query::position_after_name(&pin.spec.name, pin.seq);
             return Some(ListPosition::Name(Some(key)));

@@ -12,6 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
@@ -30,12 +31,18 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 use ipfs_cluster_runtime::env::wall_clock;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 use super::{Cluster, ClusterError, ItemStream, pins::pages, rpc::call_error};
 use crate::{
     monitor::Monitor,
     status::{StatusTables, TablesView},
 };
+
+/// Time for which `recover` waits until the status shows a damaged copy. The copy may also be whole
+/// again by then.
+const RECOVERED_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Returns the status of one CID on all peers, or only on this peer.
@@ -54,20 +61,38 @@ impl Cluster {
         }))
     }
 
-    /// Retries a pin on the peers where it failed, and returns its status.
+    /// Retries a pin on the peers where it failed, lets the other holders hash their copies, and
+    /// returns its status. A copy that is not hashed in time has the cause as its error.
     pub async fn recover(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
         if local {
             self.allocation(cid).await?;
-            self.0.tracker.recover(cid).await;
-            return self.status(cid, true).await;
         }
-        for member in self.members().await? {
-            let response = self.call(&member.peer, RpcRequest::Recover { cid }).await;
-            if let Err(error) = response {
-                tracing::info!(peer = %member.peer, %cid, error, "failed to retry pin");
+        let members = self.members().await?.into_iter().map(|member| member.peer);
+        let peers = members.filter(|peer| !local || *peer == self.0.local_peer);
+        let responses = join_all(peers.map(|peer| async move {
+            let response = self.call(&peer, RpcRequest::Recover { cid }).await;
+            (peer, response)
+        }));
+        let responses = responses.await;
+        let deadline = Instant::now() + RECOVERED_STATUS_TIMEOUT;
+        loop {
+            let (mut status, mut is_outdated) = (self.status(cid, local).await?, false);
+            for (peer, response) in &responses {
+                let shown = status.peer_map.get_mut(peer);
+                let Some(shown) = shown.filter(|shown| shown.status == TrackerStatus::Pinned)
+                else {
+                    continue;
+                };
+                match response {
+                    Ok(RpcResponse::Recovered(retried)) => is_outdated |= !retried.is_empty(),
+                    failed => shown.error = call_error(failed.clone()),
+                }
             }
+            if !is_outdated || Instant::now() >= deadline {
+                return Ok(status);
+            }
+            sleep(RECOVERED_STATUS_TIMEOUT / 20).await;
         }
-        self.status(cid, false).await
     }
 
     /// Retries all failed pins, and returns their status.

@@ -11,13 +11,18 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_ipfs::{IpfsError, NodePinRequest, PinProgress, connect_origins, size::measure};
+use ipfs_cluster_ipfs::{
+    IpfsError, NodePinRequest, PinProgress, connect_origins, integrity::Repair, size::measure,
+};
 use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq},
-    pin::{PinMode, PinPhase, PinSpec, PinType},
+    pin::{Pin, PinMode, PinPhase, PinSpec, PinType},
     placement::OptionError,
     reconcile::{Action, Desired, Observed, next_action},
-    state::{StateHeader, query},
+    state::{
+        StateHeader,
+        query::{self, StoredPin},
+    },
     status::AttemptInfo,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -111,9 +116,12 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
     let Job { seq, member_no, .. } = job;
     let read = context.parts.state.read(move |state| {
         let desired = query::desired_state(state, member_no, seq)?;
-        Ok((desired, StateHeader::load(state)?.rev))
+        let pin = query::stored(state, seq)?.and_then(StoredPin::live);
+        let has_surplus = |pin: Pin| pin.allocations.len() as u64 > u64::from(pin.target_copies);
+        let is_moving = pin.is_some_and(has_surplus);
+        Ok((desired, is_moving, StateHeader::load(state)?.rev))
     });
-    let (desired, as_of) = match read.await {
+    let (desired, is_moving, as_of) = match read.await {
         Ok(read) => read,
         Err(e) => return JobResult::failed(PinPhase::PinError, e.to_string()),
     };
@@ -122,7 +130,8 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
         Desired::Unpin { cid, rev } => (*cid, *rev, PinPhase::UnpinError),
         Desired::Nothing => return JobResult::NotNeeded,
     };
-    if job.is_local && !context.parts.ipfs.may_pin_local(cid).await {
+    let (ipfs, ledger) = (&context.parts.ipfs, &context.ledger);
+    if job.is_local && (ledger.is_damaged(seq) || !ipfs.may_pin_local(cid).await) {
         return JobResult::BlocksMissing;
     }
     let observed = match context.observe(seq, cid).await {
@@ -130,7 +139,14 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
         Err(e) => return JobResult::ipfs_failed(error_phase, &e),
     };
     let report = RemovalReport { seq, rev, as_of };
-    match (next_action(&desired, observed), &desired) {
+    // The release of the surplus copy follows at once, and need not read these bytes again. Any other
+    // copy may lie on the disk for a long time before its confirmation.
+    let confirms =
+        is_moving && observed == Observed::Unpinned && ipfs.stored_blocks().hashes_new_pins();
+    if confirms {
+        ledger.start_hashing(seq);
+    }
+    let result = match (next_action(&desired, observed), &desired) {
         (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) if job.is_local => {
             context.pin_local(&job, spec, mode, observed).await
         }
@@ -142,6 +158,16 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
         (Some(Action::Pin(_)), _) => JobResult::NotNeeded,
         (None, Desired::Hold { spec, .. }) => context.complete_pin(job, spec, observed).await,
         (None, _) => JobResult::NotNeeded,
+    };
+    match (result, &desired) {
+        (JobResult::Pinned, Desired::Hold { spec, .. }) if ledger.is_damaged(seq) => {
+            Box::pin(context.repair(seq, spec)).await
+        }
+        (JobResult::Pinned, _) if confirms => {
+            ledger.set_hashed(seq);
+            JobResult::Pinned
+        }
+        (result, _) => result,
     }
 }
 
@@ -175,6 +201,21 @@ impl JobContext {
             Observed::Unpinned => spec.mode,
         };
         self.pin(job, spec, mode, observed).await
+    }
+
+    /// Hashes a damaged copy, and fetches its bad blocks.
+    async fn repair(&self, seq: PinSeq, spec: &PinSpec) -> JobResult {
+        let ipfs = &*self.parts.ipfs;
+        let hashing = self.ledger.hashing(ipfs, seq, spec, Repair::Fetch);
+        match hashing.starting_at_lost_block().run().await {
+            Ok(report) if report.lost == 0 => JobResult::Pinned,
+            Ok(report) => {
+                let (damage, cid) = (report.damage.unwrap_or_default(), spec.cid);
+                let error = format!("{damage}; run `ipfs-cluster-ctl verify {cid}`");
+                JobResult::failed(PinPhase::PinError, error)
+            }
+            Err(e) => JobResult::ipfs_failed(PinPhase::PinError, &e),
+        }
     }
 
     /// Shows the attempt in the status table. After a failure, the table keeps the phase until the

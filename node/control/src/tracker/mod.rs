@@ -47,7 +47,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::{owned_pins::OwnedPins, reconciler::Reconciler};
-use crate::{config, status::StatusTables};
+use crate::{config, status::StatusTables, verify::CopyLedger};
 
 /// Default of [`TrackerParts::listed_pins_max`].
 pub const LISTED_PINS_MAX: usize = 100_000;
@@ -89,6 +89,7 @@ pub struct Tracker {
     requests: mpsc::Sender<TrackerRequest>,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
+    pub(crate) ledger: Arc<CopyLedger>,
 }
 
 /// Other end of the channels of a [`Tracker`].
@@ -97,6 +98,7 @@ pub struct Inbox {
     requests: mpsc::Receiver<TrackerRequest>,
     load: watch::Sender<Load>,
     counters: Arc<PinCounters>,
+    ledger: Arc<CopyLedger>,
 }
 
 impl Tracker {
@@ -109,11 +111,13 @@ impl Tracker {
             requests: request_tx,
             load: load_rx,
             counters: counters.clone(),
+            ledger: Arc::default(),
         };
         let inbox = Inbox {
             requests: request_rx,
             load: load_tx,
             counters,
+            ledger: handle.ledger.clone(),
         };
         (handle, inbox)
     }
@@ -202,6 +206,7 @@ struct JobContext {
     owned_pins: OwnedPins,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
+    ledger: Arc<CopyLedger>,
 }
 
 /// Runs the tracker until the peer stops.
@@ -214,6 +219,7 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
                 owned_pins,
                 load: inbox.load.subscribe(),
                 counters: inbox.counters.clone(),
+                ledger: inbox.ledger.clone(),
             };
             Reconciler::new(context, inbox).run(stop).await;
         }

@@ -133,10 +133,14 @@ impl Reconciler {
             let handled_damage = self.content_checks.handled_damage;
             let changes = self.context.parts.state.changes();
             let changes_at = self.changes_at.max(self.state_retry_at);
+            let can_read = self.member_no.is_some() && Instant::now() >= self.state_retry_at;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 Some(ended) = self.jobs.join_next_with_id() => self.finish_job(ended).await,
+                seqs = self.context.ledger.next_damaged(), if can_read => {
+                    self.process_damaged(seqs).await;
+                }
                 Some(request) = self.requests.recv(), if can_receive => {
                     self.handle_request(request).await;
                 }

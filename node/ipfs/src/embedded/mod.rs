@@ -27,7 +27,6 @@ mod public;
 mod recent_blocks;
 mod retrieval;
 mod routing;
-mod saved;
 mod store;
 mod swarm;
 #[cfg(test)]
@@ -71,7 +70,8 @@ use self::{
 };
 use super::{
     AnnouncementTotals, BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo,
-    NodePinRequest, PinProgress, RepoStat, Upload, denylist::Denylist, read,
+    NodePinRequest, PinProgress, RepoStat, Upload, denylist::Denylist, integrity::StoredBlocks,
+    read,
 };
 
 pub use self::{
@@ -469,6 +469,10 @@ impl IpfsNode for Embedded {
             Some(pin) => self.find_bad_block(cid, pin.depth()).await,
             None => Err(IpfsError::NotPinned),
         }
+    }
+
+    fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
+        Arc::new(verify::OwnBlocks::of(self))
     }
 
     fn damage_reports(&self) -> watch::Receiver<u64> {

@@ -14,17 +14,23 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use ipfs_cluster_protocol::id::Cid;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::broadcast,
+    time::{sleep, timeout},
+};
 
-use super::{Embedded, fetch::DagFetch, pin_store::PinDepth};
-use crate::{IpfsError, IpfsStream};
+use super::{Embedded, bitswap::Bitswap, fetch::DagFetch, pin_store::PinDepth, store::BlockStore};
+use crate::{
+    IpfsError, IpfsStream,
+    integrity::{BlockEvent, BlockState, REPLACE_TIMEOUT, StoredBlocks},
+};
 
 /// Timeout for fetching a missing block.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for fetching a corrupt block, after which its pins are incomplete.
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of corrupt blocks that are fetched concurrently.
 const CONCURRENT_REPLACEMENTS: usize = 8;
 /// Number of pins that a periodic check walks between two pauses.
@@ -39,6 +45,41 @@ pub enum VerifyEvent {
     Valid(u64),
     /// Corrupt block, which the node moved to the directory `corrupt`.
     Corrupt(Cid),
+}
+
+/// Blocks in the store, for walks through pins.
+#[derive(Debug)]
+pub(super) struct OwnBlocks {
+    store: BlockStore,
+    bitswap: Bitswap,
+}
+
+impl OwnBlocks {
+    pub(super) fn of(node: &Embedded) -> Self {
+        Self {
+            store: node.store.clone(),
+            bitswap: node.bitswap.clone(),
+        }
+    }
+}
+
+#[async_trait]
+impl StoredBlocks for OwnBlocks {
+    async fn read(&self, cids: &[Cid]) -> Result<Vec<BlockState>, IpfsError> {
+        Ok(self.store.hash_blocks(cids.to_vec()).await?)
+    }
+
+    async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        self.bitswap.storing_session().fetch(cid).await
+    }
+
+    fn hashes_new_pins(&self) -> bool {
+        true
+    }
+
+    fn events(&self) -> broadcast::Receiver<BlockEvent> {
+        self.store.damage().events()
+    }
 }
 
 impl Embedded {
@@ -103,7 +144,7 @@ impl Embedded {
         self.store.damage().remove_corrupt(&cid);
         match fetched.unwrap_or(Err(IpfsError::Stalled(REPLACE_TIMEOUT))) {
             Ok(_) => {
-                tracing::warn!(%cid, "replaced corrupt block");
+                self.store.damage().report_replaced(cid);
                 true
             }
             Err(error) => {

@@ -4,6 +4,7 @@
 //! module handles the pins, and the identity, size and connections of the node.
 
 mod blocks;
+mod integrity;
 mod records;
 mod rpc;
 #[cfg(test)]
@@ -32,7 +33,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use self::rpc::{Command, JsonLines, RpcClient};
 use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
-    RepoStat, Upload, denylist::Denylist,
+    RepoStat, Upload, denylist::Denylist, integrity::StoredBlocks,
 };
 
 pub use self::rpc::RequestDurations;
@@ -73,6 +74,8 @@ pub struct Kubo {
     pin_names_supported: Arc<OnceCell<bool>>,
     /// Whether the node accepts only one block per `block/put`, as js-ipfs does.
     single_block_puts: Arc<AtomicBool>,
+    /// Held while the node searches its repository for corrupt blocks.
+    discarding: Arc<tokio::sync::Mutex<()>>,
     denylist: Denylist,
 }
 
@@ -215,6 +218,7 @@ impl Kubo {
             timeouts,
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
+            discarding: Arc::default(),
             denylist: Denylist::default(),
         }
     }
@@ -478,6 +482,10 @@ impl IpfsNode for Kubo {
     }
 
     fn block_source(&self) -> Arc<dyn BlockSource> {
+        Arc::new(self.clone())
+    }
+
+    fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
         Arc::new(self.clone())
     }
 

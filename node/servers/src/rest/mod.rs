@@ -16,6 +16,7 @@ mod peers;
 mod pins;
 mod sites;
 mod tokens;
+mod verify;
 
 use http::{HeaderValue, StatusCode};
 use ipfs_cluster_protocol::{
@@ -40,6 +41,7 @@ use ipfs_cluster_protocol::{
         site::{SetSiteRequest, SiteInfo},
         status::GlobalPinInfo,
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
+        verify::Verification,
     },
     export::ExportedPin,
 };
@@ -50,7 +52,7 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CONTENT, CORDON, DETAILS, DRAIN, EVENTS, LOCAL, PAUSE, PIN, READ, READY,
-    RESUME, SELECTION, STATUS, UPLOAD,
+    RESUME, SELECTION, STATUS, UPLOAD, VERIFY,
 };
 use super::{
     add, console,
@@ -165,7 +167,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "backup", "Return all pins as of one log index", parameters(&[READ]),
         lines::<ExportedPin>(), position(), errors(&[400, 409, 429, 500, 503]);
     POST "/pins/{hash}/recover" => pins::recover(r).await;
-        "recover", "Retry a failed pin",
+        "recover", "Retry a failed pin, and hash its copies",
         parameters(&[LOCAL]), json::<GlobalPinInfo>(), errors(&[400, 404, 500, 503]);
     POST "/pins/recover" => pins::recover_all(r).await;
         "recoverAll", "Retry all failed pins",
@@ -246,6 +248,15 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         json::<BalanceReport>(), errors(&[400, 500, 503]);
     POST "/balance/cancel" => maintenance::set_balance(r, false).await;
         "balanceCancel", "End the balance", json::<BalanceReport>(), errors(&[400, 500, 503]);
+    POST "/verify" => verify::start(r).await;
+        "verifyStart", "Hash the copies of pins, and repair damaged ones",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 404, 500, 503]);
+    GET "/verify" => verify::progress(r).await;
+        "verification", "Return the progress of the latest verification of the same pins",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
+    DELETE "/verify" => verify::cancel(r).await;
+        "verifyCancel", "End the verification of the same pins",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
     GET "/events" => events::list(r).await;
         "events", "Return events, the oldest first",
         parameters(&[EVENTS, READ]), lines::<Event>(), errors(&[400, 409, 410, 429, 500, 503]);

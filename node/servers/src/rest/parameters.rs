@@ -56,6 +56,18 @@ parameters! {
         "cursor", Text, "Header X-Cluster-Cursor of the previous page. The header is empty after \
             the last page.";
     }
+    /// Pins of a verification.
+    VERIFY {
+        "cids", Text, "At most 100 CIDs, separated by commas. Default: all pins.";
+        "name", Text, "Exact name of the pins.";
+        "name-prefix", Text, "First characters of the names.";
+        "name-contains", Text, "Any part of the names, in upper or lower case.";
+        "meta", Metadata, "Metadata of the pins, as meta-KEY=VALUE.";
+        "peer", Text, "ID of the only peer that hashes its copies.";
+        "replicas", Choice(&["replicated", "pending", "under_replicated", "unavailable"]), "Class \
+            of the pins.";
+        "failing", Boolean, "`true`: only pins whose last attempt failed.";
+    }
     /// Form of the status of pins.
     DETAILS {
         "details", Boolean, "`true`: add the class and the size of each pin, and omit the peers \

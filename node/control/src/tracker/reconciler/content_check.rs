@@ -2,8 +2,8 @@
 //!
 //! A check follows damage of the node, and a request to recover all pins. It reads one page of pins at
 //! a time, in the order of their seqs, which is roughly the order of their blocks on the disk. Until
-//! it ends, other peers do not rely on the status of the pins: `cluster::members` checks each pin
-//! again before a copy is released.
+//! it ends, other peers do not rely on the status of the pins: `verify` hashes each pin before
+//! another copy is released.
 
 use std::{future::pending, time::Duration};
 
@@ -194,6 +194,15 @@ impl Reconciler {
                 self.pause_after_read_error(&e);
                 None
             }
+        }
+    }
+
+    /// Queues the pins whose blocks did not match their hashes.
+    pub(super) async fn process_damaged(&mut self, seqs: RoaringTreemap) {
+        let Some(number) = self.member_no else { return };
+        if let Err(e) = self.process_pins(number, &seqs, Trigger::Lost).await {
+            self.context.ledger.add_damaged(&seqs);
+            self.pause_after_read_error(&e);
         }
     }
 

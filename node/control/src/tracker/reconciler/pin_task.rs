@@ -111,6 +111,12 @@ impl Reconciler {
             // The failures may be due to the previous options of the pin.
             task.failures = 0;
         }
+        if matches!(trigger, Trigger::Changed | Trigger::Lost) {
+            self.context.ledger.forget_hash(seq);
+        }
+        if !matches!(desired, Desired::Hold { .. }) {
+            self.context.ledger.remove_damaged(seq);
+        }
         if matches!(trigger, Trigger::Refilled { has_failed: true }) {
             let attempts = self.shown_attempt(seq).map_or(1, |info| info.attempts);
             self.tasks.entry(seq).or_default().failures = attempts.max(1);
@@ -150,8 +156,15 @@ impl Reconciler {
         };
         let is_pinned = ipfs_mode.flatten().is_some_and(|m| m.covers(spec.mode));
         let is_running = self.tasks.get(&seq).is_some_and(|t| t.running.is_some());
-        if ipfs_mode == Some(None) && self.phase(seq) == Some(PinPhase::Pinned) {
+        let ledger = &self.context.ledger;
+        if ledger.is_damaged(seq) {
             self.lost_pins.insert(seq.0);
+        } else if ipfs_mode == Some(None)
+            && self.phase(seq) == Some(PinPhase::Pinned)
+            && self.lost_pins.insert(seq.0)
+        {
+            ledger.forget_hash(seq);
+            ledger.report_damage(spec, "the IPFS node lost the pin or some of its blocks");
         }
         let is_lost = self.lost_pins.contains(seq.0);
         if is_pinned && !is_running && !is_lost {
@@ -275,14 +288,23 @@ impl Reconciler {
     /// Updates the status table, and schedules a retry if necessary.
     pub(super) async fn record_result(&mut self, seq: PinSeq, result: JobResult) {
         match result {
+            // The damage is newer than the job.
+            JobResult::Pinned if self.context.ledger.is_damaged(seq) => {
+                self.lost_pins.insert(seq.0);
+                self.set_phase(seq, PinPhase::UnexpectedlyUnpinned);
+                self.enqueue(seq, JobKind::Repair);
+            }
             JobResult::Pinned => {
                 let task = self.tasks.remove(&seq);
-                self.lost_pins.remove(seq.0);
+                let was_lost = self.lost_pins.remove(seq.0);
                 self.set_phase(seq, PinPhase::Pinned);
                 let failures = task.map_or(0, |task| task.failures);
-                if failures >= LOGGED_ATTEMPTS_MIN
+                if (was_lost || failures >= LOGGED_ATTEMPTS_MIN)
                     && let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await
                 {
+                    if was_lost {
+                        self.context.ledger.report_repair(&pin.spec);
+                    }
                     self.failure_log
                         .log_recovery(failures, pin.spec.cid, &pin.spec.name);
                 }

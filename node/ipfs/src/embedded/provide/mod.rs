@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
     rpc::PinAnnouncement,
 };
 use ipfs_cluster_runtime::env::{Env, wall_clock};
+use ipfs_cluster_runtime::saved_file::SavedFile;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -34,7 +35,6 @@ use super::{
     PINS_PER_PAGE, PublicNetwork,
     members::Membership,
     pin_store::{PinRecord, PinStore},
-    saved::SavedFile,
     store::StoreError,
     swarm::{Closest, DhtServer, ProvideError},
 };

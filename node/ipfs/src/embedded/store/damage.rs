@@ -10,13 +10,17 @@ use std::{
 
 use ipfs_cluster_protocol::id::Cid;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, broadcast, watch};
+
+use crate::integrity::BlockEvent;
 
 /// Maximum number of corrupt blocks that the node fetches again without a check of all pins.
 const CORRUPT_BLOCKS_MAX: usize = 1024;
+/// Maximum number of events that wait for a reader.
+const QUEUED_EVENTS_MAX: usize = 256;
 
 /// Damage since the start of the node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in super::super) struct Damage {
     /// Number of requests for a check of all pins.
     reports: watch::Sender<u64>,
@@ -24,6 +28,19 @@ pub(in super::super) struct Damage {
     checked: AtomicU64,
     corrupt: Mutex<BTreeSet<Cid>>,
     corrupt_added: Notify,
+    events: broadcast::Sender<BlockEvent>,
+}
+
+impl Default for Damage {
+    fn default() -> Self {
+        Self {
+            reports: watch::Sender::default(),
+            checked: AtomicU64::default(),
+            corrupt: Mutex::default(),
+            corrupt_added: Notify::new(),
+            events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
+        }
+    }
 }
 
 impl Damage {
@@ -49,8 +66,24 @@ impl Damage {
         self.corrupt.lock().is_empty() && *self.reports.borrow() == checked
     }
 
+    /// Returns the corrupt blocks that the node finds and replaces from now on.
+    pub(in super::super) fn events(&self) -> broadcast::Receiver<BlockEvent> {
+        self.events.subscribe()
+    }
+
+    pub(super) fn report_corrupt(&self, cid: Cid) {
+        // Fails without readers.
+        let _ = self.events.send(BlockEvent::Corrupt(cid));
+    }
+
+    pub(in super::super) fn report_replaced(&self, cid: Cid) {
+        tracing::warn!(%cid, "replaced corrupt block");
+        let _ = self.events.send(BlockEvent::Replaced(cid));
+    }
+
     /// Queues a corrupt block, which the node fetches again.
     pub(super) fn add_corrupt(&self, cid: Cid) {
+        self.report_corrupt(cid);
         let mut corrupt = self.corrupt.lock();
         if corrupt.len() < CORRUPT_BLOCKS_MAX {
             corrupt.insert(cid);

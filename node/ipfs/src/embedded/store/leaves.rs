@@ -1,46 +1,85 @@
-//! Cache of recently stored leaves.
+//! Cache of the leaves that the store has written or hashed recently.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use ipfs_cluster_protocol::{
-    content::{Block, RAW, links::links},
+    content::{RAW, links::links},
     id::Cid,
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::super::gc_guard::{BlockKey, cid_key};
 
 /// Maximum number of blocks in [`LeafCache`].
 pub(super) const LEAVES_KNOWN_MAX: usize = 128 * 1024;
+/// Time for which a new pin need not hash a leaf again.
+const RECENT_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// Recently stored blocks without links, although their codec allows links.
-///
-/// Files consist of such blocks unless their leaves are raw. The DAG walk that pins a recent upload
-/// need not read these blocks again. The cache has two generations and drops the older one when the
-/// newer one is full.
+/// Key of a leaf, and whether it is raw. The bytes of a raw leaf can also be a node with links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct LeafKey(BlockKey, bool);
+
+impl LeafKey {
+    fn of(cid: &Cid) -> Option<Self> {
+        Some(Self(cid_key(cid)?, cid.0.codec() == RAW))
+    }
+
+    /// Returns the keys of the leaves among blocks.
+    pub(super) fn of_blocks<'a>(blocks: impl Iterator<Item = (&'a Cid, &'a [u8])>) -> Vec<Self> {
+        let leaves = blocks.filter(|(cid, data)| links(cid, data).is_ok_and(|l| l.is_empty()));
+        leaves.filter_map(|(cid, _)| Self::of(cid)).collect()
+    }
+}
+
 #[derive(Debug, Default)]
-pub(super) struct LeafCache(Mutex<[HashSet<BlockKey>; 2]>);
+struct Generation {
+    start: Option<Instant>,
+    keys: HashSet<LeafKey>,
+}
+
+impl Generation {
+    fn is_younger(&self, age: Duration) -> bool {
+        self.start.is_some_and(|start| start.elapsed() < age)
+    }
+}
+
+/// Recent blocks without links.
+///
+/// The DAG walk that pins a recent upload need not read these blocks again. The cache has two
+/// generations and drops the older one when the newer one is full or old.
+#[derive(Debug, Default)]
+pub(super) struct LeafCache(Mutex<[Generation; 2]>);
 
 impl LeafCache {
-    /// Adds the leaves among new blocks.
-    pub(super) fn record(&self, blocks: &[Block]) {
-        let leaves = blocks.iter().filter(|Block { cid, data }| {
-            cid.0.codec() != RAW && links(cid, data).is_ok_and(|links| links.is_empty())
-        });
-        let keys: Vec<BlockKey> = leaves.filter_map(|block| cid_key(&block.cid)).collect();
+    pub(super) fn record(&self, keys: Vec<LeafKey>) {
         let mut known = self.0.lock();
+        let mut is_young = known[0].is_younger(RECENT_AGE_MAX / 2);
         for key in keys {
-            if known[0].len() >= LEAVES_KNOWN_MAX / 2 {
+            if !is_young || known[0].keys.len() >= LEAVES_KNOWN_MAX / 2 {
                 known.swap(0, 1);
-                known[0].clear();
+                known[0].keys.clear();
+                (known[0].start, is_young) = (Some(Instant::now()), true);
             }
-            known[0].insert(key);
+            known[0].keys.insert(key);
         }
     }
 
     pub(super) fn contains(&self, cid: &Cid) -> bool {
+        self.find(cid, Duration::MAX)
+    }
+
+    pub(super) fn is_recent(&self, cid: &Cid) -> bool {
+        self.find(cid, RECENT_AGE_MAX)
+    }
+
+    fn find(&self, cid: &Cid, age: Duration) -> bool {
+        let Some(key) = LeafKey::of(cid) else {
+            return false;
+        };
         let known = self.0.lock();
-        cid_key(cid).is_some_and(|key| known.iter().any(|keys| keys.contains(&key)))
+        let has_key = |known: &Generation| known.keys.contains(&key) && known.is_younger(age);
+        known.iter().any(has_key)
     }
 }
 
@@ -48,7 +87,7 @@ impl LeafCache {
 mod tests {
     use bytes::Bytes;
     use ipfs_cluster_protocol::content::{
-        DAG_PB,
+        Block, DAG_PB,
         dag_pb::{DagPbLink, DagPbNode},
         hash::build_cid,
     };
@@ -69,6 +108,20 @@ mod tests {
         })
     }
 
+    fn record(leaves: &LeafCache, blocks: &[Block]) {
+        let blocks = blocks.iter().map(|block| (&block.cid, &block.data[..]));
+        leaves.record(LeafKey::of_blocks(blocks));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leaf_is_recent_for_an_hour() {
+        let (leaves, block) = (LeafCache::default(), leaf(1));
+        record(&leaves, std::slice::from_ref(&block));
+        assert!(leaves.is_recent(&block.cid));
+        tokio::time::advance(RECENT_AGE_MAX).await;
+        assert!(leaves.contains(&block.cid) && !leaves.is_recent(&block.cid));
+    }
+
     #[test]
     fn only_blocks_without_links_are_recorded() {
         let leaves = LeafCache::default();
@@ -81,7 +134,7 @@ mod tests {
             }],
             data: None,
         });
-        leaves.record(&[below.clone(), node.clone()]);
+        record(&leaves, &[below.clone(), node.clone()]);
         assert!(leaves.contains(&below.cid) && !leaves.contains(&node.cid));
         assert!(!leaves.contains(&leaf(2).cid));
     }
@@ -91,7 +144,7 @@ mod tests {
         let leaves = LeafCache::default();
         let n = u32::try_from(LEAVES_KNOWN_MAX + LEAVES_KNOWN_MAX / 2).unwrap();
         let all: Vec<_> = (0..n).map(leaf).collect();
-        leaves.record(&all);
+        record(&leaves, &all);
         let known = all
             .iter()
             .filter(|block| leaves.contains(&block.cid))

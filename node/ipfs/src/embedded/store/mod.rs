@@ -9,6 +9,7 @@
 mod count;
 mod damage;
 mod files;
+mod hashing;
 mod leaves;
 mod packs;
 mod scan;
@@ -42,13 +43,13 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::{Env, ExecutorClosed, SerialExecutor};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, Semaphore, watch},
     time::Instant,
 };
 
 use self::{
     files::{BlockFiles, DirectoryState},
-    leaves::LeafCache,
+    leaves::{LeafCache, LeafKey},
     packs::{Packs, pack_key},
     verified::VerifiedBlocks,
 };
@@ -85,6 +86,8 @@ struct BlockStoreShared {
     gc_guard: GcGuard,
     leaves: LeafCache,
     verified: VerifiedBlocks,
+    /// Permits for the reads of [`BlockStore::hash_blocks`].
+    hash_reads: Arc<Semaphore>,
     /// Number of blocks that were removed since the start.
     removals: AtomicU64,
     /// Time of the last write that failed because the disk was full, until another write succeeds.
@@ -139,6 +142,7 @@ impl BlockStore {
             gc_guard: GcGuard::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
+            hash_reads: Arc::new(Semaphore::new(READ_EXECUTORS)),
             removals: AtomicU64::new(0),
             disk_full_since: Mutex::default(),
             write_errors: WriteErrors::default(),
@@ -190,6 +194,11 @@ impl BlockStore {
         cid.0.codec() == RAW || self.0.leaves.contains(cid)
     }
 
+    /// Returns whether a block has no links, and arrived or was hashed within the last hour.
+    pub(super) fn is_recent_leaf(&self, cid: &Cid) -> bool {
+        self.0.leaves.is_recent(cid)
+    }
+
     /// Returns the configured maximum size in bytes.
     pub(super) fn storage_max(&self) -> u64 {
         self.0.storage_max
@@ -220,7 +229,7 @@ impl BlockStore {
     }
 
     async fn store_blocks(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
-        self.0.leaves.record(&blocks);
+        let leaves = LeafKey::of_blocks(blocks.iter().map(|block| (&block.cid, &block.data[..])));
         let mut by_partition: BTreeMap<usize, Vec<Block>> = BTreeMap::new();
         let (mut incoming, mut names) = (0, BTreeSet::new());
         for block in blocks {
@@ -255,6 +264,7 @@ impl BlockStore {
             Ok(_) | Err(_) => {}
         }
         written?;
+        self.0.leaves.record(leaves);
         self.0.grown.notify_one();
         Ok(())
     }
@@ -266,8 +276,11 @@ impl BlockStore {
             let grown = |bytes| {
                 store.used_bytes.fetch_add(bytes, Ordering::Relaxed);
             };
-            let (mut small, mut large) = (vec![], vec![]);
+            let (mut small, mut large, mut replaced) = (vec![], vec![], vec![]);
             for block in blocks {
+                if store.remove_if_different(n, &block)? {
+                    replaced.push(block.cid);
+                }
                 match pack_key(&block) {
                     // Earlier versions stored small blocks as files. Those stay files.
                     Some(key) if store.files.len(&block.cid)? != Some(block.data.len() as u64) => {
@@ -280,6 +293,9 @@ impl BlockStore {
             for batch in large.chunks(BATCH_FILES_MAX) {
                 let mut directories = partition.directories.lock();
                 store.files.write(n, &mut directories, batch, &grown)?;
+            }
+            for cid in replaced {
+                store.damage.report_replaced(cid);
             }
             Ok(())
         });
@@ -331,40 +347,6 @@ impl BlockStore {
             Err(LinksError::Codec(_)) => Ok(vec![]),
             Err(error) => Err(format!("{cid}: {error}")),
         }
-    }
-
-    /// Moves a corrupt block aside and returns an error, or returns the block if it is valid now.
-    ///
-    /// Runs on the executor that writes the block, because the block may have been replaced since
-    /// the failed read.
-    async fn quarantine(&self, cid: Cid) -> Result<Option<Bytes>, StoreError> {
-        let (store, n) = (self.0.clone(), self.0.partition(&cid));
-        let moved = self.0.partitions[n].executor.run(move || {
-            let Some(data) = store.read(&cid)? else {
-                return Ok(None);
-            };
-            if verify(&cid, &data).is_ok() {
-                return Ok(Some(data));
-            }
-            let packs = &store.partitions[n].packs;
-            let key = cid_key(&cid).filter(|key| packs.len(key).is_some());
-            let (path, removed) = match key {
-                Some(key) => {
-                    let path = packs.pack_containing(&key);
-                    store.files.write_quarantined(&cid, &data)?;
-                    (path, packs.quarantine(&key, &cid))
-                }
-                None => {
-                    let mut directories = store.partitions[n].directories.lock();
-                    let removed = store.files.quarantine(&mut directories, &cid)?;
-                    (store.files.block_path(&cid).path, removed)
-                }
-            };
-            store.subtract_used(removed);
-            store.damage.add_corrupt(cid);
-            Err(StoreError::Corrupt { cid, path })
-        });
-        moved.await?
     }
 
     /// Returns the sizes of blocks, or `None` for missing blocks.

@@ -11,6 +11,7 @@ use futures::{
     future::join_all,
     stream::{self, FuturesUnordered},
 };
+use ipfs_cluster_runtime::saved_file::SavedFile;
 use ipfs_cluster_runtime::{
     env::Env,
     net::{KeyPair, NetError},
@@ -28,9 +29,7 @@ use super::{
     event_loop::{Command, Dial},
     parse_peer_address, records,
 };
-use crate::embedded::{
-    PublicNetwork, members::Membership, routing::check_router, saved::SavedFile,
-};
+use crate::embedded::{PublicNetwork, members::Membership, routing::check_router};
 
 /// Maximum number of saved servers.
 const SERVERS_MAX: usize = 256;

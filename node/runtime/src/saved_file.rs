@@ -1,18 +1,19 @@
 //! Small files whose loss only causes additional work.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{fmt, io, path::PathBuf, sync::Arc};
 
 use ipfs_cluster_protocol::codec::Format;
-use ipfs_cluster_runtime::env::{Disk, Env, SerialExecutor};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::env::{Disk, Env, SerialExecutor};
 
 const FORMAT: Format = Format(1);
 /// Maximum size of a file in bytes.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// File with one value.
-pub(super) struct SavedFile<T> {
+pub struct SavedFile<T> {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     executor: SerialExecutor,
@@ -20,9 +21,15 @@ pub(super) struct SavedFile<T> {
     saved: Mutex<Option<T>>,
 }
 
+impl<T> fmt::Debug for SavedFile<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SavedFile").field(&self.path).finish()
+    }
+}
+
 impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T> {
     /// Reads the file. A missing or damaged file has the default value.
-    pub(super) async fn open(path: PathBuf, executor: &str, env: &Env) -> (Self, T) {
+    pub async fn open(path: PathBuf, executor: &str, env: &Env) -> (Self, T) {
         let executor = env.executors.serial_executor(executor);
         let (disk, file) = (env.disk.clone(), path.clone());
         let read = executor.run(move || match disk.exists(&file) {
@@ -47,7 +54,7 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T>
     }
 
     /// Replaces the content of the file. Returns false if the content is the same.
-    pub(super) async fn save(&self, value: T) -> bool {
+    pub async fn save(&self, value: T) -> bool {
         if self.saved.lock().as_ref() == Some(&value) {
             return false;
         }

@@ -1,0 +1,150 @@
+//! `verify`: lets the peers hash and repair their copies.
+
+use std::time::Duration;
+
+use ipfs_cluster_protocol::api::verify::{
+    PeerVerification, Verification, VerifySelection, VerifyState,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    CommandContext,
+    flags::parse_duration,
+    maintenance::{CHECK_INTERVAL, ProgressOutput, STUCK_TIMEOUT},
+    selection::ConditionFlags,
+};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::verify::progress,
+};
+
+/// First interval between two checks. Most single pins are verified by then.
+const FIRST_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Arguments of `verify`.
+#[derive(Debug, clap::Args)]
+#[command(
+    mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
+    after_help = "Exit code 4: a copy stays damaged or was not read. The peers continue after \
+        Ctrl-C and after their restart, within repair.pins_per_second."
+)]
+pub(crate) struct VerifyArgs {
+    /// Verify these pins, and wait for the result [default: all pins]
+    #[arg(value_name = "CID")]
+    cids: Vec<String>,
+    #[command(flatten)]
+    conditions: ConditionFlags,
+    /// Wait for the result
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this time, such as 2h
+    #[arg(long, value_name = "DURATION")]
+    wait_timeout: Option<String>,
+    /// Show the latest verification of the same pins instead of starting one
+    #[arg(long)]
+    status: bool,
+    /// End the running verification of the same pins
+    #[arg(long, conflicts_with_all = ["wait", "wait_timeout", "status"])]
+    cancel: bool,
+}
+
+impl CommandContext {
+    pub(super) async fn verify(&self, args: VerifyArgs) -> Result<ExitReason, CommandError> {
+        let parse = |text| parse_duration("parsing wait-timeout", text);
+        let limit = args.wait_timeout.as_deref().map(parse).transpose()?;
+        let mut cids = Vec::new();
+        for text in &args.cids {
+            cids.push(self.cid(text).await?);
+        }
+        let mut selection = VerifySelection::of_cids(cids);
+        selection.conditions = args.conditions.conditions(&self.client).await?;
+        if args.cancel {
+            self.print(self.client.verify_cancel(&selection).await)?;
+            return Ok(ExitReason::Success);
+        }
+        let mut found = match args.status {
+            true => self.client.verification(&selection).await?,
+            false => self.client.verify_start(&selection).await?,
+        };
+        if args.wait || limit.is_some() || !(args.status || args.cids.is_empty()) {
+            let followed = self.follow_verification(&selection, &mut found);
+            let waited = match limit {
+                None => Ok(followed.await),
+                Some(limit) => timeout(limit, followed).await,
+            };
+            waited.unwrap_or(Err(CommandError::WaitTimeout("the verification")))?;
+            self.encoding.print(&found)?;
+            return Ok(exit_reason(&found, &selection, false));
+        }
+        self.encoding.print(&found)?;
+        Ok(exit_reason(&found, &selection, true))
+    }
+
+    /// Updates a verification until its peers have ended, or until the remaining ones are stuck.
+    async fn follow_verification(
+        &self,
+        selection: &VerifySelection,
+        last: &mut Verification,
+    ) -> Result<(), CommandError> {
+        let (mut output, mut shown) = (ProgressOutput::new(), None);
+        let (mut interval, mut progressed_at) = (FIRST_INTERVAL, Instant::now());
+        // A peer that missed the start has nothing to continue after its return.
+        let started = last.peers.iter().filter(|peer| peer.state.is_active());
+        let mut awaited: Vec<_> = started.map(|peer| peer.id.clone()).collect();
+        while !awaited.is_empty() && progressed_at.elapsed() < STUCK_TIMEOUT {
+            sleep(interval).await;
+            interval = (interval * 2).min(CHECK_INTERVAL);
+            let found = match self.client.verification(selection).await {
+                Ok(found) => found,
+                // The contacted peer may restart.
+                Err(_) if progressed_at.elapsed() + 2 * interval < STUCK_TIMEOUT => continue,
+                Err(e) => return Err(e.into()),
+            };
+            let is_open = |peer: &PeerVerification| {
+                peer.state.is_active() || peer.state == VerifyState::Unknown
+            };
+            awaited.retain(|id| found.peers.iter().any(|p| p.id == *id && is_open(p)));
+            update(last, found);
+            let mut states = last.peers.iter().map(|peer| peer.state);
+            if states.any(|state| matches!(state, VerifyState::Running | VerifyState::Paused)) {
+                progressed_at = Instant::now();
+            }
+            if interval == CHECK_INTERVAL && !awaited.is_empty() {
+                let (line, obstacle) = progress(last);
+                // A new reason appears at once, also in a log file.
+                if shown != obstacle {
+                    (output, shown) = (ProgressOutput::new(), obstacle.clone());
+                }
+                output.update(obstacle.map_or(line.clone(), |why| format!("{line}; {why}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces a verification with its later progress. The result of a peer stays if the peer stops after
+/// its end.
+fn update(last: &mut Verification, mut found: Verification) {
+    for peer in &mut found.peers {
+        let is_done = |old: &&PeerVerification| old.id == peer.id && old.state == VerifyState::Done;
+        if let Some(old) = last.peers.iter().find(is_done) {
+            *peer = old.clone();
+        }
+    }
+    *last = found;
+}
+
+/// Returns success if nothing is damaged, and all peers have read their copies or still may.
+fn exit_reason(found: &Verification, selection: &VerifySelection, may_run: bool) -> ExitReason {
+    let copies = found.copies();
+    let is_running = |peer: &PeerVerification| may_run && peer.state.is_active();
+    let is_fine = |peer: &PeerVerification| peer.state == VerifyState::Done || is_running(peer);
+    let has_read = copies.whole > 0
+        || copies.repaired > 0
+        || found.peers.iter().any(is_running)
+        || (selection.is_everything() && copies.pending == 0);
+    match copies.damaged == 0 && copies.unread == 0 && has_read && found.peers.iter().all(is_fine) {
+        true => ExitReason::Success,
+        false => ExitReason::ProblemFound,
+    }
+}

@@ -1,0 +1,130 @@
+//! Sends the requests of `verify` to the members, and collects their progress.
+
+use futures::{StreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        hint::Reason,
+        verify::{PeerVerification, Verification, VerifySelection, VerifyState},
+    },
+    id::Cid,
+    pin::{Holders, Pin},
+    rpc::{RpcRequest, RpcResponse, VerifyAction},
+    state::{Member, StateHeader, query},
+};
+use ipfs_cluster_runtime::env::wall_clock;
+
+use super::{Cluster, ClusterError, hints::name_of, rpc::call_error};
+
+/// Maximum number of members that receive a request concurrently.
+const CONCURRENT_REQUESTS: usize = 32;
+
+impl Cluster {
+    /// Lets the members hash and repair their copies of the selected pins. A running verification of
+    /// the same selection continues.
+    pub async fn start_verification(
+        &self,
+        selection: &VerifySelection,
+    ) -> Result<Verification, ClusterError> {
+        let pins = self.pins_of(&selection.cids).await?;
+        if pins.iter().any(Option::is_none) {
+            return Err(ClusterError::NotPinned);
+        }
+        if selection.conditions.replicas.is_some() && self.replicas().classes().is_none() {
+            let message =
+                "failed to select pins by class: this peer counts them for the first time";
+            return Err(ClusterError::unavailable(message));
+        }
+        let header = self.read_state(|state| StateHeader::load(state)).await?;
+        let start = VerifyAction::Start {
+            requested_at: wall_clock(),
+            index: header.index,
+        };
+        self.send_to_holders(selection, start).await
+    }
+
+    /// Returns the progress of the latest verification of a selection.
+    pub async fn verification(
+        &self,
+        selection: &VerifySelection,
+    ) -> Result<Verification, ClusterError> {
+        self.send_to_holders(selection, VerifyAction::Report).await
+    }
+
+    /// Ends the verification of a selection.
+    pub async fn cancel_verification(
+        &self,
+        selection: &VerifySelection,
+    ) -> Result<Verification, ClusterError> {
+        self.send_to_holders(selection, VerifyAction::Cancel).await
+    }
+
+    async fn pins_of(&self, cids: &[Cid]) -> Result<Vec<Option<Pin>>, ClusterError> {
+        let cids = cids.to_vec();
+        self.read_state(move |state| query::pins_by_cid(state, &cids))
+            .await
+    }
+
+    /// Returns the members that may hold a selected pin.
+    async fn holders_of(&self, selection: &VerifySelection) -> Result<Vec<Member>, ClusterError> {
+        let mut members = self.members().await?;
+        if let Some(peer) = &selection.conditions.peer {
+            members.retain(|member| member.peer == *peer);
+            if members.is_empty() {
+                return Err(ClusterError::Invalid(Reason::new(
+                    format!("peer {peer} is not a member of this cluster"),
+                    "list the members: `ipfs-cluster-ctl peers ls`",
+                )));
+            }
+        }
+        let pins = self.pins_of(&selection.cids).await?;
+        let may_hold = |member: &Member, pin: &Pin| match pin.spec.holders() {
+            Holders::Allocated { .. } => pin.allocations.contains(&member.peer),
+            Holders::Everywhere | Holders::NoPeer => true,
+        };
+        members.retain(|m| pins.is_empty() || pins.iter().flatten().any(|pin| may_hold(m, pin)));
+        Ok(members)
+    }
+
+    async fn send_to_holders(
+        &self,
+        selection: &VerifySelection,
+        action: VerifyAction,
+    ) -> Result<Verification, ClusterError> {
+        let members = self.holders_of(selection).await?;
+        let request = RpcRequest::Verify {
+            selection: selection.to_query().to_string(),
+            action,
+        };
+        let (members, request) = (&members, &request);
+        let peers: Vec<_> = members.iter().map(|member| member.peer.clone()).collect();
+        let reports = stream::iter(peers).map(|peer| async move {
+            let mut report = match self.call(&peer, request.clone()).await {
+                Ok(RpcResponse::Verification(report)) => *report,
+                failed => {
+                    let mut report = PeerVerification::new(peer.clone(), VerifyState::Unknown);
+                    report.error = call_error(failed);
+                    report
+                }
+            };
+            report.name = name_of(&peer, members);
+            report
+        });
+        let mut verification = Verification::default();
+        verification.peers = reports.buffered(CONCURRENT_REQUESTS).collect().await;
+        verification.peers.sort_by(|a, b| a.name.cmp(&b.name));
+        hide_earlier_results(&mut verification.peers);
+        Ok(verification)
+    }
+}
+
+/// Replaces the results of peers that missed the latest request.
+fn hide_earlier_results(peers: &mut [PeerVerification]) {
+    let latest = peers.iter().filter_map(|peer| peer.requested_at).max();
+    for peer in peers {
+        if peer.requested_at.is_some() && peer.requested_at < latest && !peer.state.is_active() {
+            let name = std::mem::take(&mut peer.name);
+            *peer = PeerVerification::new(peer.id.clone(), VerifyState::NotStarted);
+            peer.name = name;
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Knowledge of this peer about its copies: which ones were whole recently, and which are damaged.
+//!
+//! The sets are bitmaps, so ten million pins take about a megabyte.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use hashlink::LinkedHashMap;
+use ipfs_cluster_ipfs::{
+    IpfsError, IpfsNode,
+    embedded::PinDepth,
+    integrity::{PinReport, PinWalk, Repair},
+};
+use ipfs_cluster_protocol::{
+    id::{Cid, PinSeq},
+    pin::{PinSpec, PinType},
+    rpc::DamageEvent,
+};
+use parking_lot::Mutex;
+use roaring::RoaringTreemap;
+use tokio::{sync::Notify, time::Instant};
+
+use super::events::EventQueue;
+
+/// Time for which a hashed copy permits the release of other copies.
+const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
+/// Time in which hashed copies share a bitmap.
+const PERIOD: Duration = Duration::from_secs(300);
+/// Maximum number of damaged copies whose lost block is known.
+const LOST_BLOCKS_MAX: usize = 4096;
+
+/// Copies of this peer. The tracker and the verification share the ledger.
+#[derive(Debug, Default)]
+pub(crate) struct CopyLedger {
+    sets: Mutex<Sets>,
+    /// Notified after a copy has become damaged.
+    damage_added: Notify,
+    pub(super) events: EventQueue,
+    /// Number of bytes that were hashed since the start.
+    pub(crate) hashed_bytes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Sets {
+    /// Whole copies, by the start of the period in which they were hashed.
+    hashed: VecDeque<(Instant, RoaringTreemap)>,
+    /// Copies that are being hashed, and whose pins have not changed since.
+    unchanged: RoaringTreemap,
+    damaged: RoaringTreemap,
+    /// Damaged copies that the tracker does not know yet.
+    untracked: RoaringTreemap,
+    lost_blocks: LinkedHashMap<PinSeq, Cid>,
+}
+
+/// Walk through a copy, whose result the ledger records.
+#[derive(Debug)]
+pub(crate) struct Hashing<'a> {
+    ledger: &'a CopyLedger,
+    seq: PinSeq,
+    spec: &'a PinSpec,
+    pub(super) walk: PinWalk<'a>,
+    /// Whether the tracker already repairs the copy, and reports the events.
+    pub(crate) is_known: bool,
+}
+
+impl CopyLedger {
+    /// Prepares to hash a copy.
+    pub(crate) fn hashing<'a>(
+        &'a self,
+        node: &'a dyn IpfsNode,
+        seq: PinSeq,
+        spec: &'a PinSpec,
+        repair: Repair,
+    ) -> Hashing<'a> {
+        let depth = PinDepth::new(spec.mode, spec.pin_type == PinType::Shard);
+        let mut walk = PinWalk::new(node, spec.cid, depth, repair);
+        walk.counters.push(&self.hashed_bytes);
+        Hashing {
+            ledger: self,
+            seq,
+            spec,
+            walk,
+            is_known: self.is_damaged(seq),
+        }
+    }
+
+    /// Returns whether a copy was whole within the last hour, and after the last change of its pin.
+    pub(super) fn is_hashed(&self, seq: PinSeq) -> bool {
+        let sets = self.sets.lock();
+        let mut periods = sets.hashed.iter();
+        periods.any(|(start, seqs)| start.elapsed() < HASH_AGE_MAX && seqs.contains(seq.0))
+    }
+
+    /// Records that the node starts to hash all blocks of a copy.
+    pub(crate) fn start_hashing(&self, seq: PinSeq) {
+        self.sets.lock().unchanged.insert(seq.0);
+    }
+
+    /// Records that the blocks were whole, unless the pin changed after [`Self::start_hashing`].
+    pub(crate) fn set_hashed(&self, seq: PinSeq) {
+        let mut sets = self.sets.lock();
+        if !sets.unchanged.remove(seq.0) {
+            return;
+        }
+        let is_within = |age| move |(start, _): &(Instant, _)| start.elapsed() < age;
+        sets.hashed.retain(is_within(HASH_AGE_MAX));
+        if !sets.hashed.back().is_some_and(is_within(PERIOD)) {
+            sets.hashed
+                .push_back((Instant::now(), RoaringTreemap::new()));
+        }
+        if let Some((_, seqs)) = sets.hashed.back_mut() {
+            seqs.insert(seq.0);
+        }
+    }
+
+    /// Requires a new hash of a copy, because its pin changed or the node lost blocks.
+    pub(crate) fn forget_hash(&self, seq: PinSeq) {
+        let mut sets = self.sets.lock();
+        sets.unchanged.remove(seq.0);
+        for (_, seqs) in &mut sets.hashed {
+            seqs.remove(seq.0);
+        }
+    }
+
+    pub(crate) fn is_damaged(&self, seq: PinSeq) -> bool {
+        self.sets.lock().damaged.contains(seq.0)
+    }
+
+    /// Returns the first damaged copies.
+    pub(super) fn damaged(&self, limit: usize) -> Vec<u64> {
+        self.sets.lock().damaged.iter().take(limit).collect()
+    }
+
+    /// Adds damaged copies, which the tracker then repairs.
+    pub(crate) fn add_damaged(&self, seqs: &RoaringTreemap) {
+        let mut sets = self.sets.lock();
+        sets.damaged |= seqs;
+        sets.untracked |= seqs;
+        drop(sets);
+        self.damage_added.notify_one();
+    }
+
+    /// Ends the damage of a copy that is whole, or that this peer no longer holds.
+    pub(crate) fn remove_damaged(&self, seq: PinSeq) {
+        let mut sets = self.sets.lock();
+        sets.damaged.remove(seq.0);
+        sets.untracked.remove(seq.0);
+        sets.lost_blocks.remove(&seq);
+    }
+
+    /// Waits for damaged copies that no earlier call returned. Cancel-safe.
+    pub(crate) async fn next_damaged(&self) -> RoaringTreemap {
+        loop {
+            let seqs = std::mem::take(&mut self.sets.lock().untracked);
+            if !seqs.is_empty() {
+                return seqs;
+            }
+            self.damage_added.notified().await;
+        }
+    }
+
+    /// Reports that a copy is damaged.
+    pub(crate) fn report_damage(&self, spec: &PinSpec, cause: &str) {
+        let detail = format!("{}{cause}", name_prefix(spec));
+        self.events
+            .push(DamageEvent::new(false, Some(spec.cid), detail));
+    }
+
+    /// Reports that a damaged copy is whole again.
+    pub(crate) fn report_repair(&self, spec: &PinSpec) {
+        let detail = format!("{}the copy is whole again", name_prefix(spec));
+        self.events
+            .push(DamageEvent::new(true, Some(spec.cid), detail));
+    }
+
+    /// Returns the numbers of damaged and of repaired copies, and the same for blocks.
+    pub(crate) fn damage_counts(&self) -> [[u64; 2]; 2] {
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let counts = self.events.counts.each_ref();
+        counts.map(|counts| counts.each_ref().map(load))
+    }
+}
+
+fn name_prefix(spec: &PinSpec) -> String {
+    match spec.name.as_str() {
+        "" => String::new(),
+        name => format!("{}: ", &name[..name.floor_char_boundary(256)]),
+    }
+}
+
+impl Hashing<'_> {
+    /// Starts with the block that the copy lacked the last time.
+    pub(crate) fn starting_at_lost_block(mut self) -> Self {
+        self.walk.suspect = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
+        self
+    }
+
+    /// Hashes the copy and records its damage.
+    pub(crate) async fn run(&self) -> Result<PinReport, IpfsError> {
+        let Self {
+            ledger, seq, spec, ..
+        } = *self;
+        let report = self.walk.run().await?;
+        let was_damaged = ledger.is_damaged(seq);
+        let new_damage = report.damage.as_ref();
+        let new_damage = new_damage.filter(|_| !self.is_known && !was_damaged);
+        if let Some(cause) = new_damage {
+            ledger.report_damage(spec, cause);
+        }
+        let Some(lost_block) = report.lost_block else {
+            if new_damage.is_some() {
+                ledger.report_repair(spec);
+            }
+            // Damage that another walk found meanwhile may be newer than this read.
+            if self.is_known {
+                ledger.remove_damaged(seq);
+            }
+            return Ok(report);
+        };
+        ledger.forget_hash(seq);
+        if !was_damaged {
+            ledger.add_damaged(&[seq.0].into_iter().collect());
+        }
+        let mut sets = ledger.sets.lock();
+        sets.lost_blocks.insert(seq, lost_block);
+        if sets.lost_blocks.len() > LOST_BLOCKS_MAX {
+            sets.lost_blocks.pop_front();
+        }
+        Ok(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(ledger: &CopyLedger, seq: u64) {
+        ledger.start_hashing(PinSeq(seq));
+        ledger.set_hashed(PinSeq(seq));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hash_counts_for_at_most_an_hour() {
+        let ledger = CopyLedger::default();
+        for seq in 0..200 {
+            hash(&ledger, seq);
+            tokio::time::advance(Duration::from_secs(60)).await;
+        }
+        let hashed: Vec<u64> = (0..200).filter(|n| ledger.is_hashed(PinSeq(*n))).collect();
+        assert_eq!(hashed, (145..200).collect::<Vec<_>>());
+        assert_eq!(ledger.sets.lock().hashed.len(), 12);
+    }
+
+    #[tokio::test]
+    async fn change_of_pin_requires_new_hash() {
+        let (ledger, seq) = (CopyLedger::default(), PinSeq(7));
+        hash(&ledger, 7);
+        ledger.forget_hash(seq);
+        assert!(!ledger.is_hashed(seq));
+        ledger.start_hashing(seq);
+        ledger.forget_hash(seq);
+        ledger.set_hashed(seq);
+        assert!(!ledger.is_hashed(seq), "the read began before the change");
+    }
+}

@@ -1,0 +1,72 @@
+//! Hashes the copies of this peer.
+//!
+//! ```text
+//!  release of another copy, `recover CID` ─▶ confirm ─┐
+//!  `verify`, schedule                     ─▶ passes  ─┼─▶ ledger ─▶ tracker: status and repair
+//!  repair of a damaged copy               ─▶ tracker ─┘      └────▶ events and metrics
+//! ```
+//!
+//! **Invariant:** a damaged copy has the status `pinned` again only after all of its blocks have
+//! matched their hashes.
+
+mod confirm;
+mod events;
+mod ledger;
+mod pass;
+mod passes;
+mod selection;
+
+use std::{path::PathBuf, time::Duration};
+
+use ipfs_cluster_runtime::env::Env;
+
+use crate::cluster::Cluster;
+
+pub(crate) use self::ledger::CopyLedger;
+pub use self::passes::LastVerified;
+
+/// Name of the file in the data directory with the passes and the damaged copies.
+pub const FILE_NAME: &str = "verified";
+
+/// Configuration of the verification.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Settings {
+    /// File with the passes and the damaged copies.
+    pub file: PathBuf,
+    /// Interval of the passes over all pins, or zero for none.
+    pub interval: Duration,
+    /// Maximum number of pins that all passes together examine per second.
+    pub pins_per_second: f64,
+}
+
+impl Settings {
+    /// Creates the settings.
+    #[must_use]
+    pub fn new(file: PathBuf, interval: Duration, pins_per_second: f64) -> Self {
+        Self {
+            file,
+            interval,
+            pins_per_second,
+        }
+    }
+}
+
+/// Part of a [`Cluster`] that hashes copies.
+#[derive(Debug, Default)]
+pub(crate) struct Verifier {
+    checks: confirm::RunningChecks,
+    pub(crate) passes: passes::Passes,
+}
+
+/// Runs the passes and sends the events until the peer stops. Starts after the recovery.
+pub async fn run(cluster: Cluster, settings: Settings, env: Env) {
+    let verifier = cluster.verifier();
+    let file = verifier.passes.load(&cluster, &settings, &env).await;
+    let _open = verifier.checks.open();
+    tokio::join!(
+        passes::run(&cluster, &settings, file),
+        events::follow_blocks(&cluster),
+        events::distribute(&cluster),
+    );
+}

@@ -1,0 +1,341 @@
+//! Hashes and repairs the copies of one selection.
+//!
+//! A pass keeps one page of pins and a few blocks in memory. It shares the rate of the repair with
+//! the other passes, and stops while an operator pauses the repair.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{StreamExt, stream};
+use ipfs_cluster_ipfs::{
+    IpfsError,
+    integrity::{Repair, WholeDags},
+};
+use ipfs_cluster_protocol::{
+    api::{
+        query::Query,
+        verify::{FailedCopy, LISTED_FAILURES_MAX, PeerVerification, VerifySelection, VerifyState},
+    },
+    id::PinSeq,
+    pin::{Pin, PinPhase},
+    state::{
+        StateHeader,
+        query::{self, StoredPin},
+    },
+    time::{Timestamp, millis},
+};
+use ipfs_cluster_runtime::env::wall_clock;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    Settings,
+    selection::{Position, Selected, SelectedCopies, is_held_by},
+};
+use crate::cluster::{Cluster, ClusterError};
+
+/// Number of copies that a requested pass examines concurrently. Most of them only wait for a repair.
+const CONCURRENT_COPIES: usize = 8;
+/// Pause of a scheduled pass after each read, as a multiple of the time of the read.
+const SCHEDULED_REST: u32 = 7;
+/// Interval of the checks whether a pause has ended.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after an error of the state or the IPFS node.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Number of attempts for a copy while the IPFS node responds to other requests.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Progress of a pass, which survives a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PassRecord {
+    /// Query of the selection.
+    pub(super) selection: String,
+    pub(super) started_at: Timestamp,
+    /// First pin that is newer than the pass.
+    pub(super) end: PinSeq,
+    pub(super) position: Position,
+    /// Progress for clients. A scheduled pass has no time of a request.
+    pub(super) report: PeerVerification,
+}
+
+/// Pass over a selection.
+#[derive(Debug)]
+pub(super) struct Pass {
+    pub(super) record: Mutex<PassRecord>,
+    /// Number of hashed bytes, including those of the copies in flight.
+    bytes: AtomicU64,
+}
+
+/// Result of one step.
+enum Examined {
+    Whole,
+    Repaired,
+    Damaged(String),
+    Unread(String),
+    Pending,
+    /// The peer no longer holds the pin.
+    Gone,
+}
+
+/// Start times of copies that keep all passes within a rate.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    interval: Duration,
+    next: Mutex<Instant>,
+}
+
+impl Throttle {
+    pub(super) fn new(pins_per_second: f64) -> Self {
+        let interval = Duration::try_from_secs_f64(pins_per_second.recip());
+        Self {
+            interval: interval
+                .unwrap_or(Duration::MAX)
+                .min(Duration::from_secs(3600)),
+            next: Mutex::new(Instant::now()),
+        }
+    }
+
+    async fn wait(&self) {
+        let start = {
+            let mut next = self.next.lock();
+            let start = Instant::now().max(*next);
+            *next = start + self.interval;
+            start
+        };
+        // Timers count milliseconds, so a wait for each pin would limit high rates.
+        if start > Instant::now() + Duration::from_millis(1) {
+            sleep_until(start).await;
+        }
+    }
+}
+
+impl Pass {
+    pub(super) fn new(record: PassRecord) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: record.report.bytes.into(),
+            record: Mutex::new(record),
+        })
+    }
+
+    /// Returns the current progress.
+    pub(super) fn snapshot(&self) -> PassRecord {
+        let mut record = self.record.lock().clone();
+        record.report.bytes = self.bytes.load(Ordering::Relaxed);
+        record
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.record.lock().report.state.is_active()
+    }
+
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.record.lock().report.requested_at.is_none()
+    }
+
+    /// Changes the state, unless the pass has ended.
+    pub(super) fn set_state(&self, state: VerifyState, error: impl ToString) {
+        let report = &mut self.record.lock().report;
+        if report.state.is_active() {
+            (report.state, report.error) = (state, error.to_string());
+            report.ended_at = (!state.is_active()).then(|| wall_clock().into());
+        }
+    }
+
+    /// Examines the remaining copies. Returns whether the pass has read all content of this peer.
+    pub(super) async fn run(
+        &self,
+        cluster: &Cluster,
+        settings: &Settings,
+        rate: &Throttle,
+    ) -> bool {
+        let record = self.snapshot();
+        let Ok(selection) = VerifySelection::from_query(&Query::parse(&record.selection)) else {
+            self.set_state(VerifyState::Canceled, "");
+            return false;
+        };
+        let copies = SelectedCopies::new(cluster.clone(), selection.clone(), record.position);
+        let steps = stream::unfold(copies, |mut copies| async {
+            loop {
+                match copies.next().await {
+                    Ok(Some((Selected::Copy(pin), _))) if pin.seq >= record.end => {}
+                    Ok(step) => return step.map(|step| (step, copies)),
+                    Err(error) => self.wait_after(error).await,
+                }
+            }
+        });
+        let run = Run {
+            pass: self,
+            cluster,
+            settings,
+            rate,
+            whole: WholeDags::default(),
+        };
+        let results = steps.boxed().map(|step| run.examine(step));
+        let concurrent = match self.is_scheduled() {
+            true => 1,
+            false => CONCURRENT_COPIES,
+        };
+        let mut results = results.buffered(concurrent).boxed();
+        while let Some((pin, examined, position)) = results.next().await {
+            self.count(&pin, examined, position);
+        }
+        selection.is_everything() && self.record.lock().report.copies.unread == 0
+    }
+
+    async fn wait_after(&self, error: impl ToString) {
+        self.set_state(VerifyState::Waiting, error);
+        sleep(RETRY_DELAY).await;
+        self.set_state(VerifyState::Running, "");
+    }
+
+    fn count(&self, pin: &Pin, examined: Examined, position: Position) {
+        let mut record = self.record.lock();
+        record.position = position;
+        let report = &mut record.report;
+        let copies = &mut report.copies;
+        let (count, error) = match examined {
+            Examined::Whole => (&mut copies.whole, None),
+            Examined::Repaired => (&mut copies.repaired, None),
+            Examined::Damaged(error) => (&mut copies.damaged, Some(error)),
+            Examined::Unread(error) => (&mut copies.unread, Some(error)),
+            Examined::Pending => (&mut copies.pending, None),
+            Examined::Gone => return,
+        };
+        *count += 1;
+        if let Some(error) = error.filter(|_| report.failures.len() < LISTED_FAILURES_MAX) {
+            let failure = FailedCopy::new(pin.spec.cid, &pin.spec.name, &error);
+            report.failures.push(failure);
+        }
+    }
+}
+
+/// Running pass.
+struct Run<'a> {
+    pass: &'a Pass,
+    cluster: &'a Cluster,
+    settings: &'a Settings,
+    rate: &'a Throttle,
+    whole: WholeDags,
+}
+
+impl Run<'_> {
+    async fn examine(&self, (step, after): (Selected, Position)) -> (Box<Pin>, Examined, Position) {
+        let pin = match step {
+            Selected::Copy(pin) => pin,
+            Selected::Unlisted(pin, cause) => return (pin, Examined::Unread(cause), after),
+        };
+        self.rate.wait().await;
+        let mut attempts = 0;
+        loop {
+            let error = match self.examine_copy(pin.seq).await {
+                Ok(examined) => return (pin, examined, after),
+                Err(error) => error,
+            };
+            attempts += match &error {
+                ClusterError::Ipfs(IpfsError::Unreachable(_)) => {
+                    u32::from(self.cluster.ipfs().id().await.is_ok())
+                }
+                ClusterError::Ipfs(_) => ATTEMPTS_MAX,
+                _ => 0,
+            };
+            if attempts >= ATTEMPTS_MAX {
+                return (pin, Examined::Unread(error.to_string()), after);
+            }
+            self.pass.wait_after(error).await;
+        }
+    }
+
+    /// Returns a pin as soon as the repair is not paused, if this peer still holds the pin.
+    async fn read_after_pause(&self, seq: PinSeq) -> Result<Option<Pin>, ClusterError> {
+        let mut was_paused = false;
+        loop {
+            let read = self.cluster.read_state(move |state| {
+                let paused_until = StateHeader::load(state)?.repair_paused_until;
+                Ok((paused_until, query::stored(state, seq)?))
+            });
+            let (paused_until, pin) = read.await?;
+            if paused_until.is_none_or(|until| until <= wall_clock()) {
+                if was_paused {
+                    self.pass.set_state(VerifyState::Running, "");
+                }
+                let is_held = |pin: &Pin| is_held_by(pin, self.cluster.net().local_peer());
+                return Ok(pin.and_then(StoredPin::live).filter(is_held));
+            }
+            was_paused = true;
+            self.pass.set_state(VerifyState::Paused, "");
+            sleep(PAUSE_INTERVAL).await;
+        }
+    }
+
+    async fn examine_copy(&self, seq: PinSeq) -> Result<Examined, ClusterError> {
+        let Some(pin) = self.read_after_pause(seq).await? else {
+            return Ok(Examined::Gone);
+        };
+        let (cluster, cid) = (self.cluster, pin.spec.cid);
+        let mode = cluster.ipfs().pin_mode(cid).await?;
+        if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
+            return Ok(self.examine_absent(&pin).await);
+        }
+        let repair = match self.pass.is_scheduled() {
+            true => Repair::Fetch,
+            false => Repair::Replace,
+        };
+        let was_lost = cluster.own_phase(seq) == Some(PinPhase::UnexpectedlyUnpinned);
+        let ledger = cluster.ledger();
+        let mut hashing = ledger.hashing(&**cluster.ipfs(), seq, &pin.spec, repair);
+        hashing.is_known |= was_lost;
+        hashing.walk.whole = Some(&self.whole).filter(|_| !hashing.is_known);
+        hashing.walk.counters.push(&self.pass.bytes);
+        hashing.walk.rest = self.rest();
+        let report = match hashing.run().await {
+            Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
+            report => report?,
+        };
+        if report.lost > 0 {
+            return Ok(Examined::Damaged(report.damage.unwrap_or_default()));
+        }
+        if hashing.is_known {
+            // The status of the pin follows without the delay of a retry.
+            cluster.tracker().recover(cid).await;
+        }
+        Ok(match report.repaired > 0 || hashing.is_known {
+            true => Examined::Repaired,
+            false => Examined::Whole,
+        })
+    }
+
+    /// Examines a copy without a pin on the IPFS node.
+    async fn examine_absent(&self, pin: &Pin) -> Examined {
+        let shown = self.cluster.status_tables().read_own(|own| {
+            let (phase, info) = own.phases().get(pin.seq)?;
+            Some((phase, info.map(|info| info.error.clone())))
+        });
+        let error = match shown {
+            Some((PinPhase::PinError | PinPhase::UnexpectedlyUnpinned, error)) => error,
+            // The tracker confirms the loss, unless the node has pinned the content meanwhile.
+            Some((PinPhase::Pinned, _)) if self.cluster.tracker().recover(pin.spec.cid).await => {
+                None
+            }
+            _ => return Examined::Pending,
+        };
+        Examined::Damaged(match error.filter(|error| !error.is_empty()) {
+            Some(error) => format!("the peer fails to fetch the content: {error}"),
+            None => "the IPFS node lost the pin, and fetches it again".to_owned(),
+        })
+    }
+
+    /// Returns the pause after each read. A scheduled pass hurries after half of its interval.
+    fn rest(&self) -> u32 {
+        let age_ms = wall_clock().ms_since(self.pass.record.lock().started_at);
+        match self.pass.is_scheduled() && age_ms < millis(self.settings.interval) / 2 {
+            true => SCHEDULED_REST,
+            false => 0,
+        }
+    }
+}

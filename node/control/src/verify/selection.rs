@@ -1,0 +1,191 @@
+//! Lists the copies of this peer that a verification selects.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use ipfs_cluster_protocol::{
+    api::{
+        status::{PinTypeFilter, StatusFilter},
+        verify::VerifySelection,
+    },
+    content::links::links,
+    id::{Cid, PeerId},
+    pin::{Holders, Pin, PinType},
+    state::{
+        StateRead,
+        query::{self, PinOrder},
+    },
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::cluster::{Cluster, ClusterError, selection::PinList};
+
+/// Number of pins per read of the state.
+const PAGE_PINS: usize = 64;
+/// Timeout for reading the list of the shards of a pin.
+const SHARD_LIST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Place in a selection at which a verification continues.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    /// Cursor of the list, or the last CID of the selection that is done. `None` at the start.
+    cursor: Option<Vec<u8>>,
+    /// Number of the parts of the next pin that are done, if this pin is sharded.
+    parts: usize,
+}
+
+/// Step of a verification.
+#[derive(Debug)]
+pub(super) enum Selected {
+    /// Pin that this peer should hold.
+    Copy(Box<Pin>),
+    /// Sharded pin whose shards are unknown, with the cause.
+    Unlisted(Box<Pin>, String),
+}
+
+/// Reader of a selection.
+pub(super) struct SelectedCopies {
+    cluster: Cluster,
+    selection: VerifySelection,
+    list: Arc<PinList>,
+    /// Start of the next page. `None` after the last page.
+    next_page: Option<Position>,
+    /// Selected pins, with the cursor after each.
+    pins: VecDeque<(Pin, Option<Vec<u8>>)>,
+    /// Position after the last step.
+    position: Position,
+    /// Shard list and shards of the first of `pins`.
+    parts: Option<Vec<Cid>>,
+}
+
+impl SelectedCopies {
+    pub(super) fn new(cluster: Cluster, selection: VerifySelection, at: Position) -> Self {
+        let mut conditions = selection.conditions.clone();
+        // No peer holds the root of a sharded pin, which other conditions can select.
+        conditions.peer = selection
+            .is_everything()
+            .then(|| cluster.net().local_peer().clone());
+        let list = PinList {
+            conditions,
+            types: PinTypeFilter::ALL,
+            statuses: StatusFilter::ALL,
+            local: false,
+            order: PinOrder::OldestFirst,
+        };
+        Self {
+            cluster,
+            selection,
+            list: Arc::new(list),
+            next_page: Some(at.clone()),
+            pins: VecDeque::new(),
+            position: at,
+            parts: None,
+        }
+    }
+
+    /// Returns the next step and the position after it. After an error, the call can be repeated.
+    pub(super) async fn next(&mut self) -> Result<Option<(Selected, Position)>, ClusterError> {
+        loop {
+            let Some((pin, _)) = self.pins.front() else {
+                if self.next_page.is_none() {
+                    return Ok(None);
+                }
+                self.read_page().await?;
+                continue;
+            };
+            let step = match pin.spec.pin_type {
+                PinType::Meta => self.next_part(pin.clone()).await?,
+                _ => self.finish_pin().map(|pin| Selected::Copy(Box::new(pin))),
+            };
+            let local_peer = self.cluster.net().local_peer();
+            match step {
+                Some(Selected::Copy(pin)) if !is_held_by(&pin, local_peer) => {}
+                Some(step) => return Ok(Some((step, self.position.clone()))),
+                None => {}
+            }
+        }
+    }
+
+    fn finish_pin(&mut self) -> Option<Pin> {
+        let (pin, cursor) = self.pins.pop_front()?;
+        (self.position, self.parts) = (Position { cursor, parts: 0 }, None);
+        Some(pin)
+    }
+
+    async fn read_page(&mut self) -> Result<(), ClusterError> {
+        let cursor = self.next_page.as_ref().and_then(|at| at.cursor.clone());
+        if !self.selection.cids.is_empty() {
+            let is_done = |cid: &Cid| cursor.as_deref() == Some(&cid.to_bytes()[..]);
+            let done = self.selection.cids.iter().position(is_done);
+            let cids = self.selection.cids[done.map_or(0, |at| at + 1)..].to_vec();
+            let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
+            let pins = self.cluster.read_state(read).await?.into_iter().flatten();
+            let with_cursor = |pin: Pin| {
+                let cursor = Some(pin.spec.cid.to_bytes());
+                (pin, cursor)
+            };
+            (self.pins, self.next_page) = (pins.map(with_cursor).collect(), None);
+            return Ok(());
+        }
+        let from = self.list.position(cursor.as_deref());
+        let from = from.map_err(ClusterError::invalid)?;
+        let page = self.cluster.allocations_page(&self.list, from, PAGE_PINS);
+        let page = page.await?;
+        self.next_page = page.next.map(|next| Position {
+            cursor: Some(next.to_bytes()),
+            parts: 0,
+        });
+        for pin in page.items {
+            let cursor = self.list.position_after(&pin).map(|at| at.to_bytes());
+            self.pins.push_back((pin, cursor));
+        }
+        Ok(())
+    }
+
+    /// Returns the next part of a sharded pin, unless the conditions select this part by itself.
+    async fn next_part(&mut self, root: Pin) -> Result<Option<Selected>, ClusterError> {
+        if self.parts.is_none() {
+            match self.read_parts(&root).await {
+                Ok(parts) => self.parts = Some(parts),
+                Err(cause) => {
+                    self.finish_pin();
+                    return Ok(Some(Selected::Unlisted(Box::new(root), cause)));
+                }
+            }
+        }
+        let parts = self.parts.as_deref().unwrap_or_default();
+        let Some(cid) = parts.get(self.position.parts).copied() else {
+            self.finish_pin();
+            return Ok(None);
+        };
+        let read = self.cluster.read_state(move |s| query::pin_by_cid(s, &cid));
+        let part = read.await?;
+        self.position.parts += 1;
+        let conditions = &self.selection.conditions;
+        let is_listed = |part: &Pin| {
+            self.selection.cids.is_empty()
+                && conditions.replicas.is_none()
+                && !conditions.failing
+                && conditions.matches_name(&part.spec.name)
+                && conditions.matches_metadata(&part.spec.metadata)
+        };
+        let part = part.filter(|part| !is_listed(part));
+        Ok(part.map(|part| Selected::Copy(Box::new(part))))
+    }
+
+    async fn read_parts(&self, root: &Pin) -> Result<Vec<Cid>, String> {
+        let list = root.spec.related_cid.ok_or("the pin has no shard list")?;
+        let failed = |cause: String| format!("failed to read shard list {list}: {cause}");
+        let source = self.cluster.ipfs().block_source();
+        let block = timeout(SHARD_LIST_TIMEOUT, source.get(&list)).await;
+        let block = block.map_err(|_| failed("no peer has sent the block in time".into()))?;
+        let block = block.map_err(|e| failed(e.to_string()))?;
+        let shards = links(&list, &block).map_err(|e| failed(e.to_string()))?;
+        Ok([list].into_iter().chain(shards).collect())
+    }
+}
+
+/// Returns whether a member should hold a pin.
+pub(super) fn is_held_by(pin: &Pin, peer: &PeerId) -> bool {
+    pin.spec.holders() == Holders::Everywhere || pin.allocations.contains(peer)
+}

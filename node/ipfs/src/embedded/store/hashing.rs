@@ -1,0 +1,130 @@
+//! Finds blocks that have changed on the disk, and moves them to the directory `corrupt`.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use ipfs_cluster_protocol::{
+    content::{
+        Block,
+        hash::{inline_data, verify},
+    },
+    id::Cid,
+};
+
+use super::{BlockStore, BlockStoreShared, StoreError, cid_key, leaves::LeafKey};
+use crate::integrity::BlockState;
+
+/// Number of bytes after which a read of several blocks ends, so that it hardly delays clients.
+const HASHED_BYTES_PER_JOB: usize = 1024 * 1024;
+
+impl BlockStore {
+    /// Reads and hashes the first blocks of a list, at least one. Moves corrupt blocks aside.
+    pub(in super::super) async fn hash_blocks(
+        &self,
+        cids: Vec<Cid>,
+    ) -> Result<Vec<BlockState>, StoreError> {
+        self.wait_until_indexed().await?;
+        let permit = self.0.hash_reads.clone().acquire_owned().await;
+        let store = self.0.clone();
+        let read = self.read_executor().run(move || store.hash_blocks(cids));
+        let blocks = read.await?;
+        drop(permit);
+        let mut states = Vec::with_capacity(blocks.len());
+        for (cid, state) in blocks {
+            states.push(match state {
+                BlockState::Corrupt => match self.quarantine(cid).await {
+                    Ok(Some(data)) => BlockState::Whole(data),
+                    Err(StoreError::Closed) => return Err(StoreError::Closed),
+                    Ok(None) | Err(_) => BlockState::Corrupt,
+                },
+                state => state,
+            });
+        }
+        Ok(states)
+    }
+
+    /// Moves a corrupt block aside and returns an error, or returns the block if it is valid now.
+    ///
+    /// Runs on the executor that writes the block, because the block may have been replaced since
+    /// the failed read.
+    pub(super) async fn quarantine(&self, cid: Cid) -> Result<Option<Bytes>, StoreError> {
+        let (store, n) = (self.0.clone(), self.0.partition(&cid));
+        let moved = self.0.partitions[n].executor.run(move || {
+            let Some(data) = store.read(&cid)? else {
+                return Ok(None);
+            };
+            if verify(&cid, &data).is_ok() {
+                return Ok(Some(data));
+            }
+            let path = store.move_aside(n, &cid, Some(&data))?;
+            store.damage.add_corrupt(cid);
+            Err(StoreError::Corrupt { cid, path })
+        });
+        moved.await?
+    }
+}
+
+impl BlockStoreShared {
+    fn hash_blocks(&self, cids: Vec<Cid>) -> Vec<(Cid, BlockState)> {
+        let (mut blocks, mut bytes) = (Vec::new(), 0);
+        for cid in cids {
+            let inline = inline_data(&cid).map(Bytes::copy_from_slice);
+            let state = match inline.map_or_else(|| self.read(&cid), |data| Ok(Some(data))) {
+                Ok(Some(data)) => {
+                    bytes += data.len();
+                    BlockState::of(&cid, data)
+                }
+                Ok(None) => BlockState::Missing,
+                Err(error) => BlockState::Unreadable(error.to_string()),
+            };
+            blocks.push((cid, state));
+            if bytes >= HASHED_BYTES_PER_JOB {
+                break;
+            }
+        }
+        let whole = blocks.iter().filter_map(|(cid, state)| match state {
+            BlockState::Whole(data) => Some((cid, &data[..])),
+            _ => None,
+        });
+        self.leaves.record(LeafKey::of_blocks(whole));
+        blocks
+    }
+
+    /// Removes the stored copy of a valid block, unless it has the same bytes. Returns whether there
+    /// was such a copy. Callers run this on the executor of the partition `n`.
+    pub(super) fn remove_if_different(&self, n: usize, block: &Block) -> Result<bool, StoreError> {
+        let cid = &block.cid;
+        let stored = match self.read(cid) {
+            Ok(None) => return Ok(false),
+            Ok(Some(data)) if data == block.data => return Ok(false),
+            Ok(Some(data)) => Some(data),
+            // An error that does not concern the stored bytes also prevents their replacement.
+            Err(error) if self.find_sizes(&[*cid]).is_err() => return Err(error),
+            Err(_) => None,
+        };
+        self.damage.report_corrupt(*cid);
+        self.move_aside(n, cid, stored.as_deref())?;
+        Ok(true)
+    }
+
+    /// Removes a bad block and keeps its bytes for a manual recovery. Returns its former file.
+    fn move_aside(&self, n: usize, cid: &Cid, data: Option<&[u8]>) -> Result<PathBuf, StoreError> {
+        let packs = &self.partitions[n].packs;
+        let (path, removed) = match cid_key(cid).filter(|key| packs.len(key).is_some()) {
+            Some(key) => {
+                let path = packs.pack_containing(&key);
+                if let Some(data) = data {
+                    self.files.write_quarantined(cid, data)?;
+                }
+                (path, packs.quarantine(&key, cid))
+            }
+            None => {
+                let mut directories = self.partitions[n].directories.lock();
+                let removed = self.files.quarantine(&mut directories, cid)?;
+                (self.files.block_path(cid).path, removed)
+            }
+        };
+        self.subtract_used(removed);
+        Ok(path)
+    }
+}

@@ -1,0 +1,144 @@
+//! Reads the blocks on the disk of Kubo, and replaces corrupt ones.
+//!
+//! Kubo returns a stored block without hashing it, ignores a new copy of the block, and refuses to
+//! remove a pinned block. Only `repo/verify` removes it, after a read of the whole repository.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::try_join_all;
+use ipfs_cluster_protocol::{
+    content::hash::{check_supported, inline_data},
+    id::Cid,
+    limits::{BLOCK_BYTES_MAX, DAG_PENDING_MAX},
+};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::{Kubo, rpc::Command};
+use crate::{
+    BlockSource, IpfsError,
+    integrity::{BlockState, StoredBlocks},
+};
+
+/// Number of concurrent requests for one read.
+const CONCURRENT_READS: usize = 4;
+
+/// Line of `refs`.
+#[derive(Deserialize)]
+struct RefLine {
+    #[serde(rename = "Ref")]
+    link: String,
+    #[serde(rename = "Err", default)]
+    error: String,
+}
+
+#[async_trait]
+impl StoredBlocks for Kubo {
+    async fn read(&self, cids: &[Cid]) -> Result<Vec<BlockState>, IpfsError> {
+        let cids = cids.iter().take(CONCURRENT_READS);
+        try_join_all(cids.map(|cid| self.read_stored(cid))).await
+    }
+
+    async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        self.get(cid).await
+    }
+
+    async fn foreign_links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
+        let deadline = Instant::now() + self.timeouts.request;
+        let command = Command::new("refs")
+            .with_argument("arg", cid)
+            .with_argument("offline", true);
+        let response = self.rpc.post(command, self.timeouts.request).await?;
+        let (mut lines, mut links) = (response.lines(), Vec::new());
+        while let Some(RefLine { link, error }) = lines.next(deadline).await? {
+            let failed = || IpfsError::Rejected(format!("failed to decode block {cid}: {error}"));
+            let link = link.parse().ok().filter(|_| links.len() < DAG_PENDING_MAX);
+            links.push(link.ok_or_else(failed)?);
+        }
+        Ok(links)
+    }
+
+    async fn discard(&self, cid: &Cid) -> Result<(), IpfsError> {
+        let _turn = self.discarding.lock().await;
+        let is_bad = async || {
+            let state = self.read_stored(cid).await?;
+            Ok::<_, IpfsError>(!matches!(state, BlockState::Whole(_) | BlockState::Missing))
+        };
+        // The previous request may have removed this block, too.
+        if !is_bad().await? {
+            return Ok(());
+        }
+        // Kubo also responds with an error after it has removed the blocks.
+        if let Err(error) = self.drop_corrupt_blocks().await {
+            tracing::debug!(%error, "verification of Kubo repository ended with error");
+        }
+        match is_bad().await? {
+            false => Ok(()),
+            true => Err(IpfsError::rejected(
+                "Kubo did not remove it, which needs version 0.39 or later",
+            )),
+        }
+    }
+}
+
+impl Kubo {
+    async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
+        check_supported(cid)?;
+        if let Some(data) = inline_data(cid) {
+            return Ok(BlockState::Whole(Bytes::copy_from_slice(data)));
+        }
+        let timeout = self.timeouts.request;
+        let command = Command::new("block/get")
+            .with_argument("arg", cid)
+            .with_argument("offline", true);
+        match self.rpc.post(command, timeout).await {
+            Ok(response) => {
+                let data = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
+                Ok(BlockState::of(cid, data))
+            }
+            Err(error) => state_in_error(&error).ok_or(error),
+        }
+    }
+
+    async fn drop_corrupt_blocks(&self) -> Result<(), IpfsError> {
+        let deadline = Instant::now() + self.timeouts.gc;
+        let command = Command::new("repo/verify").with_argument("drop", true);
+        let mut response = self.rpc.post(command, self.timeouts.gc).await?;
+        while response.next_chunk(deadline).await?.is_some() {}
+        Ok(())
+    }
+}
+
+/// Returns what an error of `block/get` says about the block. Most errors say nothing, for example
+/// the refusal of a proxy.
+fn state_in_error(error: &IpfsError) -> Option<BlockState> {
+    let IpfsError::Rejected(text) = error else {
+        return None;
+    };
+    let (_, message) = text.split_once("Message: ")?;
+    let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
+    if has(&["not found locally", "could not find"]) {
+        Some(BlockState::Missing)
+    } else if has(&["different hash than requested", "was corrupt"]) {
+        Some(BlockState::Corrupt)
+    } else {
+        has(&["input/output error"]).then(|| BlockState::Unreadable(message.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_about_the_block_are_damage() {
+        let state = |text: &str| state_in_error(&IpfsError::rejected(text));
+        let of = |message: &str| state(&format!("IPFS error (x). Code: 500. Message: {message}"));
+        let missing = "block was not found locally (offline): ipld: could not find Qm";
+        assert_eq!(of(missing), Some(BlockState::Missing));
+        let corrupt = "block in storage has different hash than requested";
+        assert_eq!(of(corrupt), Some(BlockState::Corrupt));
+        assert_eq!(of("Kubo RPC Access Denied"), None);
+        assert_eq!(state("Code 404: could not find the page"), None);
+    }
+}

@@ -1,0 +1,50 @@
+//! Requests about the verification of copies.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::{Cid, LogIndex},
+    time::Timestamp,
+};
+
+/// Request about the verification of a selection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum VerifyAction {
+    /// Starts the verification, unless it runs.
+    Start {
+        /// Time of the client's request. All peers that receive the request report the same time.
+        requested_at: Timestamp,
+        /// Log index that the peer must have applied, so that it knows the selected pins.
+        index: LogIndex,
+    },
+    /// Only returns the progress.
+    Report,
+    /// Ends the verification.
+    Cancel,
+}
+
+/// Damage that a peer found or repaired.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DamageEvent {
+    /// Whether the damage has ended.
+    pub is_repaired: bool,
+    /// Affected pin, if the peer knows it.
+    pub cid: Option<Cid>,
+    /// Description for users.
+    pub detail: String,
+}
+
+impl DamageEvent {
+    /// Creates an event. Shortens a long description.
+    #[must_use]
+    pub fn new(is_repaired: bool, cid: Option<Cid>, mut detail: String) -> Self {
+        detail.truncate(detail.floor_char_boundary(512));
+        Self {
+            is_repaired,
+            cid,
+            detail,
+        }
+    }
+}
