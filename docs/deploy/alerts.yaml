@@ -10,6 +10,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No leader has a quorum. Pins are read-only until a majority of the voters is available.
+      - alert: ClusterPinsLost
+        expr: max(ipfscluster_pins_lost) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} pins have lost all copies. ipfs-cluster-ctl overview names them."
       - alert: ClusterPinsUnavailable
         expr: max(ipfscluster_pins_by_replicas{class="unavailable"}) > 0
         for: 2m
@@ -31,7 +37,7 @@ groups:
       - alert: ClusterProblem
         expr: |
           max by (code) (ipfscluster_problems{
-            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site_unpinned|certificate|names|denylist"}) > 0
+            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site_unpinned|certificate|names|denylist|status_unknown"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -4,7 +4,7 @@ use std::{fmt::Write as _, time::Duration};
 
 use ipfs_cluster_protocol::{
     api::{
-        explain::{ExplainedPeer, PinCandidate, PinExplanation, ReplicaStatus},
+        explain::{ExplainedPeer, PinCandidate, PinCause, PinExplanation, ReplicaStatus},
         overview::ReplicaClass,
         time::Time,
     },
@@ -39,7 +39,10 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
         let _ = write!(out, " ({})", printable(&pin.name));
     }
     let class = explained.class.map_or(UNKNOWN, ReplicaClass::as_str);
-    let class = class.replace('_', "-");
+    let class = match explained.cause {
+        PinCause::Lost => "CRITICAL, lost".to_owned(),
+        _ => class.replace('_', "-"),
+    };
     let (replicas, minimum) = (explained.replicas, explained.minimum);
     let _ = write!(out, ": {class}, {replicas} of {minimum} replicas");
     if let Some(pinned_at) = pin.timestamp.timestamp() {

@@ -2,6 +2,9 @@
 //!
 //! The overview, `pin explain`, errors and `doctor` detect a cause in their own ways, but an
 //! operator must get the same advice from each of them.
+//!
+//! A step lists its alternatives with `, or `, and ends with its command. [`without_quorum`] relies
+//! on this form.
 
 use std::time::Duration;
 
@@ -10,6 +13,10 @@ use ipfs_cluster_protocol::{
     units::{format_size, format_span},
 };
 
+use crate::monitor::Storage;
+
+/// Key of the storage limit of the embedded IPFS node.
+const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
 
@@ -25,6 +32,46 @@ pub(crate) const ENABLE_REPAIR: &str = "set cluster.disable_repinning to false o
 /// Next step if the cluster does not accept the state of this peer.
 pub const REJOIN: &str =
     "move the old state away, then join again with --bootstrap: ipfs-cluster-service state cleanup";
+
+/// Next step if a majority of the voters does not return.
+pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining peers and \
+    continue with one of them: ipfs-cluster-service raft recover";
+/// Next step if no peer has the content of a pin any more.
+pub(crate) const RESTORE_CONTENT: &str = "connect an IPFS node that has the content, or add the \
+    original again with the same options: ipfs-cluster-ctl add FILE";
+/// Next step instead of one that needs a quorum.
+pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
+
+/// Commands of `ipfs-cluster-ctl` in steps that work without a quorum.
+const LOCAL_COMMANDS: [&str; 4] = ["overview", "pin explain", "pin ls", "status"];
+/// Starts of the alternatives that an operator executes on a machine.
+const LOCAL_ACTIONS: [&str; 5] = ["add the saved", "connect", "free", "raise", "start"];
+
+/// Returns the part of a step that works without a quorum.
+pub(crate) fn without_quorum(step: &str) -> &str {
+    let is_local = |command: &str| LOCAL_COMMANDS.iter().any(|c| command.starts_with(c));
+    if step.split("ipfs-cluster-ctl ").skip(1).all(is_local) {
+        return step;
+    }
+    let others = step.rsplit_once(", or ").map(|(others, _)| others);
+    let local = others.filter(|others| LOCAL_ACTIONS.iter().any(|a| others.starts_with(a)));
+    local.unwrap_or(RESTORE_QUORUM)
+}
+
+/// Returns the next step if the configuration limits the free space of some peers.
+pub(crate) fn raise_limit(key: &str, peers: &str) -> String {
+    format!("raise {key} on {peers}")
+}
+
+/// Returns the next step for an error of a pin that is no failure to find the content.
+pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
+    if error.contains(STORAGE_LIMIT_KEY) {
+        return Some(raise_limit(STORAGE_LIMIT_KEY, peers));
+    }
+    let permit = "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl \
+                  deny rm PATH";
+    error.contains(" is denied by ").then(|| permit.to_owned())
+}
 
 /// Description of a cause.
 #[derive(Debug, Clone)]
@@ -54,7 +101,7 @@ impl Cause {
         let (down, all, names) = (silent.len(), voters.len(), list(&silent, "and"));
         Self::new(
             format!("pins are read-only: {down} of {all} voters do not respond: {names}"),
-            "start them, or find out why they do not respond: ipfs-cluster-service doctor",
+            format!("start them, or run `ipfs-cluster-service doctor` there; {RECOVER_QUORUM}"),
         )
     }
 
@@ -70,13 +117,17 @@ impl Cause {
         )
     }
 
-    /// Describes a disk by its free and total bytes.
-    pub(crate) fn disk_full(peer: &str, free: u64, total: Option<u64>) -> Self {
-        let total = total.map_or_else(String::new, |total| format!(" of {}", format_size(total)));
-        Self::new(
-            format!("{peer} has {}{total} free", format_size(free)),
-            format!("free space, or move its pins away: ipfs-cluster-ctl peers drain {peer}"),
-        )
+    /// Describes a nearly full peer. `can_drain` tells whether other peers can take its pins.
+    pub(crate) fn disk_full(peer: &str, storage: &Storage, can_drain: bool) -> Self {
+        let of_total = |total| format!(" of {}", format_size(total));
+        let total = storage.total.map_or_else(String::new, of_total);
+        let message = format!("{peer} has {}{total} free", format_size(storage.free));
+        let (message, step) = match &storage.limit_key {
+            Some(key) => (format!("{message} below its limit"), raise_limit(key, peer)),
+            None => (message, "free space".to_owned()),
+        };
+        let drain = format!("{step}, or move its pins away: ipfs-cluster-ctl peers drain {peer}");
+        Self::new(message, if can_drain { drain } else { step })
     }
 
     /// Describes a wrong clock, to the nearest second.
@@ -109,4 +160,12 @@ pub(crate) fn list(names: &[impl AsRef<str>], conjunction: &str) -> String {
         }
         [first @ .., last] => format!("{} {conjunction} {last}", first.join(", ")),
     }
+}
+
+/// Returns whether a step names a command that changes the cluster.
+#[cfg(test)]
+pub(crate) fn names_write(step: &str) -> bool {
+    let reads = ["pin ls --replicas", "status --f"];
+    let mut commands = step.split("ipfs-cluster-ctl ").skip(1);
+    commands.any(|command| !reads.iter().any(|read| command.starts_with(read)))
 }

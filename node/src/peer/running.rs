@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::Consensus;
+use ipfs_cluster_control::causes::RECOVER_QUORUM;
 use ipfs_cluster_control::cluster::{Cluster, LeaveError};
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::id::{Incarnation, PeerId};
@@ -149,7 +150,10 @@ impl RunningPeer {
                 let status = consensus.status().borrow().clone();
                 let (applied, committed) = (status.applied.0, status.committed.0);
                 let leader = status.leader.map(|leader| leader.to_string());
-                tracing::info!(leader, applied, committed, error = %e, "waiting for cluster state");
+                let hint = leader
+                    .is_none()
+                    .then(|| format!("start the other voters; {RECOVER_QUORUM}"));
+                tracing::info!(leader, applied, committed, error = %e, hint, "waiting for cluster state");
             }
             // Fails only if the peer stops.
             let _ = consensus.status().wait_for(|s| !s.recovering).await;

@@ -187,6 +187,8 @@ impl ReplicaStatus {
 pub enum PinCause {
     /// The CID is not pinned.
     NotPinned,
+    /// The pin had a replica, and no peer has one any more.
+    Lost,
     /// The content is larger than the limit of the pin.
     TooLarge,
     /// Too few available peers have the tags that a rule of the pin requires.
@@ -220,8 +222,9 @@ pub enum PinCause {
 
 impl PinCause {
     /// All causes of this version.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NotPinned,
+        Self::Lost,
         Self::TooLarge,
         Self::RuleUnmet,
         Self::QuorumLost,
@@ -242,6 +245,7 @@ impl PinCause {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotPinned => "not_pinned",
+            Self::Lost => "lost",
             Self::TooLarge => "too_large",
             Self::RuleUnmet => "rule_unmet",
             Self::QuorumLost => "quorum_lost",

@@ -58,7 +58,7 @@ pub struct OverviewPeer {
     pub version: Option<String>,
     /// Free space for pins in bytes.
     pub free_bytes: Option<u64>,
-    /// Maximum size of the IPFS repository in bytes.
+    /// Capacity of the IPFS repository in bytes: the smaller of its limit and its disk.
     pub total_bytes: Option<u64>,
     /// Number of pins that the peer should hold.
     pub pins: Option<u64>,
@@ -153,8 +153,11 @@ pub struct PinClasses {
     pub without_copy: u64,
     /// Pins that lost replicas, but have a live one.
     pub under_replicated: u64,
-    /// Pins whose replicas are all on peers that do not respond.
+    /// Pins whose replicas are all lost, or on peers that do not respond.
     pub unavailable: u64,
+    /// Pins of the class `unavailable` that had a replica, and have none on any peer.
+    #[serde(default)]
+    pub lost: u64,
     /// Pins of any class whose last attempt failed on a peer.
     pub failing: u64,
     /// Time of the count.
@@ -170,6 +173,7 @@ impl PinClasses {
         self.without_copy += other.without_copy;
         self.under_replicated += other.under_replicated;
         self.unavailable += other.unavailable;
+        self.lost += other.lost;
         self.failing += other.failing;
     }
 
@@ -200,7 +204,7 @@ pub enum ReplicaClass {
     Pending,
     /// The pin has a live replica, and one of its peers does not respond or was removed.
     UnderReplicated,
-    /// The pin has no live replica, and a peer that does not respond may have one.
+    /// The pin has no live replica. A peer that does not respond may have one, or all are lost.
     Unavailable,
 }
 
@@ -349,6 +353,8 @@ pub enum ProblemCode {
     QuorumLost,
     /// The cluster was recovered without the peer.
     Fenced,
+    /// Pins had a replica, and no peer has one any more.
+    PinsLost,
     /// Pins have no live replica.
     PinsUnavailable,
     /// The IPFS node of a peer lost content of its pins.
@@ -375,6 +381,8 @@ pub enum ProblemCode {
     Names,
     /// The peer cannot update a denylist.
     Denylist,
+    /// The contacted peer does not know the copies of all pins yet.
+    StatusUnknown,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -382,11 +390,12 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
         Self::Fenced,
+        Self::PinsLost,
         Self::PinsUnavailable,
         Self::ContentLost,
         Self::PeerDown,
@@ -400,6 +409,7 @@ impl ProblemCode {
         Self::Certificate,
         Self::Names,
         Self::Denylist,
+        Self::StatusUnknown,
     ];
 
     /// Returns the name in the API.
@@ -410,6 +420,7 @@ impl ProblemCode {
             Self::TaskStalled => "task_stalled",
             Self::QuorumLost => "quorum_lost",
             Self::Fenced => "fenced",
+            Self::PinsLost => "pins_lost",
             Self::PinsUnavailable => "pins_unavailable",
             Self::ContentLost => "content_lost",
             Self::PeerDown => "peer_down",
@@ -423,6 +434,7 @@ impl ProblemCode {
             Self::Certificate => "certificate",
             Self::Names => "names",
             Self::Denylist => "denylist",
+            Self::StatusUnknown => "status_unknown",
             Self::Unknown => "unknown",
         }
     }

@@ -36,8 +36,10 @@ pub const LEVEL_PLACEMENT: u32 = 6;
 pub const LEVEL_SITES: u32 = 7;
 /// Feature level from which the cluster has IPNS names and a denylist.
 pub const LEVEL_NAMES: u32 = 8;
+/// Feature level from which the state records which pins had a copy.
+pub const LEVEL_COPIES: u32 = 9;
 /// Highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = LEVEL_NAMES;
+pub const FEATURE_LEVEL_MAX: u32 = LEVEL_COPIES;
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -302,6 +304,15 @@ pub enum Command {
         #[serde(rename = "z")]
         sizes: Vec<LearnedSize>,
     },
+    /// Records that members have complete copies of pins. The pins stay the same.
+    RecordCopies {
+        /// Revision at which the copies were complete. Pins with a later change are ignored.
+        #[serde(rename = "r")]
+        as_of: Rev,
+        /// Numbers of the pins, at most `RECORDED_COPIES_MAX`.
+        #[serde(rename = "s")]
+        seqs: Vec<PinSeq>,
+    },
     /// Starts or ends the maintenance of a member. Replaces an earlier maintenance.
     SetMaintenance {
         /// Member to maintain.
@@ -457,6 +468,7 @@ impl Command {
             | Self::CleanUpMember { .. } => 1,
             Self::AddRequest { .. } | Self::RemoveRequest { .. } => LEVEL_REQUESTS,
             Self::RecordSizes { .. } => LEVEL_SIZES,
+            Self::RecordCopies { .. } => LEVEL_COPIES,
             Self::SetMaintenance { .. }
             | Self::SetRepairPause { .. }
             | Self::RemoveExpiredPins { .. }

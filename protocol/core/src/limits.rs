@@ -18,6 +18,8 @@ pub const SPEC_BYTES_MAX: usize = 12 * 1024;
 pub const REMOVED_SEQS_MAX: usize = 1024;
 /// Maximum number of measured sizes in a report.
 pub const SIZES_PER_REPORT_MAX: usize = 1024;
+/// Maximum number of pins in a record of copies.
+pub const RECORDED_COPIES_MAX: usize = 1024;
 /// Maximum number of pins that one command removes after their expiry.
 pub const EXPIRED_PINS_MAX: usize = 1024;
 /// Maximum number of tokens.
@@ -127,6 +129,7 @@ pub const METRIC_VALUE_BYTES_MAX: usize = 32 * 1024;
 // A pin has up to one allocation per member, with up to 48 encoded bytes each.
 const _: () = assert!(SPEC_BYTES_MAX + MEMBERS_MAX * 48 + 2048 <= PIN_BYTES_MAX);
 const _: () = assert!(REMOVED_SEQS_MAX * 9 + 256 <= ENTRY_BYTES_MAX);
+const _: () = assert!(RECORDED_COPIES_MAX * 9 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(SIZES_PER_REPORT_MAX * 28 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(EXPIRED_PINS_MAX * 20 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(PIN_BYTES_MAX <= ROW_BYTES_MAX);

@@ -79,7 +79,10 @@ fn errors_name_the_next_step() {
         let (code, out, err) = peer.ctl(&["pin", "add", &cid]);
         assert_eq!(code, 2, "{out}{err}");
         assert!(out.contains("timed out waiting for leader"), "{out}");
-        let hint = "next: start peer2 or peer3: 2 of 3 voters do not respond\n";
-        assert_eq!(err, hint);
+        let hint = "next: start peer2 or peer3: 2 of 3 voters do not respond; ";
+        assert!(
+            err.starts_with(hint) && err.ends_with("raft recover\n"),
+            "{err}"
+        );
     });
 }

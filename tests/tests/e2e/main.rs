@@ -29,6 +29,7 @@ mod import;
 mod kept_content;
 mod leader_crash;
 mod lists;
+mod loss;
 mod maintenance;
 mod membership;
 mod names;

@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
     },
     id::{Cid, PeerId, Rev},
     pin::{Holders, Pin, PinPhase, PinType},
-    placement::{Availability, Candidates, FREE_SPACE, Obstacle, PlacementRequest},
+    placement::{Availability, Candidates, Obstacle, PlacementRequest},
     rpc::{PinAttempts, RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
     time::Timestamp,
@@ -31,8 +31,11 @@ use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, timeout_at};
 
 use self::cause::{Facts, HolderFacts, RepairFacts};
-use super::{Cluster, ClusterError, hints::rule_hint, problems};
-use crate::status::StatusTables;
+use super::{
+    Cluster, ClusterError,
+    hints::{limit_hint, rule_hint},
+};
+use crate::{monitor::Storage, status::StatusTables};
 
 /// Time for the responses of all peers.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -130,13 +133,22 @@ impl Cluster {
             true => self.repair_facts(paused_until, now, deadline).await,
             false => RepairFacts::Active,
         };
+        let has_leader = self.0.consensus.leader().borrow().is_some()
+            && self.latest_problems().is_none_or(|(_, quorum)| quorum);
+        let blocked = candidates
+            .iter()
+            .filter_map(|(m, why)| Some((m.peer.clone(), (*why)?)));
         let facts = Facts {
             cid,
             now,
             rule: pin.as_ref().map(|pin| pin.spec.holders()),
             members: members.len(),
-            voters: self.voters(&members),
-            has_leader: self.0.consensus.leader().borrow().is_some(),
+            voters: self.voters(&members, has_leader),
+            has_leader,
+            was_lost: pin
+                .as_ref()
+                .is_some_and(|pin| self.0.replicas.is_lost(pin.seq)),
+            limit_hint: limit_hint(&self.0.monitor, &blocked.collect::<Vec<_>>(), &members),
             holders,
             candidates: candidates
                 .iter()
@@ -246,10 +258,6 @@ impl Cluster {
         let (monitor, peer) = (&self.0.monitor, &member.peer);
         let progress = Progress::new(&self.0.tables, pin, peer, attempts);
         let ping = monitor.last_ping(peer);
-        let free = monitor.current_metric(FREE_SPACE, peer);
-        let free = free.and_then(|free| u64::try_from(free.metric.weight).ok());
-        let total = ping.as_ref().and_then(|ping| ping.storage_max);
-        let full_disk = free.filter(|free| problems::is_full(*free, total));
         let is_up = monitor.availability(member) != Availability::Down;
         let ipfs_error = ping.and_then(|ping| ping.ipfs_error).filter(|_| is_up);
         let (status, since) = match (is_up, &ipfs_error) {
@@ -272,7 +280,7 @@ impl Cluster {
                 .as_ref()
                 .and_then(|known| known.pins_ahead),
             error: error.clone().unwrap_or_default(),
-            full_disk: full_disk.map(|free| (free, total)),
+            full_disk: monitor.storage(peer).filter(Storage::is_short),
         };
         let next_attempt = progress.response.and_then(|known| known.retry_in_ms);
         let explained = ExplainedPeer {
@@ -289,10 +297,14 @@ impl Cluster {
     }
 
     /// Returns the names of the voters, and whether they respond.
-    fn voters(&self, members: &[Member]) -> Vec<(String, bool)> {
+    fn voters(&self, members: &[Member], has_leader: bool) -> Vec<(String, bool)> {
         let voters = self.0.consensus.status().borrow().voters.clone();
         let voters = members.iter().filter(|m| voters.contains(&m.peer));
-        let is_up = |member| self.0.monitor.availability(member) != Availability::Down;
+        // The ping of a disconnected peer expires later than the quorum.
+        let is_up = |member: &Member| {
+            self.0.monitor.availability(member) != Availability::Down
+                && (has_leader || self.is_reachable(&member.peer))
+        };
         voters.map(|m| (label(m), is_up(m))).collect()
     }
 

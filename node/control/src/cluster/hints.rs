@@ -3,7 +3,7 @@
 //! Most errors contain their hint, see [`ClusterError::hint`]. The hints in this module depend on
 //! the state of the cluster, so the peer that received the request creates them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
     api::hint::Reason,
@@ -14,13 +14,22 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{Cluster, ClusterError};
-use crate::causes::{MAKE_ROOM, NAMED_PEERS_MAX, list};
+use crate::{
+    causes::{MAKE_ROOM, NAMED_PEERS_MAX, RECOVER_QUORUM, list, raise_limit},
+    monitor::Monitor,
+};
 
 impl Cluster {
     /// Returns the next step of the user after an error.
     pub async fn hint(&self, error: &ClusterError) -> Option<String> {
         match error {
-            ClusterError::NoLeader => Some(self.quorum_hint().await),
+            ClusterError::NoLeader => {
+                let retry = || "retry in a few seconds: the peers elect a leader".to_owned();
+                Some(self.quorum_hint().await.unwrap_or_else(retry))
+            }
+            ClusterError::Recovering { .. } | ClusterError::Unknown(_) => {
+                self.quorum_hint().await.or_else(|| error.hint())
+            }
             error => error.hint(),
         }
     }
@@ -38,30 +47,37 @@ impl Cluster {
         })
     }
 
-    /// Names the voters that the cluster needs for a quorum.
-    async fn quorum_hint(&self) -> String {
+    /// Names the voters that the cluster needs for a quorum. Returns `None` if enough of them respond.
+    async fn quorum_hint(&self) -> Option<String> {
         let voters = self.0.consensus.status().borrow().voters.clone();
-        let mut down = self.0.monitor.expired_pings();
-        down.remove(&self.0.local_peer);
-        // The state is readable without a leader, except after a restart of this peer.
-        let members = self.members().await.unwrap_or_default();
-        quorum_hint(&voters, &down, &members)
+        let expired = self.0.monitor.expired_pings();
+        let is_down = |peer: &&PeerId| match self.0.monitor.has_responded(peer) {
+            true => expired.contains(peer) || !self.is_reachable(peer),
+            // A peer that waits for a quorum after its start sends no pings.
+            false => !self.is_reachable(peer),
+        };
+        let down = voters.iter().filter(is_down).cloned().collect();
+        quorum_hint(&voters, &down, &self.stored_members().await.members)
     }
 }
 
-fn quorum_hint(voters: &BTreeSet<PeerId>, down: &BTreeSet<PeerId>, members: &[Member]) -> String {
+fn quorum_hint(
+    voters: &BTreeSet<PeerId>,
+    down: &BTreeSet<PeerId>,
+    members: &[Member],
+) -> Option<String> {
     let down: Vec<&PeerId> = voters.intersection(down).collect();
     if down.is_empty() || down.len() * 2 < voters.len() {
-        return "retry in a few seconds: the peers elect a leader".to_owned();
+        return None;
     }
     let mut names: Vec<String> = down.iter().map(|peer| name_of(peer, members)).collect();
     names.sort();
-    format!(
-        "start {}: {} of {} voters do not respond",
+    Some(format!(
+        "start {}: {} of {} voters do not respond; {RECOVER_QUORUM}",
         list(&names, "or"),
         down.len(),
         voters.len()
-    )
+    ))
 }
 
 /// Returns the name of a member, or its ID if it has no name.
@@ -92,6 +108,27 @@ pub(super) fn placement_hint(
         reasons => reasons.join(", "),
     };
     format!("{cause}; see all peers: `ipfs-cluster-ctl pin explain {cid}`")
+}
+
+/// Returns the next step if the configuration of some peers leaves no space for a pin.
+pub(super) fn limit_hint(
+    monitor: &Monitor,
+    obstacles: &[(PeerId, Obstacle)],
+    members: &[Member],
+) -> Option<String> {
+    let mut by_key = BTreeMap::<String, Vec<String>>::new();
+    for (peer, _) in obstacles
+        .iter()
+        .filter(|(_, why)| *why == Obstacle::NoFreeSpace)
+    {
+        if let Some(key) = monitor.storage(peer).and_then(|storage| storage.limit_key) {
+            by_key.entry(key).or_default().push(name_of(peer, members));
+        }
+    }
+    let steps = by_key
+        .iter()
+        .map(|(key, peers)| raise_limit(key, &list(peers, "or")));
+    steps.reduce(|first, next| format!("{first}, or {next}"))
 }
 
 /// Returns the next step if too few peers can store `size` bytes for a rule.
@@ -161,9 +198,9 @@ mod tests {
         let hint = quorum_hint(&peers(&[1, 2, 3]), &peers(&[2, 3, 4]), &[]);
         let names: Vec<String> = peers(&[2, 3]).iter().map(ToString::to_string).collect();
         let names = names.join(" or ");
-        assert_eq!(hint, format!("start {names}: 2 of 3 voters do not respond"));
-        let hint = quorum_hint(&peers(&[1, 2, 3]), &peers(&[2]), &[]);
-        assert!(hint.starts_with("retry"), "{hint}");
+        let expected = format!("start {names}: 2 of 3 voters do not respond; {RECOVER_QUORUM}");
+        assert_eq!(hint, Some(expected));
+        assert_eq!(quorum_hint(&peers(&[1, 2, 3]), &peers(&[2]), &[]), None);
     }
 
     #[test]

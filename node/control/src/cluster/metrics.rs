@@ -199,6 +199,11 @@ impl Cluster {
             ));
         }
         if let Some(classes) = self.0.replicas.classes() {
+            metrics.push(Metric::gauge(
+                "ipfscluster_pins_lost",
+                "Pins of the cluster that had a copy and have none",
+                classes.lost,
+            ));
             metrics.push(Metric::gauges(
                 "ipfscluster_pins_by_replicas",
                 "Pins of the cluster by the availability of their replicas",

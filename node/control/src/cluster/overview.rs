@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
         time::Time,
     },
     command::Maintenance,
-    id::{PeerId, PinSeq},
+    id::{Cid, PeerId, PinSeq, Rev},
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
@@ -52,6 +52,8 @@ const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of failing pins among which the last error is selected.
 const FAILING_PINS_EXAMINED: usize = 64;
+/// Number of lost pins that their problem names.
+const NAMED_PINS_MAX: usize = 3;
 
 /// State of the cluster at one time.
 #[derive(Debug)]
@@ -122,8 +124,9 @@ impl HealthCheck {
 
 /// Part of the state that an observation reads.
 #[derive(Debug, Default)]
-struct StoredMembers {
-    members: Vec<Member>,
+pub(super) struct StoredMembers {
+    pub(super) members: Vec<Member>,
+    pins: u64,
     paused_until: Option<Timestamp>,
 }
 
@@ -136,15 +139,10 @@ impl Cluster {
         }
     }
 
-    /// Returns the state of the cluster for a client with these rights.
+    /// Returns the state of the cluster for a client with these rights. A peer that has the problem
+    /// `recovering` shows the members of its stored state, which may be outdated.
     pub async fn overview(&self, scope: TokenScope) -> Result<Overview, ClusterError> {
-        self.check_recovered()?;
-        // Clients often request the overview just after they have changed pins.
-        let age_max = match self.0.replica_counter.count_recent_pins().await {
-            true => Duration::ZERO,
-            false => OBSERVATION_AGE_MAX,
-        };
-        let now = self.observe(age_max).await;
+        let now = self.observe_for_client().await;
         let settings = &self.0.settings;
         let majority = now.voters / 2 + 1;
         Ok(Overview {
@@ -177,19 +175,21 @@ impl Cluster {
         now.peers.iter().find(|member| member.id == *peer).cloned()
     }
 
-    /// Returns the problems of the cluster, and whether none of them is critical.
+    /// Returns the problems of the cluster, and whether the copies are counted and no problem is
+    /// critical.
     pub async fn cluster_health(&self) -> (ClusterHealth, bool) {
-        let now = self.observe(OBSERVATION_AGE_MAX).await;
+        let now = self.observe_for_client().await;
         let status = ClusterStatus::of(&now.problems);
-        let is_recovering = now
-            .problems
-            .iter()
-            .any(|p| p.code == ProblemCode::Recovering);
+        let is_unknown = now.problems.iter().any(|problem| match problem.code {
+            // The start of one member must not fail the check of all peers.
+            ProblemCode::StatusUnknown => problem.peer.is_none(),
+            code => code == ProblemCode::Recovering,
+        });
         let health = ClusterHealth {
             status,
             problems: now.problems.clone(),
         };
-        (health, status != ClusterStatus::Critical && !is_recovering)
+        (health, status != ClusterStatus::Critical && !is_unknown)
     }
 
     /// Returns the problems for which a check of this peer fails. Waits for nothing.
@@ -236,6 +236,23 @@ impl Cluster {
         Some((codes.collect(), latest.quorum))
     }
 
+    /// Returns a recent observation. Clients often ask just after a start or a change of pins.
+    async fn observe_for_client(&self) -> Arc<Observation> {
+        let counter = &self.0.replica_counter;
+        let is_counted = self.check_recovered().is_ok()
+            && (counter.wait_for_first_count().await || counter.count_recent_pins().await);
+        let is_starting = |code: &ProblemCode| {
+            matches!(code, ProblemCode::Recovering | ProblemCode::StatusUnknown)
+        };
+        let was_starting = self
+            .latest_problems()
+            .is_some_and(|(codes, quorum)| quorum && codes.iter().any(is_starting));
+        match is_counted || was_starting {
+            true => self.observe(Duration::ZERO).await,
+            false => self.observe(OBSERVATION_AGE_MAX).await,
+        }
+    }
+
     /// Returns an observation that is not older than `age_max` at the time of the call. Concurrent calls
     /// share the next observation.
     async fn observe(&self, age_max: Duration) -> Arc<Observation> {
@@ -267,13 +284,17 @@ impl Cluster {
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
+        let lost_pins = self.first_lost_pins().await;
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
         let names: BTreeMap<&PeerId, &MemberSituation> =
             members.iter().map(|(m, found)| (&m.peer, found)).collect();
         let voter = |peer: &PeerId| match names.get(peer) {
-            Some(found) => (found.name.clone(), found.is_up),
+            Some(found) => {
+                let is_starting = found.is_unknown && self.is_reachable(peer);
+                (found.name.clone(), found.is_up || is_starting)
+            }
             None => (peer.to_string(), quorum || self.is_reachable(peer)),
         };
         let voters: Vec<(String, bool)> = raft.voters.iter().map(voter).collect();
@@ -299,6 +320,8 @@ impl Cluster {
             has_quorum: quorum,
             voters,
             members: members.into_iter().map(|(_, found)| found).collect(),
+            pins: stored.pins,
+            lost_pins,
             pin_error: self.last_pin_error(),
             counts,
             repair,
@@ -330,7 +353,7 @@ impl Cluster {
         names.into_iter().chain(lists).collect()
     }
 
-    fn is_reachable(&self, peer: &PeerId) -> bool {
+    pub(super) fn is_reachable(&self, peer: &PeerId) -> bool {
         *peer == self.0.local_peer || self.0.net.is_connected(peer)
     }
 
@@ -345,11 +368,13 @@ impl Cluster {
     }
 
     /// Reads the members. During the recovery, they may be outdated.
-    async fn stored_members(&self) -> StoredMembers {
+    pub(super) async fn stored_members(&self) -> StoredMembers {
         let read = self.0.consensus.state().read(|state: &dyn StateRead| {
+            let header = StateHeader::load(state)?;
             Ok(StoredMembers {
                 members: query::members(state)?,
-                paused_until: StateHeader::load(state)?.repair_paused_until,
+                pins: header.live_pins,
+                paused_until: header.repair_paused_until,
             })
         });
         // A stalled state must not prevent the report about it.
@@ -365,14 +390,15 @@ impl Cluster {
         now: Timestamp,
     ) -> MemberSituation {
         let monitor = &self.0.monitor;
-        let is_down = monitor.availability(member) == Availability::Down;
+        // A peer that waits for a quorum after its start sends no pings.
+        let is_waiting =
+            !quorum && !monitor.has_responded(&member.peer) && self.is_reachable(&member.peer);
+        let is_down = monitor.availability(member) == Availability::Down && !is_waiting;
         // Without a quorum, the pings of disconnected peers have not expired yet.
         let may_respond = quorum || self.is_reachable(&member.peer);
         let is_up = !is_down && may_respond && monitor.has_responded(&member.peer);
         let is_unknown = !is_down && !is_up;
         let ping = monitor.last_ping(&member.peer).filter(|_| is_up);
-        let total_bytes = ping.as_ref().and_then(|ping| ping.storage_max);
-        let free_bytes = monitor.free_bytes(&member.peer, total_bytes);
         MemberSituation {
             peer: Some(member.peer.clone()),
             name: match member.name.is_empty() {
@@ -391,8 +417,8 @@ impl Cluster {
                 .and_then(|ping| ping.certificate_problem.clone()),
             ipfs_error: ping.and_then(|ping| ping.ipfs_error),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
-            free_bytes: free_bytes.filter(|_| is_up),
-            total_bytes,
+            lacks_status: self.0.tables.read(|tables| tables.as_of(&member.peer)) == Rev(0),
+            storage: monitor.storage(&member.peer).filter(|_| is_up),
             clock_ahead_ms: clocks.get(&member.peer).copied().unwrap_or_default(),
         }
     }
@@ -413,14 +439,26 @@ impl Cluster {
             state: peer_states(member, found, now),
             role,
             version: ping.and_then(|ping| ping.version),
-            free_bytes: found.free_bytes,
-            total_bytes: found.total_bytes,
+            free_bytes: found.storage.as_ref().map(|storage| storage.free),
+            total_bytes: found.storage.as_ref().and_then(|storage| storage.total),
             pins: pins.map(|pins| pins.allocated),
             queued: pins.filter(|_| found.is_up).map(|pins| pins.queued),
             failing: pins.filter(|_| found.is_up).map(|pins| pins.failing),
             down_since: member.down_since.filter(|_| !found.is_up).map(Time::from),
             cordoned_until: found.awaited_until.map(Time::from),
         }
+    }
+
+    /// Returns the names and the CIDs of the first lost pins.
+    async fn first_lost_pins(&self) -> Vec<(String, Cid)> {
+        let seqs = self.0.replicas.lost_pins(PinSeq(0), NAMED_PINS_MAX);
+        if seqs.is_empty() {
+            return Vec::new();
+        }
+        let read = self.read_state(move |state| query::live_pins(state, &seqs));
+        let pins = timeout(LEADER_TIMEOUT, read).await;
+        let pins = pins.ok().and_then(Result::ok).into_iter().flatten();
+        pins.map(|pin| (pin.spec.name, pin.spec.cid)).collect()
     }
 
     /// Returns the latest error among some pins that cannot be fetched.

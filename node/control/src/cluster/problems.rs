@@ -4,6 +4,7 @@
 //! remembers since when they last, and reports their start and end. The overview, the health
 //! endpoints, the events, the metrics and the log use the same problems.
 
+mod pins;
 #[cfg(test)]
 mod tests;
 
@@ -21,23 +22,18 @@ use ipfs_cluster_protocol::{
         overview::{Problem, ProblemCode, Severity},
         time::Time,
     },
-    id::{Epoch, PeerId},
+    id::{Cid, Epoch, PeerId},
     time::Timestamp,
     units::{format_count, format_span},
 };
 
 use super::ClusterError;
 use crate::{
-    causes::{self, Cause, NAMED_PEERS_MAX},
+    causes::{self, Cause},
     https::CertificateProblem,
-    monitor::CLOCK_OFFSET_MAX_MS,
+    monitor::{CLOCK_OFFSET_MAX_MS, Storage},
     status::replicas::ReplicaCounts,
 };
-
-/// Free space in bytes below which a disk is full.
-const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Part of the maximum size of a repository below which a disk is full: 1/20.
-const FREE_PART_MIN: u64 = 20;
 
 /// State of the cluster, as this peer observes it.
 #[derive(Debug, Clone, Default)]
@@ -55,6 +51,10 @@ pub(super) struct Situation {
     pub(super) voters: Vec<(String, bool)>,
     pub(super) members: Vec<MemberSituation>,
     pub(super) counts: Option<Arc<ReplicaCounts>>,
+    /// Number of pins in the state of this peer.
+    pub(super) pins: u64,
+    /// Names and CIDs of the first lost pins.
+    pub(super) lost_pins: Vec<(String, Cid)>,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<String>,
     /// Report of the leader.
@@ -82,8 +82,9 @@ pub(super) struct MemberSituation {
     pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
-    pub(super) free_bytes: Option<u64>,
-    pub(super) total_bytes: Option<u64>,
+    /// Whether the status table of the member is missing.
+    pub(super) lacks_status: bool,
+    pub(super) storage: Option<Storage>,
     /// Milliseconds by which the clock is ahead of the others.
     pub(super) clock_ahead_ms: i64,
 }
@@ -140,16 +141,25 @@ fn log_raised(problem: &Problem) {
         ..
     } = problem;
     let peer = problem.peer.as_ref().map(ToString::to_string);
-    match problem.severity {
+    let severity = match code {
+        // Each start has these problems.
+        ProblemCode::Recovering | ProblemCode::StatusUnknown => Severity::Info,
+        _ => problem.severity,
+    };
+    match severity {
         Severity::Critical => tracing::error!(%code, peer, text, hint, "problem raised"),
         Severity::Warning => tracing::warn!(%code, peer, text, hint, "problem raised"),
         Severity::Info => tracing::info!(%code, peer, text, hint, "problem raised"),
     }
 }
 
-/// Adds a problem to the events. The state machine already reports peers that are down.
+/// Adds a problem to the events. The state machine already reports peers that are down, and a
+/// status is unknown at each start.
 fn record(events: &EventLog, problem: &Problem, is_raised: bool, now: Timestamp) {
-    if problem.code != ProblemCode::PeerDown {
+    if !matches!(
+        problem.code,
+        ProblemCode::PeerDown | ProblemCode::StatusUnknown
+    ) {
         events.record_problem(ProblemEvent {
             is_raised,
             code: problem.code,
@@ -173,6 +183,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
         detector.check_member(member);
         detector.check_certificate(member);
     }
+    detector.check_knowledge();
     detector.check_pins();
     detector.check_sites();
     detector.check_repair();
@@ -204,13 +215,17 @@ impl Detector<'_> {
         since: Timestamp,
         cause: Cause,
     ) {
+        let hint = match self.situation.has_quorum {
+            true => cause.hint,
+            false => causes::without_quorum(&cause.hint).to_owned(),
+        };
         self.found.push(Problem {
             code,
             severity,
             peer: peer.cloned(),
             since: Time::from(since),
             message: cause.message,
-            hint: cause.hint,
+            hint,
         });
     }
 
@@ -225,8 +240,8 @@ impl Detector<'_> {
         if let Some(entries_left) = situation.replay {
             let peer = situation.local_name.clone();
             let error = ClusterError::Recovering { peer, entries_left };
-            let cause = Cause::new(error.to_string(), "retry in a few seconds");
-            self.add_general(ProblemCode::Recovering, Severity::Info, cause);
+            let cause = Cause::new(error.to_string(), self.wait_step());
+            self.add_general(ProblemCode::Recovering, Severity::Warning, cause);
         }
         if let Some((task, time)) = situation.stalled.first() {
             let message = format!(
@@ -240,6 +255,42 @@ impl Detector<'_> {
         if let Some((local, cluster)) = situation.fenced {
             let cause = Cause::fenced(local, cluster);
             self.add_general(ProblemCode::Fenced, Severity::Critical, cause);
+        }
+    }
+
+    /// Returns the next step for a problem that ends by itself in a cluster with a quorum.
+    fn wait_step(&self) -> &'static str {
+        match self.situation.has_quorum {
+            true => "retry in a few seconds",
+            false => causes::RESTORE_QUORUM,
+        }
+    }
+
+    /// Reports what this peer cannot check yet, so that an unknown state is never OK.
+    fn check_knowledge(&mut self) {
+        let (situation, code) = (self.situation, ProblemCode::StatusUnknown);
+        let local = &situation.local_name;
+        let counts = situation.counts.as_ref();
+        let Some(counts) = counts.filter(|_| !situation.members.is_empty()) else {
+            let pins = pin_count(situation.pins);
+            let message = format!("{local} knows {pins}, and has not counted the copies yet");
+            let cause = Cause::new(message, self.wait_step());
+            return self.add_general(code, Severity::Warning, cause);
+        };
+        for member in &situation.members {
+            let (peer, name) = (member.peer.as_ref(), &member.name);
+            let pins = peer.and_then(|peer| counts.members.get(peer));
+            let has_pins = pins.is_some_and(|pins| pins.allocated > 0);
+            let cause = if member.is_unknown {
+                let message = format!("{local} does not know whether {name} is up");
+                Cause::new(message, format!("start {name} if it does not run"))
+            } else if member.is_up && member.lacks_status && has_pins {
+                let message = format!("{name} has not reported the status of its pins yet");
+                Cause::new(message, self.wait_step())
+            } else {
+                continue;
+            };
+            self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
     }
 
@@ -296,11 +347,12 @@ impl Detector<'_> {
             let cause = Cause::new(message, hint);
             self.add(code, Severity::Warning, peer, since, cause);
         }
-        if let Some(free) = member
-            .free_bytes
-            .filter(|free| is_full(*free, member.total_bytes))
-        {
-            let cause = Cause::disk_full(name, free, member.total_bytes);
+        if let Some(storage) = member.storage.as_ref().filter(|s| s.is_short()) {
+            let has_room = |other: &MemberSituation| {
+                other.is_up && other.storage.as_ref().is_some_and(|s| !s.is_short())
+            };
+            let can_drain = self.situation.members.iter().any(has_room);
+            let cause = Cause::disk_full(name, storage, can_drain);
             let code = ProblemCode::DiskFull;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, cause);
@@ -329,12 +381,18 @@ impl Detector<'_> {
         let down = format_span(Duration::from_millis(situation.now.ms_since(since)));
         let down = format!("{name} has been down for {down}");
         let counts = situation.counts.as_ref();
-        let pins = counts.and_then(|counts| Some(counts.members.get(peer?)?.allocated));
+        let pins = counts.and_then(|counts| counts.members.get(peer?));
+        let has_last_copy = pins.is_some_and(|pins| pins.unavailable > 0);
+        let pins = pins.map(|pins| pins.allocated);
         let mut reports = situation.repair.iter().flat_map(|repair| &repair.peers);
         let report = reports.find(|report| Some(&report.peer) == peer);
-        let remove = format!(
-            "start {name}, or remove it if it is lost for good: ipfs-cluster-ctl peers rm {name}"
-        );
+        let remove = match has_last_copy {
+            // The cluster refuses the removal.
+            true => format!("start {name}: it may have the last copy of pins"),
+            false => format!(
+                "start {name}, or remove it if it is lost for good: ipfs-cluster-ctl peers rm {name}"
+            ),
+        };
         if let Some(until) = member.awaited_until {
             let message = format!(
                 "{down}; the repair waits for it until {}",
@@ -375,50 +433,10 @@ impl Detector<'_> {
         self.add(code, Severity::Warning, peer, since, cause);
     }
 
-    fn check_pins(&mut self) {
-        let situation = self.situation;
-        let Some(counts) = &situation.counts else {
-            return;
-        };
-        let unavailable = counts.classes.unavailable;
-        if unavailable > 0 {
-            let holders = situation.members.iter().filter(|member| {
-                let pins = member.peer.as_ref().and_then(|p| counts.members.get(p));
-                pins.is_some_and(|pins| pins.unavailable > 0)
-            });
-            let holders: Vec<&MemberSituation> = holders.collect();
-            self.add_general(
-                ProblemCode::PinsUnavailable,
-                Severity::Critical,
-                unavailable_pins(unavailable, &holders),
-            );
-        }
-        let failing = counts.classes.failing;
-        if failing > 0 {
-            let error = situation.pin_error.as_ref();
-            let error = error.map_or(String::new(), |error| format!("; last error: {error}"));
-            let (severity, state) = match counts.unfetchable {
-                0 => {
-                    let pins = pin_count(failing);
-                    (Severity::Info, format!("{pins} cannot be fetched"))
-                }
-                lost => {
-                    let have = if lost == 1 { "has" } else { "have" };
-                    let pins = pin_count(lost);
-                    let text = format!("{pins} {have} no copy, and no peer can fetch the content");
-                    (Severity::Warning, text)
-                }
-            };
-            let hint = "start an IPFS node that has the content, or list the pins: \
-                        ipfs-cluster-ctl status --failing";
-            let cause = Cause::new(format!("{state}{error}"), hint);
-            self.add_general(ProblemCode::PinsFailing, severity, cause);
-        }
-    }
-
     fn check_repair(&mut self) {
         let situation = self.situation;
-        let Some(repair) = situation.repair.as_ref().filter(|r| r.leader.is_some()) else {
+        let is_current = |report: &&RepairReport| situation.has_quorum && report.leader.is_some();
+        let Some(repair) = situation.repair.as_ref().filter(is_current) else {
             return;
         };
         if repair.stuck > 0 {
@@ -464,45 +482,10 @@ impl Detector<'_> {
     }
 }
 
-/// Returns whether a disk with these free and total bytes is almost full.
-pub(super) fn is_full(free: u64, total: Option<u64>) -> bool {
-    free < FREE_BYTES_MIN || total.is_some_and(|total| free < total / FREE_PART_MIN)
-}
-
 /// Returns the time until the repair of a peer starts, or `None` if it has started.
 fn repair_start(report: &RepairPeer, now: Timestamp) -> Option<Duration> {
     let at = report.repair_at.timestamp().filter(|at| *at > now)?;
     Some(Duration::from_millis(at.ms_since(now)))
-}
-
-fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Cause {
-    let names: Vec<&str> = holders.iter().map(|m| m.name.as_str()).collect();
-    let named = names.iter().take(NAMED_PEERS_MAX).copied();
-    let mut listed = named.collect::<Vec<_>>().join(", ");
-    if names.len() > NAMED_PEERS_MAX {
-        listed.push_str(", …");
-    }
-    let them = if pins == 1 { "it" } else { "them" };
-    let count = pin_count(pins);
-    let list = "or list the pins: ipfs-cluster-ctl pin ls --replicas unavailable";
-    match holders {
-        [] => Cause::new(
-            format!("{count} cannot be read"),
-            format!("start the peers, {list}"),
-        ),
-        [one] if one.is_up => Cause::new(
-            format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
-            format!("start the IPFS node of {listed}, {list}"),
-        ),
-        [_] => Cause::new(
-            format!("{count} cannot be read: {listed}, which stores {them}, is down"),
-            format!("start {listed}, {list}"),
-        ),
-        _ => Cause::new(
-            format!("{count} cannot be read: the peers that store {them} do not respond: {listed}"),
-            format!("start these peers and their IPFS nodes, {list}"),
-        ),
-    }
 }
 
 fn pin_count(pins: u64) -> String {

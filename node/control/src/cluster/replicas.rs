@@ -1,4 +1,4 @@
-//! Keeps the replica index up to date with the state and the members.
+//! Keeps the replica index up to date with the state and the members, and records first copies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,18 +6,19 @@ use futures::FutureExt;
 use ipfs_cluster_consensus::storage::{ChangeSet, StateStore};
 use ipfs_cluster_protocol::{
     api::overview::PinClasses,
+    command::{Command, LEVEL_COPIES},
     id::{PeerId, PinSeq, Rev},
-    limits::PAGE_MAX,
+    limits::{PAGE_MAX, RECORDED_COPIES_MAX},
     placement::Availability,
-    state::{Member, StateRead, query},
+    state::{Member, StateHeader, StateRead, query},
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberWatch};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use super::{ClusterError, ClusterParts};
+use super::{ClusterError, ClusterParts, leader::Leader};
 use crate::{
     monitor::Monitor,
     status::{
@@ -38,6 +39,12 @@ const TABLES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time that a request waits for the count of its own changes.
 const RECENT_COUNT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time that a request waits for the first count after a start.
+const FIRST_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between two checks whether the status tables have arrived.
+const TABLES_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause between two records of copies, which leaves the log to the clients.
+const RECORD_PAUSE: Duration = Duration::from_millis(100);
 
 /// Updates and counts the replica index.
 #[derive(Debug)]
@@ -47,6 +54,7 @@ pub(super) struct ReplicaCounter {
     monitor: Monitor,
     tables: StatusTables,
     index: ReplicaIndex,
+    leader: Leader,
     wanted: Notify,
     /// Revision of the last count.
     counted: watch::Sender<Rev>,
@@ -60,6 +68,7 @@ impl ReplicaCounter {
             monitor: parts.monitor.clone(),
             tables: parts.tables.clone(),
             index,
+            leader: parts.leader.clone(),
             wanted: Notify::new(),
             counted: watch::Sender::default(),
         }
@@ -80,8 +89,49 @@ impl ReplicaCounter {
         matches!(timeout(RECENT_COUNT_TIMEOUT, recent).await, Ok(Ok(_)))
     }
 
+    /// Waits briefly for the first count. Returns whether the count ended during the call.
+    pub(super) async fn wait_for_first_count(&self) -> bool {
+        let mut counted = self.counted.subscribe();
+        self.index.counts().is_none()
+            && timeout(FIRST_COUNT_TIMEOUT, counted.changed())
+                .await
+                .is_ok()
+    }
+
     /// Updates the replica index until the peer stops. Starts after the recovery.
     pub(super) async fn run(&self) {
+        tokio::join!(self.count_periodically(), self.record_after_counts());
+    }
+
+    async fn record_after_counts(&self) {
+        let mut counted = self.counted.subscribe();
+        while counted.changed().await.is_ok() {
+            let as_of = *counted.borrow_and_update();
+            if let Err(e) = self.record_copies(as_of).await {
+                tracing::debug!(error = %e, "failed to record copies of pins");
+            }
+        }
+    }
+
+    /// Commits which pins have received their first copy, if this peer leads. The status tables
+    /// would forget a copy with the restart or the removal of its holder.
+    async fn record_copies(&self, as_of: Rev) -> Result<(), ClusterError> {
+        let mut from = PinSeq(0);
+        while self.leader.is_leader() {
+            let seqs = self.index.unrecorded_pins(from, RECORDED_COPIES_MAX);
+            let Some(last) = seqs.last() else { break };
+            from = last.next();
+            if self.state.read(StateHeader::load).await?.feature_level < LEVEL_COPIES {
+                break;
+            }
+            let command = Command::RecordCopies { as_of, seqs };
+            self.leader.propose_internal(command).await?;
+            sleep(RECORD_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn count_periodically(&self) {
         let started = Instant::now();
         let changes = self.state.changes().subscribe();
         let mut processed = Rev(0);
@@ -91,6 +141,8 @@ impl ReplicaCounter {
                 processed = changed.up_to;
                 if let Err(e) = self.update_replica_index(&changed).await {
                     tracing::warn!(error = %e, "failed to read state for replica index");
+                    // Outdated counts would hide a loss.
+                    self.index.clear();
                     return std::future::pending().await;
                 }
             }
@@ -103,6 +155,7 @@ impl ReplicaCounter {
             }
             let blocks = self.index.block_count();
             let interval = match blocks <= SMALL_INDEX_BLOCKS {
+                _ if !has_tables => TABLES_INTERVAL,
                 true => SMALL_COUNT_INTERVAL,
                 false => COUNT_INTERVAL,
             };
@@ -125,14 +178,15 @@ impl ReplicaCounter {
 
     async fn update_replica_index(&self, changed: &ChangeSet) -> Result<(), ClusterError> {
         let index = &self.index;
+        let entry = |pin: query::Replicas| (pin.holders, pin.has_size);
         if changed.everything {
             index.clear();
             let mut next = Some(PinSeq(0));
             while let Some(from) = next {
-                let read = move |state: &dyn StateRead| query::holders_page(state, from, PAGE_MAX);
+                let read = move |state: &dyn StateRead| query::replicas_page(state, from, PAGE_MAX);
                 let page = self.state.read(read).await?;
                 let pins = page.items.into_iter();
-                index.update(pins.map(|(seq, holders)| (seq, Some(holders))));
+                index.update(pins.map(|(seq, pin)| (seq, Some(entry(pin)))));
                 next = page.next;
             }
         }
@@ -141,7 +195,7 @@ impl ReplicaCounter {
             let page: Vec<PinSeq> = seqs.by_ref().take(PAGE_MAX).collect();
             let read = move |state: &dyn StateRead| {
                 let pins = page.into_iter();
-                pins.map(|seq| Ok((seq, query::holders(state, seq)?)))
+                pins.map(|seq| Ok((seq, query::replicas(state, seq)?.map(entry))))
                     .collect::<Result<Vec<_>, _>>()
             };
             index.update(self.state.read(read).await?);

@@ -13,6 +13,7 @@
 
 mod ipfs_peering;
 mod publish;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +49,7 @@ use tokio::{
 
 pub use self::publish::{Ping, Settings};
 pub use self::publish::{Sampler, pin_sizes, start_publishing};
+pub(crate) use self::storage::Storage;
 
 /// Name of the metric that shows that a peer is alive.
 pub const PING: &str = "ping";

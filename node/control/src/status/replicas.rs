@@ -7,6 +7,7 @@
 //!
 //! `cluster::replicas` keeps the index up to date. The results are therefore a few seconds old.
 
+mod classify;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,7 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use roaring::RoaringBitmap;
 
+use self::classify::{BlockCount, History, MemberBlock, classify, pins_with_fewer_replicas};
 use super::StatusTables;
 
 /// Key of the pins that all members store, instead of a minimum.
@@ -88,6 +90,10 @@ pub struct ReplicaCounts {
     pub lacking: u64,
     /// Pins without a complete replica that a peer failed to fetch.
     pub unfetchable: u64,
+    /// Pins with too few replicas whose missing replica a peer failed to fetch.
+    pub stuck: u64,
+    /// Lost pins that a peer failed to fetch again.
+    pub lost_failing: u64,
     /// Pins of the current members.
     pub members: BTreeMap<PeerId, MemberPins>,
 }
@@ -110,6 +116,8 @@ struct Block {
     revision: u64,
     /// Live pins by their minimum number of replicas.
     by_minimum: BTreeMap<u32, RoaringBitmap>,
+    /// Live pins with a known size.
+    sized: RoaringBitmap,
     count: Option<(CountInput, BlockCount)>,
 }
 
@@ -129,58 +137,6 @@ struct TableVersion {
     /// Whether the table contains the status of the pins.
     is_known: bool,
     generation: u64,
-}
-
-/// Pins of a member in a block.
-#[derive(Debug, Clone, Default)]
-struct MemberBlock {
-    is_live: bool,
-    /// Whether the status of the pins is known.
-    is_known: bool,
-    allocated: RoaringBitmap,
-    pinned: RoaringBitmap,
-    failing: RoaringBitmap,
-}
-
-impl MemberBlock {
-    /// Returns the pins that the member has, or may have because their status is unknown.
-    fn possible_replicas(&self) -> RoaringBitmap {
-        match self.is_known {
-            true => &self.allocated & &self.pinned,
-            false => self.allocated.clone(),
-        }
-    }
-
-    /// Returns the missing pins whose last attempt failed.
-    fn failed(&self) -> RoaringBitmap {
-        (&self.allocated - &self.pinned) & &self.failing
-    }
-
-    fn count(&self, unavailable: &RoaringBitmap) -> MemberPins {
-        let failing = self.failed().len();
-        MemberPins {
-            allocated: self.allocated.len(),
-            queued: (&self.allocated - &self.pinned).len() - failing,
-            failing,
-            unavailable: match self.is_live {
-                true => 0,
-                false => self.possible_replicas().intersection_len(unavailable),
-            },
-        }
-    }
-}
-
-/// Result for a block.
-#[derive(Debug, Clone, Default, PartialEq)]
-struct BlockCount {
-    /// Pins of each class, in the order of [`ReplicaClass::ALL`].
-    classes: [RoaringBitmap; 4],
-    failing: RoaringBitmap,
-    /// Pending pins without a complete replica on any member.
-    without_copy: RoaringBitmap,
-    /// Number of replicated pins with fewer live replicas than at their placement.
-    lacking: u64,
-    members: Vec<MemberPins>,
 }
 
 impl ReplicaIndex {
@@ -207,6 +163,22 @@ impl ReplicaIndex {
     #[must_use]
     pub fn failing_pins(&self, from: PinSeq, limit: usize) -> Vec<PinSeq> {
         self.pins(from, limit, &|count| &count.failing)
+    }
+
+    /// Returns at most `limit` lost pins in ascending order, starting with the number `from`.
+    pub(crate) fn lost_pins(&self, from: PinSeq, limit: usize) -> Vec<PinSeq> {
+        self.pins(from, limit, &|count| &count.lost)
+    }
+
+    /// Returns whether a pin had a replica, and had none at the last count.
+    pub(crate) fn is_lost(&self, seq: PinSeq) -> bool {
+        self.lost_pins(seq, 1) == [seq]
+    }
+
+    /// Returns at most `limit` pins with a replica that [`PinSet::HadCopy`] lacks, starting with the
+    /// number `from`.
+    pub(crate) fn unrecorded_pins(&self, from: PinSeq, limit: usize) -> Vec<PinSeq> {
+        self.pins(from, limit, &|count| &count.unrecorded)
     }
 
     fn pins(
@@ -288,14 +260,19 @@ impl ReplicaIndex {
         *self.0.lock() = Index::default();
     }
 
-    /// Records the replication of changed pins. `None` stands for a removed pin.
-    pub(crate) fn update(&self, pins: impl IntoIterator<Item = (PinSeq, Option<Holders>)>) {
+    /// Records the holders of changed pins, and whether their size is known. `None` stands for a
+    /// removed pin.
+    pub(crate) fn update(&self, pins: impl IntoIterator<Item = (PinSeq, Option<(Holders, bool)>)>) {
         let mut index = self.0.lock();
-        for (seq, holders) in pins {
+        for (seq, pin) in pins {
             let (segment, low) = seq.segment_and_offset();
             let block = index.blocks.entry(segment).or_default();
             block.revision += 1;
-            let minimum = holders.map(|holders| match holders {
+            match pin.is_some_and(|(_, has_size)| has_size) {
+                true => block.sized.insert(low),
+                false => block.sized.remove(low),
+            };
+            let minimum = pin.map(|(holders, _)| match holders {
                 Holders::NoPeer => 0,
                 Holders::Everywhere => EVERYWHERE,
                 Holders::Allocated { min, .. } => min,
@@ -327,8 +304,10 @@ impl ReplicaIndex {
         let inputs: Vec<(u64, Option<CountInput>)> = {
             let index = self.0.lock();
             let current = |block: &Block| {
-                let (input, _) = block.count.as_ref()?;
-                (input.revision == block.revision).then(|| input.clone())
+                let (input, count) = block.count.as_ref()?;
+                // The feed of changes does not report recorded copies.
+                let is_current = input.revision == block.revision && count.unrecorded.is_empty();
+                is_current.then(|| input.clone())
             };
             let blocks = index.blocks.iter();
             blocks
@@ -380,11 +359,20 @@ impl ReplicaIndex {
         members: &ReplicaMembers,
         segment: u64,
     ) -> Result<BlockCount, StoreError> {
-        let by_minimum = {
-            let index = self.0.lock();
-            let block = index.blocks.get(&segment);
-            block.map(|b| b.by_minimum.clone()).unwrap_or_default()
+        let mut history = History {
+            had_copy: state.set_segment(PinSet::HadCopy, segment)?,
+            ..History::default()
         };
+        let mut by_minimum = BTreeMap::new();
+        if let Some(block) = self.0.lock().blocks.get(&segment) {
+            by_minimum.clone_from(&block.by_minimum);
+            history.sized.clone_from(&block.sized);
+            history.was_lost = block
+                .count
+                .as_ref()
+                .map(|(_, count)| count.lost.clone())
+                .unwrap_or_default();
+        }
         let everywhere = state.set_segment(PinSet::Everywhere, segment)?;
         let mut blocks = Vec::with_capacity(members.present.len());
         for member in &members.present {
@@ -392,28 +380,29 @@ impl ReplicaIndex {
             blocks.push(tables.read(|view| {
                 let table = view.table(&member.peer);
                 let phases = table.map(|table| table.phases());
-                let (pinned, failing) = phases
-                    .map(|phases| {
-                        let pinned = phases.pins_in_phase(PinPhase::Pinned, segment);
-                        (pinned, phases.failing_pins(segment))
-                    })
-                    .unwrap_or_default();
+                let in_phase = |phase| {
+                    let pins = phases.map(|phases| phases.pins_in_phase(phase, segment));
+                    pins.unwrap_or_default()
+                };
+                let failing = phases.map(|phases| phases.failing_pins(segment));
                 MemberBlock {
                     is_live: member.is_live,
                     is_known: view.as_of(&member.peer) > Rev(0),
                     allocated: allocated | &everywhere,
-                    pinned,
-                    failing,
+                    pinned: in_phase(PinPhase::Pinned),
+                    fetching: in_phase(PinPhase::Pinning),
+                    damaged: in_phase(PinPhase::UnexpectedlyUnpinned),
+                    failing: failing.unwrap_or_default(),
                 }
             }));
         }
-        let mut lost = RoaringBitmap::new();
+        let mut of_removed = RoaringBitmap::new();
         for number in &members.removed {
-            lost |= state.set_segment(PinSet::Allocated(*number), segment)?;
+            of_removed |= state.set_segment(PinSet::Allocated(*number), segment)?;
         }
-        let mut count = classify(&by_minimum, &blocks, &lost);
+        let mut count = classify(&by_minimum, &blocks, &of_removed, &history);
         let changed = state.set_segment(PinSet::WrongCopyCount, segment)?;
-        let lacking = pins_with_fewer_replicas(&blocks, lost, &changed) - everywhere;
+        let lacking = pins_with_fewer_replicas(&blocks, of_removed, &changed) - everywhere;
         count.lacking = lacking.intersection_len(&count.classes[ReplicaClass::Replicated as usize]);
         Ok(count)
     }
@@ -430,6 +419,8 @@ impl ReplicaIndex {
             count.add_to(&mut sum.classes, &mut of_members);
             sum.lacking += count.lacking;
             sum.unfetchable += count.failing.intersection_len(&count.without_copy);
+            sum.stuck += count.stuck;
+            sum.lost_failing += count.failing.intersection_len(&count.lost);
         }
         sum.classes.counted_at = Time::from(now);
         let peers = members.present.iter().map(|member| member.peer.clone());
@@ -473,121 +464,4 @@ fn table_versions(
         })
     };
     members.present.iter().map(version).collect()
-}
-
-impl BlockCount {
-    fn classes(&self) -> PinClasses {
-        let [replicated, pending, under_replicated, unavailable] =
-            self.classes.each_ref().map(RoaringBitmap::len);
-        PinClasses {
-            total: replicated + pending + under_replicated + unavailable,
-            replicated,
-            pending,
-            without_copy: self.without_copy.len(),
-            under_replicated,
-            unavailable,
-            failing: self.failing.len(),
-            counted_at: Time::ZERO,
-        }
-    }
-
-    fn add_to(&self, sum: &mut PinClasses, of_members: &mut [MemberPins]) {
-        sum.add(&self.classes());
-        for (sum, here) in of_members.iter_mut().zip(&self.members) {
-            sum.allocated += here.allocated;
-            sum.queued += here.queued;
-            sum.failing += here.failing;
-            sum.unavailable += here.unavailable;
-        }
-    }
-}
-
-/// Determines the classes of the pins in a block. `lost` contains the pins whose replicas on
-/// removed members were not replaced yet.
-fn classify(
-    by_minimum: &BTreeMap<u32, RoaringBitmap>,
-    members: &[MemberBlock],
-    lost: &RoaringBitmap,
-) -> BlockCount {
-    let all = by_minimum
-        .values()
-        .fold(RoaringBitmap::new(), |all, pins| all | pins);
-    let minimum = |of: u32| match of {
-        EVERYWHERE => everywhere_min(members.len()),
-        minimum => minimum,
-    };
-    let highest = by_minimum.keys().map(|of| minimum(*of)).max();
-    let highest = highest.map_or(1, |max| usize::try_from(max).unwrap_or(usize::MAX));
-    // At index n: the pins with more than n live replicas.
-    let mut live = vec![RoaringBitmap::new(); highest.clamp(1, members.len().max(1))];
-    // Pins that a member without a response may hold, pins that a live member may hold although its
-    // status is unknown, and pins of members without a response.
-    let (mut held_by_silent, mut uncertain, mut silent) =
-        (RoaringBitmap::new(), RoaringBitmap::new(), lost.clone());
-    for member in members {
-        if member.is_live {
-            let held = &member.allocated & &member.pinned;
-            for n in (1..live.len()).rev() {
-                let more = &live[n - 1] & &held;
-                live[n] |= more;
-            }
-            live[0] |= held;
-            if !member.is_known {
-                uncertain |= &member.allocated;
-            }
-        } else {
-            silent |= &member.allocated;
-            held_by_silent |= member.possible_replicas();
-        }
-    }
-    let mut replicated = RoaringBitmap::new();
-    for (of, pins) in by_minimum {
-        match usize::try_from(minimum(*of)).unwrap_or(usize::MAX) {
-            0 => replicated |= pins,
-            minimum => {
-                if let Some(enough) = live.get(minimum - 1) {
-                    replicated |= pins & enough;
-                }
-            }
-        }
-    }
-    let others = &all - &replicated;
-    let unavailable = (&others & &held_by_silent) - &live[0] - &uncertain;
-    let under_replicated = &others & &live[0] & &silent;
-    let pending = &others - &unavailable - &under_replicated;
-    let without_copy = &pending - &live[0] - &uncertain;
-    let mut failing = RoaringBitmap::new();
-    let mut of_members = Vec::with_capacity(members.len());
-    for member in members {
-        of_members.push(member.count(&unavailable));
-        if member.is_live {
-            failing |= member.failed();
-        }
-    }
-    BlockCount {
-        classes: [replicated, pending, under_replicated, unavailable],
-        failing,
-        without_copy,
-        lacking: 0,
-        members: of_members,
-    }
-}
-
-/// Returns the pins with fewer live replicas than at their placement. The pins in `changed` usually
-/// have one allocation more than replicas, because a replacement waits for its content.
-fn pins_with_fewer_replicas(
-    members: &[MemberBlock],
-    lost: RoaringBitmap,
-    changed: &RoaringBitmap,
-) -> RoaringBitmap {
-    let (mut once, mut twice) = (lost, RoaringBitmap::new());
-    for member in members {
-        let mut missing = member.allocated.clone();
-        if member.is_live {
-            missing -= &member.pinned;
-        }
-        twice |= &once & &missing;
-        once |= missing;
-    }
-    (once - changed) | (twice & changed)
 }

@@ -138,6 +138,10 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Returns the free space of the file system that contains `path`, in bytes.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the size of the file system that contains `path` in bytes, or `None` if it is unknown.
+    fn total_space(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Returns whether the file system that contains `path` is full, so that writes there use a
     /// [reserve](Env::with_reserves).
     fn is_full(&self, _path: &Path) -> bool {

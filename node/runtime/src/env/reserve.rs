@@ -206,6 +206,9 @@ impl Disk for ReservedDisk {
     fn free_space(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_space(path)
     }
+    fn total_space(&self, path: &Path) -> Option<u64> {
+        self.disk.total_space(path)
+    }
     fn is_full(&self, path: &Path) -> bool {
         let reserve = self.reserve(path);
         reserve.is_some_and(|reserve| reserve.is_used.load(Ordering::Relaxed))

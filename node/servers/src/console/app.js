@@ -90,7 +90,8 @@ const pinsLeft = (p) => count(cluster.repair?.peers.find((other) => other.peer =
 const peerState = (p) => is(p, 'down') ? html`<b class="warn">Down${p.down_since && ` for ${age(p.down_since)}`}</b>`
   : is(p, 'removing') ? html`<b class="warn">Leaving, ${pinsLeft(p)} left</b>`
     : is(p, 'draining') ? html`<b class="warn">Draining, ${pinsLeft(p)} left</b>`
-      : is(p, 'cordoned') ? html`<b class="warn">Cordoned${p.cordoned_until && ` until ${clock(p.cordoned_until)}`}</b>` : 'Up';
+      : is(p, 'cordoned') ? html`<b class="warn">Cordoned${p.cordoned_until && ` until ${clock(p.cordoned_until)}`}</b>`
+        : is(p, 'unknown') ? html`<b class="warn">Unknown</b>` : 'Up';
 
 /** Replica classes and their names. `failing` is a filter of its own. */
 const CLASS = { replicated: 'Complete', under_replicated: 'Missing a copy', unavailable: 'Unavailable', pending: 'Being fetched' };
@@ -156,12 +157,18 @@ function repairText(repair) {
 }
 
 /** Whether the content is safe, in one sentence; then what that means. */
-function verdict({ pins: n, quorum, voters, voters_up: up, repair }) {
-  if (!quorum) {
-    return ['bad', n?.unavailable ? 'Some content cannot be read, and nothing can be changed.' : 'Your content can be read, but nothing can be changed.',
-      `Only ${up} of ${voters} voting peers respond. Start the others: ${Math.floor(voters / 2) + 1} are needed for uploads, changes and repair.`];
+function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
+  if (n?.lost) {
+    return ['bad', `${count(n.lost, 'pin has', 'pins have')} lost all copies.`,
+      'No peer has this content any more. Add the originals again, or connect an IPFS node that has them.'];
   }
-  if (!n) return ['', 'The pins are being counted.', 'This peer has just started. The other views work already.'];
+  const isUnknown = !n || problems.some((p) => p.code === 'status_unknown');
+  if (!quorum) {
+    return ['bad', n?.unavailable ? 'Some content cannot be read, and nothing can be changed.'
+      : isUnknown ? 'Nothing can be changed, and the copies are not known.' : 'Your content can be read, but nothing can be changed.',
+    `Only ${up} of ${voters} voting peers respond. Start the others: ${Math.floor(voters / 2) + 1} are needed for uploads, changes and repair.`];
+  }
+  if (isUnknown && !n?.unavailable) return ['warn', 'The pins are being counted.', 'It is not known yet whether your content is safe, because a peer has just started.'];
   if (!n.total) return ['', 'Nothing is pinned yet.', 'Drop files on this page, or add the CIDs of content that is on IPFS.'];
   if (n.unavailable) {
     return ['bad', `${count(n.unavailable, 'pin')} cannot be read now.`,
@@ -183,7 +190,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair }) {
 /** The page on which a problem can be examined. */
 const problemLink = ({ code, peer }) => {
   if (code === 'site_unpinned') return html`<a class="button" href="#/sites">Show sites</a>`;
-  const filter = { pins_unavailable: 'unavailable', pins_failing: 'failing', no_target: 'under_replicated' }[code];
+  const filter = { pins_lost: 'unavailable', pins_unavailable: 'unavailable', pins_failing: 'failing', no_target: 'under_replicated' }[code];
   const [to, label] = peer ? [link(`peer/${peer}`), `Open ${peerOf(peer).name}`] : filter ? [link('pins', { show: filter }), 'Show pins'] : [];
   return to && html`<a class="button" href="${to}">${label}</a>`;
 };
@@ -210,7 +217,7 @@ const views = {
             <p>${number(p.moved)} of ${count(p.pins + p.moved, 'pin')} done${p.seconds !== null && `, about ${duration(p.seconds)} left`}${p.no_target > 0
               && html`. <b class="warn">No peer can take ${number(p.no_target)} of them</b>`}.</p></section>`)}
         </div>
-        <section class="rest"><h2>Peers <small>${peers.filter((p) => !is(p, 'down')).length} of ${peers.length} up, ${bytes(sum('free_bytes'))} free</small></h2>
+        <section class="rest"><h2>Peers <small>${peers.filter((p) => is(p, 'up')).length} of ${peers.length} up, ${bytes(sum('free_bytes'))} free</small></h2>
           ${table('peers', ['Peer', 'State', 'Disk', 'Pins', 'Role'], peers.map((p) => [peerLink(p.id), peerState(p), disk(p), number(p.pins), p.role]))}</section>
       </div>`];
   },
@@ -256,7 +263,7 @@ const views = {
     const { replication_factor_min: min, replication_factor_max: max } = pin;
     return [name, html`
       <section class="verdict"><a href="#/pins">Pins</a><h1>${wrapping(name)}</h1>
-        <p><b class="${isFailing ? 'bad' : LEVEL[p.class]}">${isFailing ? 'Failing' : CLASS[p.class]}</b>: ${p.message}. ${nextStep(p.hint)}</p><div class="actions">
+        <p><b class="${isFailing ? 'bad' : LEVEL[p.class]}">${p.cause === 'lost' ? 'Lost' : isFailing ? 'Failing' : CLASS[p.class]}</b>: ${p.message}. ${nextStep(p.hint)}</p><div class="actions">
         ${cluster.gateway && has('pinned')
           && html`<a class="button" href="${cluster.gateway}/ipfs/${cid}${pin.name && `?${new URLSearchParams({ filename: pin.name })}`}" target="_blank" rel="noreferrer">Open in gateway</a>`}
         ${isFailing && act('retry', 'Retry now', cid)}${act('unpin', 'Unpin…', cid)}</div></section>
@@ -478,7 +485,7 @@ function showUploads() {
     : u.cid ? html`<a href="${link(`pin/${u.cid}`)}">Open pin</a>`
     : html`<small>${u.step ?? `${bytes(u.sent)} of ${bytes(u.size)}`}</small><progress max="${u.size}" value="${u.sent}" aria-label="${u.name}"></progress>`;
   $('#uploads').innerHTML = text(uploads.length > 0 && html`<h2>${busy ? 'Uploading' : 'Uploaded'}</h2>
-    <ul>${shown.map((u) => html`<li><span>${u.name}</span>${result(u)}</li>`)}</ul>
+    <ul>${shown.map((u) => html`<li><span>${u.name}</span>${result(u)}${u.warning && html`<small class="warn">${u.warning}</small>`}</li>`)}</ul>
     ${uploads.length > shown.length && html`<p>${number(next + failed.length)} of ${number(uploads.length)} done${failed.length > 0 && `, ${number(failed.length)} failed`}</p>`}
     ${!busy && html`<button class="plain" data-do="done">Close</button>`}`);
   onbeforeunload = busy ? (event) => event.preventDefault() : null;
@@ -493,7 +500,8 @@ function upload(roots, options, finish) {
     uploads.push(item);
     lastUpload = lastUpload.then(async () => {
       try {
-        const { cid } = await api.upload(item, onProgress);
+        const { cid, warning } = await api.upload(item, onProgress);
+        item.warning = warning;
         await finish?.(cid, item);
         item.cid = cid;
       } catch (error) { item.error = error.message; }

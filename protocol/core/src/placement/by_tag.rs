@@ -1,6 +1,6 @@
 //! Applies the rules of a pin to the members.
 
-use super::{Candidates, PlacementRequest, Rules, TAG_PREFIX, Tags, UnmetRule};
+use super::{Candidates, Fill, PlacementRequest, Rules, TAG_PREFIX, Tags, UnmetRule};
 use crate::id::PeerId;
 
 impl Candidates {
@@ -89,6 +89,7 @@ impl Candidates {
         !request.user_allocations.contains(from)
             && !request.holders.contains(to)
             && self.can_store(to, request)
+            && self.fill(to) == Fill::Normal
             && self.vacancies(request.rules, others().chain([to])) == 0
             && neighbors(to) <= neighbors(from)
     }

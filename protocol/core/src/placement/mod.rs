@@ -6,7 +6,8 @@
 //!
 //! The peers that the user named come first, then the current holders in their order. The best
 //! other peers follow until there are `max` peers. With fewer than `min` peers, the placement fails
-//! and nothing changes.
+//! and nothing changes. A [nearly full](Fill) peer only supplies a copy that `min` or a rule
+//! requires and no other peer can store.
 //!
 //! `spread` selects the best peers over nested partitions, with one level per metric in
 //! `allocate_by`. Peers with an equal value of a partitionable metric (a tag) form one partition.
@@ -129,7 +130,12 @@ pub fn place(
     let mut chosen = unique_peers(by_user, &[]);
     chosen.extend(unique_peers(kept.iter(), &chosen));
     let mut chosen = candidates.first_holders(request.rules, chosen, max);
-    let missing = max - chosen.len();
+    let has_room = |peer: &PeerId| can_store(peer) && candidates.fill(peer) == Fill::Normal;
+    let others = candidates.iter().filter(|c| !chosen.contains(&c.peer));
+    let possible = others.filter(|c| has_room(&c.peer)).count();
+    let required = candidates.vacancies(request.rules, &chosen);
+    let required = required.max(min.saturating_sub(chosen.len()));
+    let missing = (max - chosen.len()).min(possible.max(required));
     chosen.extend(place_additional(request, &chosen, missing, candidates));
     Ok(chosen)
 }
@@ -169,10 +175,15 @@ fn best_peers(
     };
     let mut chosen = unique_peers(request.user_allocations.iter().filter(can_store), &[]);
     chosen.truncate(count);
-    if chosen.len() < count {
+    for fill in [Fill::Normal, Fill::NearlyFull] {
         let missing = count - chosen.len();
+        if missing == 0 {
+            break;
+        }
         let all = [holders, &chosen[..]].concat();
-        let is_available = |peer: &PeerId| can_store(&peer) && !chosen.contains(peer);
+        let is_available = |peer: &PeerId| {
+            can_store(&peer) && !chosen.contains(peer) && candidates.fill(peer) == fill
+        };
         let best = spread::choose_peers(candidates, request.cid, &all, &is_available, missing);
         chosen.extend(best);
     }
@@ -205,6 +216,19 @@ pub enum Availability {
     Draining,
     /// The peer does not respond.
     Down,
+}
+
+/// Use of the capacity of a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fill {
+    /// The peer has enough free space, or its free space is unknown.
+    #[default]
+    Normal,
+    /// The peer is the last choice for a copy, and no destination of a balance.
+    NearlyFull,
+    /// The peer receives no copy.
+    Full,
 }
 
 /// Member that can store pins.
@@ -282,6 +306,7 @@ impl Reserved {
 pub struct Candidates {
     allocate_by: Vec<String>,
     members: BTreeMap<PeerId, Candidate>,
+    fills: BTreeMap<PeerId, Fill>,
 }
 
 /// Name of the metric whose weight is the free space. A peer without free space stores no new pins.
@@ -299,12 +324,22 @@ impl Candidates {
         Self {
             allocate_by,
             members: BTreeMap::new(),
+            fills: BTreeMap::new(),
         }
     }
 
     /// Adds a member.
     pub fn insert(&mut self, candidate: Candidate) {
         self.members.insert(candidate.peer.clone(), candidate);
+    }
+
+    /// Sets the fill of a member. It applies regardless of the metrics in `allocate_by`.
+    pub fn set_fill(&mut self, peer: PeerId, fill: Fill) {
+        self.fills.insert(peer, fill);
+    }
+
+    fn fill(&self, peer: &PeerId) -> Fill {
+        self.fills.get(peer).copied().unwrap_or_default()
     }
 
     /// Reserves space on a peer in addition to the existing reservations.

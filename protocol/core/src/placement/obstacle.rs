@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Availability, Candidate, Candidates, FREE_SPACE, Rules};
+use super::{Availability, Candidate, Candidates, FREE_SPACE, Fill, Rules};
 use crate::id::PeerId;
 
 /// Reason why a peer cannot store a new copy of a pin.
@@ -82,6 +82,9 @@ impl Candidates {
             Availability::Cordoned => return Some(Obstacle::Cordoned),
             Availability::Draining => return Some(Obstacle::Draining),
             Availability::Down => return Some(Obstacle::Down),
+        }
+        if self.fill(&candidate.peer) == Fill::Full {
+            return Some(Obstacle::NoFreeSpace);
         }
         let needed = i128::from(size.max(1));
         let reserved = candidate.reserved.known_bytes;

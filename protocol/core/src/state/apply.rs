@@ -292,6 +292,10 @@ impl EntryRun<'_> {
                 context.record_sizes(sizes)?;
                 return Ok(Vec::new());
             }
+            Command::RecordCopies { as_of, seqs } => {
+                context.record_copies(*as_of, seqs)?;
+                return Ok(Vec::new());
+            }
             Command::RemoveExpiredPins { pins } => return context.expire_all(pins),
             Command::RestorePin {
                 spec,

@@ -23,10 +23,10 @@ use super::{
     tx::{PinSet, StateTx, StoreError, Table},
 };
 use crate::{
-    command::{IfRev, LEVEL_LONG_NAMES, LEVEL_SIZES, LearnedSize, Rejection},
+    command::{IfRev, LEVEL_COPIES, LEVEL_LONG_NAMES, LEVEL_SIZES, LearnedSize, Rejection},
     event::{EventType, StateEvent},
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
-    limits::{EXPIRED_PINS_MAX, REMOVED_SEQS_MAX, SIZES_PER_REPORT_MAX},
+    limits::{EXPIRED_PINS_MAX, RECORDED_COPIES_MAX, REMOVED_SEQS_MAX, SIZES_PER_REPORT_MAX},
     mutation::{Mutation, is_injected},
     pin::{Holders, Pin, PinMode, PinSpec},
     request::PinRequest,
@@ -404,6 +404,29 @@ impl CommandContext<'_> {
         Ok(())
     }
 
+    /// Adds pins to [`PinSet::HadCopy`]. Ignores pins that have changed after `as_of`.
+    pub(crate) fn record_copies(
+        &mut self,
+        as_of: Rev,
+        seqs: &[PinSeq],
+    ) -> Result<(), CommandError> {
+        if seqs.len() > RECORDED_COPIES_MAX {
+            let text = format!("too many pins in one record: the limit is {RECORDED_COPIES_MAX}");
+            return Err(Rejection::LimitExceeded(text).into());
+        }
+        for seq in seqs {
+            let row = rows::pin_row(self.tx, *seq)?;
+            if row
+                .as_ref()
+                .and_then(PinRow::live)
+                .is_some_and(|row| row.rev <= as_of)
+            {
+                self.tx.edit_set(PinSet::HadCopy, *seq, true)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes the new row of a pin, and updates sets, indexes and counters.
     fn write_row(
         &mut self,
@@ -424,6 +447,14 @@ impl CommandContext<'_> {
         }
         let old_live = old.and_then(PinRow::live);
         let new_live = new.and_then(PinRow::live);
+        let mode = |row: Option<&LiveRow>| row.map(|row| row.spec.mode);
+        // The state hash covers each edit, and members below this level make none.
+        if self.header.feature_level >= LEVEL_COPIES
+            && old_live.is_some()
+            && mode(old_live) != mode(new_live)
+        {
+            self.tx.edit_set(PinSet::HadCopy, seq, false)?;
+        }
         index::update_indexes(self.tx, seq, old_live, new_live)?;
         self.update_counts(old, new);
         match (old, new) {

@@ -79,6 +79,8 @@ pub enum PinSet {
     PendingUnpin(MemberNo),
     /// Live pins whose number of allocations differs from the target number of copies.
     WrongCopyCount,
+    /// Live pins of which a member had a complete copy. The rows do not determine this set.
+    HadCopy,
 }
 
 impl PinSet {
@@ -92,6 +94,7 @@ impl PinSet {
             Self::Tombstones(member) => (2, member.0),
             Self::PendingUnpin(member) => (3, member.0),
             Self::WrongCopyCount => (4, 0),
+            Self::HadCopy => (5, 0),
         };
         let [a, b, c, d] = member.to_be_bytes();
         [kind, a, b, c, d]

@@ -17,6 +17,7 @@ use ipfs_cluster_protocol::{
 use crate::{
     causes::{self, Cause, NAMED_PEERS_MAX, list},
     cluster::problems::clock_time,
+    monitor::Storage,
     status::replicas::minimum_replicas,
 };
 
@@ -36,6 +37,10 @@ pub(super) struct Facts {
     /// Names of the voters, and whether they respond.
     pub(super) voters: Vec<(String, bool)>,
     pub(super) has_leader: bool,
+    /// Whether the pin had lost all copies at the last count.
+    pub(super) was_lost: bool,
+    /// Next step if the configuration of other peers leaves no space for the pin.
+    pub(super) limit_hint: Option<String>,
     /// Peers that should store the content.
     pub(super) holders: Vec<HolderFacts>,
     /// Names of the other peers, and why they cannot take a replica.
@@ -67,8 +72,8 @@ pub(super) struct HolderFacts {
     /// Number of pins that the peer fetches before this one.
     pub(super) pins_ahead: Option<u64>,
     pub(super) error: String,
-    /// Free and total bytes of an almost full disk.
-    pub(super) full_disk: Option<(u64, Option<u64>)>,
+    /// Space of a nearly full peer.
+    pub(super) full_disk: Option<Storage>,
 }
 
 impl HolderFacts {
@@ -129,11 +134,12 @@ impl Facts {
         let mut live_holders = self.holders.iter().filter(|holder| holder.is_live());
         if live >= self.minimum() {
             ReplicaClass::Replicated
-        } else if live == 0
-            && live_holders.all(|holder| holder.is_known)
-            && silent
-                .clone()
-                .any(|holder| holder.has_replica || !holder.is_known)
+        } else if self.is_lost()
+            || live == 0
+                && live_holders.all(|holder| holder.is_known)
+                && silent
+                    .clone()
+                    .any(|holder| holder.has_replica || !holder.is_known)
         {
             ReplicaClass::Unavailable
         } else if live > 0 && (self.has_lost_holder || silent.next().is_some()) {
@@ -141,6 +147,17 @@ impl Facts {
         } else {
             ReplicaClass::Pending
         }
+    }
+
+    fn is_lost(&self) -> bool {
+        self.was_lost && self.holders.iter().all(|holder| !holder.has_replica)
+    }
+
+    fn lost(&self) -> Option<Texts> {
+        let message = "all copies are lost: the cluster had the content, and no peer has it now";
+        let hint = causes::RESTORE_CONTENT.to_owned();
+        self.is_lost()
+            .then(|| (PinCause::Lost, message.to_owned(), hint))
     }
 
     /// Returns whether no peer may have a replica, and a peer that responds failed to fetch the
@@ -214,7 +231,11 @@ impl Facts {
         let down = obstacles.iter().filter(|(_, why)| *why == Obstacle::Down);
         let down: Vec<&str> = down.map(|(name, _)| *name).collect();
         let hint = match down.as_slice() {
-            [] => causes::MAKE_ROOM.to_owned(),
+            [] => self
+                .limit_hint
+                .as_deref()
+                .unwrap_or(causes::MAKE_ROOM)
+                .to_owned(),
             down => format!("start {}", list(down, "or")),
         };
         Some((PinCause::NoTarget, message, hint))
@@ -239,11 +260,15 @@ impl Facts {
     fn disk_full(&self) -> Option<Texts> {
         let mut lacking = self.lacking().into_iter();
         let lacking = lacking.find_map(|holder| {
-            let disk = holder.full_disk.filter(|_| !holder.is_fetching())?;
+            let disk = holder
+                .full_disk
+                .as_ref()
+                .filter(|_| !holder.is_fetching())?;
             Some((holder, disk))
         });
-        let (holder, (free, total)) = lacking?;
-        let Cause { message, hint } = Cause::disk_full(&holder.name, free, total);
+        let (holder, storage) = lacking?;
+        let can_drain = self.candidates.iter().any(|(_, why)| why.is_none());
+        let Cause { message, hint } = Cause::disk_full(&holder.name, storage, can_drain);
         Some((PinCause::DiskFull, message, hint))
     }
 
@@ -304,6 +329,9 @@ impl Facts {
             };
             return (PinCause::Queued, message, wait);
         }
+        let step = |holder: &&HolderFacts| causes::step_for_pin_error(&holder.error, &holder.name);
+        let provide = failed.iter().find_map(step);
+        let provide = provide.unwrap_or_else(|| PROVIDE_CONTENT.to_owned());
         match most {
             None if fetching.is_empty() => {
                 let names = names(&failed);
@@ -313,7 +341,7 @@ impl Facts {
                     .find(|error| !error.is_empty() && !is_stall(error));
                 let reason = error.unwrap_or("no IPFS node in reach provides this content");
                 let message = format!("{names} received no block: {reason}");
-                (PinCause::NoProvider, message, PROVIDE_CONTENT.to_owned())
+                (PinCause::NoProvider, message, provide)
             }
             Some(holder) if fetching.is_empty() => {
                 let message = format!(
@@ -322,7 +350,7 @@ impl Facts {
                     block_count(blocks(&holder)),
                     holder.error
                 );
-                (PinCause::FetchStalled, message, PROVIDE_CONTENT.to_owned())
+                (PinCause::FetchStalled, message, provide)
             }
             _ => {
                 let names = names(&fetching);
@@ -342,8 +370,22 @@ impl Facts {
     }
 }
 
-/// Returns the first cause that applies.
+/// Returns the first cause that applies, with a step that works in the state of the cluster.
 pub(super) fn explain(facts: &Facts) -> Explained {
+    let mut explained = first_cause(facts);
+    if let Some((_, _, restore)) = facts.quorum_lost() {
+        let step = causes::without_quorum(&explained.hint);
+        // Each step for an unmet rule changes the pin or the members.
+        explained.hint =
+            match step == causes::RESTORE_QUORUM || explained.cause == PinCause::RuleUnmet {
+                true => format!("restore the quorum of the voters first: {restore}"),
+                false => step.to_owned(),
+            };
+    }
+    explained
+}
+
+fn first_cause(facts: &Facts) -> Explained {
     let Some(rule) = facts.rule else {
         return Explained {
             class: None,
@@ -353,8 +395,9 @@ pub(super) fn explain(facts: &Facts) -> Explained {
         };
     };
     let class = facts.class();
-    let of_options = facts.too_large().or_else(|| facts.rule_unmet());
-    let (cause, message, hint) = of_options.unwrap_or_else(|| match class {
+    let of_pin = facts.lost().or_else(|| facts.too_large());
+    let of_pin = of_pin.or_else(|| facts.rule_unmet());
+    let (cause, message, hint) = of_pin.unwrap_or_else(|| match class {
         ReplicaClass::Replicated => {
             let replicas = facts.replicas();
             let message = match (rule, replicas) {

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::cluster::hints::{placement_hint, rule_hint};
+use crate::cluster::hints::{limit_hint, placement_hint, rule_hint};
 
 /// Lifetime of a reservation. By then, the metrics of the peer include the pin even if its size is
 /// unknown.
@@ -133,6 +133,9 @@ impl Leader {
                 monitor.availability(&member)
             };
             let peer = member.peer;
+            if let Some(storage) = monitor.storage(&peer) {
+                candidates.set_fill(peer.clone(), storage.fill());
+            }
             let free_space = monitor.current_metric(FREE_SPACE, &peer);
             let metric_time = free_space.map(|received| received.arrived);
             metric_times.extend(metric_time.map(|at| (peer.clone(), at)));
@@ -239,6 +242,10 @@ impl Leader {
                     PlacementError::NotEnoughPeers { .. } => {
                         placement_hint(&spec.cid, &obstacles, &members)
                     }
+                };
+                let hint = match limit_hint(&inner.monitor, &obstacles, &members) {
+                    Some(limit) => format!("{limit}; {hint}"),
+                    None => hint,
                 };
                 Err(WriteError::Invalid(Reason::new(error, hint)))
             }

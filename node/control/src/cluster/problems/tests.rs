@@ -1,20 +1,27 @@
 //! Tests of the texts, severities and duration of problems.
 
 use ipfs_cluster_protocol::{api::overview::PinClasses, id::LogIndex};
-use ipfs_cluster_tests::stubs::peer;
+use ipfs_cluster_tests::stubs::{cid, peer};
 
 use super::*;
 use crate::status::replicas::MemberPins;
 
 const NOW: Timestamp = Timestamp(1_000_000_000_000);
 
+fn storage(free: u64, limit_key: Option<&str>) -> Storage {
+    Storage {
+        free,
+        total: Some(4_000_000_000_000),
+        limit_key: limit_key.map(str::to_owned),
+    }
+}
+
 fn member(n: u8) -> MemberSituation {
     MemberSituation {
         peer: Some(peer(n)),
         name: format!("peer{n}"),
         is_up: true,
-        free_bytes: Some(3 << 40),
-        total_bytes: Some(4 << 40),
+        storage: Some(storage(3 << 40, None)),
         ..MemberSituation::default()
     }
 }
@@ -26,6 +33,7 @@ fn healthy() -> Situation {
         has_quorum: true,
         voters: (1..=3).map(|n| (format!("peer{n}"), true)).collect(),
         members: (1..=3).map(member).collect(),
+        counts: Some(Arc::default()),
         repair: Some(RepairReport {
             leader: Some(peer(1)),
             enabled: true,
@@ -128,9 +136,11 @@ fn problems_of_this_peer_and_quorum_are_critical() {
             "critical task_stalled: task \"tracker\" of peer1 has made no progress for 1m4s \
              (restart the peer and keep its log)",
             "critical quorum_lost: pins are read-only: 2 of 3 voters do not respond: peer2 and \
-             peer3 (start them, or find out why they do not respond: ipfs-cluster-service doctor)",
-            "info recovering: peer1 is not ready: 1,113 log entries are left to replay (retry \
-             in a few seconds)",
+             peer3 (start them, or run `ipfs-cluster-service doctor` there; if they are lost for \
+             good, stop the remaining peers and continue with one of them: ipfs-cluster-service \
+             raft recover)",
+            "warning recovering: peer1 is not ready: 1,113 log entries are left to replay \
+             (restore the quorum first)",
         ]
     );
     let fenced = problems(|s| {
@@ -197,19 +207,139 @@ fn pins_without_any_copy_are_a_warning() {
 }
 
 #[test]
-fn member_without_first_response_is_no_problem() {
-    let unknown = |s: &mut Situation| {
-        s.members[1].is_up = false;
-        s.members[1].is_unknown = true;
-    };
-    assert_eq!(problems(unknown), [""; 0]);
+fn unknown_state_is_never_ok() {
+    let changes: [fn(&mut Situation); 4] = [
+        |s| s.counts = None,
+        |s| s.members.clear(),
+        |s| (s.members[1].is_up, s.members[1].is_unknown) = (false, true),
+        |s| {
+            let pins = MemberPins {
+                allocated: 1,
+                ..MemberPins::default()
+            };
+            s.counts = counts(PinClasses::default(), &[(2, pins)]);
+            s.members[1].lacks_status = true;
+        },
+    ];
+    for change in changes {
+        let found = problems(change);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(
+            found[0].starts_with("warning status_unknown: "),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn lost_pins_are_critical_and_named() {
+    let found = problems(|s| {
+        let classes = PinClasses {
+            unavailable: 2,
+            lost: 2,
+            ..PinClasses::default()
+        };
+        s.counts = counts(classes, &[]);
+        s.lost_pins = vec![("the\nsis".to_owned(), cid(1)), (String::new(), cid(2))];
+    });
+    let start = format!(
+        "critical pins_lost: 2 pins have lost all copies: thesis ({}), {} (",
+        cid(1),
+        cid(2)
+    );
+    assert!(
+        found.len() == 1 && found[0].starts_with(&start),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn failing_copy_below_the_minimum_is_a_warning() {
+    let found = problems(|s| {
+        let mut counts = ReplicaCounts::default();
+        (counts.classes.failing, counts.stuck) = (1, 1);
+        s.counts = Some(Arc::new(counts));
+        s.pin_error = Some("/ipfs/x is denied by the cluster".to_owned());
+    });
+    assert!(found[0].starts_with("warning pins_failing: 1 pin has too few copies"));
+    assert!(found[0].contains("deny rm"), "{found:?}");
+}
+
+#[test]
+fn full_peer_without_destination_names_only_its_limit() {
+    let found = problems(|s| {
+        s.members.truncate(1);
+        s.members[0].storage = Some(storage(48_000_000_000, Some("the.key")));
+    });
+    let text = "warning disk_full: peer1 has 48 GB of 4.0 TB free below its limit (raise the.key on peer1)";
+    assert_eq!(found, [text]);
+}
+
+/// Adds a problem to a healthy cluster.
+fn add_problem(code: ProblemCode, s: &mut Situation) {
+    let mut counts = ReplicaCounts::default();
+    let repair = s.repair.as_mut().unwrap();
+    match code {
+        ProblemCode::Recovering => s.replay = Some(0),
+        ProblemCode::TaskStalled => s.stalled = vec![("tracker", Duration::ZERO)],
+        ProblemCode::QuorumLost => s.has_quorum = false,
+        ProblemCode::Fenced => s.fenced = Some((Epoch(1), Epoch(2))),
+        ProblemCode::PinsLost => {
+            counts.classes.lost = 1;
+            s.lost_pins = vec![(String::new(), cid(1))];
+        }
+        ProblemCode::PinsUnavailable => counts.classes.unavailable = 1,
+        ProblemCode::ContentLost => s.members[0].lost_pins = 1,
+        ProblemCode::PeerDown => {
+            (s.members[1].is_up, s.members[2].is_up) = (false, false);
+            s.members[2].awaited_until = Some(NOW.plus_ms(1000));
+        }
+        ProblemCode::NoTarget => repair.stuck = 1,
+        ProblemCode::DiskFull => s.members[0].storage = Some(Storage::default()),
+        ProblemCode::IpfsUnreachable => s.members[0].ipfs_error = Some(String::new()),
+        ProblemCode::RepairPaused => repair.paused = "2 members are down".to_owned(),
+        ProblemCode::ClockOff => s.members[0].clock_ahead_ms = 60_000,
+        ProblemCode::PinsFailing => {
+            counts.classes.failing = 1;
+            s.pin_error = Some("/ipfs/x is denied by the cluster".to_owned());
+        }
+        ProblemCode::SiteUnpinned => s.unpinned_sites = Arc::new(["a.org".to_owned()].into()),
+        ProblemCode::Certificate => {
+            let (message, hint) = (String::new(), "replace the file".to_owned());
+            s.members[0].certificate = Some(CertificateProblem { message, hint });
+        }
+        ProblemCode::Names | ProblemCode::Denylist => {
+            let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
+            s.reported = vec![(code, Cause::new("", hint))];
+        }
+        ProblemCode::StatusUnknown => s.members[1].is_unknown = true,
+        ProblemCode::Unknown => {}
+    }
+    s.counts = Some(Arc::new(counts));
+}
+
+#[test]
+fn no_problem_offers_write_without_quorum() {
+    for code in ProblemCode::ALL {
+        let mut situation = healthy();
+        add_problem(code, &mut situation);
+        let found = detect(&situation, &|_| None);
+        assert!(found.iter().any(|problem| problem.code == code), "{code}");
+        situation.has_quorum = false;
+        for Problem { hint, .. } in detect(&situation, &|_| None) {
+            assert!(
+                !hint.is_empty() && !causes::names_write(&hint),
+                "{code}: {hint}"
+            );
+            assert_ne!(hint, causes::MAKE_ROOM);
+        }
+    }
 }
 
 #[test]
 fn disk_ipfs_and_clock_of_a_peer_are_checked() {
     let found = problems(|s| {
-        s.members[2].free_bytes = Some(48_000_000_000);
-        s.members[2].total_bytes = Some(4_000_000_000_000);
+        s.members[2].storage = Some(storage(48_000_000_000, None));
         s.members[0].ipfs_error = Some("connection refused".to_owned());
         s.members[1].clock_ahead_ms = -42_000;
         s.members[1].lost_pins = 2;
@@ -228,7 +358,6 @@ fn disk_ipfs_and_clock_of_a_peer_are_checked() {
              the clock of peer2 with NTP)",
         ]
     );
-    assert!(is_full(FREE_BYTES_MIN - 1, None) && !is_full(FREE_BYTES_MIN, None));
 }
 
 #[test]

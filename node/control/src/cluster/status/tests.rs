@@ -210,7 +210,7 @@ proptest! {
         let status_view = world.status_view(&state, false);
         let replicas = ReplicaIndex::default();
         let holders = query::holders_page(&state, PinSeq(0), 100).unwrap().items;
-        replicas.update(holders.into_iter().map(|(seq, holders)| (seq, Some(holders))));
+        replicas.update(holders.into_iter().map(|(seq, holders)| (seq, Some((holders, false)))));
         let sources = StatusSources {
             tables: tables.clone(),
             replicas,

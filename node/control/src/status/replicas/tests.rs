@@ -57,10 +57,10 @@ proptest! {
             is_known: member.1,
             allocated: pins(replicas.iter().map(|(_, _, on)| on[m].0)),
             pinned: pins(replicas.iter().map(|(_, _, on)| on[m].1)),
-            failing: RoaringBitmap::new(),
+            ..MemberBlock::default()
         }).collect();
         let lost = pins(replicas.iter().map(|(_, is_lost, _)| *is_lost));
-        let count = classify(&by_minimum, &blocks, &lost);
+        let count = classify(&by_minimum, &blocks, &lost, &History::default());
         for (n, (minimum, is_lost, on)) in (0..).zip(&replicas) {
             let expected = class_of_pin(*minimum, &members, on, *is_lost);
             for class in ReplicaClass::ALL {
@@ -82,7 +82,7 @@ fn replacement_without_content_does_not_count() {
         is_known: true,
         allocated: allocated.iter().copied().collect(),
         pinned: pinned.iter().copied().collect(),
-        failing: RoaringBitmap::new(),
+        ..MemberBlock::default()
     };
     // Pin 1 lost a replica, pin 2 has a replacement, and the one of pin 3 waits for its content.
     let members = [
@@ -103,10 +103,15 @@ fn pins_of_all_members_need_two_replicas() {
         is_known: true,
         allocated: RoaringBitmap::from([7]),
         pinned: pins((0..8).map(|n| is_pinned && n == 7)),
-        failing: RoaringBitmap::new(),
+        ..MemberBlock::default()
     };
     let class = |members: &[MemberBlock]| {
-        let count = classify(&by_minimum, members, &RoaringBitmap::new());
+        let count = classify(
+            &by_minimum,
+            members,
+            &RoaringBitmap::new(),
+            &History::default(),
+        );
         let mut classes = ReplicaClass::ALL.into_iter();
         classes.find(|class| count.classes[*class as usize].contains(7))
     };
@@ -120,11 +125,53 @@ fn pins_of_all_members_need_two_replicas() {
 #[test]
 fn changed_and_removed_pins_leave_their_minimum() {
     let index = ReplicaIndex::default();
-    let factor = |min| Some(Holders::Allocated { min, max: 3 });
+    let factor = |min| Some((Holders::Allocated { min, max: 3 }, false));
     index.update([(PinSeq(5), factor(1)), (PinSeq(70_000), factor(2))]);
     index.update([(PinSeq(5), factor(3)), (PinSeq(70_000), None)]);
     let index = index.0.lock();
     let five = BTreeMap::from([(3, RoaringBitmap::from([5]))]);
     assert_eq!(index.blocks[&0].by_minimum, five);
     assert!(index.blocks[&1].by_minimum.is_empty());
+}
+
+#[test]
+fn pin_is_lost_once_no_holder_can_have_it() {
+    let pin = |is_in: bool| pins([is_in].into_iter());
+    let holder = |state: &&str| MemberBlock {
+        is_live: *state != "down",
+        is_known: *state != "unknown",
+        allocated: pin(true),
+        pinned: pin(["pinned", "down"].contains(state)),
+        fetching: pin(*state == "fetching"),
+        damaged: pin(*state == "damaged"),
+        failing: pin(*state == "failing"),
+    };
+    for (evidence, holders, is_lost) in [
+        ("none", &["failing"][..], false),
+        ("none", &[], false),
+        ("none", &["damaged", "queued"], true),
+        ("size", &["fetching"], false),
+        ("size", &["failing"], true),
+        ("size", &[], true),
+        ("copy", &["fetching", "failing"], true),
+        ("copy", &[], true),
+        ("copy", &["queued", "failing"], false),
+        ("copy", &["damaged", "pinned"], false),
+        ("copy", &["damaged", "down"], false),
+        ("copy", &["damaged", "unknown"], false),
+        ("loss", &["queued"], true),
+        ("loss", &["pinned"], false),
+    ] {
+        let history = History {
+            had_copy: pin(["copy", "loss"].contains(&evidence)),
+            sized: pin(evidence == "size"),
+            was_lost: pin(evidence == "loss"),
+        };
+        let members: Vec<MemberBlock> = holders.iter().map(holder).collect();
+        let by_minimum = BTreeMap::from([(1, pin(true))]);
+        let classes = classify(&by_minimum, &members, &pin(false), &history).classes();
+        assert_eq!(classes.lost == 1, is_lost, "{evidence} {holders:?}");
+        assert_eq!(classes.total, 1);
+        assert!(!is_lost || (classes.unavailable, classes.without_copy) == (1, 0));
+    }
 }

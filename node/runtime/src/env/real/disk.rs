@@ -112,6 +112,13 @@ impl Disk for FileSystem {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    fn total_space(&self, path: &Path) -> Option<u64> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        let of_root = stat.f_bfree.saturating_sub(stat.f_bavail);
+        let blocks = stat.f_blocks.saturating_sub(of_root);
+        Some(blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = OpenOptions::new()
             .read(true)

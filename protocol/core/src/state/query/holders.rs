@@ -10,14 +10,32 @@ use crate::{
     },
 };
 
-fn holders_in_row(row: &PinRow) -> Option<Holders> {
-    row.live().map(|row| row.spec.holders())
+/// Required replicas of a live pin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Replicas {
+    /// Peers that store the pin.
+    pub holders: Holders,
+    /// Whether the size is known. Only an upload or a complete copy reveals the size.
+    pub has_size: bool,
+}
+
+fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
+    row.live().map(|row| Replicas {
+        holders: row.spec.holders(),
+        has_size: row.spec.size > 0,
+    })
 }
 
 /// Returns which peers store a live pin.
 pub fn holders(read: &dyn StateRead, seq: PinSeq) -> Result<Option<Holders>, StoreError> {
+    Ok(replicas(read, seq)?.map(|replicas| replicas.holders))
+}
+
+/// Returns the required replicas of a live pin.
+pub fn replicas(read: &dyn StateRead, seq: PinSeq) -> Result<Option<Replicas>, StoreError> {
     let row = rows::pin_row(read, seq)?;
-    Ok(row.as_ref().and_then(holders_in_row))
+    Ok(row.as_ref().and_then(replicas_in_row))
 }
 
 /// Returns which peers store the live pins of a page. The limit includes removed pins.
@@ -26,6 +44,18 @@ pub fn holders_page(
     from: PinSeq,
     limit: usize,
 ) -> Result<Page<(PinSeq, Holders)>, StoreError> {
+    let Page { items, next } = replicas_page(read, from, limit)?;
+    let items = items.into_iter().map(|(seq, pin)| (seq, pin.holders));
+    let items = items.collect();
+    Ok(Page { items, next })
+}
+
+/// Returns the required replicas of the live pins of a page. The limit includes removed pins.
+pub fn replicas_page(
+    read: &dyn StateRead,
+    from: PinSeq,
+    limit: usize,
+) -> Result<Page<(PinSeq, Replicas)>, StoreError> {
     let limit = page_limit(limit);
     let rows = read.range(Table::Pin, &rows::seq_key(from), None, limit)?;
     let next = match rows.last() {
@@ -36,7 +66,7 @@ pub fn holders_page(
     for (key, value) in rows {
         let seq = rows::seq_of_key(Table::Pin, &key)?;
         let row = rows::decode(Table::Pin, &key, &value)?;
-        items.extend(holders_in_row(&row).map(|holders| (seq, holders)));
+        items.extend(replicas_in_row(&row).map(|replicas| (seq, replicas)));
     }
     Ok(Page { items, next })
 }

@@ -10,7 +10,7 @@ pub(crate) mod pins;
 pub(crate) mod requests;
 pub(crate) mod sets;
 
-pub use holders::{holders, holders_page};
+pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
 pub use members::{RemovedMember, member, members, removed_members};
 pub use ordered::{

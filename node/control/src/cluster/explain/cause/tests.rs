@@ -30,6 +30,8 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         members: 3,
         voters: (1..=3).map(|n| (format!("peer{n}"), true)).collect(),
         has_leader: true,
+        was_lost: false,
+        limit_hint: None,
         holders: vec![holder(1, statuses[0]), holder(2, statuses[1])],
         candidates: vec![("peer3".to_owned(), None)],
         has_lost_holder: false,
@@ -61,6 +63,7 @@ fn pin_with_its_minimum_is_replicated() {
         text(&facts),
         "replicated replicated: 2 peers have the content ()"
     );
+    facts.has_leader = true;
     facts.rule = None;
     let hint = format!("pin it: ipfs-cluster-ctl pin add {}", cid(1));
     assert_eq!(
@@ -85,7 +88,8 @@ fn lost_quorum_names_silent_voters() {
     assert_eq!(
         text(&facts),
         "under_replicated quorum_lost: pins are read-only: 2 of 3 voters do not respond: peer2 and \
-         peer3 (start them, or find out why they do not respond: ipfs-cluster-service doctor)"
+         peer3 (start them, or run `ipfs-cluster-service doctor` there; if they are lost for good, \
+         stop the remaining peers and continue with one of them: ipfs-cluster-service raft recover)"
     );
 }
 
@@ -129,7 +133,11 @@ fn silent_peer_or_ipfs_node_is_the_cause() {
 #[test]
 fn full_disk_counts_unless_content_arrives() {
     let mut facts = facts([Pinned, Waiting]);
-    facts.holders[1].full_disk = Some((48_000_000_000, Some(4_000_000_000_000)));
+    facts.holders[1].full_disk = Some(Storage {
+        free: 48_000_000_000,
+        total: Some(4_000_000_000_000),
+        limit_key: None,
+    });
     facts.holders[1].failed = 3;
     assert_eq!(
         text(&facts),
@@ -221,4 +229,66 @@ fn long_lists_of_names_are_cut() {
         list(&["a", "b", "c", "d", "e", "f"], "and"),
         "a, b, c, d, e, …"
     );
+}
+
+#[test]
+fn lost_pin_is_unavailable_until_copy_returns() {
+    let mut facts = facts([Fetching, Queued]);
+    facts.was_lost = true;
+    assert!(text(&facts).starts_with("unavailable lost: all copies are lost"));
+    facts.holders[0] = holder(1, Pinned);
+    assert!(text(&facts).starts_with("pending queued: "));
+}
+
+#[test]
+fn error_of_storage_limit_names_its_key() {
+    let mut facts = facts([Waiting, Waiting]);
+    let key = "ipfs_connector.embedded.storage_max_bytes";
+    facts.holders[0].failed = 1;
+    facts.holders[0].error = format!("the IPFS store is full; raise {key}");
+    assert_eq!(explain(&facts).hint, format!("raise {key} on peer1"));
+}
+
+/// Returns facts that have a cause.
+fn facts_with_cause(cause: PinCause) -> Facts {
+    let mut facts = facts([Queued, Queued]);
+    let first = &mut facts.holders[0];
+    match cause {
+        PinCause::NotPinned => facts.rule = None,
+        PinCause::Lost => facts.was_lost = true,
+        PinCause::TooLarge => {
+            first.error = OptionError::TooLarge(5).to_string();
+            facts.max_size = Some(5);
+        }
+        PinCause::RuleUnmet => facts.unmet_rule = Some((String::new(), "add a peer".to_owned())),
+        PinCause::QuorumLost => facts.has_leader = false,
+        PinCause::NoTarget => facts.rule = Some(Holders::Allocated { min: 4, max: 4 }),
+        PinCause::PeerDown => first.status = Down,
+        PinCause::IpfsUnreachable => first.status = IpfsUnreachable,
+        PinCause::DiskFull => (first.failed, first.full_disk) = (1, Some(Storage::default())),
+        PinCause::RepairPaused => {
+            facts.has_lost_holder = true;
+            facts.repair = RepairFacts::PausedUntil(NOW);
+        }
+        PinCause::NoProvider => first.failed = 1,
+        PinCause::FetchStalled => (first.failed, first.blocks) = (1, Some(5)),
+        PinCause::Fetching => first.status = Fetching,
+        PinCause::Replicated => facts.holders = vec![holder(1, Pinned), holder(2, Pinned)],
+        PinCause::Queued | PinCause::Unknown => {}
+    }
+    facts
+}
+
+#[test]
+fn no_cause_offers_write_without_quorum() {
+    for cause in PinCause::ALL {
+        let mut facts = facts_with_cause(cause);
+        assert_eq!(explain(&facts).cause, cause);
+        (facts.voters[1].1, facts.voters[2].1) = (false, false);
+        let hint = explain(&facts).hint;
+        assert!(
+            !causes::names_write(&hint) && !hint.contains("add a peer"),
+            "{cause}: {hint}"
+        );
+    }
 }

@@ -1,0 +1,129 @@
+//! Problems of pins that lack copies.
+
+use ipfs_cluster_protocol::{
+    api::overview::{ProblemCode, Severity},
+    id::Cid,
+};
+
+use super::{Detector, MemberSituation, pin_count};
+use crate::{
+    causes::{self, Cause, NAMED_PEERS_MAX},
+    status::replicas::ReplicaCounts,
+};
+
+/// Number of characters of the name of a pin in a message.
+const NAME_CHARS_MAX: usize = 64;
+
+impl Detector<'_> {
+    pub(super) fn check_pins(&mut self) {
+        let situation = self.situation;
+        let Some(counts) = &situation.counts else {
+            return;
+        };
+        let lost = counts.classes.lost;
+        if lost > 0 {
+            let cause = lost_pins(lost, &situation.lost_pins);
+            self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);
+        }
+        let unavailable = counts.classes.unavailable.saturating_sub(lost);
+        if unavailable > 0 {
+            let holders = situation.members.iter().filter(|member| {
+                let pins = member.peer.as_ref().and_then(|p| counts.members.get(p));
+                pins.is_some_and(|pins| pins.unavailable > 0)
+            });
+            let cause = unavailable_pins(unavailable, &holders.collect::<Vec<_>>());
+            self.add_general(ProblemCode::PinsUnavailable, Severity::Critical, cause);
+        }
+        self.check_failing_pins(counts);
+    }
+
+    fn check_failing_pins(&mut self, counts: &ReplicaCounts) {
+        let failing = counts.classes.failing.saturating_sub(counts.lost_failing);
+        let (severity, state) = match (counts.unfetchable, counts.stuck) {
+            _ if failing == 0 => return,
+            (0, 0) => (
+                Severity::Info,
+                format!("{} cannot be fetched", pin_count(failing)),
+            ),
+            (0, pins) => {
+                let text = format!(
+                    "{} too few copies, and a peer fails to fetch the content",
+                    pins_have(pins)
+                );
+                (Severity::Warning, text)
+            }
+            (pins, _) => {
+                let text = format!(
+                    "{} no copy, and no peer can fetch the content",
+                    pins_have(pins)
+                );
+                (Severity::Warning, text)
+            }
+        };
+        let error = self.situation.pin_error.as_ref();
+        let step = error.and_then(|error| causes::step_for_pin_error(error, "the failing peers"));
+        let provide = "start an IPFS node that has the content, or list the pins: \
+                       ipfs-cluster-ctl status --failing";
+        let error = error.map_or(String::new(), |error| format!("; last error: {error}"));
+        let cause = Cause::new(
+            format!("{state}{error}"),
+            step.as_deref().unwrap_or(provide),
+        );
+        self.add_general(ProblemCode::PinsFailing, severity, cause);
+    }
+}
+
+fn pins_have(pins: u64) -> String {
+    let have = if pins == 1 { "has" } else { "have" };
+    format!("{} {have}", pin_count(pins))
+}
+
+/// Describes a number of lost pins by the names and CIDs of the first ones.
+fn lost_pins(pins: u64, first: &[(String, Cid)]) -> Cause {
+    let describe = |(name, cid): &(String, Cid)| {
+        let printable = name.chars().filter(|c| !c.is_control());
+        match printable.take(NAME_CHARS_MAX).collect::<String>().as_str() {
+            "" => cid.to_string(),
+            name => format!("{name} ({cid})"),
+        }
+    };
+    let mut named: Vec<String> = first.iter().map(describe).collect();
+    let mut hint = causes::RESTORE_CONTENT;
+    if pins > named.len() as u64 {
+        named.push("…".to_owned());
+        hint = "connect an IPFS node that has the content, or list the pins to add them again: \
+                ipfs-cluster-ctl pin ls --replicas unavailable";
+    }
+    let message = format!("{} lost all copies: {}", pins_have(pins), named.join(", "));
+    Cause::new(message, hint)
+}
+
+fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Cause {
+    let names: Vec<&str> = holders.iter().map(|m| m.name.as_str()).collect();
+    let named = names.iter().take(NAMED_PEERS_MAX).copied();
+    let mut listed = named.collect::<Vec<_>>().join(", ");
+    if names.len() > NAMED_PEERS_MAX {
+        listed.push_str(", …");
+    }
+    let them = if pins == 1 { "it" } else { "them" };
+    let count = pin_count(pins);
+    let list = "or list the pins: ipfs-cluster-ctl pin ls --replicas unavailable";
+    match holders {
+        [] => Cause::new(
+            format!("{count} cannot be read"),
+            format!("start the peers, {list}"),
+        ),
+        [one] if one.is_up => Cause::new(
+            format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
+            format!("start the IPFS node of {listed}, {list}"),
+        ),
+        [_] => Cause::new(
+            format!("{count} cannot be read: {listed}, which stores {them}, is down"),
+            format!("start {listed}, {list}"),
+        ),
+        _ => Cause::new(
+            format!("{count} cannot be read: the peers that store {them} do not respond: {listed}"),
+            format!("start these peers and their IPFS nodes, {list}"),
+        ),
+    }
+}

@@ -1,0 +1,230 @@
+//! Determines the classes of the 65,536 pins of a block.
+
+use std::collections::BTreeMap;
+
+use ipfs_cluster_protocol::api::{overview::PinClasses, time::Time};
+use roaring::RoaringBitmap;
+
+use super::{EVERYWHERE, MemberPins, everywhere_min};
+
+/// Pins of a member in a block.
+#[derive(Debug, Clone, Default)]
+pub(super) struct MemberBlock {
+    pub(super) is_live: bool,
+    /// Whether the status of the pins is known.
+    pub(super) is_known: bool,
+    pub(super) allocated: RoaringBitmap,
+    pub(super) pinned: RoaringBitmap,
+    pub(super) fetching: RoaringBitmap,
+    /// Pins that the IPFS node had and lost.
+    pub(super) damaged: RoaringBitmap,
+    pub(super) failing: RoaringBitmap,
+}
+
+impl MemberBlock {
+    /// Returns the pins that the member has, or may have because their status is unknown.
+    fn possible_replicas(&self) -> RoaringBitmap {
+        match self.is_known {
+            true => &self.allocated & &self.pinned,
+            false => self.allocated.clone(),
+        }
+    }
+
+    /// Returns the missing pins whose last attempt failed.
+    fn failed(&self) -> RoaringBitmap {
+        (&self.allocated - &self.pinned) & &self.failing
+    }
+
+    fn count(&self, unavailable: &RoaringBitmap) -> MemberPins {
+        let failing = self.failed().len();
+        MemberPins {
+            allocated: self.allocated.len(),
+            queued: (&self.allocated - &self.pinned).len() - failing,
+            failing,
+            unavailable: match self.is_live {
+                true => 0,
+                false => self.possible_replicas().intersection_len(unavailable),
+            },
+        }
+    }
+}
+
+/// Result for a block.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct BlockCount {
+    /// Pins of each class, in the order of `ReplicaClass::ALL`.
+    pub(super) classes: [RoaringBitmap; 4],
+    pub(super) failing: RoaringBitmap,
+    /// Pending pins without a complete replica on any member.
+    pub(super) without_copy: RoaringBitmap,
+    /// Unavailable pins that had a replica, and have none on any member.
+    pub(super) lost: RoaringBitmap,
+    /// Pins with a replica that the state does not know.
+    pub(super) unrecorded: RoaringBitmap,
+    /// Number of failing pins with a live replica, but fewer than their minimum.
+    pub(super) stuck: u64,
+    /// Number of replicated pins with fewer live replicas than at their placement.
+    pub(super) lacking: u64,
+    pub(super) members: Vec<MemberPins>,
+}
+
+/// Evidence that the pins of a block had a copy.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// Pins of which a member has reported a complete copy.
+    pub(super) had_copy: RoaringBitmap,
+    /// Pins with a known size. The IPFS nodes may still be pinning their upload.
+    pub(super) sized: RoaringBitmap,
+    /// Lost pins of the previous count.
+    pub(super) was_lost: RoaringBitmap,
+}
+
+impl History {
+    /// Returns the pins that have lost their last copy, among some pins without a known copy.
+    ///
+    /// Each change of a pin queues it again on its holders, so a queued pin may still be complete.
+    fn lost(&self, without_copy: &RoaringBitmap, members: &[MemberBlock]) -> RoaringBitmap {
+        let mut lost = (&self.had_copy | &self.sized) & &self.was_lost;
+        let (mut fetched_again, mut failed) = (self.had_copy.clone(), self.sized.clone());
+        for member in members {
+            lost |= &member.allocated & &member.damaged;
+            let not_failed = &member.allocated - &member.failing;
+            failed -= &not_failed;
+            fetched_again -= not_failed - &member.fetching;
+        }
+        (lost | fetched_again | failed) & without_copy
+    }
+}
+
+impl BlockCount {
+    pub(super) fn classes(&self) -> PinClasses {
+        let [replicated, pending, under_replicated, unavailable] =
+            self.classes.each_ref().map(RoaringBitmap::len);
+        PinClasses {
+            total: replicated + pending + under_replicated + unavailable,
+            replicated,
+            pending,
+            without_copy: self.without_copy.len(),
+            under_replicated,
+            unavailable,
+            lost: self.lost.len(),
+            failing: self.failing.len(),
+            counted_at: Time::ZERO,
+        }
+    }
+
+    pub(super) fn add_to(&self, sum: &mut PinClasses, of_members: &mut [MemberPins]) {
+        sum.add(&self.classes());
+        for (sum, here) in of_members.iter_mut().zip(&self.members) {
+            sum.allocated += here.allocated;
+            sum.queued += here.queued;
+            sum.failing += here.failing;
+            sum.unavailable += here.unavailable;
+        }
+    }
+}
+
+/// Determines the classes of the pins in a block. `of_removed` contains the pins whose replicas
+/// on removed members were not replaced yet.
+pub(super) fn classify(
+    by_minimum: &BTreeMap<u32, RoaringBitmap>,
+    members: &[MemberBlock],
+    of_removed: &RoaringBitmap,
+    history: &History,
+) -> BlockCount {
+    let all = by_minimum
+        .values()
+        .fold(RoaringBitmap::new(), |all, pins| all | pins);
+    let minimum = |of: u32| match of {
+        EVERYWHERE => everywhere_min(members.len()),
+        minimum => minimum,
+    };
+    let highest = by_minimum.keys().map(|of| minimum(*of)).max();
+    let highest = highest.map_or(1, |max| usize::try_from(max).unwrap_or(usize::MAX));
+    // At index n: the pins with more than n live replicas.
+    let mut live = vec![RoaringBitmap::new(); highest.clamp(1, members.len().max(1))];
+    // Pins that a member without a response may hold, pins that a live member may hold although its
+    // status is unknown, and pins of members without a response.
+    let (mut held_by_silent, mut uncertain, mut silent) = (
+        RoaringBitmap::new(),
+        RoaringBitmap::new(),
+        of_removed.clone(),
+    );
+    let mut unrecorded = RoaringBitmap::new();
+    for member in members {
+        unrecorded |= &member.allocated & &member.pinned;
+        if member.is_live {
+            let held = &member.allocated & &member.pinned;
+            for n in (1..live.len()).rev() {
+                let more = &live[n - 1] & &held;
+                live[n] |= more;
+            }
+            live[0] |= held;
+            if !member.is_known {
+                uncertain |= &member.allocated;
+            }
+        } else {
+            silent |= &member.allocated;
+            held_by_silent |= member.possible_replicas();
+        }
+    }
+    let mut replicated = RoaringBitmap::new();
+    for (of, pins) in by_minimum {
+        match usize::try_from(minimum(*of)).unwrap_or(usize::MAX) {
+            0 => replicated |= pins,
+            minimum => {
+                if let Some(enough) = live.get(minimum - 1) {
+                    replicated |= pins & enough;
+                }
+            }
+        }
+    }
+    let others = &all - &replicated;
+    let unavailable = (&others & &held_by_silent) - &live[0] - &uncertain;
+    let under_replicated = &others & &live[0] & &silent;
+    let pending = &others - &unavailable - &under_replicated;
+    let without_copy = &pending - &live[0] - &uncertain;
+    let lost = history.lost(&without_copy, members);
+    let mut failing = RoaringBitmap::new();
+    let mut of_members = Vec::with_capacity(members.len());
+    for member in members {
+        of_members.push(member.count(&unavailable));
+        if member.is_live {
+            failing |= member.failed();
+        }
+    }
+    BlockCount {
+        classes: [
+            replicated,
+            pending - &lost,
+            under_replicated,
+            unavailable | &lost,
+        ],
+        stuck: (others & &live[0]).intersection_len(&failing),
+        failing,
+        without_copy: without_copy - &lost,
+        lost,
+        unrecorded: unrecorded - &history.had_copy,
+        lacking: 0,
+        members: of_members,
+    }
+}
+
+/// Returns the pins with fewer live replicas than at their placement. The pins in `changed` usually
+/// have one allocation more than replicas, because a replacement waits for its content.
+pub(super) fn pins_with_fewer_replicas(
+    members: &[MemberBlock],
+    of_removed: RoaringBitmap,
+    changed: &RoaringBitmap,
+) -> RoaringBitmap {
+    let (mut once, mut twice) = (of_removed, RoaringBitmap::new());
+    for member in members {
+        let mut missing = member.allocated.clone();
+        if member.is_live {
+            missing -= &member.pinned;
+        }
+        twice |= &once & &missing;
+        once |= missing;
+    }
+    (once - changed) | (twice & changed)
+}

@@ -1,0 +1,128 @@
+//! Loses the last copy of a pin, the data disk of a peer and the quorum. Each loss is reported with
+//! a step that works.
+
+use std::{fs, time::Duration};
+
+use ipfs_cluster_tests::{Cluster, Peer, Setup, blocks, random_bytes, wait_until};
+
+use crate::{add, get, id, run_test};
+
+/// Time limit for the detection of a problem.
+const DETECTION: Duration = Duration::from_secs(60);
+
+/// Waits until the overview contains a text. Returns the overview.
+async fn overview_with(peer: &Peer, text: &str) -> String {
+    peer.wait_for_ctl(&["overview"], text).await
+}
+
+/// Checks that all reports name the only pin as lost.
+async fn assert_lost(peer: &Peer, cid: &str) {
+    let overview = overview_with(peer, &format!("1 pin has lost all copies: thesis ({cid})")).await;
+    assert!(overview.starts_with("Status: CRITICAL"), "{overview}");
+    assert!(!overview.contains("no copy yet"), "{overview}");
+    let (_, explained, _) = peer.ctl(&["pin", "explain", cid]);
+    assert!(
+        explained.contains("(thesis): CRITICAL, lost"),
+        "{explained}"
+    );
+    let (_, listed, _) = peer.ctl(&["pin", "ls", "-q", "--replicas", "unavailable"]);
+    assert_eq!(listed.trim(), cid);
+    let health = peer.request("GET", "/health/cluster").await.unwrap();
+    assert_eq!(health.status, 503);
+    let metrics = peer.request("GET", "/metrics").await.unwrap().text();
+    assert!(metrics.contains("ipfscluster_pins_lost 1"), "{metrics}");
+}
+
+#[test]
+fn damaged_last_copy_is_critical_until_added_again() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let bytes = random_bytes(600_000);
+        let cid = add(&cluster.peers[0], "name=thesis", &bytes).await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        cluster.peers[0].stop().await;
+        fs::remove_dir_all(blocks::ipfs_dir(&cluster.peers[0].dir).join("blocks")).unwrap();
+        for _ in 0..2 {
+            cluster.restart(0).await;
+            assert_lost(&cluster.peers[0], &cid).await;
+            cluster.peers[0].stop().await;
+        }
+        cluster.restart(0).await;
+        assert_eq!(add(&cluster.peers[0], "name=thesis", &bytes).await, cid);
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        overview_with(&cluster.peers[0], "Status: OK").await;
+    });
+}
+
+#[test]
+fn removed_last_holder_is_critical_after_restarts() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        // Without an upload of the pin and in this mode, the state has no size.
+        let holder = id(&cluster, 2);
+        let cid = add(
+            &cluster.peers[2],
+            "local=true&no-pin=true",
+            &random_bytes(1000),
+        )
+        .await;
+        let options = format!("name=thesis&mode=direct&replication=1&user-allocations={holder}");
+        let path = format!("/pins/{cid}?{options}");
+        assert_eq!(
+            cluster.peers[0]
+                .request("POST", &path)
+                .await
+                .unwrap()
+                .status,
+            200
+        );
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        cluster.peers[2].kill();
+        overview_with(&cluster.peers[0], "1 pin cannot be read").await;
+        let (code, out, err) = cluster.peers[0].ctl(&["peers", "rm", "--no-drain", &holder]);
+        assert_eq!(code, 0, "{out}{err}");
+        assert_lost(&cluster.peers[0], &cid).await;
+        wait_until("new allocation", DETECTION, || async {
+            let pin = get(&cluster.peers[0], &format!("/allocations/{cid}")).await;
+            pin["allocations"][0]
+                .as_str()
+                .map(drop)
+                .ok_or(pin.to_string())
+        })
+        .await;
+        cluster.peers[..2].iter_mut().for_each(Peer::kill);
+        cluster.peers[..2]
+            .iter_mut()
+            .for_each(|peer| peer.spawn(&[]));
+        cluster.peers[0].wait_ready().await;
+        assert_lost(&cluster.peers[0], &cid).await;
+    });
+}
+
+#[test]
+fn peer_without_quorum_leads_to_recovery() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let cid = add(&cluster.peers[0], "replication=2", &random_bytes(1000)).await;
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        cluster.peers[1..].iter_mut().for_each(Peer::kill);
+        overview_with(&cluster.peers[0], "peer3 has been down").await;
+        let overview = overview_with(&cluster.peers[0], "raft recover").await;
+        for write in ["ctl peers", "ctl repair"] {
+            assert!(!overview.contains(write), "{overview}");
+        }
+
+        cluster.peers[0].stop().await;
+        cluster.peers[0].spawn(&[]);
+        cluster.peers[0].wait_ready().await;
+        let peer = &cluster.peers[0];
+        let (code, out, err) = peer.ctl(&["overview", "--check"]);
+        assert_eq!(code, 4, "{out}{err}");
+        let overview = overview_with(peer, "raft recover").await;
+        for text in ["Status: CRITICAL", "\npeer2 ", "peer1 knows 1 pin"] {
+            assert!(overview.contains(text), "{overview}");
+        }
+        let (_, _, refused) = peer.ctl(&["pin", "ls"]);
+        assert!(refused.contains("raft recover"), "{refused}");
+    });
+}
