@@ -7,11 +7,11 @@ use indicatif::ProgressBar;
 use ipfs_cluster_protocol::{
     api::{
         health::{RepairPeer, RepairReport},
-        overview::{Overview, OverviewPeer, PeerState},
+        overview::{Overview, OverviewPeer, PeerState, Problem, ProblemCode},
     },
     id::PeerId,
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{
     CommandContext,
@@ -37,6 +37,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which the command no longer waits for pins that no peer can store, or for a response.
 pub(super) const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between two checks whether the contacted peer is still a member. A removed peer only
+/// responds for two more seconds.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Time without a response after which the contacted peer counts as stopped during its removal.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepairArgs {
@@ -170,10 +175,12 @@ impl CommandContext {
             impact: &impact,
             name: &name,
         })?;
-        Ok(match impact.if_drained.no_target {
-            0 => ExitReason::Success,
-            _ => ExitReason::ProblemFound,
-        })
+        Ok(
+            match impact.if_drained.no_target + impact.if_drained.denied {
+                0 => ExitReason::Success,
+                _ => ExitReason::ProblemFound,
+            },
+        )
     }
 
     /// Waits until the pins of a peer have moved, if the flags require it.
@@ -187,12 +194,42 @@ impl CommandContext {
         if !flags.wait {
             return Ok(ExitReason::Success);
         }
-        let waiting = self.follow_drain(id, goal);
+        let waiting = async {
+            tokio::select! {
+                biased;
+                result = self.follow_own_removal(id), if goal == DrainGoal::Removed => result,
+                result = self.follow_drain(id, goal) => result,
+            }
+        };
         match limit {
             None => waiting.await,
             Some(limit) => timeout(limit, waiting)
                 .await
                 .unwrap_or(Err(CommandError::WaitTimeout("the pins to move"))),
+        }
+    }
+
+    /// Waits until the contacted peer reports its own removal. Never returns if another peer
+    /// responds.
+    async fn follow_own_removal(&self, id: &PeerId) -> Result<ExitReason, CommandError> {
+        let mut responded_at = Instant::now();
+        loop {
+            match self.client.id().await {
+                Ok(own) if own.id != *id => return std::future::pending().await,
+                // The list is empty while the peer recovers its state.
+                Ok(own) => match own.cluster_peers.filter(|peers| !peers.is_empty()) {
+                    Some(peers) if !peers.contains(id) => return Ok(ExitReason::Success),
+                    _ => responded_at = Instant::now(),
+                },
+                Err(_) if responded_at.elapsed() < STOPPED_TIMEOUT => {}
+                Err(e) => {
+                    let text = format!("the peer no longer responds: {e}");
+                    let hint = "check the members at another peer: `ipfs-cluster-ctl peers ls`";
+                    let error = CommandError::local("waiting for the removal", text);
+                    return Err(error.with_hint(hint));
+                }
+            }
+            sleep(MEMBER_CHECK_INTERVAL).await;
         }
     }
 
@@ -203,24 +240,20 @@ impl CommandContext {
         let mut responded_at = Instant::now();
         let mut moved_at = Instant::now();
         let mut has_started = false;
-        let mut is_contacted = false;
         loop {
             ticks.tick().await;
             let overview = match self.client.overview().await {
                 Ok(overview) => overview,
                 // The contacted peer may restart.
                 Err(_) if responded_at.elapsed() < STUCK_TIMEOUT => continue,
-                // A peer stops after its removal.
-                Err(_) if is_contacted && goal == DrainGoal::Removed => {
-                    let text = "the peer stopped, probably after its removal";
-                    let hint = "check the members at another peer: `ipfs-cluster-ctl peers ls`";
-                    let error = CommandError::local("waiting for the removal", text);
-                    return Err(error.with_hint(hint));
-                }
                 Err(e) => return Err(e.into()),
             };
             responded_at = Instant::now();
-            is_contacted = overview.peer == *id;
+            let is_recovering = |problem: &Problem| problem.code == ProblemCode::Recovering;
+            if overview.problems.iter().any(is_recovering) {
+                // The list of members may be outdated.
+                continue;
+            }
             let left = match drain_state(&overview, id, goal) {
                 DrainState::Done => return Ok(ExitReason::Success),
                 // The first response can be older than the request.

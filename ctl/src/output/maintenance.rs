@@ -128,6 +128,19 @@ impl Text for DrainPreview<'_> {
             let _ = write!(out, " At {rate} pins/s this takes about {span}.");
         }
         out.push('\n');
+        let DrainImpact {
+            denied, examined, ..
+        } = self.impact.if_drained;
+        if denied > 0 {
+            let _ = writeln!(
+                out,
+                "{} of {} examined pins cannot move: they are denied. `peers rm` gives up these \
+                 copies if another peer has one.\nnext: unpin them, or remove their rules with \
+                 `ipfs-cluster-ctl deny rm`",
+                format_count(denied),
+                format_count(examined)
+            );
+        }
         out + &unmovable_pins(&self.impact.if_drained)
     }
 }

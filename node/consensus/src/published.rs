@@ -32,14 +32,14 @@ impl PublishedTables {
         self.publish(store, &Table::ALL.into()).await
     }
 
-    /// Publishes the changed tables, and makes those of the gateway durable. After a crash, a peer
-    /// without a quorum serves the tables of its state file.
+    /// Makes the changed tables durable, and publishes them. After a crash, a peer without a quorum
+    /// uses the tables of its state file.
     pub(crate) async fn publish_changes(
         &self,
         store: &StateStore,
         changed: &BTreeSet<Table>,
     ) -> Result<(), ReadError> {
-        if changed.iter().any(|table| *table != Table::Token) {
+        if !changed.is_empty() {
             store.sync().await?;
         }
         self.publish(store, changed).await

@@ -320,6 +320,12 @@ impl Consensus {
         resigned
     }
 
+    /// Returns whether this peer is about to leave, see [`Self::resign_leadership`].
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.running().is_some_and(|running| running.is_leaving())
+    }
+
     /// Waits until this peer has no vote any more, for at most `VOTE_END_TIMEOUT`. A leader with
     /// an older version removes a member before its vote, and needs the vote for this change.
     pub async fn wait_for_end_of_vote(&self) {

@@ -57,4 +57,7 @@ pub struct DrainImpact {
     /// Number of other peers that can store pins.
     #[serde(default)]
     pub remaining_peers: u32,
+    /// Number of examined pins that cannot move, because a denylist contains their CIDs.
+    #[serde(default)]
+    pub denied: u64,
 }

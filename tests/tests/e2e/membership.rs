@@ -1,5 +1,7 @@
 //! Adds and removes peers, and stops peers that leave the cluster.
 
+mod last_copies;
+
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;

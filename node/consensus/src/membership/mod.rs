@@ -40,6 +40,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum age of the last response of a peer that can vote.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
+/// Pause between two checks whether the peers have responded to a new heartbeat.
+const RESPONSE_INTERVAL: Duration = Duration::from_millis(10);
 /// Silence after which the leader replaces a voter.
 const DEAD_AFTER: Duration = Duration::from_secs(30);
 /// Minimum interval between two replacements that only spread the voters over failure domains.
@@ -103,11 +105,8 @@ async fn update_membership(
 ) -> Result<(), String> {
     commit_first_entries(running).await?;
     let _change = running.membership_change.lock().await;
-    let view = voter_view(running, leadership).await;
-    let Some(view) = view.map_err(|e| e.to_string())? else {
-        return Ok(());
-    };
-    let Some(change) = plan::next_change(&view) else {
+    let planned = plan_change(running, leadership, plan::next_change).await;
+    let Some((view, Some(change))) = planned.map_err(|e| e.to_string())? else {
         return Ok(());
     };
     if matches!(change, VoterChange::RebalanceVoters { .. }) {
@@ -127,17 +126,65 @@ pub(super) async fn withdraw_vote(running: &RunningRaft, peer: &PeerId) -> Resul
             "failed to change the voters before the removal: {e}"
         ))
     };
+    let leadership = Leadership::default();
     loop {
-        let view = voter_view(running, &Leadership::default()).await;
-        let Some(view) = view.map_err(|e| unavailable(e.to_string()))? else {
+        let planned = plan_change(running, &leadership, |view| plan::withdraw_vote(view, peer));
+        let Some((view, change)) = planned.await.map_err(|e| unavailable(e.to_string()))? else {
             return Err(WriteError::NotLeader { leader: None });
         };
-        let Some(change) = plan::withdraw_vote(&view, peer) else {
+        let Some(change) = change else {
             return Ok(());
         };
+        if change.needs_responses() && !view.has_quorum() {
+            return Err(unavailable("too few voters respond".to_owned()));
+        }
         info!(?change, "changing Raft membership before a removal");
         let changed = apply_change(running, &view, change);
         changed.await.map_err(unavailable)?;
+    }
+}
+
+/// Returns the leader's view and the change that `plan` selects, or `None` if this peer no longer
+/// leads.
+///
+/// A peer that has just crashed still counts as healthy. New voters that need this peer would have
+/// no quorum, and could not undo the change. So the change rests on new responses.
+async fn plan_change(
+    running: &RunningRaft,
+    leadership: &Leadership,
+    plan: impl Fn(&VoterView) -> Option<VoterChange>,
+) -> Result<Option<(VoterView, Option<VoterChange>)>, ReadError> {
+    let Some(view) = voter_view(running, leadership).await? else {
+        return Ok(None);
+    };
+    let change = plan(&view);
+    if !change.as_ref().is_some_and(VoterChange::needs_responses) {
+        return Ok(Some((view, change)));
+    }
+    wait_for_responses(running).await;
+    let view = voter_view(running, leadership).await?;
+    Ok(view.map(|view| {
+        let change = plan(&view);
+        (view, change)
+    }))
+}
+
+/// Waits until each peer has responded to a new heartbeat or no longer counts as healthy. This takes
+/// at most [`HEALTHY_WITHIN`].
+async fn wait_for_responses(running: &RunningRaft) {
+    let started_at = Instant::now();
+    // The next periodic heartbeat replaces a failed one.
+    let _ = running.raft.trigger().heartbeat().await;
+    let is_pending = || {
+        let metrics = running.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let heartbeats = metrics.heartbeat.iter().flatten();
+        let others = heartbeats.filter(|(id, _)| **id != running.node_id);
+        let mut ages = others.filter_map(|(_, sent_at)| Some(sent_at.as_ref()?.elapsed()));
+        ages.any(|age| age > started_at.elapsed() && age <= HEALTHY_WITHIN)
+    };
+    while is_pending() {
+        sleep(RESPONSE_INTERVAL).await;
     }
 }
 

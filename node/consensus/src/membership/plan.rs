@@ -66,6 +66,13 @@ pub(crate) enum VoterChange {
     TransferLeadership(NodeId),
 }
 
+impl VoterChange {
+    /// Returns whether the change relies on the nodes that respond.
+    pub(crate) fn needs_responses(&self) -> bool {
+        !matches!(self, Self::LeaveJoint | Self::AddLearner(_))
+    }
+}
+
 /// Returns the next change, or `None` if no change is necessary.
 pub(crate) fn next_change(view: &VoterView) -> Option<VoterChange> {
     if view.joint {
@@ -95,6 +102,11 @@ pub(crate) fn withdraw_vote(view: &VoterView, peer: &PeerId) -> Option<VoterChan
             out: out.clone(),
             with,
         },
+        // Two members have one voter. A step with two voters would need both of them.
+        None if view.voters.len() == 3 && view.learners.is_empty() => {
+            let others = view.voters.iter().filter(|id| **id != view.leader);
+            VoterChange::RemoveVoters(others.cloned().collect())
+        }
         None => VoterChange::RemoveVoters(view.voters_to_drop(out)),
     })
 }
@@ -105,6 +117,11 @@ fn round_down_to_odd(n: usize) -> usize {
 }
 
 impl VoterView {
+    /// Returns whether a majority of the voters responds.
+    pub(crate) fn has_quorum(&self) -> bool {
+        2 * self.voters.intersection(&self.healthy).count() > self.voters.len()
+    }
+
     fn is_member(&self, id: &NodeId) -> bool {
         self.members
             .get(id.peer())

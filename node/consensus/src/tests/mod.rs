@@ -10,3 +10,4 @@ mod removed;
 mod snapshot;
 mod state_check;
 mod suite;
+mod tokens;

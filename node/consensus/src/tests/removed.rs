@@ -167,6 +167,26 @@ async fn remove_leader(cluster: &TestCluster, mut peers: Vec<Consensus>) {
 }
 
 #[tokio::test]
+async fn removal_right_after_crashes_keeps_quorum() {
+    for size in [3, 5, 7] {
+        let cluster = TestCluster::new();
+        let peers = cluster.start(size).await;
+        let first = leader(&peers);
+        let is_follower = |p: &&Consensus| p.0.streams.local() != first.0.streams.local();
+        let followers: Vec<&Consensus> = peers.iter().filter(is_follower).collect();
+        let (crashed, running) = followers.split_at(followers.len() / 2);
+        for peer in crashed {
+            cluster.net.silence(&peer.0.streams.local());
+        }
+        let removed = running[0].0.streams.local();
+        let removal = first.remove_member(removed.clone(), false, deadline());
+        removal.await.unwrap();
+        cluster.net.silence(&removed);
+        must_pin(first, 1).await;
+    }
+}
+
+#[tokio::test]
 async fn leader_can_be_removed_at_every_size() {
     for size in 2..=8 {
         let cluster = TestCluster::new();

@@ -10,18 +10,18 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, ClusterError, leader::removal::LastCopies};
+use super::{Cluster, ClusterError};
 use crate::status::TablesView;
 
 /// Timeout for leaving the cluster.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Part of [`LEAVE_TIMEOUT`] for the transfer of the leadership.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time that the other peers have to fetch the last uploads of this peer.
+/// Time that the other peers have to fetch the last uploads of this peer and to verify their copies.
 const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time that another peer has to pin an upload while the cluster removes this peer.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between two checks whether other peers have all pins of this peer.
+/// Interval between two checks whether another peer has an upload.
 const LAST_COPIES_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reason why a peer did not leave its cluster.
@@ -42,6 +42,17 @@ pub enum LeaveError {
         pins: usize,
         /// First CIDs.
         cids: String,
+    },
+    /// The other peers have not confirmed their copies, or the leader has rejected the removal.
+    #[error(
+        "{reason}; this peer stays a member: start it again, then run `ipfs-cluster-ctl peers rm \
+         {peer} --wait`"
+    )]
+    Refused {
+        /// ID of this peer.
+        peer: PeerId,
+        /// Cause of the refusal.
+        reason: String,
     },
     /// The removal was not confirmed.
     #[error(
@@ -95,41 +106,55 @@ impl Cluster {
             }
             // The other members may have left in the meantime.
             Err(ClusterError::Invalid(_)) if self.is_last_member() => Err(LeaveError::LastMember),
+            Err(ClusterError::Invalid(reason)) => Err(LeaveError::Refused {
+                peer: inner.local_peer.clone(),
+                reason: reason.to_string(),
+            }),
             Err(e) => Err(not_done(e.to_string())),
         }
     }
 
-    /// Waits until other peers have all pins that this peer stores.
+    /// Waits until other peers have confirmed all pins that this peer stores. The leader checks them
+    /// again, unless it has an older version.
     async fn wait_for_other_copies(&self, own: &Member) -> Result<(), LeaveError> {
+        let (leader, peer) = (&self.0.leader, own.peer.clone());
         let deadline = Instant::now() + LAST_COPIES_TIMEOUT;
-        loop {
-            let found = self.0.leader.last_copies(own).await;
-            let found = found.map_err(|e| LeaveError::Failed {
-                peer: own.peer.clone(),
-                reason: e.to_string(),
-            })?;
-            let Some(LastCopies { count, cids }) = found else {
-                return Ok(());
-            };
-            if Instant::now() >= deadline {
-                return Err(LeaveError::LastCopies {
-                    peer: own.peer.clone(),
-                    pins: count,
-                    cids,
-                });
+        let found = async {
+            let mut check = leader.start_check(own).await?;
+            leader.wait_for_copies(&mut check, deadline).await
+        };
+        match found.await {
+            Ok(None) => Ok(()),
+            Ok(Some(found)) if found.unconfirmed => {
+                let reason = found.reason();
+                Err(LeaveError::Refused { peer, reason })
             }
-            sleep(LAST_COPIES_INTERVAL).await;
+            Ok(Some(found)) => {
+                let (pins, cids) = (found.count, found.cids());
+                Err(LeaveError::LastCopies { peer, pins, cids })
+            }
+            Err(e) => {
+                let reason = e.to_string();
+                Err(LeaveError::Failed { peer, reason })
+            }
         }
     }
 
     /// Waits until another peer has pinned an upload, if the cluster is about to remove this peer. The
     /// content must not leave the cluster with the peer.
     ///
-    /// Allocated pins need no protection, because the peer stays until they have moved.
+    /// During a drain, allocated pins need no protection, because the peer stays until they have
+    /// moved.
     pub(super) async fn protect_upload(&self, pin: &Pin) -> Result<(), ClusterError> {
         let local_peer = &self.0.local_peer;
         let own = self.member(local_peer).await?;
-        if pin.spec.holders() != Holders::Everywhere || !own.is_some_and(|own| own.is_removing()) {
+        let is_removing = own.is_some_and(|own| own.is_removing());
+        let is_at_risk = match pin.spec.holders() {
+            Holders::NoPeer => false,
+            Holders::Everywhere if is_removing => true,
+            _ => self.0.consensus.is_leaving(),
+        };
+        if !is_at_risk {
             return Ok(());
         }
         let is_pinned = |tables: &TablesView<'_>, peer: &PeerId| {
@@ -155,7 +180,7 @@ impl Cluster {
     }
 
     /// Returns whether the local state contains the removal of this peer.
-    fn was_removed(&self) -> bool {
+    pub(super) fn was_removed(&self) -> bool {
         let members = self.0.consensus.members();
         !members.borrow().members.contains_key(&self.0.local_peer)
     }

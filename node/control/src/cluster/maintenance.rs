@@ -159,7 +159,7 @@ impl Cluster {
         let without_copy = self.pins_without_copy_elsewhere(&peer).await?;
         let candidates = self.0.leader.candidates().await?;
         let remaining_peers = remaining_peers(&candidates, &peer);
-        let mut estimate = self.examine_pins(allocated, &peer, candidates).await?;
+        let (mut estimate, denied) = self.examine_pins(allocated, &peer, candidates).await?;
         if remaining_peers == 0 && without_copy > 0 {
             estimate.examined += without_copy;
             estimate.no_target += without_copy;
@@ -183,6 +183,7 @@ impl Cluster {
             no_target: estimate.no_target,
             needed_peers: estimate.needed_peers,
             remaining_peers,
+            denied,
         })
     }
 
@@ -207,14 +208,14 @@ impl Cluster {
         .await
     }
 
-    /// Examines the first pins of a set.
+    /// Examines the first pins of a set. Also returns the number of denied ones.
     async fn examine_pins(
         &self,
         set: PinSet,
         leaving: &PeerId,
         mut candidates: Candidates,
-    ) -> Result<DrainEstimate, ClusterError> {
-        let mut estimate = DrainEstimate::default();
+    ) -> Result<(DrainEstimate, u64), ClusterError> {
+        let (mut estimate, mut denied) = (DrainEstimate::default(), 0);
         let mut next = Some(PinSeq(0));
         while let Some(from) = next
             && estimate.examined < EXAMINED_PINS_MAX
@@ -225,9 +226,10 @@ impl Cluster {
             let page = self.read_state(read).await?;
             for pin in &page.items {
                 estimate.examine(pin, leaving, &mut candidates);
+                denied += u64::from(self.0.ipfs.denylist().check_cid(&pin.spec.cid).is_err());
             }
             next = page.next;
         }
-        Ok(estimate)
+        Ok((estimate, denied))
     }
 }

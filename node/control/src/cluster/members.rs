@@ -31,7 +31,11 @@ impl Cluster {
             Some(member) => self.allocated_pins(member.clone()).await.ok(),
             None => None,
         };
-        let peers: Vec<PeerId> = members.into_iter().map(|m| m.peer).collect();
+        let mut peers: Vec<PeerId> = members.into_iter().map(|m| m.peer).collect();
+        if self.was_removed() {
+            // The peer may have learned of its removal from a member instead of the log.
+            peers.retain(|peer| *peer != inner.local_peer);
+        }
         let others = peers.iter().filter(|p| **p != inner.local_peer);
         let addresses = others
             .flat_map(|p| inner.net.addresses_of(p))

@@ -1,7 +1,7 @@
 //! Executes the steps of a repair plan.
 //!
 //! Replacements come first. A copy is released only after the other holders confirm that they have
-//! the pin.
+//! hashed theirs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,16 +10,19 @@ use ipfs_cluster_protocol::{
     command::Command,
     id::{PeerId, PinSeq, Rev},
     mutation::{Mutation, is_injected},
-    pin::Pin,
+    pin::{Pin, PinPhase},
     repair::{PlanInput, Release, RepairStep, Urgency, release_command},
     rpc::{RpcRequest, RpcResponse, WriteError},
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
 
 /// Maximum number of concurrent steps.
-const CONCURRENT_STEPS: usize = 16;
+const CONCURRENT_STEPS: usize = 32;
+/// Time after which a plan starts no further release. Holders that hash large pins would delay the
+/// next repairs. A later round queries them again.
+const RELEASE_TIME: Duration = Duration::from_secs(3);
 /// Maximum age of a confirmation that permits the release of other copies. The next round queries
 /// slower peers again.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
@@ -32,6 +35,7 @@ pub(super) async fn execute(
     input: &PlanInput<'_>,
 ) -> u64 {
     let pins: BTreeMap<PinSeq, &Pin> = pins.iter().map(|pin| (pin.seq, pin)).collect();
+    let started_at = Instant::now();
     let results = stream::iter(steps).map(|(urgency, step)| {
         let pins = &pins;
         async move {
@@ -42,7 +46,9 @@ pub(super) async fn execute(
                     propose(cluster, *command).await
                 }
                 RepairStep::ReleaseReplicas(release) => {
-                    release_replicas(cluster, &release, pins, input).await;
+                    if started_at.elapsed() < RELEASE_TIME {
+                        release_replicas(cluster, &release, urgency, pins, input).await;
+                    }
                     false
                 }
             }
@@ -70,15 +76,26 @@ fn reserve_space(cluster: &Cluster, command: &Command, pins: &BTreeMap<PinSeq, &
 async fn release_replicas(
     cluster: &Cluster,
     release: &Release,
+    urgency: Urgency,
     pins: &BTreeMap<PinSeq, &Pin>,
     input: &PlanInput<'_>,
 ) {
     let Some(pin) = pins.get(&release.seq) else {
         return;
     };
-    let confirmed = confirming_peers(cluster, release).await;
+    let mut confirmed = Vec::new();
+    let responses = ask_holders(cluster, release).await;
+    for (peer, holds) in release.holders.iter().zip(responses) {
+        match holds {
+            Some(true) => confirmed.push(peer.clone()),
+            // The holder is still hashing. It would lose its copy only because it is slower.
+            None if urgency == Urgency::Surplus && reports_copy(cluster, peer, pin.seq) => return,
+            _ => {}
+        }
+    }
     if let Some(command) = release_command(pin, input, &confirmed) {
         tracing::debug!(?command, "releasing replicas");
+        let _members = cluster.leader().hold_members().await;
         propose(cluster, command).await;
     }
 }
@@ -96,39 +113,27 @@ async fn propose(cluster: &Cluster, command: Command) -> bool {
     }
 }
 
-/// Returns whether a peer confirms that its IPFS node has none of the pins.
-pub(super) async fn has_none(cluster: &Cluster, peer: &PeerId, seqs: &[PinSeq]) -> bool {
-    for seqs in seqs.chunks(CONCURRENT_STEPS) {
-        let queries = seqs.iter().map(|seq| {
-            let (seq, rev) = (*seq, Rev(0));
-            let response = cluster.call(peer, RpcRequest::HasPin { seq, rev });
-            timeout(CONFIRMATION_AGE_MAX, response)
-        });
-        for response in join_all(queries).await {
-            if !matches!(response, Ok(Ok(RpcResponse::Bool(false)))) {
-                return false;
-            }
-        }
-    }
-    true
-}
-
-/// Returns the peers that hold the pin now. Queries all of them concurrently, because a
-/// confirmation soon becomes outdated.
-async fn confirming_peers(cluster: &Cluster, release: &Release) -> Vec<PeerId> {
+/// Returns the response of each holder, or `None` if the holder is not certain. Queries all of them
+/// concurrently, because a confirmation soon becomes outdated.
+async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Option<bool>> {
     if is_injected(Mutation::ReleaseOnGossip) {
-        return release.holders.clone();
+        return vec![Some(true); release.holders.len()];
     }
     let Release { seq, rev, .. } = *release;
     let queries = release.holders.iter().map(|peer| async move {
         let response = cluster.call(peer, RpcRequest::HasPin { seq, rev });
         match timeout(CONFIRMATION_AGE_MAX, response).await {
-            Ok(Ok(RpcResponse::Bool(holds))) => holds.then(|| peer.clone()),
+            Ok(Ok(RpcResponse::Bool(holds))) => Some(holds),
             failed => {
                 tracing::debug!(%peer, %seq, ?failed, "holder did not confirm pin");
                 None
             }
         }
     });
-    join_all(queries).await.into_iter().flatten().collect()
+    join_all(queries).await
+}
+
+fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
+    let tables = cluster.status_tables();
+    tables.read(|t| matches!(t.status(peer, seq, Rev(0)), Some((PinPhase::Pinned, _))))
 }

@@ -10,6 +10,7 @@
 
 mod alerts;
 mod balance;
+mod departures;
 mod execute;
 mod member_health;
 mod progress;
@@ -20,13 +21,13 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::{
     api::health::RepairReport,
     command::Command,
-    id::{MemberNo, PeerId, PinSeq},
+    id::{MemberNo, PeerId},
     pin::PinPhase,
     repair::{
         Balance, MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, check_pause, plan,
     },
     state::{
-        Member, PinSet, StateHeader, StateRead, StoreError,
+        Member, StateHeader, StateRead, StoreError,
         query::{self, RemovedMember},
     },
     status::PhaseSet,
@@ -41,7 +42,8 @@ use tokio::{
 
 use self::{
     alerts::Alerts,
-    execute::{execute, has_none},
+    departures::Departures,
+    execute::execute,
     member_health::{Downtimes, update_availability, update_labels},
     progress::{Progress, causes, count_pins},
     shared_pins::SharedPins,
@@ -61,10 +63,6 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const EMPTY_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two scans, as a multiple of the duration of a scan.
 const SCAN_INTERVAL_FACTOR: u32 = 20;
-/// Timeout for the removal of a drained member.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of failed pins with which a member can leave.
-const FAILED_PINS_MAX: usize = 1000;
 
 /// Repairs pins while this peer leads, and publishes a report after each round.
 ///
@@ -75,6 +73,7 @@ pub async fn run(
     config: config::Repair,
     report: watch::Sender<RepairReport>,
 ) {
+    cluster.leader().attach(&cluster);
     let idle = RepairReport {
         enabled,
         pins_per_second: whole_rate(config.pins_per_second),
@@ -124,6 +123,7 @@ struct Repairer {
     placed_pins: u64,
     pause_reason: String,
     shared_pins: SharedPins,
+    departures: Departures,
     progress: Progress,
     alerts: Alerts,
     /// Running balance and its start.
@@ -164,6 +164,7 @@ impl Repairer {
             placed_pins: 0,
             pause_reason: String::new(),
             shared_pins: SharedPins::default(),
+            departures: Departures::default(),
             progress: Progress::default(),
             alerts: Alerts::default(),
             balance: None,
@@ -197,7 +198,7 @@ impl Repairer {
         self.shared_pins
             .check(&self.cluster, &round.members)
             .await?;
-        self.remove_drained_members(&round.members).await?;
+        self.check_departures(&round).await?;
         self.report(round).await
     }
 
@@ -343,56 +344,6 @@ impl Repairer {
         }
     }
 
-    /// Removes the members that clients have removed, once they store no pins. The next leader
-    /// removes this peer.
-    async fn remove_drained_members(&self, members: &[Member]) -> Result<(), ClusterError> {
-        let local_peer = self.cluster.net().local_peer();
-        let others = members.iter().filter(|member| member.peer != *local_peer);
-        for member in others.filter(|member| member.is_removing()) {
-            if !self.shared_pins.are_safe(member.number) {
-                continue;
-            }
-            let pins = self.allocated_pins(member.number).await?;
-            if pins > 0 && !self.has_only_failed_pins(member).await? {
-                continue;
-            }
-            let peer = &member.peer;
-            tracing::info!(%peer, name = member.name, "removing drained member");
-            let deadline = Instant::now() + REMOVAL_TIMEOUT;
-            let leader = self.cluster.leader();
-            let removed = leader.remove_now(peer.clone(), pins == 0, deadline);
-            if let Err(e) = removed.await {
-                tracing::warn!(%peer, error = %e, "failed to remove drained member");
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether all pins of a member have failed there, so that its removal loses no copy.
-    /// If no IPFS node has the content, no other peer can ever confirm the pin.
-    async fn has_only_failed_pins(&self, member: &Member) -> Result<bool, ClusterError> {
-        let allocated = PinSet::Allocated(member.number);
-        let read =
-            move |state: &dyn StateRead| query::seqs(state, allocated, PinSeq(0), FAILED_PINS_MAX);
-        let page = self.cluster.read_state(read).await?;
-        let failed = PhaseSet::from([PinPhase::PinError]);
-        let has_failed = |seq: &PinSeq| {
-            let (segment, offset) = seq.segment_and_offset();
-            let tables = self.cluster.status_tables();
-            let pins = tables.read(|t| t.phases_in_segment(&member.peer, &failed, segment));
-            pins.contains(offset)
-        };
-        if page.next.is_some() || !page.items.iter().all(has_failed) {
-            return Ok(false);
-        }
-        Ok(has_none(&self.cluster, &member.peer, &page.items).await)
-    }
-
-    async fn allocated_pins(&self, member: MemberNo) -> Result<u64, ClusterError> {
-        let read = move |state: &dyn StateRead| query::set_len(state, PinSet::Allocated(member));
-        self.cluster.read_state(read).await
-    }
-
     async fn report(&mut self, round: Round) -> Result<RepairReport, ClusterError> {
         let Round {
             now,
@@ -411,6 +362,14 @@ impl Repairer {
         let mut counts = read.await?;
         for (number, pins) in &mut counts.pins {
             pins.add_shared(self.shared_pins.left(*number));
+        }
+        for cause in &causes {
+            if let Some(obstacle) = self.departures.obstacle(cause.number)
+                && let Some(pins) = counts.pins.get_mut(&cause.number)
+            {
+                pins.add_stuck(obstacle.pins);
+                tracing::debug!(obstacle = obstacle.text, "pins cannot move");
+            }
         }
 
         // The pins of a removed peer have to leave no member, so the alert names the leader.

@@ -117,6 +117,11 @@ impl MemberPins {
     pub(super) fn add_shared(&mut self, pins: u64) {
         self.left += pins;
     }
+
+    /// Adds pins that other members fail to fetch.
+    pub(super) fn add_stuck(&mut self, pins: u64) {
+        self.no_target = self.left.min(self.no_target + pins);
+    }
 }
 
 /// Pins that no other member can store, with an example.

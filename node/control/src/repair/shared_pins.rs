@@ -13,13 +13,13 @@ use ipfs_cluster_protocol::{
     status::PhaseSet,
 };
 use roaring::RoaringBitmap;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, ClusterError};
 
 /// Time for queries in each round of the repair.
 const ROUND_TIME: Duration = Duration::from_millis(300);
-/// Timeout for the response to a query. Later rounds repeat it.
+/// Timeout for the responses to a page of queries.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of queries between two checks of the time.
 const PAGE_CHECKS: usize = 256;
@@ -86,7 +86,9 @@ impl SharedPins {
                 let peer = peers.get(&check.member).cloned();
                 async move { (check, ask(cluster, peer, check).await) }
             });
-            let mut responses = responses.buffer_unordered(CONCURRENT_CHECKS);
+            // Members that hash large pins must not delay the repair. The next pass asks again.
+            let responses = responses.buffer_unordered(CONCURRENT_CHECKS);
+            let mut responses = Box::pin(responses.take_until(sleep(RESPONSE_TIMEOUT)));
             while let Some((check, holds)) = responses.next().await {
                 self.checks.record(&departure, check, holds);
             }
@@ -113,6 +115,10 @@ impl SharedPins {
             let is_removing = member.is_removing();
             let known = before.get(&member.number).copied();
             let known = known.filter(|known| known.is_removing == is_removing);
+            if known.is_none() && is_removing {
+                // The confirmations for an earlier drain can be weeks old.
+                self.checks = SharedPinChecks::default();
+            }
             let mut leaving = known.unwrap_or(LeavingMember {
                 is_removing,
                 since: header.rev,
@@ -176,9 +182,8 @@ fn pins_in_phase(cluster: &Cluster, peers: &Arc<BTreeMap<MemberNo, PeerId>>) -> 
 /// Returns whether the IPFS node of a member stores a pin, or `None` without a response.
 async fn ask(cluster: &Cluster, peer: Option<PeerId>, check: CopyCheck) -> Option<bool> {
     let (peer, seq, rev) = (peer?, check.seq, Rev(0));
-    let response = cluster.call(&peer, RpcRequest::HasPin { seq, rev });
-    match timeout(RESPONSE_TIMEOUT, response).await {
-        Ok(Ok(RpcResponse::Bool(holds))) => Some(holds),
+    match cluster.call(&peer, RpcRequest::HasPin { seq, rev }).await {
+        Ok(RpcResponse::Bool(holds)) => Some(holds),
         _ => None,
     }
 }

@@ -41,7 +41,8 @@ impl DagFetch<'_> {
     /// Visits all blocks and returns whether the store contains them. They are then durable.
     ///
     /// # Errors
-    /// With a session, fails if a missing block cannot be fetched.
+    /// With a session, fails if a missing block cannot be fetched. A denied block fails the walk at
+    /// its end, so that the permitted content still gets another copy.
     pub(super) async fn fetch(
         &self,
         root: Cid,
@@ -56,6 +57,7 @@ impl DagFetch<'_> {
         let mut fetches = FuturesUnordered::new();
         let mut done = PinProgress::default();
         let mut last_block = Instant::now();
+        let mut denied = None;
         loop {
             while fetches.len() < concurrent_fetches(done)
                 && let Some(cid) = frontier.pending.pop()
@@ -66,6 +68,10 @@ impl DagFetch<'_> {
             let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
             let next = next.map_err(|_| IpfsError::Stalled(self.stall_timeout))?;
             let Some(fetched) = next else { break };
+            if let Err(error @ IpfsError::Denied { .. }) = fetched {
+                denied.get_or_insert(error);
+                continue;
+            }
             let Some((cid, bytes, children)) = fetched? else {
                 return Ok(false);
             };
@@ -84,7 +90,7 @@ impl DagFetch<'_> {
         }
         // An earlier process may have written blocks of the DAG without syncing them.
         self.store.wait_until_counted().await?;
-        Ok(true)
+        denied.map_or(Ok(true), Err)
     }
 
     fn visit(&self, cid: &Cid, bytes: u64, done: &mut PinProgress) {

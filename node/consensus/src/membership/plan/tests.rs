@@ -252,7 +252,8 @@ fn vote_ends_before_removal() {
     let remove = |ns: &[u64]| Some(VoterChange::RemoveVoters(ids(ns)));
     assert_eq!(withdraw(&view(&[1], &[2]), 2), None);
     assert_eq!(withdraw(&view(&[1, 2], &[]), 2), remove(&[2]));
-    assert_eq!(withdraw(&view(&[1, 2, 3], &[]), 2), remove(&[2]));
+    assert_eq!(withdraw(&view(&[1, 2, 3], &[]), 2), remove(&[2, 3]));
+    assert_eq!(withdraw(&view(&[1, 2, 3, 4, 5], &[]), 2), remove(&[2]));
     let (out, with) = (NodeId::from(2), NodeId::from(4));
     let replaced = Some(VoterChange::ReplaceVoter { out, with });
     assert_eq!(withdraw(&view(&[1, 2, 3], &[4]), 2), replaced);

@@ -73,12 +73,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Replaces the damaged frame behind the last one by zeros.
-    fn remove_rest(&mut self, rest: usize) -> io::Result<()> {
+    /// Replaces the damaged frame behind the last one by zeros, and syncs the file. A killed process
+    /// may have left a valid frame without a sync, and the peer confirms its entries from now on.
+    fn recover(&mut self, rest: usize) -> io::Result<()> {
         if rest > 0 {
             self.file.write_at(self.len, &vec![0; rest])?;
-            self.file.sync()?;
         }
+        self.file.sync()?;
         self.extend(self.len)
     }
 
@@ -350,7 +351,10 @@ impl LogFiles {
                     file_len,
                     metadata: replay.metadata.clone(),
                 };
-                writer.remove_rest(rest).map_err(failed)?;
+                let recovered = writer.recover(rest);
+                recovered.map_err(|e| StorageError::io(&file_path(&dir, start))(e))?;
+                // The name of a new file may not be durable either.
+                disk.sync_dir(&dir).map_err(failed)?;
                 Some(writer)
             }
             None => None,

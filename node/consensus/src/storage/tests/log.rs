@@ -190,6 +190,21 @@ async fn interrupted_commit_is_removed_and_damage_before_the_last_is_reported() 
 }
 
 #[tokio::test]
+async fn start_syncs_last_frame_of_killed_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, _) = open(&dir).await;
+    append(&log, vec![record(1, 40)]).await;
+    drop(log);
+    // The disk shows the sync by its failure.
+    let (env, broken) = env_with_failing_disk();
+    broken.store(true, Ordering::SeqCst);
+    let opened = RaftLog::open(&env, dir.path().join("log")).await;
+    let error = opened.unwrap_err().to_string();
+    let file = log_files(&dir).remove(0);
+    assert!(error.contains(file.to_str().unwrap()), "{error}");
+}
+
+#[tokio::test]
 async fn purge_deletes_files_and_keeps_metadata() {
     const LEN: usize = 1 << 20;
     let dir = tempfile::tempdir().unwrap();

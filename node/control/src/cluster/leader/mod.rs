@@ -9,13 +9,14 @@
 mod bulk;
 pub mod expiry;
 pub mod feature_level;
+pub(crate) mod last_copies;
 mod maintenance;
 pub(super) mod pin_writes;
 mod placement;
-pub(super) mod removal;
+mod removal;
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock, Weak,
     atomic::{AtomicU32, Ordering},
 };
 
@@ -66,6 +67,10 @@ struct Inner {
     feature_level: AtomicU32,
     /// Held while the leader raises the feature level, so that concurrent writes do it only once.
     level_change: tokio::sync::Mutex<()>,
+    /// Held exclusively from the last check of a member to its removal. See [`Leader::hold_members`].
+    removal: tokio::sync::RwLock<()>,
+    /// Owner of the leader, which responds to the queries for this peer.
+    cluster: OnceLock<Weak<super::Inner>>,
 }
 
 impl Leader {
@@ -89,7 +94,14 @@ impl Leader {
             placement_time: StageTimer::default(),
             feature_level: AtomicU32::new(0),
             level_change: tokio::sync::Mutex::default(),
+            removal: tokio::sync::RwLock::default(),
+            cluster: OnceLock::new(),
         }))
+    }
+
+    /// Lets the leader query the members. Only the first call has an effect.
+    pub(crate) fn attach(&self, cluster: &super::Cluster) {
+        let _ = self.0.cluster.set(Arc::downgrade(&cluster.0));
     }
 
     /// Returns the time spent on the selection of peers for pins.

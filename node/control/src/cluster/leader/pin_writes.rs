@@ -51,6 +51,11 @@ impl Leader {
     ) -> Result<Written, WriteError> {
         check_request(&spec, &self.0.monitor)?;
         let cid = spec.cid;
+        // The only holder of an upload must not leave with content that its last check has missed.
+        let _members = match &holders {
+            Some(peers) if peers.len() < 2 => Some(self.hold_members().await),
+            _ => None,
+        };
         while Instant::now() < deadline {
             let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
             let current = current.await?;

@@ -3,43 +3,41 @@
 //! An available member first transfers its pins (`repair`). The leader never removes itself, because
 //! no peer could then complete the change of the voters. It transfers the leadership, and the next
 //! leader removes the member.
+//!
+//! The leader removes one member at a time, and releases no copy meanwhile. Two members could
+//! otherwise each leave because the other one has a copy.
 
 use std::time::Duration;
 
 use ipfs_cluster_protocol::{
     api::hint::Reason,
     command::{Command, Rejection, Session},
-    id::{PeerId, PinSeq, Rev},
-    limits::PAGE_MAX,
-    pin::{Pin, PinPhase},
+    id::PeerId,
     placement::Availability,
     rpc::{WriteError, Written},
-    state::{
-        Member, PinSet, StateRead, StoreError,
-        query::{self, StoredPin},
-    },
+    state::{Member, query},
 };
-use tokio::time::Instant;
+use tokio::{
+    sync::{RwLockReadGuard, RwLockWriteGuard},
+    time::{Instant, timeout_at},
+};
 
-use super::{Leader, NOTHING_TO_WRITE};
+use super::{
+    Leader, NOTHING_TO_WRITE,
+    last_copies::{LastCopies, LastCopyCheck},
+};
 
-/// Maximum number of CIDs in the description of last copies.
-const LISTED_CIDS_MAX: usize = 3;
 /// Time limit for the transfer of the leadership before the removal of the leader.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time limit for the last check of the copies, during which releases and some uploads wait.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pins that only one member may store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LastCopies {
-    /// Number of the pins.
-    pub(crate) count: usize,
-    /// CIDs of the first pins, for messages.
-    pub(crate) cids: String,
-}
+/// Result of a removal that must not lose a pin.
+type CheckedRemoval = Result<Result<Written, LastCopies>, WriteError>;
 
 impl Leader {
     /// Removes a member. With `drain`, an available member first transfers its pins, and an
-    /// unavailable one stays while it may have the only copy of a pin.
+    /// unavailable one stays until other members have confirmed their copies.
     pub(super) async fn remove_member(
         &self,
         session: Session,
@@ -47,121 +45,148 @@ impl Leader {
         drain: bool,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        let members = self.read_state(query::members).await?;
-        let Some(member) = members.iter().find(|member| member.peer == peer) else {
+        let Some(member) = self.removable_member(&peer).await? else {
             return Ok(NOTHING_TO_WRITE);
         };
-        if members.len() == 1 {
-            return Err(Rejection::LastMember.into());
-        }
-        let mut others = members.iter().filter(|other| other.peer != peer);
-        if others.all(Member::is_removing) {
-            let message = format!("cannot remove peer {peer}: all other peers are being removed");
-            let hint = "cancel the removal of one of them: `ipfs-cluster-ctl peers uncordon PEER`";
-            return Err(WriteError::Invalid(Reason::new(message, hint)));
-        }
-        let is_available = self.0.monitor.availability(member) != Availability::Down;
-        if drain && is_available {
-            if member.is_removing() {
-                return Ok(NOTHING_TO_WRITE);
+        if !drain {
+            if peer == *self.0.net.local_peer() {
+                return self.hand_over_removal(deadline).await;
             }
-            let drain = Command::SetDraining { peer, on: true };
-            let committed = self.0.consensus.propose(session, drain, deadline);
-            return Ok(committed.await?.into());
+            let _only = self.start_removal(deadline).await?;
+            return self.commit_removal(peer, deadline).await;
         }
-        if drain && let Some(LastCopies { count, cids }) = self.last_copies(member).await? {
-            return Err(WriteError::invalid(format!(
-                "cannot remove unavailable peer {peer}: no other available peer holds {count} of its \
-                 pins ({cids}); start the peer, or lose the pins with drain=false (ipfs-cluster-ctl: \
-                 --no-drain)",
-            )));
-        }
-        self.remove_now(peer, false, deadline).await
-    }
-
-    /// Returns the pins that no other available member stores and that this member may store. Works
-    /// on any peer.
-    pub(crate) async fn last_copies(
-        &self,
-        member: &Member,
-    ) -> Result<Option<LastCopies>, WriteError> {
-        let monitor = &self.0.monitor;
-        let is_other =
-            |m: &&Member| m.peer != member.peer && monitor.availability(m) != Availability::Down;
-        let members = self.read_state(query::members).await?;
-        let others = members.iter().filter(is_other).map(|m| m.peer.clone());
-        let (others, tables): (Vec<PeerId>, _) = (others.collect(), self.0.tables.clone());
-        let member = member.clone();
-        let read = move |state: &dyn StateRead| {
-            let not_elsewhere =
-                |segment, pins| Ok(tables.read(|t| t.not_pinned_by(&others, segment, pins)));
-            let sets = [PinSet::Allocated(member.number), PinSet::Everywhere];
-            let (mut count, mut first, mut next) = (0, Vec::new(), Some(PinSeq(0)));
-            while let Some(from) = next {
-                let page = query::filtered_seqs(state, &sets, &not_elsewhere, from, PAGE_MAX)?;
-                let (as_of, phases) = tables.read(|tables| {
-                    let phase = |seq: &PinSeq| tables.status(&member.peer, *seq, Rev(0));
-                    let phases = page
-                        .items
-                        .iter()
-                        .map(|seq| phase(seq).map(|(phase, _)| phase));
-                    (tables.as_of(&member.peer), phases.collect::<Vec<_>>())
-                });
-                for (seq, phase) in page.items.into_iter().zip(phases) {
-                    let may_store = match phase {
-                        Some(phase) => phase != PinPhase::PinError,
-                        None => may_be_unreported(state, &member, as_of, seq)?,
-                    };
-                    count += usize::from(may_store);
-                    if may_store && first.len() < LISTED_CIDS_MAX {
-                        first.push(seq);
-                    }
+        if self.0.monitor.availability(&member) == Availability::Down {
+            match self.check_and_remove(&member, deadline).await? {
+                Ok(removed) => return Ok(removed),
+                // The repair completes the removal.
+                Err(found) if found.unconfirmed => {}
+                Err(found) => {
+                    return Err(WriteError::invalid(format!(
+                        "cannot remove unavailable peer {peer}: {}; start the peer, or lose the \
+                         pins with drain=false (ipfs-cluster-ctl: --no-drain)",
+                        found.reason()
+                    )));
                 }
-                next = page.next;
             }
-            Ok((count, query::pins_or_tombstones(state, &first)?))
-        };
-        let (count, first) = self.read_state(read).await?;
-        if count == 0 {
-            return Ok(None);
         }
-        let first = first.into_iter().filter_map(StoredPin::live);
-        let mut cids: Vec<String> = first.map(|pin| pin.spec.cid.to_string()).collect();
-        if count > cids.len() {
-            cids.push("…".to_owned());
+        if member.is_removing() {
+            return Ok(NOTHING_TO_WRITE);
         }
-        let cids = cids.join(", ");
-        Ok(Some(LastCopies { count, cids }))
+        let drain = Command::SetDraining { peer, on: true };
+        let committed = self.0.consensus.propose(session, drain, deadline);
+        Ok(committed.await?.into())
     }
 
-    /// Removes the origin, which may stop as soon as it receives the response. The quorum does not
-    /// need the origin by then.
+    /// Removes the origin, unless it may have the last copy of a pin. The origin may stop as soon as
+    /// it receives the response. The quorum does not need the origin by then.
     pub(super) async fn remove_origin(
         &self,
         session: Session,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        let peer = session.origin.clone();
-        let removal = self.remove_member(session, peer.clone(), false, deadline);
-        let removed = removal.await?;
+        let peer = &session.origin;
+        let removed = match self.removable_member(peer).await? {
+            None => NOTHING_TO_WRITE,
+            Some(_) if peer == self.0.net.local_peer() => {
+                return self.hand_over_removal(deadline).await;
+            }
+            Some(member) => {
+                let removed = self.check_and_remove(&member, deadline).await?;
+                removed.map_err(|found| WriteError::invalid(found.reason()))?
+            }
+        };
         let consensus = &self.0.consensus;
-        consensus.wait_until_removed(&peer, deadline).await?;
+        consensus.wait_until_removed(peer, deadline).await?;
         Ok(removed)
     }
 
-    /// Removes a member immediately. Repair replaces the copies of its pins. If the member must be
-    /// `empty`, the removal fails if a pin was allocated to the member in the meantime.
-    pub(crate) async fn remove_now(
-        &self,
-        peer: PeerId,
-        empty: bool,
-        deadline: Instant,
-    ) -> Result<Written, WriteError> {
-        let consensus = &self.0.consensus;
-        if peer == *self.0.net.local_peer() {
-            return self.hand_over_removal(deadline).await;
+    /// Returns a member, or `None` if the peer is not a member. Fails if no member would stay.
+    async fn removable_member(&self, peer: &PeerId) -> Result<Option<Member>, WriteError> {
+        let members = self.read_state(query::members).await?;
+        let Some(member) = members.iter().find(|member| member.peer == *peer) else {
+            return Ok(None);
+        };
+        if members.len() == 1 {
+            return Err(Rejection::LastMember.into());
         }
-        let removal = consensus.remove_member(peer.clone(), empty, deadline).await;
+        let mut others = members.iter().filter(|other| other.peer != *peer);
+        if others.all(Member::is_removing) {
+            let message = format!("cannot remove peer {peer}: all other peers are being removed");
+            let hint = "cancel the removal of one of them: `ipfs-cluster-ctl peers uncordon PEER`";
+            return Err(WriteError::Invalid(Reason::new(message, hint)));
+        }
+        Ok(Some(member.clone()))
+    }
+
+    /// Removes another member if its pins get confirmations in time.
+    async fn check_and_remove(&self, member: &Member, deadline: Instant) -> CheckedRemoval {
+        let mut check = self.start_check(member).await?;
+        // The rest of the time is for the change of the voters.
+        let now = Instant::now();
+        let confirmed_by = now + deadline.saturating_duration_since(now) * 3 / 5;
+        // The future of a write is already large.
+        Box::pin(async {
+            match self.wait_for_copies(&mut check, confirmed_by).await? {
+                Some(found) => Ok(Err(found)),
+                None => self.remove_checked(&mut check, &[], deadline).await,
+            }
+        })
+        .await
+    }
+
+    /// Removes another member if a check that has passed still passes. The caller relies on copies
+    /// of the members in `needed`, so the removal fails if one of them has left.
+    pub(crate) async fn remove_checked(
+        &self,
+        check: &mut LastCopyCheck,
+        needed: &[Member],
+        deadline: Instant,
+    ) -> CheckedRemoval {
+        let _only = self.start_removal(deadline).await?;
+        let (peer, status) = (check.member().peer.clone(), self.0.consensus.status());
+        let term = status.borrow().term;
+        if self.removable_member(&peer).await?.is_none() {
+            return Ok(Ok(NOTHING_TO_WRITE));
+        }
+        let checked_by = deadline.min(Instant::now() + LAST_CHECK_TIMEOUT);
+        if let Some(found) = self.wait_for_copies(check, checked_by).await? {
+            return Ok(Err(found));
+        }
+        let members = self.read_state(query::members).await?;
+        let is_member = |known: &Member| members.iter().any(|m| m.number == known.number);
+        if status.borrow().term != term || !needed.iter().all(is_member) {
+            let reason = "the leader or the members changed during the removal";
+            return Err(WriteError::Unavailable(reason.to_owned()));
+        }
+        self.commit_removal(peer, deadline).await.map(Ok)
+    }
+
+    /// Delays removals while the guard exists. The last check of a member then sees the result of
+    /// the caller's command, or the command sees the removal.
+    pub(crate) async fn hold_members(&self) -> RwLockReadGuard<'_, ()> {
+        self.0.removal.read().await
+    }
+
+    /// Waits until no other removal or release runs, and until the state contains the earlier ones.
+    async fn start_removal(
+        &self,
+        deadline: Instant,
+    ) -> Result<RwLockWriteGuard<'_, ()>, WriteError> {
+        let busy = || WriteError::Unavailable("timeout for earlier changes of the log".to_owned());
+        let only = timeout_at(deadline, self.0.removal.write()).await;
+        let only = only.map_err(|_| busy())?;
+        // The log may contain a command that timed out, or one of the previous leader.
+        let consensus = &self.0.consensus;
+        let last = consensus.status().borrow().last_index;
+        let applied = consensus.wait_applied(last, deadline).await;
+        applied.map_err(|_| busy())?;
+        Ok(only)
+    }
+
+    /// Removes another member immediately. Repair replaces the copies of its pins.
+    async fn commit_removal(&self, peer: PeerId, deadline: Instant) -> Result<Written, WriteError> {
+        let consensus = &self.0.consensus;
+        let removal = consensus.remove_member(peer.clone(), false, deadline).await;
         if matches!(removal, Err(WriteError::Invalid(_))) {
             let member = self.read_state(move |state| query::member(state, &peer));
             if member.await?.is_none() {
@@ -187,21 +212,4 @@ impl Leader {
         let hint = "start another peer, and wait until it has the current state";
         Err(WriteError::Invalid(Reason::new(message, hint)))
     }
-}
-
-/// Returns whether a member may store a pin that its status table does not contain. Such a pin is
-/// newer than the table, and clients submitted it before the member went down.
-fn may_be_unreported(
-    state: &dyn StateRead,
-    member: &Member,
-    table_as_of: Rev,
-    seq: PinSeq,
-) -> Result<bool, StoreError> {
-    let pin = query::stored(state, seq)?.and_then(StoredPin::live);
-    let was_up = |pin: &Pin| {
-        member
-            .down_since
-            .is_none_or(|down| pin.submitted_at <= down)
-    };
-    Ok(pin.is_some_and(|pin| pin.rev > table_as_of && was_up(&pin)))
 }

@@ -1,0 +1,347 @@
+//! Checks that no pin leaves the cluster together with a member.
+//!
+//! The status tables only select the peers to ask. A copy counts after its holder has confirmed it
+//! (`HasPin`), and while the holder is an available member, is allocated and still reports the copy.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use ipfs_cluster_protocol::{
+    id::{Cid, MemberNo, PeerId, PinSeq, Rev},
+    limits::PAGE_MAX,
+    pin::{Holders, Pin, PinPhase},
+    placement::Availability,
+    repair::SeqSet,
+    rpc::{RpcRequest, RpcResponse, WriteError},
+    state::{
+        Member, PinSet, StateHeader, StateRead, StoreError,
+        query::{self, StoredPin},
+    },
+    status::PhaseSet,
+};
+use roaring::RoaringBitmap;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Leader;
+use crate::{cluster::Cluster, status::StatusTables};
+
+/// Maximum number of CIDs in the description of last copies.
+const LISTED_CIDS_MAX: usize = 3;
+/// Maximum number of pins that are queried concurrently.
+const CONCURRENT_QUERIES: usize = 32;
+/// Maximum number of failed pins with which an available member can leave. More of them indicate a
+/// broken IPFS node, whose disk may still have the content.
+const FAILED_PINS_MAX: u64 = 1000;
+/// Time that the other peers have to fetch and report the latest pins.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// Interval between two passes over the pins.
+const PASS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Pins that may leave the cluster with a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LastCopies {
+    /// Number of the pins. A lower bound if they are `unconfirmed`.
+    pub(crate) count: usize,
+    /// CIDs of the first pins.
+    first: Vec<Cid>,
+    /// Whether other peers report copies of all pins, but have not confirmed these yet.
+    pub(crate) unconfirmed: bool,
+}
+
+impl LastCopies {
+    fn add(&mut self, pin: &Pin) {
+        self.count += 1;
+        if self.first.len() < LISTED_CIDS_MAX {
+            self.first.push(pin.spec.cid);
+        }
+    }
+
+    /// Returns the CIDs of the first pins, for messages.
+    pub(crate) fn cids(&self) -> String {
+        let mut cids: Vec<String> = self.first.iter().map(Cid::to_string).collect();
+        if self.count > cids.len() {
+            cids.push("…".to_owned());
+        }
+        cids.join(", ")
+    }
+
+    /// Returns why the member stays.
+    pub(crate) fn reason(&self) -> String {
+        let (count, cids) = (self.count, self.cids());
+        match self.unconfirmed {
+            true => format!("the other peers have not verified their copies in time ({cids})"),
+            false => format!("no other available peer holds {count} of its pins ({cids})"),
+        }
+    }
+}
+
+/// Check of the pins of a member that leaves. Further passes only ask for the remaining pins.
+#[derive(Debug)]
+pub(crate) struct LastCopyCheck {
+    member: Member,
+    is_down: bool,
+    sets: Vec<PinSet>,
+    /// First pin that was added after the start of the check.
+    first_new: PinSeq,
+    /// Pins that other members have confirmed.
+    confirmed: Arc<BTreeMap<MemberNo, SeqSet>>,
+    /// Failed pins of which the member has confirmed that it stores nothing.
+    absent: SeqSet,
+}
+
+/// Pin without a confirmed copy on another member.
+#[derive(Debug)]
+struct OpenPin {
+    pin: Pin,
+    /// Other members that report a copy.
+    holders: Vec<(MemberNo, PeerId)>,
+    /// Whether the last attempt of the leaving member to fetch the pin has failed.
+    has_failed: bool,
+    /// Whether the table of the leaving member contains the pin.
+    is_reported: bool,
+}
+
+impl LastCopyCheck {
+    pub(crate) fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// Lets the next pass ask the other members for all copies again.
+    pub(crate) fn forget_confirmations(&mut self) {
+        self.confirmed = Arc::default();
+    }
+
+    /// Omits the pins with the factor -1, for a caller that has checked them.
+    pub(crate) fn only_allocations(mut self) -> Self {
+        self.sets.retain(|set| *set != PinSet::Everywhere);
+        self
+    }
+
+    /// Returns whether the member may store content of a pin. A pin with a size was uploaded or
+    /// fetched before, and a change of the pin keeps the size.
+    fn may_store(&self, open: &OpenPin) -> bool {
+        let OpenPin { pin, .. } = open;
+        let (is_new, had_content) = (pin.seq >= self.first_new, pin.spec.size > 0);
+        if !self.is_down {
+            let is_absent = open.has_failed && self.absent.contains(pin.seq);
+            return !is_absent && (had_content || !is_new);
+        }
+        // A member that is down gets no allocations, so it may store each allocated pin.
+        let down_since = self.member.down_since;
+        let is_later = pin.spec.holders() == Holders::Everywhere
+            && !open.is_reported
+            && down_since.is_some_and(|since| pin.submitted_at > since);
+        !is_new && (had_content || !(open.has_failed || is_later))
+    }
+}
+
+/// Source of the pins without a confirmed copy.
+struct OpenPins {
+    leaving: PeerId,
+    sets: Vec<PinSet>,
+    /// Other members that are available.
+    others: Vec<Member>,
+    tables: StatusTables,
+    /// Copies that count. `None` stands for all reported ones.
+    confirmed: Option<Arc<BTreeMap<MemberNo, SeqSet>>>,
+}
+
+impl OpenPins {
+    /// Returns the pins in a segment that a member reports and has to keep.
+    fn reported(
+        &self,
+        state: &dyn StateRead,
+        member: &Member,
+        segment: u64,
+    ) -> Result<RoaringBitmap, StoreError> {
+        let kept = state.set_segment(PinSet::Allocated(member.number), segment)?
+            | state.set_segment(PinSet::Everywhere, segment)?;
+        let (peer, pinned) = (&member.peer, PhaseSet::from([PinPhase::Pinned]));
+        let tables = &self.tables;
+        Ok(kept & tables.read(|t| t.phases_in_segment(peer, &pinned, segment)))
+    }
+
+    /// Returns a page of the pins, and the start of the next one.
+    fn page(
+        &self,
+        state: &dyn StateRead,
+        from: PinSeq,
+    ) -> Result<(Vec<OpenPin>, Option<PinSeq>), StoreError> {
+        let without_copy = |segment, mut pins: RoaringBitmap| {
+            for other in &self.others {
+                let reported = self.reported(state, other, segment)?;
+                let Some(confirmed) = &self.confirmed else {
+                    pins -= reported;
+                    continue;
+                };
+                let confirmed = confirmed.get(&other.number);
+                if let Some(confirmed) = confirmed.and_then(|pins| pins.segment(segment)) {
+                    pins -= reported & confirmed;
+                }
+            }
+            Ok(pins)
+        };
+        let page = query::filtered_seqs(state, &self.sets, &without_copy, from, PAGE_MAX)?;
+        let segment_of = |seq: &PinSeq| seq.segment_and_offset().0;
+        let mut open = Vec::new();
+        for seqs in page.items.chunk_by(|a, b| segment_of(a) == segment_of(b)) {
+            let segment = seqs.first().map_or(0, segment_of);
+            let others = self.others.iter();
+            let reported = others.map(|other| Ok((other, self.reported(state, other, segment)?)));
+            let reported = reported.collect::<Result<Vec<_>, StoreError>>()?;
+            let (failed, known) = self.tables.read(|tables| {
+                let failed = tables.failing_pins(&self.leaving, segment);
+                (failed, tables.known_pins(&self.leaving, segment))
+            });
+            let pins = query::pins_or_tombstones(state, seqs)?.into_iter();
+            open.extend(pins.filter_map(StoredPin::live).map(|pin| {
+                let offset = pin.seq.segment_and_offset().1;
+                let holders = reported.iter().filter(|(_, pins)| pins.contains(offset));
+                OpenPin {
+                    pin,
+                    holders: holders.map(|(m, _)| (m.number, m.peer.clone())).collect(),
+                    has_failed: failed.contains(offset),
+                    is_reported: known.contains(offset),
+                }
+            }));
+        }
+        Ok((open, page.next))
+    }
+}
+
+impl Leader {
+    /// Starts to check the pins of a member. The check works on any peer.
+    pub(crate) async fn start_check(&self, member: &Member) -> Result<LastCopyCheck, WriteError> {
+        let header = self.read_state(|state| StateHeader::load(state)).await?;
+        Ok(LastCopyCheck {
+            member: member.clone(),
+            is_down: self.0.monitor.availability(member) == Availability::Down,
+            sets: vec![PinSet::Allocated(member.number), PinSet::Everywhere],
+            first_new: header.next_seq,
+            confirmed: Arc::default(),
+            absent: SeqSet::default(),
+        })
+    }
+
+    /// Waits until other members have confirmed all pins. Returns the remaining ones at `deadline`,
+    /// or earlier if no other member fetches them.
+    pub(crate) async fn wait_for_copies(
+        &self,
+        check: &mut LastCopyCheck,
+        deadline: Instant,
+    ) -> Result<Option<LastCopies>, WriteError> {
+        let fetched_by = deadline.min(Instant::now() + FETCH_TIMEOUT);
+        loop {
+            let Some(found) = self.last_copies(check, deadline).await? else {
+                return Ok(None);
+            };
+            let end = if found.unconfirmed {
+                deadline
+            } else {
+                fetched_by
+            };
+            if Instant::now() + PASS_INTERVAL >= end {
+                return Ok(Some(found));
+            }
+            sleep(PASS_INTERVAL).await;
+        }
+    }
+
+    /// Returns the pins that may leave the cluster with the member, after one pass over the pins.
+    /// Asks other members until `deadline`.
+    pub(crate) async fn last_copies(
+        &self,
+        check: &mut LastCopyCheck,
+        deadline: Instant,
+    ) -> Result<Option<LastCopies>, WriteError> {
+        let mut others = self.read_state(query::members).await?;
+        others.retain(|other| {
+            other.peer != check.member.peer
+                && self.0.monitor.availability(other) != Availability::Down
+        });
+        // Queries are useless while a pin has no other copy at all.
+        for unconfirmed in [false, true] {
+            let mut found = LastCopies {
+                unconfirmed,
+                ..LastCopies::default()
+            };
+            let mut next = Some(PinSeq(0));
+            while let Some(from) = next {
+                let source = OpenPins {
+                    leaving: check.member.peer.clone(),
+                    sets: check.sets.clone(),
+                    others: others.clone(),
+                    tables: self.0.tables.clone(),
+                    confirmed: unconfirmed.then(|| check.confirmed.clone()),
+                };
+                let mut open;
+                (open, next) = self.read_state(move |s| source.page(s, from)).await?;
+                open.retain(|open| check.may_store(open));
+                let answered = self.ask(check, &open, deadline).await;
+                let left = open.iter().filter(|open| !answered.contains(open.pin.seq));
+                left.for_each(|open| found.add(&open.pin));
+                if found.count > 0 && Instant::now() >= deadline {
+                    break;
+                }
+                // Reads of cached rows do not wait, so the pass would starve the other tasks.
+                tokio::task::yield_now().await;
+            }
+            if found.count > 0 {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Asks the holders of pins for their copies, or else the leaving member whether it lacks a
+    /// failed pin. Returns the pins that the responses have made safe.
+    async fn ask(&self, check: &mut LastCopyCheck, pins: &[OpenPin], deadline: Instant) -> SeqSet {
+        let (leaving, is_down) = (check.member.peer.clone(), check.is_down);
+        let query = |index: usize| {
+            let (open, leaving) = (&pins[index], &leaving);
+            async move {
+                let (seq, holders) = (open.pin.seq, &open.holders);
+                // Each pin starts with another holder, so that they share the reads.
+                let in_turn = holders.iter().cycle().skip(index % holders.len().max(1));
+                for (number, peer) in in_turn.take(holders.len()) {
+                    if self.has_pin(peer, seq, open.pin.rev).await == Some(true) {
+                        return Some((seq, Some(*number)));
+                    }
+                }
+                let may_lack = holders.is_empty() && open.has_failed && !is_down;
+                let lacks = may_lack && self.has_pin(leaving, seq, Rev(0)).await == Some(false);
+                lacks.then_some((seq, None))
+            }
+        };
+        let responses = stream::iter(0..pins.len()).map(query);
+        let responses = responses.buffer_unordered(CONCURRENT_QUERIES);
+        let mut responses = Box::pin(responses.take_until(sleep_until(deadline)));
+        let mut safe = SeqSet::default();
+        while let Some(response) = responses.next().await {
+            match response {
+                Some((seq, Some(holder))) => {
+                    let confirmed = Arc::make_mut(&mut check.confirmed);
+                    confirmed.entry(holder).or_default().insert(seq);
+                    safe.insert(seq);
+                }
+                Some((seq, None)) if check.absent.len() < FAILED_PINS_MAX => {
+                    check.absent.insert(seq);
+                    safe.insert(seq);
+                }
+                _ => {}
+            }
+        }
+        safe
+    }
+
+    /// Returns whether a member has a whole copy of a pin or nothing of it, or `None` if neither is
+    /// certain.
+    async fn has_pin(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Option<bool> {
+        let cluster = self.0.cluster.get()?.upgrade().map(Cluster)?;
+        let request = RpcRequest::HasPin { seq, rev };
+        match Box::pin(cluster.call(peer, request)).await {
+            Ok(RpcResponse::Bool(holds)) => Some(holds),
+            _ => None,
+        }
+    }
+}
