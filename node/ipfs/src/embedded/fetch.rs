@@ -35,6 +35,9 @@ pub(super) struct DagFetch<'a> {
     pub(super) guard: &'a FetchGuard,
     /// Time without a new block after which the fetch fails.
     pub(super) stall_timeout: Duration,
+    /// Whether the walk hashes the stored leaves, except for recent ones. Otherwise they only have to
+    /// exist.
+    pub(super) hashes_leaves: bool,
 }
 
 impl DagFetch<'_> {
@@ -99,14 +102,22 @@ impl DagFetch<'_> {
         done.bytes = done.bytes.saturating_add(bytes);
     }
 
-    /// Visits the stored leaves among blocks with one lookup. Returns the other blocks in their
+    /// Returns whether a block is a leaf that only has to exist.
+    fn is_trusted_leaf(&self, cid: &Cid) -> bool {
+        match self.hashes_leaves {
+            true => self.store.is_recent_leaf(cid),
+            false => self.store.is_leaf(cid),
+        }
+    }
+
+    /// Visits the trusted leaves among blocks with one lookup. Returns the other blocks in their
     /// order.
     async fn visit_stored_leaves(
         &self,
         cids: &[Cid],
         done: &mut PinProgress,
     ) -> Result<Vec<Cid>, StoreError> {
-        let leaves = cids.iter().filter(|cid| self.store.is_leaf(cid));
+        let leaves = cids.iter().filter(|cid| self.is_trusted_leaf(cid));
         let leaves: Vec<Cid> = leaves.copied().collect();
         if leaves.is_empty() {
             return Ok(cids.to_vec());
@@ -124,15 +135,15 @@ impl DagFetch<'_> {
         Ok(others)
     }
 
-    /// Returns a block with its size and its links, or `None` if it is missing. Does not read leaves
-    /// that are already stored.
+    /// Returns a block with its size and its links, or `None` if it is missing. Does not read trusted
+    /// leaves.
     async fn fetch_block(
         &self,
         cid: Cid,
         follow_links: bool,
     ) -> Result<Option<(Cid, u64, Vec<Cid>)>, IpfsError> {
         self.guard.protect(&cid);
-        if !follow_links || self.store.is_leaf(&cid) {
+        if !(follow_links || self.hashes_leaves) || self.is_trusted_leaf(&cid) {
             let sizes = self.store.block_sizes(vec![cid]).await?;
             if let [Some(size)] = sizes[..] {
                 return Ok(Some((cid, size, vec![])));

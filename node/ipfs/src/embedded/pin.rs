@@ -12,7 +12,8 @@ impl Embedded {
     /// Pins a DAG after all of its blocks are durable. A session fetches missing blocks. Without a
     /// session, returns false if a block is missing.
     ///
-    /// The method also walks the DAG of an existing pin, so that it completes a damaged pin.
+    /// A new pin hashes the blocks that the store already has. The method also walks the DAG of an
+    /// existing pin, so that it completes a damaged pin.
     pub(super) async fn pin_dag(
         &self,
         request: NodePinRequest,
@@ -37,6 +38,7 @@ impl Embedded {
             session,
             guard: &guard,
             stall_timeout: self.pin_timeout,
+            hashes_leaves: previous.is_none(),
         };
         let is_complete = fetch.fetch(cid, record.depth(), &mut progress).await?;
         drop(fetch);

@@ -133,6 +133,7 @@ impl Embedded {
             session: Some(self.bitswap.storing_session()),
             guard: &guard,
             stall_timeout: FETCH_TIMEOUT,
+            hashes_leaves: false,
         };
         fetch.fetch(root, depth, &mut |_| {}).await.map(drop)
     }
