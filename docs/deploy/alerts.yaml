@@ -22,6 +22,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} pins cannot be read. See ipfs-cluster-ctl overview."
+      - alert: ClusterDamagedCopies
+        expr: |
+          increase(ipfscluster_damaged_copies_total{outcome="found"}[1h]) > 0
+            or increase(ipfscluster_damaged_blocks_total{outcome="found"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} found damaged content. Check its disk, and run ipfs-cluster-ctl verify."
+      - alert: ClusterVerificationOverdue
+        expr: max(ipfscluster_problems{code="verification_overdue"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A peer has not hashed all of its copies for two intervals. See ipfs-cluster-ctl overview.
       - alert: ClusterPeerMissing
         expr: ipfscluster_members - ipfscluster_members_connected > 0
         for: 5m

@@ -102,10 +102,15 @@ fn peers(peers: &[OverviewPeer], now: Duration, style: &Style) -> String {
         ("PINS", Align::Right),
         ("QUEUED", Align::Right),
         ("FAILING", Align::Right),
+        ("VERIFIED", Align::Left),
     ]);
     for peer in peers {
         let version = peer.version.as_deref().map(printable);
         let free = peer.free_bytes.map(format_size);
+        let verified = peer.verified_at.and_then(|at| at.timestamp()).map(|at| {
+            let age = now.saturating_sub(Duration::from_millis(at.0));
+            format!("{} ago", format_span(age))
+        });
         table.row([
             peer_label(&peer.id, &peer.name),
             state(peer, now, style),
@@ -115,6 +120,7 @@ fn peers(peers: &[OverviewPeer], now: Duration, style: &Style) -> String {
             count(peer.pins),
             count(peer.queued),
             count(peer.failing),
+            verified.unwrap_or_else(|| UNKNOWN.to_owned()),
         ]);
     }
     table.render()
@@ -193,7 +199,7 @@ mod tests {
     fn overview(pins: &str, problems: &str) -> Overview {
         let json = format!(
             r#"{{"status":"warning","peer":"{P1}","scope":"admin","gateway":null,"leader":"{P1}","quorum":true,"voters":3,"voters_up":2,"failures_tolerated":0,"epoch":1,
-            "peers":[{{"id":"{P1}","name":"peer1","state":["up","draining"],"role":"leader","version":"0.2.0","free_bytes":3100000000000,"total_bytes":null,"pins":798220,"queued":0,"failing":2,"down_since":null,"cordoned_until":null}},
+            "peers":[{{"id":"{P1}","name":"peer1","state":["up","draining"],"role":"leader","version":"0.2.0","free_bytes":3100000000000,"total_bytes":null,"pins":798220,"queued":0,"failing":2,"down_since":null,"cordoned_until":null,"verified_at":"2026-12-17T04:12:12Z"}},
             {{"id":"{P2}","name":"","state":["down"],"role":"voter","version":null,"free_bytes":null,"total_bytes":null,"pins":802930,"queued":null,"failing":null,"down_since":"2026-12-17T07:13:00Z","cordoned_until":null}}],
             "pins":{pins},"repair":null,"problems":[{problems}]}}"#
         );
@@ -220,9 +226,9 @@ mod tests {
             "\
 Status: WARNING   Leader: peer1   Quorum: 2 of 3 voters up, no further failure tolerated
 
-{:<52}  STATE        ROLE    VERSION  FREE       PINS  QUEUED  FAILING
-{:<52}  up,draining  leader  0.2.0    3.1 TB  798,220       0        2
-{P2}  down 4m12s   voter   -        -       802,930       -        -
+{:<52}  STATE        ROLE    VERSION  FREE       PINS  QUEUED  FAILING  VERIFIED
+{:<52}  up,draining  leader  0.2.0    3.1 TB  798,220       0        2  3h5m ago
+{P2}  down 4m12s   voter   -        -       802,930       -        -  -
 
 PINS       REPLICATED  PENDING  UNDER-REPLICATED  UNAVAILABLE
 1,204,113     401,169       14           802,930            0

@@ -43,7 +43,7 @@ pub(crate) const RESTORE_CONTENT: &str = "connect an IPFS node that has the cont
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
 /// Commands of `ipfs-cluster-ctl` in steps that work without a quorum.
-const LOCAL_COMMANDS: [&str; 4] = ["overview", "pin explain", "pin ls", "status"];
+const LOCAL_COMMANDS: [&str; 5] = ["overview", "pin explain", "pin ls", "status", "verify"];
 /// Starts of the alternatives that an operator executes on a machine.
 const LOCAL_ACTIONS: [&str; 5] = ["add the saved", "connect", "free", "raise", "start"];
 
@@ -130,6 +130,20 @@ impl Cause {
         Self::new(message, if can_drain { drain } else { step })
     }
 
+    /// Describes a peer by the age of its last pass over all copies. A pause of the repair stops the
+    /// passes, too.
+    pub(crate) fn verification_overdue(peer: &str, age: Option<Duration>, is_paused: bool) -> Self {
+        let since = age.map_or("yet".to_owned(), |age| format!("for {}", format_span(age)));
+        let step = match is_paused {
+            true => "end the pause of the repair: ipfs-cluster-ctl repair resume".to_owned(),
+            false => format!("hash them now: ipfs-cluster-ctl verify --peer {peer} --wait"),
+        };
+        Self::new(
+            format!("{peer} has not hashed all of its copies {since}"),
+            step,
+        )
+    }
+
     /// Describes a wrong clock, to the nearest second.
     #[must_use]
     pub fn clock_off(peer: &str, ahead_ms: i64) -> Self {
@@ -165,7 +179,7 @@ pub(crate) fn list(names: &[impl AsRef<str>], conjunction: &str) -> String {
 /// Returns whether a step names a command that changes the cluster.
 #[cfg(test)]
 pub(crate) fn names_write(step: &str) -> bool {
-    let reads = ["pin ls --replicas", "status --f"];
+    let reads = ["pin ls --replicas", "status --f", "verify"];
     let mut commands = step.split("ipfs-cluster-ctl ").skip(1);
     commands.any(|command| !reads.iter().any(|read| command.starts_with(read)))
 }

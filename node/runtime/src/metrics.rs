@@ -100,6 +100,14 @@ impl Metric {
         }
     }
 
+    /// Creates a counter with one value. Its name gets the suffix `_total`.
+    pub fn counter<V: Into<Value>>(name: &'static str, help: &'static str, value: V) -> Self {
+        Self {
+            is_counter: true,
+            ..Self::gauge(name, help, value)
+        }
+    }
+
     /// Creates a counter with a value for each label value. Its name gets the suffix `_total`.
     pub fn counters<V: Into<Value>>(
         name: &'static str,

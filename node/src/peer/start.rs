@@ -288,6 +288,7 @@ impl Components {
             monitor::pin_sizes(self.consensus.state()),
         );
         let sampler = sampler.with_certificates(self.cluster.https().clone());
+        let sampler = sampler.with_verification(&self.cluster);
         monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_tracker(inbox, &mut workers);
         self.start_verification(&mut workers);
@@ -316,7 +317,7 @@ impl Components {
         let file = self.consensus.data_dir().path().join(verify::FILE_NAME);
         let interval = match &self.config.ipfs {
             IpfsConnector::Embedded(ipfs) => ipfs.check_interval,
-            IpfsConnector::Http(_) => Duration::from_secs(7 * 86_400),
+            IpfsConnector::Http(ipfs) => ipfs.check_interval,
         };
         let settings = verify::Settings::new(file, interval, self.config.repair.pins_per_second);
         let run = verify::run(self.cluster.clone(), settings, self.env.clone());

@@ -70,6 +70,9 @@ pub struct OverviewPeer {
     pub down_since: Option<Time>,
     /// End of the cordon. `null` if it has no end.
     pub cordoned_until: Option<Time>,
+    /// Time since which the peer has hashed each of its copies. `null` if it is unknown.
+    #[serde(default)]
+    pub verified_at: Option<Time>,
 }
 
 impl OverviewPeer {
@@ -383,6 +386,8 @@ pub enum ProblemCode {
     Denylist,
     /// The contacted peer does not know the copies of all pins yet.
     StatusUnknown,
+    /// A peer has not hashed all of its copies for two intervals.
+    VerificationOverdue,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -390,7 +395,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -410,6 +415,7 @@ impl ProblemCode {
         Self::Names,
         Self::Denylist,
         Self::StatusUnknown,
+        Self::VerificationOverdue,
     ];
 
     /// Returns the name in the API.
@@ -435,6 +441,7 @@ impl ProblemCode {
             Self::Names => "names",
             Self::Denylist => "denylist",
             Self::StatusUnknown => "status_unknown",
+            Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",
         }
     }

@@ -112,6 +112,11 @@ const tests = {
     await openPin(page, 'holiday')
     await checkAccessibility(page, 'pin')
     await checkGatewayPage(page)
+    await click(page, 'Verify')
+    await heading(page, '2 copies are whole.')
+    await checkAccessibility(page, 'verification')
+    await page.goBack()
+    await heading(page, 'holiday')
 
     await page.context().setOffline(true)
     await see(page, 'No response since')

@@ -54,6 +54,7 @@ mod stored_data;
 mod timing;
 mod traces;
 mod user_pins;
+mod verify;
 
 use ipfs_cluster_tests::{Cluster, Peer, cluster::loopback_env, run_test};
 

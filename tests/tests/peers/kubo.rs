@@ -91,6 +91,10 @@ impl KuboDaemon {
         command(self.repo.path())
     }
 
+    pub(crate) fn repo(&self) -> &Path {
+        self.repo.path()
+    }
+
     pub(crate) fn api_port(&self) -> u16 {
         tcp_port(&self.read_file("api"))
     }

@@ -28,6 +28,7 @@ impl Cluster {
         metrics.extend(self.write_metrics());
         metrics.extend(self.health_metrics());
         metrics.extend(self.announcement_metrics());
+        metrics.extend(self.verification_metrics());
         metrics.extend(self.0.https.first_expiry().map(|expiry| {
             Metric::gauge(
                 "ipfscluster_certificate_expiry_timestamp_seconds",

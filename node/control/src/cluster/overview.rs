@@ -415,6 +415,7 @@ impl Cluster {
             certificate: ping
                 .as_ref()
                 .and_then(|ping| ping.certificate_problem.clone()),
+            verified: ping.as_ref().and_then(|ping| ping.verified),
             ipfs_error: ping.and_then(|ping| ping.ipfs_error),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
             lacks_status: self.0.tables.read(|tables| tables.as_of(&member.peer)) == Rev(0),
@@ -438,6 +439,9 @@ impl Cluster {
             name: found.name.clone(),
             state: peer_states(member, found, now),
             role,
+            verified_at: ping
+                .as_ref()
+                .and_then(|ping| Some(ping.verified?.at?.into())),
             version: ping.and_then(|ping| ping.version),
             free_bytes: found.storage.as_ref().map(|storage| storage.free),
             total_bytes: found.storage.as_ref().and_then(|storage| storage.total),

@@ -33,6 +33,7 @@ use crate::{
     https::CertificateProblem,
     monitor::{CLOCK_OFFSET_MAX_MS, Storage},
     status::replicas::ReplicaCounts,
+    verify::LastVerified,
 };
 
 /// State of the cluster, as this peer observes it.
@@ -82,6 +83,7 @@ pub(super) struct MemberSituation {
     pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
+    pub(super) verified: Option<LastVerified>,
     /// Whether the status table of the member is missing.
     pub(super) lacks_status: bool,
     pub(super) storage: Option<Storage>,
@@ -356,6 +358,18 @@ impl Detector<'_> {
             let code = ProblemCode::DiskFull;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, cause);
+        }
+        if let Some(verified) = member.verified.filter(|verified| verified.is_overdue) {
+            let Situation {
+                now, paused_until, ..
+            } = *self.situation;
+            let age = verified
+                .at
+                .map(|at| Duration::from_millis(now.ms_since(at)));
+            let is_paused = paused_until.is_some_and(|until| until > now);
+            let cause = Cause::verification_overdue(name, age, is_paused);
+            let code = ProblemCode::VerificationOverdue;
+            self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
         let ahead = member.clock_ahead_ms;
         if ahead.unsigned_abs() > CLOCK_OFFSET_MAX_MS {

@@ -1,5 +1,7 @@
 //! Sends the requests of `verify` to the members, and collects their progress.
 
+use std::{sync::atomic::Ordering, time::Duration};
+
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
@@ -11,12 +13,15 @@ use ipfs_cluster_protocol::{
     rpc::{RpcRequest, RpcResponse, VerifyAction},
     state::{Member, StateHeader, query},
 };
-use ipfs_cluster_runtime::env::wall_clock;
+use ipfs_cluster_runtime::{env::wall_clock, metrics::Metric};
+use tokio::time::timeout;
 
 use super::{Cluster, ClusterError, hints::name_of, rpc::call_error};
 
 /// Maximum number of members that receive a request concurrently.
 const CONCURRENT_REQUESTS: usize = 32;
+/// Timeout of a request for progress, so that a member that is down hardly delays the others.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Lets the members hash and repair their copies of the selected pins. A running verification of
@@ -56,6 +61,39 @@ impl Cluster {
         selection: &VerifySelection,
     ) -> Result<Verification, ClusterError> {
         self.send_to_holders(selection, VerifyAction::Cancel).await
+    }
+
+    pub(super) fn verification_metrics(&self) -> Vec<Metric> {
+        let by_outcome = |[found, repaired]: [u64; 2]| [("found", found), ("repaired", repaired)];
+        let [copies, blocks] = self.ledger().damage_counts().map(by_outcome);
+        let mut metrics = vec![
+            Metric::counters(
+                "ipfscluster_damaged_copies",
+                "Damaged copies that this peer found or repaired",
+                "outcome",
+                copies,
+            ),
+            Metric::counters(
+                "ipfscluster_damaged_blocks",
+                "Corrupt blocks that the embedded IPFS node found or replaced",
+                "outcome",
+                blocks,
+            ),
+            Metric::counter(
+                "ipfscluster_hashed_bytes",
+                "Bytes that this peer read to verify its copies",
+                self.ledger().hashed_bytes.load(Ordering::Relaxed),
+            ),
+        ];
+        let verified = *self.verifier().passes.last_verified.borrow();
+        metrics.extend(verified.and_then(|verified| verified.at).map(|at| {
+            Metric::gauge(
+                "ipfscluster_verified_timestamp_seconds",
+                "Time since which this peer has hashed each of its copies, as Unix time",
+                at.0 / 1000,
+            )
+        }));
+        metrics
     }
 
     async fn pins_of(&self, cids: &[Cid]) -> Result<Vec<Option<Pin>>, ClusterError> {
@@ -98,7 +136,13 @@ impl Cluster {
         let (members, request) = (&members, &request);
         let peers: Vec<_> = members.iter().map(|member| member.peer.clone()).collect();
         let reports = stream::iter(peers).map(|peer| async move {
-            let mut report = match self.call(&peer, request.clone()).await {
+            let call = self.call(&peer, request.clone());
+            let response = match action {
+                VerifyAction::Report => timeout(REPORT_TIMEOUT, call).await,
+                _ => Ok(call.await),
+            };
+            let late = |_| Err(format!("no response within {REPORT_TIMEOUT:?}"));
+            let mut report = match response.unwrap_or_else(late) {
                 Ok(RpcResponse::Verification(report)) => *report,
                 failed => {
                     let mut report = PeerVerification::new(peer.clone(), VerifyState::Unknown);

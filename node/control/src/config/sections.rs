@@ -307,6 +307,8 @@ section! {
         unpin_timeout: Duration = "3h0m0s" => positive,
         /// Timeout for garbage collection.
         repogc_timeout: Duration = "24h0m0s" => positive,
+        /// Interval at which the peer hashes all of its copies; 0 for no schedule.
+        check_interval: Duration = "168h0m0s",
         /// Whether the Kubo node keeps content that the cluster unpins.
         unpin_disable: bool = false,
     }
@@ -331,7 +333,7 @@ section! {
         repo_folder: PathBuf = "ipfs",
         /// Maximum size of all blocks, in bytes.
         storage_max_bytes: u64 = 10_000_000_000_u64 => positive,
-        /// Time within which the node verifies all blocks once; 0 to disable the verification.
+        /// Interval at which the peer hashes all of its copies; 0 for no schedule.
         check_interval: Duration = "168h0m0s",
         /// Time without progress after which a pin fails.
         pin_timeout: Duration = "2m0s" => positive,

@@ -43,9 +43,11 @@ use tokio::{
 
 use super::{Monitor, PING, REPO_SIZE, ipfs_peering};
 use crate::{
+    cluster::Cluster,
     config::{DiskInformer, DiskMetric, PinQueueInformer, TagsInformer},
     https::{CertificateProblem, Https},
     status::StatusTables,
+    verify::LastVerified,
 };
 
 /// Maximum number of queued pins whose sizes reduce the free space.
@@ -93,7 +95,9 @@ async fn publish(
     monitor: Monitor,
 ) {
     let mut timer = PublishTimer::new(net.connections());
+    let mut verified = sampler.verified.clone();
     loop {
+        verified.mark_unchanged();
         let metrics = sampler.sample(kind).await;
         let failed = metrics.iter().any(|metric| !metric.valid);
         for metric in &metrics {
@@ -105,8 +109,11 @@ async fn publish(
         }
         let interval = if failed { ttl / 4 } else { ttl / 2 };
         let interval = interval.max(PUBLISH_INTERVAL_MIN);
-        if !timer.wait(interval).await {
-            return;
+        tokio::select! {
+            biased;
+            is_running = timer.wait(interval) => if !is_running { return },
+            // The overview shows the end of a verification at once.
+            Ok(()) = verified.changed(), if kind == MetricKind::Ping => {}
         }
     }
 }
@@ -213,6 +220,7 @@ pub struct Sampler {
     /// Maximum size of the IPFS repository in bytes, or 0 if unknown.
     storage_max: AtomicU64,
     https: Option<Https>,
+    verified: watch::Receiver<Option<LastVerified>>,
 }
 
 impl fmt::Debug for Sampler {
@@ -240,6 +248,7 @@ impl Sampler {
             last_number: AtomicU64::new(0),
             storage_max: AtomicU64::new(0),
             https: None,
+            verified: watch::channel(None).1,
         }
     }
 
@@ -247,6 +256,13 @@ impl Sampler {
     #[must_use]
     pub fn with_certificates(mut self, https: Https) -> Self {
         self.https = Some(https);
+        self
+    }
+
+    /// Adds the age of the last verification of this peer to the pings.
+    #[must_use]
+    pub fn with_verification(mut self, cluster: &Cluster) -> Self {
+        self.verified = cluster.verifier().passes.last_verified.subscribe();
         self
     }
 
@@ -290,6 +306,7 @@ impl Sampler {
                 .ipfs
                 .announcement_totals()
                 .and_then(|totals| totals.reach),
+            verified: *self.verified.borrow(),
             ..Ping::default()
         };
         // The peer is alive without its IPFS node, and the previous ping must not expire.
@@ -414,6 +431,9 @@ pub struct Ping {
     /// Clients that the peer's announcements serve. None if other members cannot rely on them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announces: Option<Reach>,
+    /// Age of the last pass over all copies of the peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<LastVerified>,
 }
 
 impl Ping {

@@ -121,8 +121,8 @@ pub(crate) struct Passes {
     changed: Notify,
     /// Changes after each save.
     saved: watch::Sender<()>,
-    /// Changes after each pass over all pins.
-    pub(crate) completed: watch::Sender<()>,
+    /// Age of the last pass over all pins. `None` until the file is read.
+    pub(crate) last_verified: watch::Sender<Option<LastVerified>>,
 }
 
 impl State {
@@ -206,10 +206,11 @@ impl Passes {
         file
     }
 
-    /// Returns when this peer last read all of its content. Returns `None` during the start.
-    pub(crate) fn last_verified(&self) -> Option<LastVerified> {
+    fn update_last_verified(&self) {
         let last = |state: &mut State| state.times.last_verified(state.interval, wall_clock());
-        self.with(last).ok()
+        let last = self.with(last).ok();
+        self.last_verified
+            .send_if_modified(|old| std::mem::replace(old, last) != last);
     }
 
     fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> Result<T, ClusterError> {
@@ -287,7 +288,6 @@ impl Passes {
         } = pass.snapshot();
         if has_read_all {
             let _ = self.with(|state| state.set_verified(started_at));
-            self.completed.send_replace(());
         }
         pass.set_state(VerifyState::Done, "");
         let (copies, bytes) = (report.copies, report.bytes);
@@ -343,6 +343,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
             if let Err(error) = passes.schedule(cluster).await {
                 tracing::debug!(%error, "failed to schedule verification");
             }
+            passes.update_last_verified();
             let saved = passes.with(|state| Saved {
                 times: state.times,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),

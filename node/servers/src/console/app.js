@@ -125,6 +125,7 @@ const EVENT = {
 /** The words of an event, or of several adjacent events of one type. The page of a pin does not repeat its name. */
 function eventText({ type, peer, cid, detail, name, times }, isPinPage) {
   const [kind] = type.split('.'), what = EVENT[type] ?? type;
+  if (type.startsWith('problem.damage_')) return html`${peerLink(peer)}${cid && !isPinPage && html`, ${pinLink({ cid, name: short(cid) })}`}: ${detail}.`;
   if (kind === 'problem') return `${type === 'problem.cleared' ? 'Solved: ' : ''}${sentence(detail)}`;
   if (kind !== 'pin') return peer ? html`${peerOf(peer).role ? peerLink(peer) : name || short(peer)} ${what}.` : sentence(what);
   if (times > 1) return `${count(times, 'pin')} ${what}.`;
@@ -182,6 +183,9 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
     return ['warn', `Your content is safe, but ${count(n.under_replicated, 'pin is', 'pins are')} missing a copy.`,
       `Each of them can be read from another peer. ${repairText(repair)}`];
   }
+  if (problems.some((p) => p.code === 'verification_overdue')) {
+    return ['warn', 'It is not known whether all copies are whole.', 'All pins have their copies, but a peer has not hashed them in time.'];
+  }
   if (!n.replicated) return ['', 'Your content is being fetched.', `${count(n.pending, 'pin')} will be safe as soon as the peers have copied the content.`];
   return ['good', 'Your content is safe.', `${count(n.replicated, 'pin has all its', 'pins have all their')} copies${
     n.pending ? `, ${number(n.pending)} ${n.pending === 1 ? 'is' : 'are'} being fetched` : ''}.`];
@@ -190,6 +194,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
 /** The page on which a problem can be examined. */
 const problemLink = ({ code, peer }) => {
   if (code === 'site_unpinned') return html`<a class="button" href="#/sites">Show sites</a>`;
+  if (code === 'verification_overdue') return html`<a class="button" href="#/verify">Open verification</a>`;
   const filter = { pins_lost: 'unavailable', pins_unavailable: 'unavailable', pins_failing: 'failing', no_target: 'under_replicated' }[code];
   const [to, label] = peer ? [link(`peer/${peer}`), `Open ${peerOf(peer).name}`] : filter ? [link('pins', { show: filter }), 'Show pins'] : [];
   return to && html`<a class="button" href="${to}">${label}</a>`;
@@ -211,7 +216,8 @@ const views = {
             ${problemLink(p)}</li>`)}</ul></section>`}
         <div class="side">
           ${n?.total > 0 && html`<section><h2>Pins <small>${number(n.total)}</small></h2><ul class="counts">
-            ${Object.entries(CLASS).map(([key, label]) => row(key, label, n[key], LEVEL[key]))}${row('failing', 'Failing', n.failing, 'bad')}</ul></section>`}
+            ${Object.entries(CLASS).map(([key, label]) => row(key, label, n[key], LEVEL[key]))}${row('failing', 'Failing', n.failing, 'bad')}</ul></section>
+            <section><h2>Verification</h2><p>${lastVerified(peers)}</p><a class="button" href="#/verify">Open verification</a></section>`}
           ${moving.map((p) => html`<section><h2>${p.state === 'draining' ? `Moving pins away from ${p.name}` : `Replacing the copies on ${p.name}`}</h2>
             <progress max="${p.pins + p.moved}" value="${p.moved}" aria-label="Pins done"></progress>
             <p>${number(p.moved)} of ${count(p.pins + p.moved, 'pin')} done${p.seconds !== null && `, about ${duration(p.seconds)} left`}${p.no_target > 0
@@ -266,7 +272,7 @@ const views = {
         <p><b class="${isFailing ? 'bad' : LEVEL[p.class]}">${p.cause === 'lost' ? 'Lost' : isFailing ? 'Failing' : CLASS[p.class]}</b>: ${p.message}. ${nextStep(p.hint)}</p><div class="actions">
         ${cluster.gateway && has('pinned')
           && html`<a class="button" href="${cluster.gateway}/ipfs/${cid}${pin.name && `?${new URLSearchParams({ filename: pin.name })}`}" target="_blank" rel="noreferrer">Open in gateway</a>`}
-        ${isFailing && act('retry', 'Retry now', cid)}${act('unpin', 'Unpin…', cid)}</div></section>
+        ${isFailing && act('retry', 'Retry now', cid)}${act('verify', 'Verify', cid, 'admin')}${act('unpin', 'Unpin…', cid)}</div></section>
       <div class="columns">
         <section class="first"><h2>Copies</h2>${table('replicas', ['Peer', 'State', 'Since', 'Attempts', 'Last error'].slice(0, columns), rows.map((row) => row.slice(0, columns)))}</section>
         <section class="side"><h2>Pin</h2>${facts([['CID', copyable(cid)], ['Size', p.size ? bytes(p.size) : 'not known yet'],
@@ -290,11 +296,13 @@ const views = {
           ['Queue', p.queued === null ? 'Unknown' : queue.map(([n, what]) => `${number(n)} ${what}`).join(', ') || 'Empty']])}</section>
           ${maintenance(p, impact)}</div>
         <div class="side"><section><h2>Events</h2>${events.length ? timeline(events) : 'None since this peer started.'}</section>
-          <section><h2>Peer</h2>${facts([['Peer ID', copyable(id)], ['Role', p.role], ['Version', p.version ?? 'unknown']])}</section></div>
+          <section><h2>Peer</h2>${facts([['Peer ID', copyable(id)], ['Role', p.role], ['Version', p.version ?? 'unknown'],
+            ['All copies hashed', time(p.verified_at) || 'unknown']])}</section></div>
       </div>`];
   },
 
   sites: sitesView,
+  verify: verifyView,
 
   async events(_, query) {
     const events = await api.events(query);
@@ -363,6 +371,7 @@ const notifyError = (error) => notify(html`Failed: ${error.message}. ${nextStep(
 
 const actions = {
   ...siteActions,
+  ...verifyActions,
   skip: () => main.focus(),
   async copy({ dataset: { value } }) {
     if (!navigator.clipboard) return prompt('Copy this:', value); // missing on plain HTTP from another machine

@@ -200,7 +200,10 @@ fn failed_pin_keeps_peer_with_its_blocks() {
         // The holder has only the root of a file.
         let (root, blocks) = import_file(&random_bytes(600_000).into(), &ImportOptions::default());
         let block = blocks.iter().find(|block| block.cid == root.cid).unwrap();
-        let (port, path) = (cluster.peers[2].ipfs_rpc_port(), "/api/v0/block/put?format=v0");
+        let (port, path) = (
+            cluster.peers[2].ipfs_rpc_port(),
+            "/api/v0/block/put?format=v0",
+        );
         http::ok(http::upload(port, path, &block.data).await).unwrap();
         let cid = root.cid.to_string();
         let path = format!("/pins/{cid}?replication=1&user-allocations={holder}");

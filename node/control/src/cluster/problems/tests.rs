@@ -313,6 +313,10 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
             s.reported = vec![(code, Cause::new("", hint))];
         }
         ProblemCode::StatusUnknown => s.members[1].is_unknown = true,
+        ProblemCode::VerificationOverdue => {
+            let (at, is_overdue) = (None, true);
+            s.members[0].verified = Some(crate::verify::LastVerified { at, is_overdue });
+        }
         ProblemCode::Unknown => {}
     }
     s.counts = Some(Arc::new(counts));
