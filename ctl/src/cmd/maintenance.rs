@@ -37,6 +37,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which the command no longer waits for pins that no peer can store, or for a response.
 pub(super) const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which the command no longer waits for pins that other peers fail to fetch.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between two checks whether the contacted peer is still a member. A removed peer only
 /// responds for two more seconds.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -271,6 +273,10 @@ impl CommandContext {
             progress.update(drain_progress(left));
             if left.pins == 0 || left.no_target < left.pins {
                 moved_at = Instant::now();
+            } else if !left.obstacle.is_empty() && moved_at.elapsed() >= OBSTACLE_TIMEOUT {
+                progress.finish();
+                eprintln!("{}\n{}", drain_progress(left), left.obstacle);
+                return Ok(ExitReason::ProblemFound);
             } else if moved_at.elapsed() >= STUCK_TIMEOUT {
                 progress.finish();
                 eprintln!(

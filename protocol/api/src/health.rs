@@ -61,6 +61,10 @@ pub struct RepairPeer {
     /// Estimated time in seconds until the pins have left the peer. `null` while they do not move.
     #[serde(default)]
     pub seconds: Option<u64>,
+    /// Reason why other peers cannot fetch the remaining pins, with the next step. Empty if there is
+    /// none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub obstacle: String,
 }
 
 /// Value of a metric on a peer.

@@ -3,15 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::peers::{API_VERSION, ConnectGraph, IpfsInfo, PeerInfo, RPC_PROTOCOL_VERSION},
-    id::{PeerId, PinSeq, Rev},
+    id::PeerId,
     rpc::{RpcRequest, RpcResponse, WriteRequest},
-    state::{
-        Member, PinSet,
-        query::{self, StoredPin},
-    },
+    state::{Member, PinSet, query},
 };
 
 use super::{Cluster, ClusterError, ItemStream, rpc::call_error};
@@ -134,36 +130,6 @@ impl Cluster {
             self.member_overview(&peer).await;
         }
         Ok(())
-    }
-
-    /// Returns whether the IPFS node of this peer holds a pin, if the local state contains its
-    /// change at `rev`. Queries the IPFS node, because its disk may have failed since the last
-    /// status update.
-    ///
-    /// # Errors
-    /// Returns an error if the node lacks a part of the content. The copy then does not count, but
-    /// its other blocks may be the last ones.
-    pub(super) async fn holds_pin(&self, seq: PinSeq, rev: Rev) -> Result<bool, ClusterError> {
-        let stored = self.read_state(move |state| query::stored(state, seq));
-        let pin = stored.await?.and_then(StoredPin::live);
-        let Some(pin) = pin.filter(|pin| pin.rev >= rev) else {
-            return Ok(false);
-        };
-        let mode = self.0.ipfs.pin_mode(pin.spec.cid).await?;
-        if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
-            return Ok(false);
-        }
-        let cid = pin.spec.cid;
-        match self.0.ipfs.missing_content(cid).await {
-            Ok(None) => Ok(true),
-            Ok(Some(missing)) => {
-                // The tracker fetches the missing blocks.
-                self.0.tracker.recover(cid).await;
-                Err(IpfsError::Rejected(format!("pin {cid} is incomplete: {missing}")).into())
-            }
-            Err(IpfsError::NotPinned) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
     }
 
     /// Returns the connections between the members and between their IPFS nodes.

@@ -353,7 +353,7 @@ impl Repairer {
             paused_until,
             ..
         } = round;
-        let causes = causes(&members, &health, &removed, self.grace_ms(), now);
+        let mut causes = causes(&members, &health, &removed, self.grace_ms(), now);
         let mut numbers: Vec<MemberNo> = causes.iter().map(|cause| cause.number).collect();
         let ended = self.progress.members().filter(|no| !numbers.contains(no));
         let ended: Vec<MemberNo> = ended.collect();
@@ -363,12 +363,12 @@ impl Repairer {
         for (number, pins) in &mut counts.pins {
             pins.add_shared(self.shared_pins.left(*number));
         }
-        for cause in &causes {
+        for cause in &mut causes {
             if let Some(obstacle) = self.departures.obstacle(cause.number)
                 && let Some(pins) = counts.pins.get_mut(&cause.number)
             {
                 pins.add_stuck(obstacle.pins);
-                tracing::debug!(obstacle = obstacle.text, "pins cannot move");
+                cause.peer.obstacle.clone_from(&obstacle.text);
             }
         }
 

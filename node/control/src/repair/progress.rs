@@ -47,6 +47,7 @@ impl Cause {
             moved: 0,
             no_target: 0,
             seconds: None,
+            obstacle: String::new(),
         };
         Self {
             number,

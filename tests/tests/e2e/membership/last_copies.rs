@@ -4,7 +4,9 @@ use std::fs;
 
 use futures::future::join_all;
 use ipfs_cluster_protocol::content::options::ImportOptions;
-use ipfs_cluster_tests::{Cluster, Peer, Setup, http, import_file, random_bytes, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, corrupt::flip_stored_bit, http, import_file, random_bytes, wait_until,
+};
 
 use crate::{
     add, cat, get, id, run_test,
@@ -45,24 +47,6 @@ fn remove(peer: &Peer, id: &str) -> (i32, String) {
     (code, out + &err)
 }
 
-/// Overwrites some bytes of a file in the block store below a directory.
-fn damage(dir: &std::path::Path, bytes: &[u8]) -> bool {
-    use std::os::unix::fs::FileExt;
-    fs::read_dir(dir).unwrap().flatten().any(|entry| {
-        let path = entry.path();
-        if path.is_dir() {
-            return damage(&path, bytes);
-        }
-        let stored = fs::read(&path).unwrap();
-        let at = stored.windows(bytes.len()).position(|found| found == bytes);
-        at.inspect(|at| {
-            let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
-            file.write_all_at(&[0; 32], *at as u64).unwrap();
-        })
-        .is_some()
-    })
-}
-
 #[test]
 fn only_holder_stays_after_restart_and_repin() {
     run_test(async {
@@ -96,7 +80,7 @@ fn lost_peer_stays_if_other_copy_is_damaged() {
         // The restart ends the trust in the bytes that have just arrived.
         assert_eq!(cluster.peers[1].stop().await, Some(0));
         let store = cluster.peers[1].dir.join("ipfs");
-        assert!(damage(&store, &bytes[300_000..300_064]));
+        flip_stored_bit(&store, &bytes[300_000..300_064]);
         cluster.restart(1).await;
         let peer = &cluster.peers[0];
         wait_until_down(peer, &lost).await;

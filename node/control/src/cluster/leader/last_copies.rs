@@ -99,6 +99,8 @@ struct OpenPin {
     has_failed: bool,
     /// Whether the table of the leaving member contains the pin.
     is_reported: bool,
+    /// Whether the content was uploaded, or a peer has stored it before.
+    had_content: bool,
 }
 
 impl LastCopyCheck {
@@ -117,11 +119,10 @@ impl LastCopyCheck {
         self
     }
 
-    /// Returns whether the member may store content of a pin. A pin with a size was uploaded or
-    /// fetched before, and a change of the pin keeps the size.
+    /// Returns whether the member may store content of a pin.
     fn may_store(&self, open: &OpenPin) -> bool {
         let OpenPin { pin, .. } = open;
-        let (is_new, had_content) = (pin.seq >= self.first_new, pin.spec.size > 0);
+        let (is_new, had_content) = (pin.seq >= self.first_new, open.had_content);
         if !self.is_down {
             let is_absent = open.has_failed && self.absent.contains(pin.seq);
             return !is_absent && (had_content || !is_new);
@@ -193,11 +194,13 @@ impl OpenPins {
                 let failed = tables.failing_pins(&self.leaving, segment);
                 (failed, tables.known_pins(&self.leaving, segment))
             });
+            let had_copy = state.set_segment(PinSet::HadCopy, segment)?;
             let pins = query::pins_or_tombstones(state, seqs)?.into_iter();
             open.extend(pins.filter_map(StoredPin::live).map(|pin| {
                 let offset = pin.seq.segment_and_offset().1;
                 let holders = reported.iter().filter(|(_, pins)| pins.contains(offset));
                 OpenPin {
+                    had_content: pin.spec.size > 0 || had_copy.contains(offset),
                     pin,
                     holders: holders.map(|(m, _)| (m.number, m.peer.clone())).collect(),
                     has_failed: failed.contains(offset),

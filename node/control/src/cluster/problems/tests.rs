@@ -94,6 +94,7 @@ fn message_of_a_down_peer_follows_the_repair() {
                 moved: 0,
                 no_target: 0,
                 seconds: None,
+                obstacle: String::new(),
             });
         })
     };
