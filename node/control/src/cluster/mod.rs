@@ -159,7 +159,7 @@ impl Deref for Inner {
 impl Cluster {
     pub fn new(parts: ClusterParts) -> Self {
         let replicas = ReplicaIndex::default();
-        Self(Arc::new(Inner {
+        let cluster = Self(Arc::new(Inner {
             forwarder: Forwarder::new(parts.net.clone()),
             balance: balance::BalanceState::default(),
             pin_count: AtomicU64::new(0),
@@ -173,7 +173,9 @@ impl Cluster {
             site_status: sites::SiteStatus::default(),
             verifier: Verifier::default(),
             parts,
-        }))
+        }));
+        cluster.0.leader.attach(&cluster);
+        cluster
     }
 
     /// Returns the IPFS node of this peer.

@@ -73,7 +73,6 @@ pub async fn run(
     config: config::Repair,
     report: watch::Sender<RepairReport>,
 ) {
-    cluster.leader().attach(&cluster);
     let idle = RepairReport {
         enabled,
         pins_per_second: whole_rate(config.pins_per_second),

@@ -100,7 +100,7 @@ impl Leader {
     }
 
     /// Lets the leader query the members. Only the first call has an effect.
-    pub(crate) fn attach(&self, cluster: &super::Cluster) {
+    pub(super) fn attach(&self, cluster: &super::Cluster) {
         let _ = self.0.cluster.set(Arc::downgrade(&cluster.0));
     }
 
