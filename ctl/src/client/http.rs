@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::BodyExt;
+use ipfs_cluster_protocol::api::frames::{FRAMES, FULL_DUPLEX, STREAM_HEADER};
 use ipfs_cluster_runtime::{
     env::{Addr, Connect},
     http::{
@@ -277,7 +278,9 @@ impl Client {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(header::USER_AGENT, "ipfs-cluster-ctl");
+            .header(header::USER_AGENT, "ipfs-cluster-ctl")
+            .header(header::CONNECTION, FULL_DUPLEX)
+            .header(STREAM_HEADER, FRAMES);
         if let Some(kind) = content_type {
             request = request.header(header::CONTENT_TYPE, kind);
         }

@@ -24,6 +24,7 @@ use serde::Serialize;
 
 use super::{
     CommandContext,
+    add::print_warning,
     flags::optional_duration,
     ignore::IgnoreRules,
     status::{WaitGoal, progress_bar},
@@ -204,14 +205,16 @@ impl CommandContext {
             ..AddParams::default()
         };
         let mut lines = self.client.add(tree.uploads, &params).await?;
-        let mut root = None;
+        let mut last = None;
         while let Some(line) = lines.try_next().await? {
             match line.cid {
-                Some(cid) => root = Some(cid),
+                Some(_) => last = Some(line),
                 None => bar.set_position(line.bytes),
             }
         }
         bar.finish_and_clear();
+        last.iter().for_each(print_warning);
+        let root = last.and_then(|line| line.cid);
         let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         self.switch_site(&host, format!("/ipfs/{root}"), &args.switch)

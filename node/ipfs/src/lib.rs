@@ -24,7 +24,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use ipfs_cluster_protocol::{
-    api::{explain::DiscoveryStatus, time::format_go_duration},
+    api::{explain::DiscoveryStatus, peers::SparedBlocks, time::format_go_duration},
     content::{
         Block,
         hash::{VerifyError, verify},
@@ -298,6 +298,11 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Removes the blocks that belong to no pin.
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError>;
 
+    /// Returns the blocks without a pin that the latest garbage collection has kept.
+    fn spared_blocks(&self) -> SparedBlocks {
+        SparedBlocks::default()
+    }
+
     /// Connects the node to a multiaddr with `/p2p/`.
     async fn swarm_connect(&self, address: String) -> Result<(), IpfsError>;
 
@@ -362,9 +367,15 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns the blocks of the local store and of the network, for one request.
     fn block_source(&self) -> Arc<dyn BlockSource>;
 
+    /// Returns the blocks like [`Self::block_source`], for a client that waits. The embedded node ends
+    /// the search for a block that no node offers, and names the cause.
+    fn client_source(&self) -> Arc<dyn BlockSource> {
+        self.block_source()
+    }
+
     /// Returns the bytes of the file at a path.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
-        let source = self.block_source();
+        let source = self.client_source();
         let root = source.resolve(&path).await?;
         read::read_file(&source, root, (0, u64::MAX)).await
     }

@@ -23,6 +23,7 @@ mod console;
 mod content_argument;
 mod error;
 mod filters;
+mod frames;
 mod gateway;
 mod guard;
 mod https;

@@ -18,7 +18,7 @@ use ipfs_cluster_runtime::{
 use tracing::{Instrument, Span};
 use warp::filters::BoxedFilter;
 
-use super::{login::Login, response::Response, service::clean_write_path};
+use super::{frames, login::Login, response::Response, service::clean_write_path};
 
 /// Maximum length of a path in a span.
 const SPAN_PATH_BYTES_MAX: usize = 256;
@@ -92,6 +92,8 @@ fn observed(
         let pending = metrics.start_request(server, method);
         let entry = log.entry(&request);
         clean_write_path(&mut request);
+        frames::mark_old_version(&mut request);
+        let wants_frames = frames::wants_frames(request.headers());
         let span = request_span(server, method, &request);
         // Log messages of the handler contain the trace ID.
         let trace = spans::trace_id(&span, request.headers());
@@ -109,6 +111,9 @@ fn observed(
         let response = response.instrument(log_span).instrument(span.clone());
         async move {
             let mut response = response.await;
+            if wants_frames {
+                response = frames::with_frames(response);
+            }
             if let Some(user) = user {
                 response.extensions_mut().insert(user);
             }

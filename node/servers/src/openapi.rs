@@ -345,7 +345,8 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             "version": API_VERSION,
             "description": "REST API of Go IPFS Cluster 1.1.6 with extensions: consistent reads, \
                             repair, content and metrics. The API ignores unknown parameters. \
-                            The trailer X-Stream-Error reports an error during a streamed response.",
+                            The trailer X-Stream-Error reports an error during a streamed response. \
+                            Behind a proxy that drops trailers, request frames with `X-Cluster-Stream: frames`.",
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "http://127.0.0.1:9094"}],

@@ -2,7 +2,8 @@
 //!
 //! `json_lines` sends the head of the response after the first item. An empty stream has status
 //! 204, and an error before the first item gives an error object. The trailer `X-Stream-Error`
-//! reports later errors. It is always present, and empty on success.
+//! reports later errors. It is always present, and empty on success. For clients that request frames,
+//! the module `frames` moves the trailer into the body.
 //!
 //! Streams of the IPFS API have the trailer only after an error. [`kubo_json`] omits the newline
 //! after an object, like the proxy of Go IPFS Cluster.

@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use ipfs_cluster_protocol::{
     content::{
-        DAG_PB, RAW,
+        Block, DAG_PB, RAW,
         dag_pb::{DagPbLink, DagPbNode},
         hash::build_cid,
     },
@@ -77,6 +77,14 @@ async fn kubo(request: Request<Incoming>) -> Response {
     response
 }
 
+/// Returns the blocks that the simulated node reports.
+fn stored_blocks() -> [Block; 2] {
+    [&b"ab"[..], b"cd"].map(|data| Block {
+        cid: build_cid(1, RAW, 0x12, 32, data).unwrap(),
+        data: Bytes::from(data),
+    })
+}
+
 /// Returns the output for two blocks, or the error for an unknown hash function.
 fn put(path: &str, query: &str) -> Response {
     if query.contains("mhtype=foo") {
@@ -88,7 +96,9 @@ fn put(path: &str, query: &str) -> Response {
         "/api/v0/block/put" => format!("{{\"Key\":\"{cid}\",\"Size\":2}}\n"),
         _ => format!("{{\"Cid\":{{\"/\":\"{cid}\"}}}}\n"),
     };
-    let lines = format!("{}{}", line(CID), line(OTHER_CID));
+    let lines = stored_blocks()
+        .map(|block| line(&block.cid.to_string()))
+        .concat();
     response::typed(StatusCode::OK, JSON, response::full_body(lines))
 }
 
@@ -233,9 +243,12 @@ async fn block_and_dag_put_pin_in_cluster() {
         let request = Request::post(format!("/api/v0/{command}"));
         proxy.send(request, b"upload").await
     };
+    let ipfs = peer.running.cluster().ipfs();
+    ipfs.block_put(stored_blocks().to_vec()).await.unwrap();
     let blocks = put("block/put?pin=true&cid-codec=raw").await;
+    let [first, second] = stored_blocks().map(|block| block.cid);
     let expected =
-        format!("{{\"Key\":\"{CID}\",\"Size\":2}}\n{{\"Key\":\"{OTHER_CID}\",\"Size\":2}}\n");
+        format!("{{\"Key\":\"{first}\",\"Size\":2}}\n{{\"Key\":\"{second}\",\"Size\":2}}\n");
     assert_eq!(
         (blocks.status, blocks.text, blocks.trailer),
         (200, expected, None)

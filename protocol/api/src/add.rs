@@ -245,6 +245,9 @@ pub struct AddedOutput {
     /// Peers that received the blocks. Absent if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allocations: Vec<PeerId>,
+    /// Warning in the last result if only one peer has stored the upload. Absent if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub warning: String,
 }
 
 /// Parameter for the file permissions. In this API, the parameter `mode` of Kubo is the mode of the

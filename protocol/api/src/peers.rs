@@ -194,6 +194,30 @@ pub struct RepoGcPeer {
     /// Reason why the peer failed. Absent on success.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// Blocks without a pin that the embedded IPFS node has kept. Absent if there are none.
+    #[serde(default, skip_serializing_if = "SparedBlocks::is_empty")]
+    pub spared: SparedBlocks,
+}
+
+/// Numbers of the blocks without a pin that a garbage collection has kept, by their reasons.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SparedBlocks {
+    /// Blocks of running uploads.
+    pub uploading: u64,
+    /// Blocks of uploads whose pin may follow. They stay for at least one hour.
+    pub awaiting_pin: u64,
+    /// Blocks that uploads and fetches used during the collection.
+    pub in_use: u64,
+}
+
+impl SparedBlocks {
+    /// Returns whether the collection has kept no such block.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Removed block.

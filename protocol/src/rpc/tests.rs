@@ -213,6 +213,7 @@ impl Sample {
 
     fn repo_gc(&self) -> RepoGcPeer {
         RepoGcPeer {
+            spared: Default::default(),
             peer: self.peer(),
             peername: self.text.clone(),
             keys: vec![RepoGcKey {
@@ -360,7 +361,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::RepoGc | RpcRequest::RepoStat | RpcRequest::IpfsPeers => {}
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
-        RpcRequest::NameSecrets(_) => {}
+        RpcRequest::NameSecrets(_) | RpcRequest::Verify { .. } | RpcRequest::Damage { .. } => {}
         RpcRequest::Announcements | RpcRequest::DhtServers => {}
     }
     match response {
@@ -370,6 +371,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) | RpcResponse::NameSecrets(_) => {}
         RpcResponse::Announcement(_) | RpcResponse::Certificate(_) | RpcResponse::Balance(_) => {}
         RpcResponse::Announcements(_) | RpcResponse::DhtServers(_) => {}
+        RpcResponse::Verification(_) => {}
     }
     match w {
         WriteRequest::Pin { .. } | WriteRequest::Update { .. } | WriteRequest::Unpin { .. } => {}

@@ -17,9 +17,11 @@ mod kubo;
 mod kubo_cli;
 mod libkubo;
 mod names;
+mod nginx;
 mod pebble;
 mod public_network;
 mod unixfs_importer;
+mod uploads;
 mod website;
 
 use std::{
@@ -185,6 +187,18 @@ const TESTS: &[(&str, &str, fn())] = &[
         "acme_renews_after_ordering_peer_dies",
         PEBBLE,
         acme::renewal,
+    ),
+    (
+        "large_upload_passes_nginx",
+        nginx::NGINX,
+        nginx::large_upload,
+    ),
+    ("errors_pass_nginx", nginx::NGINX, nginx::errors),
+    ("refusal_passes_nginx", nginx::NGINX, nginx::refusal),
+    (
+        "collection_of_kubo_fails_running_upload",
+        KUBO,
+        uploads::collection_during_upload,
     ),
     ("acme_secures_new_sites", PEBBLE, acme::sites),
     ("acme_reports_failures_and_recovers", PEBBLE, acme::failures),

@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use ipfs_cluster_ipfs::{GcEvent, RepoStat};
 use ipfs_cluster_protocol::{
-    api::peers::{RepoGc, RepoGcKey, RepoGcPeer},
+    api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
     rpc::{RpcRequest, RpcResponse},
@@ -32,6 +32,7 @@ impl Cluster {
                     peername: member.name,
                     keys: Vec::new(),
                     error: call_error(failed),
+                    spared: SparedBlocks::default(),
                 },
             };
             all.peer_map.insert(member.peer, collected);
@@ -41,12 +42,14 @@ impl Cluster {
 
     /// Collects the garbage of this peer's IPFS node.
     pub(super) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
+        let _running = self.uploads().begin_collection();
         let mut collected = self.0.ipfs.repo_gc().await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
             peername: self.0.settings.peer_name.clone(),
             keys: Vec::new(),
             error: String::new(),
+            spared: SparedBlocks::default(),
         };
         let mut bytes = 0;
         while let Some(next) = collected.next().await {
@@ -67,6 +70,7 @@ impl Cluster {
                 own.keys.push(key);
             }
         }
+        own.spared = self.0.ipfs.spared_blocks();
         Ok(own)
     }
 

@@ -1,12 +1,12 @@
 //! Protects blocks from garbage collection until a pin holds them: blocks of uploads and of pins in
 //! progress.
 //!
-//! A stored block is protected until a pin holds it. Without a pin, the protection ends after one
-//! hour, but not before ten minutes without a new block. While an upload runs, its blocks belong to
-//! the upload, and a failed upload releases them at once.
+//! While an upload runs, all of its blocks are protected. An upload that is dropped releases them: it
+//! has failed, or the cluster has committed its pin.
 //!
-//! Two uploads may share blocks. The blocks of a completed pin therefore stay protected for some
-//! time while any other block waits for its pin.
+//! A completed upload protects its blocks until pins have visited each of them. Two uploads may share
+//! blocks, so one pin does not release a part of an upload. Without a pin, the protection ends after
+//! one hour, but not before ten minutes without a new block.
 //!
 //! The exact sets have a limit. [`BlockFilter`]s contain further blocks, so they stay protected
 //! until the hour has passed, even if they are pinned and unpinned before.
@@ -24,13 +24,13 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::{api::peers::SparedBlocks, id::Cid};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{block_filter::BlockFilter, pin_store::PinDepth, recent_blocks::RecentBlocks};
 
-/// Maximum number of blocks without a pin in the exact sets. Each one takes about 40 bytes.
+/// Maximum number of blocks without a pin in the exact sets. Each one takes about 80 bytes.
 const EXACT_BLOCKS_MAX: usize = 2 * 1024 * 1024;
 /// Time for which a block without a pin is protected.
 const UNPINNED_BLOCK_TTL: Duration = Duration::from_secs(3600);
@@ -55,13 +55,20 @@ pub(super) struct GcGuard(Arc<Mutex<GcGuardState>>);
 
 #[derive(Debug, Default)]
 struct GcGuardState {
-    /// Blocks that wait for a pin, with the end of their last upload.
-    awaiting_pin: HashMap<BlockKey, Instant>,
+    /// Blocks of completed uploads that no pin has visited since.
+    awaiting_pin: HashMap<BlockKey, AwaitedPin>,
+    /// Completed uploads. Some of them no longer wait for a pin.
+    completed: Vec<CompletedUpload>,
+    /// Number of blocks in `completed`.
+    completed_blocks: usize,
     last_put: Option<Instant>,
     /// Blocks of uploads that did not fit into the exact sets.
     above_limit: RecentBlocks,
-    /// Pinned blocks that another upload may share.
-    possibly_shared: RecentBlocks,
+    /// Blocks of the completed uploads that waited for a pin at the start of the running garbage
+    /// collection.
+    waiting_at_gc_start: HashSet<BlockKey>,
+    /// Blocks without a pin that the latest garbage collection has kept.
+    spared: SparedBlocks,
     /// Pins that are being fetched.
     fetches: BTreeMap<u64, Fetch>,
     uploads: BTreeMap<u64, UploadedBlocks>,
@@ -74,10 +81,29 @@ struct GcGuardState {
     used_since_gc_start: Option<BlockFilter>,
 }
 
+/// Completed uploads that contain a block.
+#[derive(Debug, Clone, Copy)]
+struct AwaitedPin {
+    /// Number of the first upload since the last pin of the block.
+    first_upload: u64,
+    /// End of the last upload.
+    last_end: Instant,
+}
+
+/// Upload whose pin may follow.
+#[derive(Debug)]
+struct CompletedUpload {
+    /// Number in the order of completion.
+    number: u64,
+    end: Instant,
+    blocks: Vec<BlockKey>,
+}
+
 /// Blocks of an active upload.
 #[derive(Debug, Default)]
 struct UploadedBlocks {
-    exact: HashSet<BlockKey>,
+    /// Blocks, and whether a pin has visited them during the upload.
+    exact: HashMap<BlockKey, bool>,
     /// Time of the first block that did not fit into the exact sets.
     above_limit_since: Option<Instant>,
 }
@@ -116,66 +142,74 @@ impl GcGuardState {
         let idle = self
             .last_put
             .is_none_or(|last| now - last >= UPLOAD_IDLE_TIMEOUT);
-        self.awaiting_pin
-            .retain(|_, put| now - *put < UNPINNED_BLOCK_TTL || !idle);
+        let is_recent = |end: Instant| now - end < UNPINNED_BLOCK_TTL || !idle;
+        let awaiting = &mut self.awaiting_pin;
+        awaiting.retain(|_, awaited| is_recent(awaited.last_end));
+        self.completed.retain(|upload| {
+            let waits = |key| {
+                awaiting
+                    .get(key)
+                    .is_some_and(|a| a.first_upload <= upload.number)
+            };
+            is_recent(upload.end) && upload.blocks.iter().any(waits)
+        });
+        self.completed_blocks = self.completed.iter().map(|u| u.blocks.len()).sum();
         let active = self.uploads.values();
         if let Some(since) = active.filter_map(|upload| upload.above_limit_since).min() {
             self.above_limit.renew(since, now);
         }
         self.above_limit.expire(now, UNPINNED_BLOCK_TTL);
-        self.possibly_shared.expire(now, UNPINNED_BLOCK_TTL);
-        self.clear_shared();
-    }
-
-    fn clear_shared(&mut self) {
-        if self.awaiting_pin.is_empty() && self.uploads.is_empty() && self.above_limit.is_empty() {
-            self.possibly_shared = RecentBlocks::default();
-        }
     }
 
     fn has_capacity(&self) -> bool {
-        self.awaiting_pin.len() + self.uploaded < EXACT_BLOCKS_MAX
+        self.completed_blocks + self.uploaded < EXACT_BLOCKS_MAX
     }
 
     /// Ends an upload and returns its blocks in the exact sets.
-    fn end_upload(&mut self, id: u64, now: Instant) -> HashSet<BlockKey> {
+    fn end_upload(&mut self, id: u64, now: Instant) -> HashMap<BlockKey, bool> {
         let blocks = self.uploads.remove(&id).unwrap_or_default();
         self.uploaded -= blocks.exact.len();
         if let Some(since) = blocks.above_limit_since {
             self.above_limit.renew(since, now);
         }
+        // The pin of the upload may be newer than the marks.
+        if let Some(used) = &mut self.used_since_gc_start {
+            blocks.exact.keys().for_each(|key| used.insert(key));
+        }
         blocks.exact
     }
 
-    /// Releases a block that a pin holds now.
-    fn release(&mut self, key: &BlockKey, now: Instant) {
-        let mut was_waiting = self.awaiting_pin.remove(key).is_some();
+    /// Records that a pin holds a block now.
+    fn release(&mut self, key: &BlockKey) {
+        self.awaiting_pin.remove(key);
         // A pin can complete before its upload ends.
         for upload in self.uploads.values_mut() {
-            if upload.exact.remove(key) {
-                self.uploaded -= 1;
-                was_waiting = true;
-            }
+            upload.exact.entry(*key).and_modify(|pinned| *pinned = true);
         }
-        if was_waiting {
-            self.possibly_shared.insert(key, now);
-        }
+    }
+
+    fn is_uploading(&self, key: &BlockKey) -> bool {
+        self.uploads.values().any(|u| u.exact.contains_key(key))
     }
 
     fn awaits_pin(&self, key: &BlockKey) -> bool {
-        self.awaiting_pin.contains_key(key)
-            || self
-                .uploads
-                .values()
-                .any(|upload| upload.exact.contains(key))
+        self.awaiting_pin.contains_key(key) || self.is_uploading(key)
     }
 
-    fn is_protected(&self, key: &BlockKey) -> bool {
+    /// Returns whether a block is protected, and counts the block by its reason.
+    fn spare(&mut self, key: &BlockKey) -> bool {
         let used = self.used_since_gc_start.as_ref();
-        self.awaits_pin(key)
-            || used.is_some_and(|used| used.contains(key))
-            || self.possibly_shared.contains(key)
-            || self.above_limit.contains(key)
+        let count = if self.is_uploading(key) {
+            &mut self.spared.uploading
+        } else if self.waiting_at_gc_start.contains(key) || self.above_limit.contains(key) {
+            &mut self.spared.awaiting_pin
+        } else if used.is_some_and(|used| used.contains(key)) {
+            &mut self.spared.in_use
+        } else {
+            return false;
+        };
+        *count += 1;
+        true
     }
 
     /// Protects a block until the end of the running garbage collection.
@@ -224,6 +258,9 @@ impl GcGuard {
             used.insert(key);
         }
         state.used_since_gc_start = Some(used);
+        let waiting = state.completed.iter().flat_map(|upload| &upload.blocks);
+        state.waiting_at_gc_start = waiting.copied().collect();
+        state.spared = SparedBlocks::default();
         let fetches = state.fetches.values().map(|f| (f.root, f.depth));
         (GcRun(self.clone()), fetches.collect())
     }
@@ -234,8 +271,13 @@ impl GcGuard {
         key: &BlockKey,
         remove: impl FnOnce() -> T,
     ) -> Option<T> {
-        let state = self.0.lock();
-        (!state.is_protected(key)).then(remove)
+        let mut state = self.0.lock();
+        (!state.spare(key)).then(remove)
+    }
+
+    /// Returns the blocks without a pin that the latest garbage collection has kept.
+    pub(super) fn spared(&self) -> SparedBlocks {
+        self.0.lock().spared
     }
 }
 
@@ -264,7 +306,7 @@ impl UploadGuard {
             if !has_capacity {
                 upload.above_limit_since.get_or_insert(now);
                 state.above_limit.insert(&key, now);
-            } else if upload.exact.insert(key) {
+            } else if upload.exact.insert(key, false).is_none() {
                 state.uploaded += 1;
             }
         }
@@ -275,16 +317,26 @@ impl UploadGuard {
         let now = Instant::now();
         let mut state = self.gc_guard.0.lock();
         let blocks = state.end_upload(self.id, now);
-        let blocks = blocks.into_iter().map(|key| (key, now));
-        state.awaiting_pin.extend(blocks);
+        let number = state.next_id();
+        for (key, _) in blocks.iter().filter(|(_, is_pinned)| !**is_pinned) {
+            let awaited = state.awaiting_pin.entry(*key).or_insert(AwaitedPin {
+                first_upload: number,
+                last_end: now,
+            });
+            awaited.last_end = now;
+        }
+        state.completed_blocks += blocks.len();
+        state.completed.push(CompletedUpload {
+            number,
+            end: now,
+            blocks: blocks.into_keys().collect(),
+        });
     }
 }
 
 impl Drop for UploadGuard {
     fn drop(&mut self) {
-        let mut state = self.gc_guard.0.lock();
-        state.end_upload(self.id, Instant::now());
-        state.clear_shared();
+        self.gc_guard.0.lock().end_upload(self.id, Instant::now());
     }
 }
 
@@ -331,9 +383,8 @@ impl FetchGuard {
         };
         state.expire_periodically(now);
         for key in fetch.uploaded {
-            state.release(&key, now);
+            state.release(&key);
         }
-        state.clear_shared();
     }
 }
 
@@ -349,7 +400,9 @@ pub(super) struct GcRun(GcGuard);
 
 impl Drop for GcRun {
     fn drop(&mut self) {
-        self.0.0.lock().used_since_gc_start = None;
+        let mut state = self.0.0.lock();
+        state.used_since_gc_start = None;
+        state.waiting_at_gc_start = HashSet::new();
     }
 }
 
@@ -402,6 +455,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn unpinned_upload_protects_only_its_blocks() {
+        let gc_guard = GcGuard::default();
+        put(&gc_guard, &[1, 2]);
+        put(&gc_guard, &[2, 3]);
+        pinned(&gc_guard, &[2, 3]);
+        // A later upload of a block does not protect the earlier upload again.
+        put(&gc_guard, &[4, 5]);
+        pinned(&gc_guard, &[4, 5]);
+        put(&gc_guard, &[5]);
+        assert!(!kept(&gc_guard, 3) && !kept(&gc_guard, 4));
+        assert!(kept(&gc_guard, 1) && kept(&gc_guard, 2) && kept(&gc_guard, 5));
+        assert_eq!(gc_guard.spared().awaiting_pin, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn upload_released_during_gc_keeps_its_blocks() {
+        let gc_guard = GcGuard::default();
+        let upload = gc_guard.begin_upload();
+        upload.protect([cid(1)].iter());
+        let run = gc_guard.begin_gc();
+        drop(upload);
+        let key = cid_key(&cid(1)).unwrap();
+        assert_eq!(gc_guard.remove_unless_protected(&key, || ()), None);
+        assert_eq!(gc_guard.spared().in_use, 1);
+        drop(run);
+        assert!(!kept(&gc_guard, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn abandoned_add_expires_after_ttl() {
         let gc_guard = GcGuard::default();
         put(&gc_guard, &[1, 2]);
@@ -428,16 +510,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn blocks_pinned_during_upload_released_after_last_upload() {
+    async fn blocks_pinned_during_upload_released_at_its_end() {
         let gc_guard = GcGuard::default();
-        let (upload, other) = (gc_guard.begin_upload(), gc_guard.begin_upload());
+        let (upload, _other) = (gc_guard.begin_upload(), gc_guard.begin_upload());
         upload.protect([cid(1), cid(2)].iter());
         pinned(&gc_guard, &[1, 2]);
-        // The other upload may share the blocks.
         assert!(kept(&gc_guard, 1));
+        assert_eq!(gc_guard.spared().uploading, 1);
         upload.complete();
-        assert!(kept(&gc_guard, 1));
-        drop(other);
         assert!(!kept(&gc_guard, 1) && !kept(&gc_guard, 2));
     }
 

@@ -45,6 +45,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
+    api::peers::SparedBlocks,
     content::{Block, hash::check_supported, ipns},
     id::{Cid, PeerId},
     pin::PinMode,
@@ -503,6 +504,10 @@ impl IpfsNode for Embedded {
         self.collect_garbage().await
     }
 
+    fn spared_blocks(&self) -> SparedBlocks {
+        self.store.gc_guard().spared()
+    }
+
     async fn swarm_connect(&self, address: String) -> Result<(), IpfsError> {
         let connected = self.swarm.connect(&address).await;
         self.bitswap
@@ -566,6 +571,10 @@ impl IpfsNode for Embedded {
 
     fn block_source(&self) -> Arc<dyn BlockSource> {
         Arc::new(self.bitswap.session())
+    }
+
+    fn client_source(&self) -> Arc<dyn BlockSource> {
+        Arc::new(self.bitswap.session().giving_up())
     }
 }
 

@@ -25,10 +25,6 @@ struct Period {
 }
 
 impl RecentBlocks {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn insert(&mut self, key: &BlockKey, now: Instant) {
         let is_current = |period: &Period| now - period.start < PERIOD;
         if self.0.is_empty() || self.0.len() < PERIODS_MAX && !self.0.last().is_some_and(is_current)

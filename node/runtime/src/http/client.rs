@@ -32,7 +32,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::Body;
+use super::{Body, early_response::ServerConnection};
 use crate::env::{Addr, Connect};
 
 /// Default maximum number of concurrent requests to a server.
@@ -264,7 +264,7 @@ impl Pool {
             })?;
         let (sender, driver) = http1::Builder::new()
             .max_header_size(HTTP_HEAD_BYTES_MAX)
-            .handshake(TokioIo::new(stream))
+            .handshake(TokioIo::new(ServerConnection::new(stream)))
             .await
             .map_err(|e| self.protocol_error(&e))?;
         let mut tasks = JoinSet::new();

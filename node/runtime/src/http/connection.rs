@@ -7,6 +7,9 @@
 //!
 //! [`ClientConnection`] limits the time for a request head, for a request and for a response. hyper
 //! limits the time between requests.
+//!
+//! After an early response, the connection discards the rest of the request before it closes. Unread
+//! bytes would reset the connection, and a client that is still sending would lose the response.
 
 use std::{
     future::Future,
@@ -14,7 +17,7 @@ use std::{
     mem::MaybeUninit,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -24,7 +27,7 @@ use memchr::{memchr, memchr_iter};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep},
+    time::{Instant, Sleep, sleep},
 };
 
 use super::server::ServerLimits;
@@ -34,6 +37,11 @@ use crate::env::ByteStream;
 pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of the line before a chunk.
 const CHUNK_LINE_MAX: usize = 256;
+
+/// Maximum time for discarding the rest of a request.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time without data after which the connection stops to discard a request.
+const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TE_TRAILERS: &[u8] = b"TE: trailers\r\n";
 
@@ -237,6 +245,8 @@ pub(super) struct ClientConnection {
     headers_deadline: Deadline,
     request_deadline: Deadline,
     response_deadline: Deadline,
+    /// Deadline and idle timer, after the last response.
+    linger: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl ClientConnection {
@@ -250,6 +260,7 @@ impl ClientConnection {
             headers_deadline: Deadline::default(),
             request_deadline: Deadline::default(),
             response_deadline: Deadline::default(),
+            linger: None,
         }
     }
 
@@ -287,6 +298,26 @@ impl ClientConnection {
         if self.framing.position == Position::HeadEnd {
             self.response_deadline.set(whole, timeouts.response);
         }
+    }
+
+    /// Discards input until the client stops sending.
+    fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let (deadline, idle) = self.linger.get_or_insert_with(|| {
+            let idle = Box::pin(sleep(LINGER_IDLE_TIMEOUT));
+            (Instant::now() + LINGER_TIMEOUT, idle)
+        });
+        while Instant::now() < *deadline {
+            let mut scratch = [MaybeUninit::uninit(); READ_BYTES];
+            let mut read = ReadBuf::uninit(&mut scratch);
+            match Pin::new(&mut self.stream).poll_read(cx, &mut read) {
+                Poll::Ready(Ok(())) if !read.filled().is_empty() => {
+                    idle.as_mut().reset(Instant::now() + LINGER_IDLE_TIMEOUT);
+                }
+                Poll::Ready(_) => break,
+                Poll::Pending => return idle.as_mut().poll(cx),
+            }
+        }
+        Poll::Ready(())
     }
 
     /// Returns an error if the client exceeds a deadline.
@@ -349,7 +380,17 @@ impl AsyncWrite for ClientConnection {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        if self.linger.is_none() {
+            ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+            self.framing.leave_head();
+            if matches!(
+                self.framing.position,
+                Position::Head | Position::PassThrough
+            ) {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        self.poll_linger(cx).map(Ok)
     }
 
     fn poll_write_vectored(

@@ -4,6 +4,7 @@ pub mod access_log;
 pub mod certificates;
 pub mod client;
 mod connection;
+mod early_response;
 pub mod filter;
 mod http2;
 pub mod server;

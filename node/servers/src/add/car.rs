@@ -5,7 +5,7 @@
 
 use std::mem;
 
-use ipfs_cluster_control::cluster::{Commit, UploadRoot};
+use ipfs_cluster_control::cluster::{UploadRoot, add::Uploaded};
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
     content::{
@@ -116,7 +116,7 @@ pub(super) async fn import(
     params: &AddParams,
     parts: &mut UploadParts,
     outputs: &mut OutputSink<'_>,
-) -> Result<Option<Commit>, AddError> {
+) -> Result<Uploaded, AddError> {
     if params.wrap_with_directory {
         return Err(AddError::CarWrap);
     }
@@ -153,6 +153,7 @@ pub(super) async fn import(
         bytes: archive.bytes,
         size: archive.file_size,
         allocations: session.allocations(),
+        warning: String::new(),
     };
     report_shards(&mut *session, outputs).await?;
     outputs.put(output).await?;
@@ -160,7 +161,7 @@ pub(super) async fn import(
     report_shards(&mut *session, outputs).await?;
     let bytes = archive.bytes;
     let roots = vec![UploadRoot { cid: root, bytes }];
-    Ok(session.finish(roots).await?)
+    Ok(session.complete(roots).await?)
 }
 
 #[cfg(test)]

@@ -10,9 +10,15 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::{StreamExt, stream};
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
 use http::HeaderMap;
-use ipfs_cluster_control::cluster::{Cluster, add::archives::ArchiveUpload};
+use ipfs_cluster_control::cluster::{
+    Cluster, UploadRoot,
+    add::{Uploaded, archives::ArchiveUpload},
+};
 use ipfs_cluster_ipfs::{IpfsNode, NodePinRequest, Upload, embedded::Embedded};
 use ipfs_cluster_protocol::{
     api::{pin::PinOptions, query::Query},
@@ -45,12 +51,29 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 #[serde(rename_all = "PascalCase")]
 enum DagImportOutput {
     #[serde(rename_all = "PascalCase")]
-    Root { cid: CidLink, pin_error_msg: String },
+    Root {
+        cid: CidLink,
+        pin_error_msg: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
+    },
     #[serde(rename_all = "PascalCase")]
     Stats {
         block_count: u64,
         block_bytes_count: u64,
     },
+}
+
+impl DagImportOutput {
+    /// Returns the result of a root. It contains the error, so that the other roots are still pinned.
+    fn root(cid: Cid, pinned: Result<Uploaded, String>) -> Self {
+        let single_copy = pinned.as_ref().ok().and_then(|u| u.single_copy.as_ref());
+        Self::Root {
+            cid: CidLink { cid },
+            warning: single_copy.map(ToString::to_string),
+            pin_error_msg: pinned.err().unwrap_or_default(),
+        }
+    }
 }
 
 /// Import in progress, which also pins the roots at the end.
@@ -62,8 +85,8 @@ trait ImportSession: Send + Sync {
     /// Waits until all blocks are stored.
     async fn end_of_blocks(&mut self, roots: &[ImportedRoot]) -> Result<(), ApiError>;
 
-    /// Pins a root, or returns the reason for the client.
-    async fn pin(&self, root: &ImportedRoot) -> Result<(), String>;
+    /// Pins the roots. Returns their results in the same order.
+    fn pin(self: Box<Self>, roots: Vec<ImportedRoot>) -> BoxStream<'static, DagImportOutput>;
 }
 
 /// Root of one or more archives.
@@ -123,20 +146,9 @@ pub(crate) async fn dag_import(
         block_count: imported.blocks,
         block_bytes_count: imported.bytes,
     });
-    let roots = stream::iter(imported.roots);
-    let pinned = roots.map(move |root| pin_root(session.clone(), root));
-    let pinned = pinned.buffered(CONCURRENT_PINS);
+    let pinned = session.pin(imported.roots);
     let lines = pinned.chain(stream::iter(stats)).map(Ok);
     Ok(kubo_lines(lines.boxed()))
-}
-
-/// Pins a root. The output contains the error, so that the other roots are still pinned.
-async fn pin_root(session: Arc<dyn ImportSession>, root: ImportedRoot) -> DagImportOutput {
-    let pinned = session.pin(&root).await;
-    DagImportOutput::Root {
-        cid: CidLink { cid: root.cid },
-        pin_error_msg: pinned.err().unwrap_or_default(),
-    }
 }
 
 async fn import_archives(
@@ -144,7 +156,7 @@ async fn import_archives(
     query: &Query,
     pins_roots: bool,
     parts: &mut UploadParts,
-) -> Result<(Arc<dyn ImportSession>, ImportedArchives), ApiError> {
+) -> Result<(Box<dyn ImportSession>, ImportedArchives), ApiError> {
     let mut session = start_import(target, query, parts.bytes).await?;
     let mut imported = ImportedArchives::default();
     while let MultipartEvent::Part(_) = parts.next().await? {
@@ -166,7 +178,7 @@ async fn import_archives(
         return Err(ApiError::internal("file argument 'path' is required"));
     }
     session.end_of_blocks(&imported.roots).await?;
-    Ok((session.into(), imported))
+    Ok((session, imported))
 }
 
 impl ImportedArchives {
@@ -251,6 +263,47 @@ impl ClusterImport {
         let found = timeout(SEARCH_TIMEOUT, source.get(&cid)).await;
         matches!(found, Ok(Ok(_)))
     }
+
+    /// Like Kubo, rejects an incomplete DAG. The missing blocks may be on any peer, so that an
+    /// archive can contain only the changes of pinned content. One missing block represents all
+    /// others.
+    async fn check_complete(&self, root: &ImportedRoot) -> Result<(), String> {
+        let cid = root.cid;
+        if !self.missing.has_block(&cid) && !self.is_available(cid).await {
+            return Err(format!("ipld: could not find {cid}"));
+        }
+        let mut links = root.archives.iter().map(|n| self.missing.missing_link(*n));
+        if let Some(missing) = links.find_map(|link| link)
+            && !self.is_available(missing).await
+        {
+            return Err(format!(
+                "block was not found locally (offline): ipld: could not find {missing}"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn pin_complete_roots(self, roots: Vec<ImportedRoot>) -> Vec<DagImportOutput> {
+        let checks = (0..roots.len()).map(|n| self.check_complete(&roots[n]).boxed());
+        let checks: Vec<_> = stream::iter(checks)
+            .buffered(CONCURRENT_PINS)
+            .collect()
+            .await;
+        let mut complete = Vec::new();
+        for (root, check) in roots.iter().zip(&checks) {
+            let (cid, bytes) = (root.cid, root.bytes);
+            complete.extend(check.is_ok().then_some(UploadRoot { cid, bytes }));
+        }
+        let mut pinned = self.upload.pin_all(&complete).await.into_iter();
+        let outputs = roots.iter().zip(checks).filter_map(|(root, check)| {
+            let result = match check {
+                Ok(()) => pinned.next()?.map_err(|error| error.to_string()),
+                Err(error) => Err(error),
+            };
+            Some(DagImportOutput::root(root.cid, result))
+        });
+        outputs.collect()
+    }
 }
 
 #[async_trait]
@@ -271,24 +324,9 @@ impl ImportSession for ClusterImport {
         Ok(self.upload.end_of_blocks(root).await?)
     }
 
-    /// Like Kubo, rejects an incomplete DAG. The missing blocks may be on any peer, so that an
-    /// archive can contain only the changes of pinned content. One missing block represents all
-    /// others.
-    async fn pin(&self, root: &ImportedRoot) -> Result<(), String> {
-        let cid = root.cid;
-        if !self.missing.has_block(&cid) && !self.is_available(cid).await {
-            return Err(format!("ipld: could not find {cid}"));
-        }
-        let mut links = root.archives.iter().map(|n| self.missing.missing_link(*n));
-        if let Some(missing) = links.find_map(|link| link)
-            && !self.is_available(missing).await
-        {
-            return Err(format!(
-                "block was not found locally (offline): ipld: could not find {missing}"
-            ));
-        }
-        let pinned = self.upload.pin(cid, root.bytes).await;
-        pinned.map(|_| ()).map_err(|error| error.to_string())
+    fn pin(self: Box<Self>, roots: Vec<ImportedRoot>) -> BoxStream<'static, DagImportOutput> {
+        let outputs = self.pin_complete_roots(roots).map(stream::iter);
+        outputs.flatten_stream().boxed()
     }
 }
 
@@ -315,18 +353,23 @@ impl ImportSession for NodeImport {
         Ok(())
     }
 
-    async fn pin(&self, root: &ImportedRoot) -> Result<(), String> {
-        let cid = root.cid;
-        match self.node.has_block(cid).await {
-            Ok(true) => {
-                let request = NodePinRequest::new(cid, PinMode::Recursive, "");
-                let pinned = self.node.pin(request, Box::new(|_| ())).await;
-                pinned.map_err(|error| error.to_string())
-            }
-            Ok(false) => Err(format!("ipld: could not find {cid}")),
-            Err(error) => Err(error.to_string()),
-        }
+    fn pin(self: Box<Self>, roots: Vec<ImportedRoot>) -> BoxStream<'static, DagImportOutput> {
+        let outputs = stream::iter(roots).map(move |ImportedRoot { cid, .. }| {
+            let pinned = pin_on_node(self.node.clone(), cid);
+            pinned.map(move |pinned| DagImportOutput::root(cid, pinned))
+        });
+        outputs.buffered(CONCURRENT_PINS).boxed()
     }
+}
+
+async fn pin_on_node(node: Arc<Embedded>, cid: Cid) -> Result<Uploaded, String> {
+    if !node.has_block(cid).await.map_err(|e| e.to_string())? {
+        return Err(format!("ipld: could not find {cid}"));
+    }
+    let request = NodePinRequest::new(cid, PinMode::Recursive, "");
+    let pinned = node.pin(request, Box::new(|_| ())).await;
+    pinned.map_err(|error| error.to_string())?;
+    Ok(Uploaded::default())
 }
 
 #[cfg(test)]

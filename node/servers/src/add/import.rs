@@ -3,7 +3,7 @@
 use std::mem;
 
 use bytes::Bytes;
-use ipfs_cluster_control::cluster::{ClusterError, Commit, UploadRoot, UploadSession};
+use ipfs_cluster_control::cluster::{ClusterError, UploadRoot, UploadSession, add::Uploaded};
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
     content::{
@@ -30,7 +30,7 @@ const SYMLINK_TARGET_BYTES_MAX: usize = 4096;
 /// Maximum number of parts of an upload. All names stay in memory until the end.
 const PARTS_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of files and directories of an upload that have their own pins.
-const ROOTS_MAX: usize = 64 * 1024;
+pub(crate) const ROOTS_MAX: usize = 64 * 1024;
 /// Number of bytes between two progress lines.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
 
@@ -88,6 +88,11 @@ pub(crate) enum AddError {
     TextTooLarge(usize),
     #[error("more than {PENDING_OUTPUTS_MAX} results; use stream-channels=true")]
     TooManyOutputs,
+    #[error(
+        "upload through a proxy has too many files; upload a CAR archive, or connect to the peer \
+         directly"
+    )]
+    TooManyHeldOutputs,
     #[error("no data from the client for {STALL_TIMEOUT:?}")]
     Stalled,
     #[error("failed to read upload: {0}")]
@@ -188,6 +193,7 @@ impl UploadImport {
             }
             self.top_name = top_name.to_vec();
         }
+        outputs.flush().await?;
         let attributes = self.params.tuning.attributes(head.attributes);
         self.open = Some(match head.media_type.as_str() {
             "application/x-directory" => OpenPart::Directory(head.path, attributes),
@@ -269,7 +275,7 @@ impl UploadImport {
     pub(super) async fn finish(
         mut self,
         outputs: &mut OutputSink<'_>,
-    ) -> Result<Option<Commit>, AddError> {
+    ) -> Result<Uploaded, AddError> {
         self.build_directories(outputs).await?;
         self.flush_blocks(1).await?;
         if self.roots.is_empty() {
@@ -277,7 +283,7 @@ impl UploadImport {
         }
         self.session.end_of_blocks().await?;
         report_shards(&mut *self.session, outputs).await?;
-        Ok(self.session.finish(self.roots).await?)
+        Ok(self.session.complete(self.roots).await?)
     }
 
     fn add_root(&mut self, root: DagRoot) -> Result<(), AddError> {
@@ -380,6 +386,7 @@ impl UploadImport {
                 bytes: 0,
                 size: root.dag_size,
                 allocations: self.session.allocations(),
+                warning: String::new(),
             })
             .await
     }

@@ -8,7 +8,7 @@
 //! `dag_import` imports several CAR archives and pins all of their roots.
 //!
 //! The response starts before the end of the upload and reports each file in a line. The trailer
-//! reports an error.
+//! reports an error. Behind a proxy, the response follows the upload, and its status reports an error.
 
 mod car;
 mod dag_import;
@@ -16,6 +16,7 @@ mod import;
 mod missing;
 mod multipart;
 mod node;
+mod outputs;
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,8 +35,11 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 
-pub(super) use self::dag_import::{dag_import, pins_roots};
-use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession};
+pub(super) use self::{
+    dag_import::{dag_import, pins_roots},
+    import::ROOTS_MAX,
+};
+use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_runtime::{env::wall_clock, http::client::with_causes};
 
@@ -43,17 +47,19 @@ use self::{
     import::{AddError, UploadImport},
     multipart::{MultipartError, MultipartEvent, MultipartParser, boundary},
     node::{HashOnly, NodeUpload},
+    outputs::{OutputSink, OutputTarget},
 };
 use super::{
     error::ApiError,
     filters::RequestBody,
+    frames,
     ipfs_rpc::CidEncoder,
     request::ApiRequest,
     response::{self, Response, with_position},
 };
 
 /// Minimum size in bytes of the blocks that are sent together.
-const BATCH_BYTES: usize = 1024 * 1024;
+pub(super) const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum size in bytes of an upload of single blocks.
 const BLOCK_UPLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of results that wait for the client. Many clients read only after the upload.
@@ -108,6 +114,8 @@ struct KuboOutput<'a> {
     bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     size: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    warning: &'a str,
 }
 
 impl<'a> KuboOutput<'a> {
@@ -118,6 +126,7 @@ impl<'a> KuboOutput<'a> {
             hash: output.cid.map(|cid| encoder.encode(&cid)),
             bytes: output.bytes,
             size: (!is_progress).then(|| output.size.to_string()),
+            warning: &output.warning,
         }
     }
 }
@@ -192,10 +201,21 @@ pub(super) async fn upload(
         return Err(invalid_body(AddError::NoParts));
     }
     let mut response = match params.stream_channels {
+        true if frames::is_proxied(headers) => {
+            let mut lines = Vec::new();
+            let mut sink = OutputSink::new(OutputTarget::Lines(&mut lines), api);
+            match import(target, params, &mut parts, &mut sink, api).await {
+                Ok(position) => {
+                    let lines = futures::stream::iter(lines).map(Ok).boxed();
+                    with_position(response::chunked_output(lines), position)
+                }
+                Err(error) => api.error(&error.into()),
+            }
+        }
         true => stream_outputs(target, params, parts, api),
         false => {
             let mut outputs = Vec::new();
-            let mut sink = OutputSink::Collect(&mut outputs);
+            let mut sink = OutputSink::new(OutputTarget::Array(&mut outputs), api);
             match import(target, params, &mut parts, &mut sink, api).await {
                 Ok(position) => with_position(api.array(&outputs), position),
                 Err(error) => api.error(&error.into()),
@@ -218,7 +238,7 @@ fn stream_outputs(
 ) -> Response {
     let (tx, mut rx) = mpsc::channel(PENDING_OUTPUTS_MAX);
     let work = async move {
-        let mut outputs = OutputSink::Stream(tx.clone(), api);
+        let mut outputs = OutputSink::new(OutputTarget::Stream(tx.clone()), api);
         if let Err(error) = import(target, params, &mut parts, &mut outputs, api).await {
             let _ = tx.send(Err(error.to_string())).await;
         }
@@ -226,31 +246,6 @@ fn stream_outputs(
     let work = work.into_stream().filter_map(|()| async { None });
     let lines = futures::stream::poll_fn(move |cx| rx.poll_recv(cx));
     response::chunked_output(futures::stream::select(lines, work).boxed())
-}
-
-/// Receiver of the results.
-enum OutputSink<'a> {
-    Stream(mpsc::Sender<Result<Bytes, String>>, UploadApi),
-    Collect(&'a mut Vec<AddedOutput>),
-}
-
-impl OutputSink<'_> {
-    async fn put(&mut self, output: AddedOutput) -> Result<(), AddError> {
-        match self {
-            Self::Stream(lines, api) => {
-                let line = api.line(&output).map_err(AddError::Serialize)?;
-                let sent = lines.send(Ok(line.into())).await;
-                sent.map_err(|_| AddError::ClientGone)
-            }
-            Self::Collect(outputs) if outputs.len() >= PENDING_OUTPUTS_MAX => {
-                Err(AddError::TooManyOutputs)
-            }
-            Self::Collect(outputs) => {
-                outputs.push(output);
-                Ok(())
-            }
-        }
-    }
 }
 
 /// Reads the upload, stores its blocks and pins its roots. Returns the position of the last pin in
@@ -266,10 +261,14 @@ async fn import(
         AddFormat::Car => car::import(target, &params, parts, outputs).await,
         AddFormat::UnixFs => import_files(target, params, parts, outputs, api).await,
     };
+    if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {
+        outputs.warn(single_copy);
+    }
+    let flushed = outputs.flush().await;
     if imported.is_err() {
         parts.drain().await;
     }
-    imported
+    imported.and_then(|uploaded| flushed.map(|()| uploaded.commit))
 }
 
 async fn import_files(
@@ -278,7 +277,7 @@ async fn import_files(
     parts: &mut UploadParts,
     outputs: &mut OutputSink<'_>,
     api: UploadApi,
-) -> Result<Option<Commit>, AddError> {
+) -> Result<Uploaded, AddError> {
     let mut upload = UploadImport::start(target, params, parts.bytes, api).await?;
     loop {
         match parts.next().await? {

@@ -12,15 +12,31 @@
     if (header('x-cluster-index')) written = { 'min-index': header('x-cluster-index'), epoch: header('x-cluster-epoch') };
   };
 
+  /** Returns the text in the frames of a streamed response. Fails unless the last frame is `end`. Browsers cannot read trailers. */
+  function unframe(bytes) {
+    const decoder = new TextDecoder();
+    let text = '';
+    for (let at = 0, end; (end = bytes.indexOf(10, at)) >= 0;) {
+      const line = new TextDecoder().decode(bytes.subarray(at, end));
+      if (line === 'end') return text;
+      if (line.startsWith('error ')) throw failure(500, line.slice('error '.length));
+      if (!/^data \d+$/.test(line)) break;
+      at = end + 1 + Number(line.slice('data '.length));
+      text += decoder.decode(bytes.subarray(end + 1, at), { stream: true });
+    }
+    throw failure(0, 'the response is incomplete');
+  }
+
   /** Sends a request. Returns the JSON values of the response and the cursor of the next page. */
   async function request(method, path, query = {}, body = undefined, headers = authorization()) {
     const given = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
     // Without a limit, reads from a machine that lost its power would wait for minutes.
     const signal = method === 'GET' ? AbortSignal.timeout(10000) : undefined;
     // With credentials the browser opens its own password window on a 401.
-    const response = await fetch(`${path}${given.size ? `?${given}` : ''}`, { method, headers, body, signal, credentials: 'omit' })
+    const response = await fetch(`${path}${given.size ? `?${given}` : ''}`, { method, headers: { ...headers, 'x-cluster-stream': 'frames' }, body, signal, credentials: 'omit' })
       .catch((error) => { throw failure(0, error.message); });
-    const text = await response.text().catch((error) => { throw failure(0, error.message); });
+    const bytes = new Uint8Array(await response.arrayBuffer().catch((error) => { throw failure(0, error.message); }));
+    const text = response.headers.get('x-cluster-stream') === 'frames' ? unframe(bytes) : new TextDecoder().decode(bytes);
     if (!response.ok) {
       let message = `${response.status} ${response.statusText}`;
       try { ({ message } = JSON.parse(text)); } catch { /* A proxy in front of the API has no JSON body. */ }

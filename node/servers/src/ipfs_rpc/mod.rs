@@ -230,7 +230,7 @@ impl IpfsRequest {
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
         match self.flag("offline") {
             true => node.local_blocks(),
-            false => ipfs_cluster_ipfs::IpfsNode::block_source(node),
+            false => ipfs_cluster_ipfs::IpfsNode::client_source(node),
         }
     }
 

@@ -1,28 +1,21 @@
-//! Commands of the IPFS proxy that the cluster executes, except `add`.
+//! Commands of the IPFS proxy that the cluster executes, except uploads.
 //!
 //! `pin/add`, `pin/rm`, `pin/ls` and `pin/update` act on the pins of the cluster. `repo/stat` and
 //! `repo/gc` cover the IPFS nodes of all peers.
-//!
-//! For `block/put` and `dag/put` with `pin=true`, [`pin_outputs`] pins the CID in each line of the
-//! node's response before it forwards the line to the client.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future::ready, stream};
-use http_body::Body;
-use http_body_util::BodyExt;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryStreamExt, future::ready, stream};
 use ipfs_cluster_control::cluster::{Cluster, ClusterError, ItemStream};
 use ipfs_cluster_protocol::{
-    api::{error::parse_cid, link::ContentLink, pin::PinOptions, status::PinTypeFilter},
+    api::{link::ContentLink, pin::PinOptions, status::PinTypeFilter},
     id::Cid,
-    limits::JSON_BODY_BYTES_MAX,
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::wall_clock;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::ClusterCommand;
 use crate::{
     content_argument::resolve,
     error::ApiError,
@@ -31,7 +24,7 @@ use crate::{
         RepoStatOutput,
     },
     request::{PathError, parse_ipfs_path},
-    response::{self, JSON, Response, STREAM_ERROR, encode_lines, kubo_ok, streamed},
+    response::{JSON, Response, encode_lines, kubo_ok, streamed},
 };
 
 /// Maximum number of CIDs that are pinned concurrently.
@@ -209,73 +202,6 @@ pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<R
     kubo_ok(&PinOutput::done(&[from, to], request.cid_encoder()?))
 }
 
-/// Pins the CIDs in the response of the node to `block/put` or `dag/put`.
-pub(super) fn pin_outputs(
-    cluster: &Cluster,
-    command: ClusterCommand,
-    body: response::Body,
-) -> Response {
-    let cluster = cluster.clone();
-    let lines = response_lines(body).and_then(move |line| {
-        let cluster = cluster.clone();
-        async move {
-            let cid = output_cid(command, &line)?;
-            let pinned = cluster.pin(cid, PinOptions::default()).await;
-            pinned.map(|_| line).map_err(|e| e.to_string())
-        }
-    });
-    streamed(JSON, lines.boxed())
-}
-
-fn output_cid(command: ClusterCommand, line: &[u8]) -> Result<Cid, String> {
-    let output: Value = serde_json::from_slice(line).map_err(|e| e.to_string())?;
-    let cid = match command {
-        ClusterCommand::BlockPut => output["Key"].as_str(),
-        _ => output["Cid"]["/"].as_str(),
-    };
-    let cid = cid.ok_or("response of the IPFS node has no CID")?;
-    parse_cid(cid).map_err(|e| e.to_string())
-}
-
-/// Splits a body into lines, which include the newline. A trailer with an error ends the stream.
-fn response_lines<B>(body: B) -> impl Stream<Item = Result<Bytes, String>> + Send
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: fmt::Display,
-{
-    stream::try_unfold((body, BytesMut::new(), false), |state| async move {
-        let (mut body, mut read, mut ended) = state;
-        loop {
-            if let Some(end) = read.iter().position(|b| *b == b'\n') {
-                let line = read.split_to(end + 1).freeze();
-                return Ok(Some((line, (body, read, ended))));
-            }
-            if ended {
-                return Ok(match read.split().freeze() {
-                    rest if rest.is_empty() => None,
-                    rest => Some((rest, (body, read, ended))),
-                });
-            }
-            match body.frame().await {
-                None => ended = true,
-                Some(Err(e)) => return Err(e.to_string()),
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => read.extend_from_slice(&data),
-                    Err(frame) => {
-                        let error = frame.trailers_ref().and_then(|t| t.get(STREAM_ERROR));
-                        if let Some(error) = error.filter(|error| !error.is_empty()) {
-                            return Err(String::from_utf8_lossy(error.as_bytes()).into_owned());
-                        }
-                    }
-                },
-            }
-            if read.len() > JSON_BODY_BYTES_MAX {
-                return Err("line in the response of the IPFS node is too long".to_owned());
-            }
-        }
-    })
-}
-
 pub(super) async fn repo_stat(cluster: &Cluster) -> Result<Response, ApiError> {
     kubo_ok(&RepoStatOutput::from(cluster.repo_stat().await?))
 }
@@ -303,26 +229,4 @@ pub(super) async fn repo_gc(
         outputs.push(Err(errors.join("; ")));
     }
     Ok(streamed(JSON, encode_lines(stream::iter(outputs).boxed())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn split_lines_are_joined_and_error_trailer_fails() {
-        let body = |texts: Vec<Result<&'static str, &str>>| {
-            let texts: Vec<_> = texts
-                .into_iter()
-                .map(|text| text.map(Bytes::from).map_err(str::to_owned))
-                .collect();
-            streamed(JSON, stream::iter(texts).boxed()).into_body()
-        };
-        let split = body(vec![Ok("{\"a\":1}\n{\"b\""), Ok(":2}")]);
-        let read: Vec<Bytes> = response_lines(split).try_collect().await.unwrap();
-        assert_eq!(read, [&b"{\"a\":1}\n"[..], b"{\"b\":2}"]);
-        let broken = body(vec![Ok("{}\n"), Err("disk full")]);
-        let read: Vec<Result<Bytes, String>> = response_lines(broken).collect().await;
-        assert_eq!(read[1], Err("disk full".to_owned()));
-    }
 }

@@ -15,6 +15,7 @@
 //! pages see no difference.
 
 mod cluster_commands;
+mod put;
 
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
 
@@ -374,7 +375,7 @@ impl ProxyService {
         ipfs_rpc::respond_within(timeout, response).await
     }
 
-    /// Stores blocks on the node without a pin, then pins their CIDs in the cluster.
+    /// Stores blocks on the node without a pin, then uploads and pins them in the cluster.
     async fn put(
         &self,
         command: ClusterCommand,
@@ -392,12 +393,10 @@ impl ProxyService {
         *forwarded.uri_mut() = uri.parse().map_err(ApiError::internal)?;
         *forwarded.headers_mut() = request.headers;
         let response = self.forward(Ok(node_command), forwarded).await;
-        Ok(match response.status() {
-            StatusCode::OK => {
-                cluster_commands::pin_outputs(&self.cluster, command, response.into_body())
-            }
-            _ => response,
-        })
+        match response.status() {
+            StatusCode::OK => put::pin_outputs(&self.cluster, command, response.into_body()).await,
+            _ => Ok(response),
+        }
     }
 
     /// Returns the response of the node.

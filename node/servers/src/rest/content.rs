@@ -19,13 +19,13 @@ async fn path(request: &ApiRequest) -> Result<String, ApiError> {
 
 pub(super) async fn stat(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
-    let source = request.cluster.ipfs().block_source();
+    let source = request.cluster.ipfs().client_source();
     ok(&read::stat(&source, &path).await?)
 }
 
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
-    let source = request.cluster.ipfs().block_source();
+    let source = request.cluster.ipfs().client_source();
     let root = source.resolve(&path).await?;
     let entries = read::list_directory(&source, root, &LinkMemory::default()).await?;
     let entries = entries.map_err(ClusterError::from).boxed();

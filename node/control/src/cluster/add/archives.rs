@@ -3,20 +3,17 @@
 use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
     content::Block,
-    id::{Cid, PeerId},
+    id::Cid,
     pin::Pin,
 };
 
-use super::{ReplicatedUpload, UploadSession};
+use super::{OnError, ReplicatedUpload, UploadRoot, UploadSession, Uploaded};
 use crate::cluster::{Cluster, ClusterError, Commit};
 
-/// Upload of archives. Nothing is pinned before [`ArchiveUpload::pin`].
+/// Upload of archives. Nothing is pinned before [`ArchiveUpload::pin_all`].
 #[derive(Debug)]
 pub struct ArchiveUpload {
     upload: ReplicatedUpload,
-    /// Peers that have the blocks. `None` before the end of the blocks, or if the content is not
-    /// allocated to specific peers.
-    allocations: Option<Vec<PeerId>>,
 }
 
 impl Cluster {
@@ -33,7 +30,6 @@ impl Cluster {
         };
         Ok(ArchiveUpload {
             upload: self.start_replicated_upload(params, bytes).await?,
-            allocations: None,
         })
     }
 }
@@ -47,12 +43,20 @@ impl ArchiveUpload {
     /// Waits until the peers have stored the blocks. If a peer has failed, the log names `root`.
     pub async fn end_of_blocks(&mut self, root: Option<Cid>) -> Result<(), ClusterError> {
         let root = root.unwrap_or(self.upload.cluster.0.settings.placeholder_cid);
-        self.allocations = self.upload.finish_blocks(root).await?;
-        Ok(())
+        self.upload.finish_blocks(root).await
     }
 
     /// Pins a root on these peers. `bytes` is the size of its DAG, or 0 if it is unknown.
     pub async fn pin(&self, root: Cid, bytes: u64) -> Result<(Pin, Commit), ClusterError> {
-        self.upload.pin(root, bytes, self.allocations.clone()).await
+        let roots = [UploadRoot { cid: root, bytes }];
+        let pinned = self.upload.pin_roots(&roots, OnError::Stop).await.pop();
+        let pinned = pinned.ok_or(ClusterError::NotPinned)??;
+        Ok((pinned.pin, pinned.commit))
+    }
+
+    /// Pins roots on these peers and ends the upload. Returns a result for each root.
+    pub async fn pin_all(self, roots: &[UploadRoot]) -> Vec<Result<Uploaded, ClusterError>> {
+        let pinned = self.upload.pin_roots(roots, OnError::Continue).await;
+        pinned.into_iter().map(|root| Ok(root?.into())).collect()
     }
 }

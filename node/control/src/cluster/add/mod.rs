@@ -1,50 +1,44 @@
 //! Uploads: selects the peers first, sends the blocks to all of them concurrently, and pins the
 //! root at the end.
+//!
+//! **Invariant:** an upload succeeds only if a peer that the committed pin selects has synced all
+//! blocks. The upload also waits for a second peer, and reports a warning if there is none.
 
 pub mod archives;
+mod copies;
+mod destination;
 pub mod receive;
 mod sharded;
 pub(super) mod silent_peers;
 
-use std::{collections::VecDeque, mem::take, time::Duration};
+use std::mem::take;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesOrdered,
+};
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
     content::Block,
     id::{Cid, PeerId},
-    limits::{BLOCK_BYTES_MAX, FRAME_BYTES_MAX},
-    pin::{Holders, Pin},
-    rpc::{BlockAck, BlockBatch, WriteRequest},
+    pin::{Holders, Pin, PinSpec},
+    rpc::WriteRequest,
 };
-use ipfs_cluster_runtime::net::{PeerStream, Protocol};
-use tokio::{sync::mpsc, task::JoinHandle};
+use parking_lot::Mutex;
 
+pub use self::copies::SingleCopy;
+use self::{
+    copies::{CopyCheck, is_selected},
+    destination::{Destination, StoredCopy},
+};
 use super::{Cluster, ClusterError, pins::Commit, rules::UploadSize};
 
-/// Timeout for storing one batch on a peer.
-const STORE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of unconfirmed batches per peer. Batches that arrive during a write are stored
-/// together, so they share their syncs.
-const UNACKNOWLEDGED_BATCHES: usize = 4;
-/// Maximum size in bytes of the blocks in a frame, unless a single block is larger.
-const BLOCK_BATCH_BYTES_MAX: usize = 1024 * 1024;
-
+/// Maximum number of attempts to replace the unreachable peers at the start of an upload.
+const SELECTIONS_MAX: usize = 3;
 /// Maximum number of roots of an upload that are pinned concurrently.
 const CONCURRENT_PINS: usize = 64;
-
-const _: () = assert!(BLOCK_BATCH_BYTES_MAX + BLOCK_BYTES_MAX < FRAME_BYTES_MAX);
-
-/// Queue of the batches for one peer.
-#[derive(Debug)]
-enum BatchSender {
-    /// Blocks for the IPFS node of this peer.
-    Local(mpsc::Sender<Vec<Block>>),
-    /// Encoded frames for another peer. All peers share the same frames.
-    Remote(mpsc::Sender<Vec<Bytes>>),
-}
 
 /// Root of uploaded content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +46,27 @@ pub struct UploadRoot {
     pub cid: Cid,
     /// Size of its DAG in bytes.
     pub bytes: u64,
+}
+
+/// Result of an upload, or of one of its roots.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Uploaded {
+    /// Last write. `None` if the client requested no pin.
+    pub commit: Option<Commit>,
+    /// Content that only one peer has stored, although the client requested more copies.
+    pub single_copy: Option<SingleCopy>,
+}
+
+impl Uploaded {
+    /// Combines the results of two roots.
+    fn merge(self, other: Self) -> Self {
+        let commits = self.commit.into_iter().chain(other.commit);
+        Self {
+            commit: commits.max_by_key(|commit| commit.index),
+            single_copy: self.single_copy.or(other.single_copy),
+        }
+    }
 }
 
 /// Upload in progress. If it is dropped before [`UploadSession::finish`], nothing is pinned.
@@ -80,6 +95,14 @@ pub trait UploadSession: Send {
         self: Box<Self>,
         roots: Vec<UploadRoot>,
     ) -> Result<Option<Commit>, ClusterError>;
+
+    /// Finishes the upload like [`Self::finish`], and also reports a missing second copy.
+    async fn complete(self: Box<Self>, roots: Vec<UploadRoot>) -> Result<Uploaded, ClusterError> {
+        Ok(Uploaded {
+            commit: self.finish(roots).await?,
+            single_copy: None,
+        })
+    }
 }
 
 /// Upload to all peers that will pin the content.
@@ -88,25 +111,15 @@ struct ReplicatedUpload {
     cluster: Cluster,
     size: UploadSize,
     params: AddParams,
+    /// Selected peers. Empty if all members store the content.
     allocations: Vec<PeerId>,
+    /// Number of copies that the response waits for.
+    copies: usize,
     destinations: Vec<Destination>,
+    /// Peers that have synced all blocks.
+    stored: Mutex<Vec<StoredCopy>>,
     /// Peers that failed, with their errors.
     failed: Vec<(PeerId, String)>,
-}
-
-/// Peer that receives the blocks.
-#[derive(Debug)]
-struct Destination {
-    peer: PeerId,
-    /// `None` after the last batch.
-    batches: Option<BatchSender>,
-    task: JoinHandle<Result<(), String>>,
-}
-
-impl Drop for Destination {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }
 
 impl Cluster {
@@ -135,7 +148,8 @@ impl Cluster {
         let mut allocations = match spec.holders() {
             Holders::Allocated { .. } => {
                 let selected = self.0.leader.select_peers(&spec, &[], bytes).await?;
-                self.replace_silent_peers(&spec, selected, bytes).await
+                let silent = self.0.silent_peers.current(&self.0.net);
+                self.replace_peers(&spec, selected, &silent, bytes).await
             }
             Holders::Everywhere | Holders::NoPeer => Vec::new(),
         };
@@ -160,18 +174,22 @@ impl Cluster {
         if peers.iter().any(|peer| !silent.contains(peer)) {
             peers.retain(|peer| !silent.contains(peer));
         }
-        let destinations = peers
-            .into_iter()
-            .map(|peer| self.destination(peer))
-            .collect();
-        Ok(ReplicatedUpload {
+        let mut upload = ReplicatedUpload {
             cluster: self.clone(),
             size: UploadSize::new(&params.options)?,
             params,
             allocations,
-            destinations,
+            copies: if is_local {
+                1
+            } else {
+                self.awaited_copies(&spec)
+            },
+            destinations: Vec::new(),
+            stored: Mutex::default(),
             failed: Vec::new(),
-        })
+        };
+        Box::pin(upload.connect(&spec, peers, bytes)).await?;
+        Ok(upload)
     }
 
     /// Returns the members with a recent ping.
@@ -179,23 +197,6 @@ impl Cluster {
         let members = self.members().await?.into_iter().map(|m| m.peer);
         let expired = self.0.monitor.expired_pings();
         Ok(members.filter(|p| !expired.contains(p)).collect())
-    }
-
-    fn destination(&self, peer: PeerId) -> Destination {
-        let (batches, task) = if peer == self.0.local_peer {
-            let (batches, queue) = mpsc::channel(UNACKNOWLEDGED_BATCHES);
-            let task = tokio::spawn(store_local(self.clone(), queue));
-            (BatchSender::Local(batches), task)
-        } else {
-            let (batches, queue) = mpsc::channel(UNACKNOWLEDGED_BATCHES);
-            let task = tokio::spawn(send_to_peer(self.clone(), peer.clone(), queue));
-            (BatchSender::Remote(batches), task)
-        };
-        Destination {
-            peer,
-            batches: Some(batches),
-            task,
-        }
     }
 }
 
@@ -207,7 +208,8 @@ impl UploadSession for ReplicatedUpload {
 
     /// Sends blocks to all peers. Waits while the queue of the slowest peer is full.
     ///
-    /// A peer that fails receives no further blocks, and fetches the content after it is pinned.
+    /// A peer that fails receives no further blocks. It or its replacement fetches the content after
+    /// the pin.
     ///
     /// # Errors
     /// Returns an error if all peers have failed.
@@ -215,15 +217,7 @@ impl UploadSession for ReplicatedUpload {
         self.size.add(&blocks)?;
         let (mut broken, mut frames) = (Vec::new(), None);
         for (at, destination) in self.destinations.iter().enumerate() {
-            let sent = match &destination.batches {
-                Some(BatchSender::Local(batches)) => batches.send(blocks.clone()).await.is_ok(),
-                Some(BatchSender::Remote(batches)) => {
-                    let frames = frames.get_or_insert_with(|| encode_frames(&blocks)).clone();
-                    batches.send(frames).await.is_ok()
-                }
-                None => false,
-            };
-            if !sent {
+            if !destination.send(&blocks, &mut frames).await {
                 broken.push(at);
             }
         }
@@ -235,80 +229,186 @@ impl UploadSession for ReplicatedUpload {
     }
 
     async fn finish(
-        mut self: Box<Self>,
+        self: Box<Self>,
         roots: Vec<UploadRoot>,
     ) -> Result<Option<Commit>, ClusterError> {
+        Ok(self.complete(roots).await?.commit)
+    }
+
+    async fn complete(
+        mut self: Box<Self>,
+        roots: Vec<UploadRoot>,
+    ) -> Result<Uploaded, ClusterError> {
         let Some(first) = roots.first() else {
-            return Ok(None);
+            return Ok(Uploaded::default());
         };
-        let allocations = self.finish_blocks(first.cid).await?;
+        self.finish_blocks(first.cid).await?;
         if self.params.no_pin {
-            return Ok(None);
+            return Ok(self.end_without_pin().await);
         }
-        let pin = |root: UploadRoot| self.pin(root.cid, root.bytes, allocations.clone()).boxed();
-        let pins = stream::iter(roots.into_iter().map(pin)).buffer_unordered(CONCURRENT_PINS);
-        let commits: Vec<Commit> = pins.map_ok(|(_, commit)| commit).try_collect().await?;
-        Ok(commits.into_iter().max_by_key(|commit| commit.index))
+        let mut results = self.pin_roots(&roots, OnError::Stop).await.into_iter();
+        results.try_fold(Uploaded::default(), |all, root| Ok(all.merge(root?.into())))
+    }
+}
+
+/// Treatment of the remaining roots after the pin of one root has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OnError {
+    Stop,
+    Continue,
+}
+
+/// Committed pin of a root whose content is stored.
+#[derive(Debug)]
+struct PinnedRoot {
+    pin: Pin,
+    commit: Commit,
+    single_copy: Option<SingleCopy>,
+}
+
+impl From<PinnedRoot> for Uploaded {
+    fn from(root: PinnedRoot) -> Self {
+        Self {
+            commit: Some(root.commit),
+            single_copy: root.single_copy,
+        }
     }
 }
 
 impl ReplicatedUpload {
-    /// Pins a root on the peers that received the blocks.
-    async fn pin(
-        &self,
-        root: Cid,
+    /// Starts the upload on the peers, and on replacements for the unreachable ones.
+    async fn connect(
+        &mut self,
+        spec: &PinSpec,
+        mut peers: Vec<PeerId>,
         bytes: u64,
-        allocations: Option<Vec<PeerId>>,
-    ) -> Result<(Pin, Commit), ClusterError> {
-        let mut spec = self.cluster.pin_spec(root, &self.params.options)?;
-        spec.size = bytes;
-        let request = WriteRequest::Pin {
-            spec: Box::new(spec),
-            holders: allocations,
-        };
-        let written = self.cluster.write(request).await?;
-        let (pin, commit) = self.cluster.committed_pin(written)?;
-        self.cluster.protect_upload(&pin).await?;
-        Ok((pin, commit))
+    ) -> Result<(), ClusterError> {
+        for attempt in 1..=SELECTIONS_MAX {
+            let failed_before = self.failed.len();
+            let open = |peer: &PeerId| Destination::open(&self.cluster, peer.clone());
+            let opened = join_all(peers.iter().map(open)).await;
+            for (peer, opened) in peers.into_iter().zip(opened) {
+                match opened {
+                    Ok(destination) => self.destinations.push(destination),
+                    Err(error) => self.failed.push((peer, error)),
+                }
+            }
+            if self.failed.len() == failed_before || attempt == SELECTIONS_MAX {
+                break;
+            }
+            peers = self.replace_failed_peers(spec, bytes).await;
+        }
+        self.check_destinations()
     }
 
-    /// Waits until all peers have stored the blocks. Returns the allocations for the pin, or `None`
-    /// if the content is not allocated to specific peers.
-    pub(super) async fn finish_blocks(
-        &mut self,
-        root: Cid,
-    ) -> Result<Option<Vec<PeerId>>, ClusterError> {
-        let mut stored = 0;
-        for destination in take(&mut self.destinations) {
-            stored += usize::from(self.finish_destination(destination).await);
+    /// Selects other peers instead of the failed ones. Returns the new peers.
+    async fn replace_failed_peers(&mut self, spec: &PinSpec, bytes: u64) -> Vec<PeerId> {
+        let failed: Vec<PeerId> = self.failed.iter().map(|(peer, _)| peer.clone()).collect();
+        let before = self.allocations.clone();
+        let replaced = self
+            .cluster
+            .replace_peers(spec, before.clone(), &failed, bytes);
+        self.allocations = replaced.await;
+        let new = self.allocations.iter().filter(|p| !before.contains(p));
+        new.cloned().collect()
+    }
+
+    /// Returns the allocations for the pin, or `None` if all members store the content.
+    fn holders(&self) -> Option<Vec<PeerId>> {
+        Some(self.allocations.clone()).filter(|peers| !peers.is_empty())
+    }
+
+    async fn commit_pin(&self, root: UploadRoot) -> Result<(Pin, Commit), ClusterError> {
+        let mut spec = self.cluster.pin_spec(root.cid, &self.params.options)?;
+        spec.size = root.bytes;
+        let request = WriteRequest::Pin {
+            spec: Box::new(spec),
+            holders: self.holders(),
+        };
+        let written = self.cluster.write(request).await?;
+        self.cluster.committed_pin(written)
+    }
+
+    /// Pins roots on the peers that received the blocks, ends the upload, and waits for the copies.
+    /// Returns the results in the order of the roots.
+    async fn pin_roots(
+        &self,
+        roots: &[UploadRoot],
+        on_error: OnError,
+    ) -> Vec<Result<PinnedRoot, ClusterError>> {
+        let commits = (0..roots.len()).map(|n| self.commit_pin(roots[n]).boxed());
+        let pins = run_in_order(commits, on_error).await;
+        let stored = take(&mut *self.stored.lock());
+        let is_refused = |pin: &Result<_, _>| !matches!(pin, Ok(_) | Err(ClusterError::Unknown(_)));
+        let mut intact = Vec::new();
+        // Otherwise, no pin needs the blocks.
+        if pins.len() < roots.len() || !pins.iter().all(is_refused) {
+            let end = |copy: StoredCopy| {
+                let mut pins = pins.iter().map(Result::as_ref);
+                let is_pinned = pins.all(|p| p.is_ok_and(|(pin, _)| is_selected(pin, &copy.peer)));
+                copy.end(&self.cluster, is_pinned)
+            };
+            let ended = join_all(stored.into_iter().map(end)).await;
+            intact.extend(ended.into_iter().flatten());
         }
-        if stored == 0 {
+        let (check, intact) = (&CopyCheck::new(&self.cluster), &intact);
+        let confirmed = pins.into_iter().map(|pinned| {
+            async move {
+                let (pin, commit) = pinned?;
+                let single_copy = check.wait(&pin, intact, self.copies).await?;
+                self.cluster.protect_upload(&pin).await?;
+                Ok(PinnedRoot {
+                    pin,
+                    commit,
+                    single_copy,
+                })
+            }
+            .boxed()
+        });
+        run_in_order(confirmed, on_error).await
+    }
+
+    /// Ends the upload. The peers protect the blocks for a limited time.
+    async fn end_without_pin(&self) -> Uploaded {
+        let stored = take(&mut *self.stored.lock());
+        let single_copy = match &stored[..] {
+            [only] if self.copies > 1 => Some(SingleCopy {
+                peer: only.peer.clone(),
+                pin: None,
+            }),
+            _ => None,
+        };
+        join_all(stored.into_iter().map(|c| c.end(&self.cluster, false))).await;
+        Uploaded {
+            commit: None,
+            single_copy,
+        }
+    }
+
+    /// Waits until all peers have stored the blocks or have failed.
+    async fn finish_blocks(&mut self, root: Cid) -> Result<(), ClusterError> {
+        for destination in take(&mut self.destinations) {
+            self.finish_destination(destination).await;
+        }
+        if self.stored.get_mut().is_empty() {
             self.check_destinations()?;
         }
         for (peer, error) in &self.failed {
-            let hint = "the peer fetches the content after it is pinned";
+            let hint = "the peer or its replacement fetches the content after it is pinned";
             tracing::warn!(%peer, %root, error, hint, "failed to upload blocks to peer");
         }
-        if !self.failed.is_empty() && !self.allocations.is_empty() {
+        if !self.failed.is_empty() {
             let spec = self.cluster.pin_spec(root, &self.params.options)?;
-            let selected = take(&mut self.allocations);
-            let replaced = self.cluster.replace_silent_peers(&spec, selected, 0);
-            self.allocations = replaced.await;
+            self.replace_failed_peers(&spec, 0).await;
         }
-        Ok(Some(self.allocations.clone()).filter(|a| !a.is_empty()))
+        Ok(())
     }
 
-    /// Returns whether a peer stored all blocks.
-    async fn finish_destination(&mut self, mut destination: Destination) -> bool {
-        // Closing the queue ends the task after the last batch.
-        destination.batches = None;
-        let result = (&mut destination.task).await;
-        match result.unwrap_or_else(|e| Err(e.to_string())) {
-            Ok(()) => true,
-            Err(error) => {
-                self.failed.push((destination.peer.clone(), error));
-                false
-            }
+    async fn finish_destination(&mut self, destination: Destination) {
+        let peer = destination.peer.clone();
+        match destination.finish().await {
+            Ok(copy) => self.stored.get_mut().push(copy),
+            Err(error) => self.failed.push((peer, error)),
         }
     }
 
@@ -328,82 +428,20 @@ impl ReplicatedUpload {
     }
 }
 
-async fn store_local(
-    cluster: Cluster,
-    mut queue: mpsc::Receiver<Vec<Block>>,
-) -> Result<(), String> {
-    let upload = cluster.ipfs().begin_upload();
-    let mut batches = Vec::new();
-    while queue.recv_many(&mut batches, UNACKNOWLEDGED_BATCHES).await > 0 {
-        let blocks = take(&mut batches).concat();
-        let stored = cluster.uploads().store_blocks(&*upload, blocks).await;
-        stored.map_err(|e| e.to_string())?;
-    }
-    upload.complete();
-    Ok(())
-}
-
-async fn send_to_peer(
-    cluster: Cluster,
-    peer: PeerId,
-    mut queue: mpsc::Receiver<Vec<Bytes>>,
-) -> Result<(), String> {
-    let (net, silent) = (&cluster.0.net, &cluster.0.silent_peers);
-    let opened = silent.watch(net, &peer, 0, net.open(&peer, Protocol::Blocks));
-    let mut stream = opened.await?.map_err(|e| e.to_string())?;
-    // Sizes of the frames without a response.
-    let mut pending = VecDeque::new();
-    while let Some(frames) = queue.recv().await {
-        for frame in frames {
-            if pending.len() == UNACKNOWLEDGED_BATCHES {
-                let ack = receive_ack(&mut stream);
-                silent
-                    .watch(net, &peer, pending.iter().sum(), ack)
-                    .await??;
-                pending.pop_front();
-            }
-            pending.push_back(frame.len() as u64);
-            let sent = stream.send_large(&frame);
-            let sent = silent.watch(net, &peer, pending.iter().sum(), sent);
-            sent.await?.map_err(|e| e.to_string())?;
+/// Runs the steps for several pins concurrently. Returns their results in the same order.
+async fn run_in_order<'a, T>(
+    mut steps: impl Iterator<Item = BoxFuture<'a, Result<T, ClusterError>>>,
+    on_error: OnError,
+) -> Vec<Result<T, ClusterError>> {
+    let mut running: FuturesOrdered<_> = steps.by_ref().take(CONCURRENT_PINS).collect();
+    let mut results = Vec::new();
+    while let Some(result) = running.next().await {
+        let stops = result.is_err() && on_error == OnError::Stop;
+        results.push(result);
+        if stops {
+            break;
         }
+        running.extend(steps.next());
     }
-    while !pending.is_empty() {
-        let ack = receive_ack(&mut stream);
-        silent
-            .watch(net, &peer, pending.iter().sum(), ack)
-            .await??;
-        pending.pop_front();
-    }
-    let end = BlockBatch { blocks: Vec::new() };
-    stream.send_msg(&end).await.map_err(|e| e.to_string())
-}
-
-async fn receive_ack(stream: &mut PeerStream) -> Result<(), String> {
-    match stream.recv_msg_timeout::<BlockAck>(STORE_TIMEOUT).await {
-        Ok(BlockAck::Stored) => Ok(()),
-        Ok(BlockAck::Failed(error)) => Err(error),
-        Err(e) => Err(e.to_string()),
-    }
-}
-
-/// Encodes blocks as frames of limited size.
-fn encode_frames(blocks: &[Block]) -> Vec<Bytes> {
-    let mut frames = Vec::new();
-    let mut push = |blocks: Vec<Block>| frames.push(BlockBatch { blocks }.encode().into());
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    for block in blocks {
-        // Small blocks are shorter than their CIDs.
-        let block_bytes = BlockBatch::bytes_of(block);
-        if bytes + block_bytes > BLOCK_BATCH_BYTES_MAX && !batch.is_empty() {
-            push(take(&mut batch));
-            bytes = 0;
-        }
-        bytes += block_bytes;
-        batch.push(block.clone());
-    }
-    if !batch.is_empty() {
-        push(batch);
-    }
-    frames
+    results
 }

@@ -1,7 +1,6 @@
 //! Stores the blocks of uploads on this peer, and confirms them after they are durable.
 
 use std::{
-    mem::take,
     pin::pin,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -13,9 +12,10 @@ use ipfs_cluster_protocol::{
     rpc::{BlockAck, BlockBatch},
 };
 use ipfs_cluster_runtime::net::PeerStream;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::UNACKNOWLEDGED_BATCHES;
+use super::destination::UNACKNOWLEDGED_BATCHES;
 use crate::cluster::Cluster;
 
 /// Maximum number of concurrent uploads from other peers.
@@ -37,9 +37,71 @@ pub(crate) struct UploadCounters {
     pub(in crate::cluster) stored: AtomicU64,
     /// Size of the stored blocks in bytes.
     pub(in crate::cluster) bytes: AtomicU64,
+    /// Garbage collections that this peer has started on its node.
+    collections_started: AtomicU64,
+    /// Garbage collections that have ended.
+    collections_ended: AtomicU64,
+}
+
+/// Garbage collection that runs until the value is dropped.
+pub(in crate::cluster) struct RunningCollection<'a>(&'a UploadCounters);
+
+impl Drop for RunningCollection<'_> {
+    fn drop(&mut self) {
+        self.0.collections_ended.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+/// [`BlockBatch`] with a field for the end of the upload, which older peers ignore.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct UploadMessage {
+    /// Next blocks. An empty list ends the upload.
+    #[serde(rename = "b")]
+    pub(super) blocks: Vec<Block>,
+    /// Whether committed pins keep the blocks of the ended upload on the receiver.
+    #[serde(rename = "p", default)]
+    pub(super) is_pinned: bool,
+}
+
+/// Upload to the IPFS node of this peer.
+#[derive(Debug)]
+pub(super) struct ReceivedUpload {
+    pub(super) blocks: Box<dyn Upload>,
+    /// Number of garbage collections that had ended before the upload.
+    earlier_collections: u64,
+}
+
+impl ReceivedUpload {
+    pub(super) fn begin(cluster: &Cluster) -> Self {
+        Self {
+            earlier_collections: cluster.uploads().collections_ended.load(Ordering::SeqCst),
+            blocks: cluster.ipfs().begin_upload(),
+        }
+    }
+
+    /// Ends the upload. Without a pin, the node protects the blocks for some time.
+    ///
+    /// # Errors
+    /// Fails if blocks may be missing. Kubo does not protect them from a garbage collection.
+    pub(super) fn end(self, cluster: &Cluster, is_pinned: bool) -> Result<(), String> {
+        if !is_pinned {
+            self.blocks.complete();
+        }
+        let collections = cluster.uploads().collections_started.load(Ordering::SeqCst);
+        match collections == self.earlier_collections {
+            true => Ok(()),
+            false => Err("garbage collection ran during the upload".to_owned()),
+        }
+    }
 }
 
 impl UploadCounters {
+    /// Records a garbage collection, so that concurrent uploads check their blocks.
+    pub(in crate::cluster) fn begin_collection(&self) -> RunningCollection<'_> {
+        self.collections_started.fetch_add(1, Ordering::SeqCst);
+        RunningCollection(self)
+    }
+
     /// Stores blocks and counts them.
     pub(in crate::cluster) async fn store_blocks(
         &self,
@@ -72,36 +134,38 @@ async fn drain(stream: &mut PeerStream) {
 }
 
 /// Receives and verifies the blocks of a batch. An empty batch ends the upload. Cancel-safe.
-async fn receive_batch(stream: &mut PeerStream) -> Result<Vec<Block>, String> {
-    let batch = stream.recv_msg::<BlockBatch>().await;
+async fn receive_batch(stream: &mut PeerStream) -> Result<UploadMessage, String> {
+    let batch = stream.recv_msg::<UploadMessage>().await;
     let batch = batch.map_err(|e| e.to_string())?;
-    let blocks = batch.ok_or("sender closed the stream")?.blocks;
-    for block in &blocks {
+    let batch = batch.ok_or("sender closed the stream")?;
+    for block in &batch.blocks {
         verify(&block.cid, &block.data).map_err(|e| e.to_string())?;
     }
-    Ok(blocks)
+    Ok(batch)
 }
 
-/// Stores and confirms all batches. Receives the next ones while the disk is busy.
+/// Stores and confirms all batches. Receives the next ones while the disk is busy. Returns whether
+/// committed pins keep the blocks.
 async fn store_upload(
     counters: &UploadCounters,
     upload: &dyn Upload,
     stream: &mut PeerStream,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let mut batches = Vec::new();
     loop {
         if batches.is_empty() {
             batches.push(receive_batch(stream).await?);
         }
         // The sender ends the upload after the last confirmation.
-        if batches.iter().all(Vec::is_empty) {
-            return Ok(());
+        if batches.iter().all(|batch| batch.blocks.is_empty()) {
+            return Ok(batches.iter().all(|batch| batch.is_pinned));
         }
         let storing = batches.len();
-        let mut stored = pin!(counters.store_blocks(upload, take(&mut batches).concat()));
+        let blocks = batches.drain(..).flat_map(|batch| batch.blocks).collect();
+        let mut stored = pin!(counters.store_blocks(upload, blocks));
         loop {
             let has_capacity = storing + batches.len() < UNACKNOWLEDGED_BATCHES
-                && batches.iter().map(Vec::len).sum::<usize>() < WAITING_BLOCKS_MAX;
+                && batches.iter().map(|b| b.blocks.len()).sum::<usize>() < WAITING_BLOCKS_MAX;
             tokio::select! {
                 biased;
                 stored = &mut stored => break stored.map_err(|e| e.to_string())?,
@@ -117,18 +181,23 @@ async fn store_upload(
 
 /// Receives an upload from another peer.
 pub async fn serve(cluster: Cluster, mut stream: PeerStream) -> Result<(), String> {
-    let upload = cluster.ipfs().begin_upload();
-    let stored = store_upload(cluster.uploads(), &*upload, &mut stream).await;
-    match &stored {
-        Ok(()) => upload.complete(),
+    let upload = ReceivedUpload::begin(&cluster);
+    match store_upload(cluster.uploads(), &*upload.blocks, &mut stream).await {
+        Ok(is_pinned) => {
+            let ended = upload.end(&cluster, is_pinned);
+            let ack = ended.map_or_else(BlockAck::Failed, |()| BlockAck::Stored);
+            // Older peers have closed the stream.
+            let _ = stream.send_msg(&ack).await;
+            Ok(())
+        }
         Err(error) => {
             let failed = BlockAck::Failed(error.clone());
             if stream.send_msg(&failed).await.is_ok() {
                 drain(&mut stream).await;
             }
+            Err(error)
         }
     }
-    stored
 }
 
 #[cfg(test)]
@@ -197,8 +266,18 @@ mod tests {
                 .unwrap();
         };
         let (stored, ()) = tokio::join!(store_upload(&counters, &disk, &mut receiver), confirmed);
-        assert_eq!(stored, Ok(()));
+        assert_eq!(stored, Ok(false));
         assert_eq!(*disk.0.lock(), [1, UNACKNOWLEDGED_BATCHES - 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn older_peer_reads_end_of_pinned_upload() {
+        let (mut sender, mut receiver) = stream_with(vec![]).await;
+        let (blocks, is_pinned) = (vec![], true);
+        let end = UploadMessage { blocks, is_pinned };
+        sender.send_msg(&end).await.unwrap();
+        let batch = receiver.recv_msg().await.unwrap();
+        assert_eq!(batch, Some(BlockBatch { blocks: vec![] }));
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,10 +12,14 @@
 //!
 //! All pins follow at the end, starting with the root. If one of them fails, unpinning the root
 //! removes the others.
+//!
+//! Until then, the protection of a stored shard ends with a restart of its peer, or expires. The
+//! upload therefore waits until the peers have pinned each shard.
 
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
     content::{Block, ipld},
@@ -25,7 +29,10 @@ use ipfs_cluster_protocol::{
     rpc::WriteRequest,
 };
 
-use super::{ReplicatedUpload, UploadRoot, UploadSession};
+use super::{
+    CopyCheck, OnError, ReplicatedUpload, SingleCopy, UploadRoot, UploadSession, Uploaded,
+    run_in_order,
+};
 use crate::cluster::{Cluster, ClusterError, Commit, rules::UploadSize};
 
 /// Default size of a shard in bytes, as in Go IPFS Cluster.
@@ -57,6 +64,8 @@ pub(super) struct ShardedUpload {
     outputs: Vec<AddedOutput>,
     /// Block that lists the shards, after the last shard is stored.
     cluster_dag: Option<Cid>,
+    /// First shard that only one peer has received.
+    single_copy: Option<SingleCopy>,
 }
 
 /// Shard that is being filled.
@@ -73,6 +82,8 @@ struct StoredShard {
     cid: Cid,
     bytes: u64,
     allocations: Option<Vec<PeerId>>,
+    /// Number of copies that the response waits for.
+    copies: usize,
 }
 
 impl Cluster {
@@ -97,6 +108,7 @@ impl Cluster {
             allocations: Vec::new(),
             outputs: Vec::new(),
             cluster_dag: None,
+            single_copy: None,
         })
     }
 }
@@ -158,17 +170,24 @@ impl UploadSession for ShardedUpload {
             cid: Some(cid),
             bytes: 0,
             size: self.stored_shards.iter().map(|shard| shard.bytes).sum(),
-            allocations: Vec::new(),
+            ..AddedOutput::default()
         });
         Ok(())
     }
 
-    /// Pins the root, the block that lists the shards, and the shards. After an error, unpins them
-    /// again.
     async fn finish(
-        mut self: Box<Self>,
+        self: Box<Self>,
         roots: Vec<UploadRoot>,
     ) -> Result<Option<Commit>, ClusterError> {
+        Ok(self.complete(roots).await?.commit)
+    }
+
+    /// Pins the root, the block that lists the shards, and the shards. After an error, unpins them
+    /// again.
+    async fn complete(
+        mut self: Box<Self>,
+        roots: Vec<UploadRoot>,
+    ) -> Result<Uploaded, ClusterError> {
         // The pin of a root refers to all shards.
         let [UploadRoot { cid: root, .. }] = roots[..] else {
             let text = "a sharded upload needs exactly one root";
@@ -178,7 +197,10 @@ impl UploadSession for ShardedUpload {
             Box::pin(self.end_of_blocks()).await?;
         }
         let Some(list) = self.cluster_dag.filter(|_| !self.params.no_pin) else {
-            return Ok(None);
+            return Ok(Uploaded {
+                commit: None,
+                single_copy: self.single_copy,
+            });
         };
         let before = self.cluster.allocation(root).await;
         let pinned = Box::pin(self.pin_all(root, list)).await;
@@ -189,7 +211,7 @@ impl UploadSession for ShardedUpload {
                 tracing::warn!(%root, %error, hint, "failed to unpin incomplete upload");
             }
         }
-        pinned.map(|(_, commit)| Some(commit))
+        pinned
     }
 }
 
@@ -246,28 +268,32 @@ impl ShardedUpload {
         let node = ipld::cluster_dag_node(&shard.links).ok_or_else(invalid_cluster_dag)?;
         let cid = node.cid;
         shard.upload.put_blocks(vec![node]).await?;
-        let allocations = shard.upload.finish_blocks(cid).await?;
+        shard.upload.finish_blocks(cid).await?;
+        let ended = shard.upload.end_without_pin().await;
+        self.single_copy = self.single_copy.take().or(ended.single_copy);
         self.outputs.push(AddedOutput {
             name: format!("shard-{}", self.stored_shards.len()),
             cid: Some(cid),
             bytes: 0,
             size: shard.bytes,
             allocations: self.allocations.clone(),
+            ..AddedOutput::default()
         });
         self.stored_shards.push(StoredShard {
             cid,
             bytes: shard.bytes,
-            allocations,
+            allocations: shard.upload.holders(),
+            copies: shard.upload.copies,
         });
         Ok(())
     }
 
-    async fn pin_all(&self, root: Cid, list: Cid) -> Result<(Pin, Commit), ClusterError> {
+    async fn pin_all(&self, root: Cid, list: Cid) -> Result<Uploaded, ClusterError> {
         let spec = |cid| self.cluster.pin_spec(cid, &self.params.options);
         let mut meta = spec(root)?;
         meta.pin_type = PinType::Meta;
         meta.related_cid = Some(list);
-        let (pin, _) = self.pin(meta, None).await?;
+        self.pin(meta, None).await?;
 
         let mut dag = spec(list)?;
         dag.pin_type = PinType::ClusterDag;
@@ -276,9 +302,8 @@ impl ShardedUpload {
         dag.name.push_str("-clusterDAG");
         dag.related_cid = Some(root);
         let (dag_pin, mut last) = self.pin(dag, None).await?;
-        self.cluster.protect_upload(&dag_pin).await?;
 
-        let mut before = None;
+        let (mut before, mut pins) = (None, Vec::new());
         for (n, shard) in self.stored_shards.iter().enumerate() {
             let mut pin = spec(shard.cid)?;
             pin.pin_type = PinType::Shard;
@@ -287,9 +312,24 @@ impl ShardedUpload {
             pin.name = format!("{}-shard-{n}", pin.name);
             pin.related_cid = before;
             before = Some(shard.cid);
-            (_, last) = self.pin(pin, shard.allocations.clone()).await?;
+            let (pin, commit) = self.pin(pin, shard.allocations.clone()).await?;
+            pins.push((pin, shard.copies));
+            last = commit;
         }
-        Ok((pin, last))
+        let copies = pins.iter().map(|(_, copies)| *copies).max();
+        pins.push((dag_pin, copies.unwrap_or(1)));
+
+        let check = &CopyCheck::new(&self.cluster);
+        let checks = (0..pins.len()).map(|n| check.wait(&pins[n].0, &[], pins[n].1).boxed());
+        let checked = run_in_order(checks, OnError::Stop).await.into_iter();
+        let single_copies: Vec<_> = checked.collect::<Result<_, _>>()?;
+        for (pin, _) in &pins {
+            self.cluster.protect_upload(pin).await?;
+        }
+        Ok(Uploaded {
+            commit: Some(last),
+            single_copy: single_copies.into_iter().flatten().next(),
+        })
     }
 
     async fn pin(

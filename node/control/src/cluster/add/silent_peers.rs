@@ -70,26 +70,56 @@ impl SilentPeers {
 }
 
 impl Cluster {
-    /// Replaces the selected peers that do not respond, if others can store the content. A pin with
-    /// peers of the user keeps them.
-    pub(super) async fn replace_silent_peers(
+    /// Replaces the `unusable` peers among the selected ones, if others can store the content. The
+    /// remaining peers stay, because they may have the only copy. Peers that the user named stay, too.
+    pub(super) async fn replace_peers(
         &self,
         spec: &PinSpec,
         selected: Vec<PeerId>,
+        unusable: &[PeerId],
         bytes: u64,
     ) -> Vec<PeerId> {
-        let silent = self.0.silent_peers.current(&self.0.net);
-        let is_silent = |peer: &&PeerId| silent.contains(peer);
-        if !spec.user_allocations.is_empty() || !selected.iter().any(|peer| is_silent(&peer)) {
+        let stays =
+            |peer: &PeerId| !unusable.contains(peer) || spec.user_allocations.contains(peer);
+        let kept: Vec<PeerId> = selected.iter().filter(|p| stays(p)).cloned().collect();
+        if kept.len() == selected.len() {
             return selected;
         }
-        let others = selected.iter().filter(|peer| !is_silent(peer));
-        let others: Vec<PeerId> = others.cloned().collect();
+        let mut excluded = [unusable, &self.0.silent_peers.current(&self.0.net)].concat();
+        excluded.retain(|peer| !kept.contains(peer));
         let leader = &self.0.leader;
-        let replaced = leader.select_other_peers(spec, &others, &silent, bytes);
-        match replaced.await {
-            Ok(replaced) if replaced.len() >= selected.len() => replaced,
-            _ => selected,
-        }
+        let candidates = leader.select_other_peers(spec, &kept, &excluded, bytes);
+        substitute(selected, &kept, candidates.await.unwrap_or_default())
+    }
+}
+
+/// Replaces the selected peers that are not `kept`, as long as there are new candidates.
+fn substitute(
+    mut selected: Vec<PeerId>,
+    kept: &[PeerId],
+    mut candidates: Vec<PeerId>,
+) -> Vec<PeerId> {
+    candidates.retain(|peer| !selected.contains(peer));
+    let replaced = selected.iter_mut().filter(|peer| !kept.contains(peer));
+    for (peer, candidate) in replaced.zip(candidates) {
+        *peer = candidate;
+    }
+    selected
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_runtime::net::KeyPair;
+
+    use super::*;
+
+    #[test]
+    fn new_selection_keeps_peer_with_blocks() {
+        let [stored, failed, a, b] = [(); 4].map(|()| KeyPair::generate().peer_id());
+        let (selected, kept) = (vec![stored.clone(), failed], [stored.clone()]);
+        // The placement omits a peer that has started to drain.
+        let replaced = substitute(selected.clone(), &kept, vec![a.clone(), b]);
+        assert_eq!(replaced, [stored, a]);
+        assert_eq!(substitute(selected.clone(), &kept, vec![]), selected);
     }
 }

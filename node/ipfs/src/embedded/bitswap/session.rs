@@ -43,6 +43,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const HTTP_DELAY: Duration = Duration::from_secs(1);
 /// Timeout of a block for a reader. Pins have their own timeout.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Time after which a reader gives up a block that no node offers. Reverse proxies wait 60 seconds.
+const MISSING_BLOCK_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time after which a reader gives up a block that is damaged here, and that no node offers.
+const DAMAGED_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a block from members. A member that lost its connection can connect again meanwhile.
 const MEMBER_BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of HTTP providers of a session. New ones replace the oldest.
@@ -68,6 +72,8 @@ pub(in super::super) struct Session {
     bitswap: Arc<BitswapShared>,
     id: SessionId,
     kind: SessionKind,
+    /// Whether a block that no node offers is an error after some time.
+    gives_up: bool,
     search: Mutex<Search>,
     /// Providers that the searches found. Some of them may serve HTTP.
     providers: watch::Sender<Vec<PeerId>>,
@@ -112,6 +118,7 @@ impl Session {
             bitswap,
             id,
             kind,
+            gives_up: false,
             search: Mutex::new(Search {
                 last_block: Instant::now(),
                 last_start: None,
@@ -121,9 +128,16 @@ impl Session {
         }
     }
 
+    /// Lets the session fail with the cause if no node offers a block.
+    pub(in super::super) fn giving_up(mut self) -> Self {
+        self.gives_up = true;
+        self
+    }
+
     /// Returns a block from the store or from another peer. Fetches corrupt blocks again.
     ///
-    /// The method has no timeout. Dropping the future cancels the request.
+    /// The method has no timeout, except after [`Self::giving_up`]. Dropping the future cancels the
+    /// request.
     ///
     /// # Errors
     /// A session for members returns [`IpfsError::NotFound`] if no member has the block.
@@ -135,14 +149,15 @@ impl Session {
             SessionKind::Read | SessionKind::Members => store.get_for_client(cid).await,
             SessionKind::Pin => store.get(cid).await,
         };
-        match stored {
+        let is_damaged = match stored {
             Ok(Some(data)) => return Ok(data),
-            Ok(None) => {}
-            Err(error @ StoreError::Corrupt { .. }) => {
+            Ok(None) => false,
+            Err(error @ (StoreError::Corrupt { .. } | StoreError::Io { .. })) => {
                 tracing::error!(%error, "fetching corrupt block again");
+                true
             }
             Err(error) => return Err(error.into()),
-        }
+        };
         let permits = match self.kind {
             SessionKind::Read | SessionKind::Pin => &self.bitswap.want_permits,
             SessionKind::Members => {
@@ -170,6 +185,7 @@ impl Session {
             biased;
             denied = self.bitswap.denylist.wait_until_denied(cid) => return Err(denied),
             received = self.wait_for_block(cid, response) => received?,
+            error = self.wait_until_missing(cid, is_damaged) => return Err(error),
             never = self.fetch_over_http(cid) => match never {},
         };
         self.search.lock().last_block = Instant::now();
@@ -211,6 +227,36 @@ impl Session {
             let updates = state.client.retry(cid);
             state.queue_updates(updates);
         }
+    }
+
+    /// Returns an error for a reader after no node has offered a wanted block for some time.
+    async fn wait_until_missing(&self, cid: &Cid, is_damaged: bool) -> IpfsError {
+        if !self.gives_up {
+            return pending().await;
+        }
+        sleep(DAMAGED_BLOCK_TIMEOUT).await;
+        let is_damaged = is_damaged || self.bitswap.store.was_corrupt(*cid).await;
+        let limit = match is_damaged {
+            true => DAMAGED_BLOCK_TIMEOUT,
+            false => MISSING_BLOCK_TIMEOUT,
+        };
+        sleep(limit - DAMAGED_BLOCK_TIMEOUT).await;
+        // A sender can be slow.
+        while self.bitswap.state.lock().client.has_sender(cid) {
+            sleep(RETRY_INTERVAL).await;
+        }
+        let members_lack = self.bitswap.state.lock().client.members_lack(cid);
+        let cause = match is_damaged {
+            true => "is damaged on this peer",
+            false => "is missing or was damaged",
+        };
+        let next_step = match members_lack {
+            true => "add the content again, or start a node that has it",
+            false => "start the peers that are down, or add the content again",
+        };
+        IpfsError::NotFound(format!(
+            "block {cid} {cause}, and no IPFS node has offered a copy within {limit:?}; {next_step}"
+        ))
     }
 
     /// Starts a search if no peer sends a block, or if the block is late and no other block of the

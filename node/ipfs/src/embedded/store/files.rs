@@ -381,10 +381,21 @@ impl BlockFiles {
         written.map_err(|e| StoreError::io(&to, &e))
     }
 
+    /// Returns whether `corrupt/` contains a block.
+    pub(super) fn is_quarantined(&self, cid: &Cid) -> bool {
+        self.disk.exists(&self.quarantined_file(cid))
+    }
+
+    fn quarantined_file(&self, cid: &Cid) -> PathBuf {
+        let block = self.block_path(cid).path;
+        let name = block.file_name().unwrap_or_default();
+        self.root.join("corrupt").join(name)
+    }
+
     fn quarantine_path(&self, cid: &Cid) -> Result<PathBuf, StoreError> {
         let dir = self.root.join("corrupt");
         let created = self.disk.create_dir_all(&dir);
         created.map_err(|e| StoreError::io(&dir, &e))?;
-        Ok(dir.join(self.block_path(cid).path.file_name().unwrap_or_default()))
+        Ok(self.quarantined_file(cid))
     }
 }

@@ -337,6 +337,13 @@ impl BlockStore {
         }
     }
 
+    /// Returns whether the store has ever found a block corrupt.
+    pub(super) async fn was_corrupt(&self, cid: Cid) -> bool {
+        let files = self.0.files.clone();
+        let found = self.read_executor().run(move || files.is_quarantined(&cid));
+        found.await.unwrap_or(false)
+    }
+
     /// Returns the links of a stored block.
     pub(super) async fn links(&self, cid: &Cid) -> Result<Vec<Cid>, String> {
         let block = self.get(cid).await.map_err(|e| e.to_string())?;

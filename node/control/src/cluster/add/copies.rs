@@ -1,0 +1,185 @@
+//! Waits for the copies of an upload after its pin is committed.
+//!
+//! A peer that confirms the end of the upload has a copy. Any other selected peer has one as soon as
+//! its IPFS node has pinned the content, which may require a fetch from the first peer.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use ipfs_cluster_protocol::{
+    id::{Cid, PeerId},
+    pin::{Holders, Pin, PinPhase, PinSpec},
+    rpc::{PinAttempts, RpcRequest, RpcResponse},
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, ClusterError};
+
+/// Maximum number of copies that an upload waits for.
+const AWAITED_COPIES_MAX: usize = 2;
+/// Time without a new block after which a peer does not count.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum time that the first copy may wait for a worker of its peer.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time in which a peer applies the pin. Until then, it may report the errors of an earlier pin.
+const APPLY_TIME: Duration = Duration::from_secs(1);
+/// First and last interval between two queries of a peer.
+const QUERY_INTERVALS: (Duration, Duration) =
+    (Duration::from_millis(5), Duration::from_millis(250));
+
+/// Uploaded content that only one peer has stored. Displays as the warning for the client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SingleCopy {
+    /// Peer with the copy.
+    pub peer: PeerId,
+    /// CID of the pin. `None` if the client requested no pin.
+    pub pin: Option<Cid>,
+}
+
+impl fmt::Display for SingleCopy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "only one peer has stored the upload ({})", self.peer)?;
+        match self.pin {
+            Some(cid) => write!(
+                f,
+                "; keep the original until `ipfs-cluster-ctl status {cid}` shows a second copy"
+            ),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a member has to store a pin.
+pub(super) fn is_selected(pin: &Pin, peer: &PeerId) -> bool {
+    pin.spec.holders() == Holders::Everywhere || pin.allocations.contains(peer)
+}
+
+impl Cluster {
+    /// Returns the number of copies that an upload waits for.
+    pub(super) fn awaited_copies(&self, spec: &PinSpec) -> usize {
+        let members = self.0.consensus.members().borrow().members.len();
+        match spec.holders() {
+            Holders::Allocated { max: ..=1, .. } => 1,
+            _ => members.clamp(1, AWAITED_COPIES_MAX),
+        }
+    }
+}
+
+/// Check of the pins of one upload.
+pub(super) struct CopyCheck<'a> {
+    cluster: &'a Cluster,
+    /// Peers that failed to pin. Later pins wait for them only if there is no other copy.
+    failed: Mutex<BTreeSet<PeerId>>,
+}
+
+impl<'a> CopyCheck<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let failed = Mutex::default();
+        Self { cluster, failed }
+    }
+
+    /// Waits until this number of selected peers have the content of a pin, or until the others make
+    /// no progress. The `intact` peers are known to have the blocks.
+    ///
+    /// # Errors
+    /// Returns [`ClusterError::Unknown`] if no selected peer confirms a copy.
+    pub(super) async fn wait(
+        &self,
+        pin: &Pin,
+        intact: &[PeerId],
+        copies: usize,
+    ) -> Result<Option<SingleCopy>, ClusterError> {
+        let mut holders = intact.to_vec();
+        holders.retain(|peer| is_selected(pin, peer));
+        if holders.len() >= copies {
+            return Ok(None);
+        }
+        let mut others = match pin.spec.holders() {
+            Holders::Everywhere => self.cluster.available_members().await?,
+            _ => pin.allocations.clone(),
+        };
+        others.retain(|peer| !holders.contains(peer));
+        let has_copy = AtomicBool::new(!holders.is_empty());
+        let mut pending = FuturesUnordered::new();
+        for peer in others {
+            pending.push(self.wait_for_peer(pin, peer, &has_copy));
+        }
+        while let Some(holder) = pending.next().await {
+            holders.extend(holder);
+            has_copy.store(!holders.is_empty(), Ordering::Relaxed);
+            if holders.len() >= copies {
+                return Ok(None);
+            }
+        }
+        let cid = pin.spec.cid;
+        let Some(peer) = holders.pop() else {
+            return Err(ClusterError::Unknown(format!(
+                "upload is incomplete: no selected peer confirms the blocks of {cid}, for example \
+                 after a restart or a garbage collection; upload the content again"
+            )));
+        };
+        tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
+        let pin = Some(cid);
+        Ok(Some(SingleCopy { peer, pin }))
+    }
+
+    /// Returns the peer after it has pinned the content. If another peer has a copy, the first error
+    /// ends the wait.
+    async fn wait_for_peer(
+        &self,
+        pin: &Pin,
+        peer: PeerId,
+        has_copy: &AtomicBool,
+    ) -> Option<PeerId> {
+        let (mut blocks, mut last_block) = (0, Instant::now());
+        let mut interval = QUERY_INTERVALS.0;
+        loop {
+            let attempts = self.attempts(pin, &peer).await;
+            let is_needed = !has_copy.load(Ordering::Relaxed);
+            let limit = match attempts {
+                Some(attempts) if attempts.phase == Some(PinPhase::Pinned) => return Some(peer),
+                _ if !is_needed && self.failed.lock().contains(&peer) => Duration::ZERO,
+                Some(attempts) if attempts.blocks > blocks => {
+                    (blocks, last_block) = (attempts.blocks, Instant::now());
+                    STALL_TIMEOUT
+                }
+                Some(attempts) if is_needed && attempts.pins_ahead.is_some() => QUEUE_TIMEOUT,
+                Some(attempts) if !is_needed && attempts.retry_in_ms.is_some() => APPLY_TIME,
+                None if !is_needed => Duration::ZERO,
+                _ => STALL_TIMEOUT,
+            };
+            if last_block.elapsed() >= limit {
+                self.failed.lock().insert(peer);
+                return None;
+            }
+            sleep(interval).await;
+            interval = QUERY_INTERVALS.1.min(interval * 2);
+        }
+    }
+
+    /// Returns the progress of a peer with a pin, or `None` if the peer does not respond.
+    async fn attempts(&self, pin: &Pin, peer: &PeerId) -> Option<PinAttempts> {
+        let inner = &self.cluster.0;
+        let request = RpcRequest::PinAttempts { seq: pin.seq };
+        let call = Box::pin(self.cluster.call(peer, request));
+        let response = if *peer == inner.local_peer {
+            call.await
+        } else if inner.silent_peers.current(&inner.net).contains(peer) {
+            return None;
+        } else {
+            let watched = inner.silent_peers.watch(&inner.net, peer, 0, call);
+            watched.await.ok()?
+        };
+        match response {
+            Ok(RpcResponse::PinAttempts(attempts)) => Some(*attempts),
+            _ => None,
+        }
+    }
+}

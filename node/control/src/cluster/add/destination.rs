@@ -1,0 +1,216 @@
+//! Sends the blocks of an upload to one peer.
+//!
+//! The stream to the peer stays open until the pin is committed. The peer protects the blocks from
+//! garbage collection for this time, and its last response proves that it has not restarted.
+
+use std::{collections::VecDeque, fmt, mem::take, time::Duration};
+
+use bytes::Bytes;
+use ipfs_cluster_protocol::{
+    content::Block,
+    id::PeerId,
+    limits::{BLOCK_BYTES_MAX, FRAME_BYTES_MAX},
+    rpc::{BlockAck, BlockBatch},
+};
+use ipfs_cluster_runtime::net::{PeerStream, Protocol};
+use tokio::{sync::mpsc, task::JoinHandle};
+
+use super::receive::{ReceivedUpload, UploadMessage};
+use crate::cluster::Cluster;
+
+/// Timeout for storing one batch on a peer.
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of unconfirmed batches per peer. Batches that arrive during a write are stored
+/// together, so they share their syncs.
+pub(super) const UNACKNOWLEDGED_BATCHES: usize = 4;
+/// Maximum size in bytes of the blocks in a frame, unless a single block is larger.
+const BLOCK_BATCH_BYTES_MAX: usize = 1024 * 1024;
+
+const _: () = assert!(BLOCK_BATCH_BYTES_MAX + BLOCK_BYTES_MAX < FRAME_BYTES_MAX);
+
+/// Queue of the batches for one peer.
+#[derive(Debug)]
+enum BatchSender {
+    /// Blocks for the IPFS node of this peer.
+    Local(mpsc::Sender<Vec<Block>>),
+    /// Encoded frames for another peer. All peers share the same frames.
+    Remote(mpsc::Sender<Vec<Bytes>>),
+}
+
+/// Peer that receives the blocks.
+#[derive(Debug)]
+pub(super) struct Destination {
+    pub(super) peer: PeerId,
+    /// `None` after the last batch.
+    batches: Option<BatchSender>,
+    task: JoinHandle<Result<OpenUpload, String>>,
+}
+
+impl Drop for Destination {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Upload that has not ended on its peer.
+enum OpenUpload {
+    Local(ReceivedUpload),
+    Remote(Box<PeerStream>),
+}
+
+impl fmt::Debug for OpenUpload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OpenUpload")
+    }
+}
+
+/// Peer that has synced all blocks. Dropping the value releases the blocks.
+#[derive(Debug)]
+pub(super) struct StoredCopy {
+    pub(super) peer: PeerId,
+    upload: OpenUpload,
+}
+
+impl Destination {
+    /// Starts an upload on a peer. Fails if the peer is unreachable.
+    pub(super) async fn open(cluster: &Cluster, peer: PeerId) -> Result<Self, String> {
+        let (batches, task) = if peer == cluster.0.local_peer {
+            let (batches, queue) = mpsc::channel(UNACKNOWLEDGED_BATCHES);
+            let task = tokio::spawn(store_local(cluster.clone(), queue));
+            (BatchSender::Local(batches), task)
+        } else {
+            let (net, silent) = (&cluster.0.net, &cluster.0.silent_peers);
+            let opened = silent.watch(net, &peer, 0, net.open(&peer, Protocol::Blocks));
+            let stream = Box::pin(opened).await?.map_err(|e| e.to_string())?;
+            let (batches, queue) = mpsc::channel(UNACKNOWLEDGED_BATCHES);
+            let task = tokio::spawn(send_to_peer(cluster.clone(), peer.clone(), stream, queue));
+            (BatchSender::Remote(batches), task)
+        };
+        Ok(Self {
+            peer,
+            batches: Some(batches),
+            task,
+        })
+    }
+
+    /// Queues blocks, and waits while the queue is full. Returns false if the peer has failed.
+    /// `frames` caches the encoded blocks for the other peers.
+    pub(super) async fn send(&self, blocks: &[Block], frames: &mut Option<Vec<Bytes>>) -> bool {
+        match &self.batches {
+            Some(BatchSender::Local(batches)) => batches.send(blocks.to_vec()).await.is_ok(),
+            Some(BatchSender::Remote(batches)) => {
+                let frames = frames.get_or_insert_with(|| encode_frames(blocks)).clone();
+                batches.send(frames).await.is_ok()
+            }
+            None => false,
+        }
+    }
+
+    /// Waits until the peer has synced all blocks.
+    pub(super) async fn finish(mut self) -> Result<StoredCopy, String> {
+        // Closing the queue ends the task after the last batch.
+        self.batches = None;
+        let upload = (&mut self.task).await.map_err(|e| e.to_string())??;
+        let peer = self.peer.clone();
+        Ok(StoredCopy { peer, upload })
+    }
+}
+
+impl StoredCopy {
+    /// Ends the upload. `is_pinned` states that committed pins keep the blocks on this peer.
+    ///
+    /// Returns the peer if it confirms that it still has the blocks. Older peers confirm nothing.
+    pub(super) async fn end(self, cluster: &Cluster, is_pinned: bool) -> Option<PeerId> {
+        let is_intact = match self.upload {
+            OpenUpload::Local(upload) => upload.end(cluster, is_pinned).is_ok(),
+            OpenUpload::Remote(mut stream) => {
+                let exchange = async {
+                    let blocks = Vec::new();
+                    let end = UploadMessage { blocks, is_pinned };
+                    stream.send_msg(&end).await.map_err(|e| e.to_string())?;
+                    receive_ack(&mut stream).await
+                };
+                let (net, silent) = (&cluster.0.net, &cluster.0.silent_peers);
+                Box::pin(silent.watch(net, &self.peer, 0, exchange)).await == Ok(Ok(()))
+            }
+        };
+        is_intact.then_some(self.peer)
+    }
+}
+
+async fn store_local(
+    cluster: Cluster,
+    mut queue: mpsc::Receiver<Vec<Block>>,
+) -> Result<OpenUpload, String> {
+    let upload = ReceivedUpload::begin(&cluster);
+    let mut batches = Vec::new();
+    while queue.recv_many(&mut batches, UNACKNOWLEDGED_BATCHES).await > 0 {
+        let blocks = take(&mut batches).concat();
+        let stored = cluster.uploads().store_blocks(&*upload.blocks, blocks);
+        stored.await.map_err(|e| e.to_string())?;
+    }
+    Ok(OpenUpload::Local(upload))
+}
+
+async fn send_to_peer(
+    cluster: Cluster,
+    peer: PeerId,
+    mut stream: PeerStream,
+    mut queue: mpsc::Receiver<Vec<Bytes>>,
+) -> Result<OpenUpload, String> {
+    let (net, silent) = (&cluster.0.net, &cluster.0.silent_peers);
+    // Sizes of the frames without a response.
+    let mut pending = VecDeque::new();
+    while let Some(frames) = queue.recv().await {
+        for frame in frames {
+            if pending.len() == UNACKNOWLEDGED_BATCHES {
+                let ack = receive_ack(&mut stream);
+                silent
+                    .watch(net, &peer, pending.iter().sum(), ack)
+                    .await??;
+                pending.pop_front();
+            }
+            pending.push_back(frame.len() as u64);
+            let sent = stream.send_large(&frame);
+            let sent = silent.watch(net, &peer, pending.iter().sum(), sent);
+            sent.await?.map_err(|e| e.to_string())?;
+        }
+    }
+    while !pending.is_empty() {
+        let ack = receive_ack(&mut stream);
+        silent
+            .watch(net, &peer, pending.iter().sum(), ack)
+            .await??;
+        pending.pop_front();
+    }
+    Ok(OpenUpload::Remote(Box::new(stream)))
+}
+
+async fn receive_ack(stream: &mut PeerStream) -> Result<(), String> {
+    match stream.recv_msg_timeout::<BlockAck>(STORE_TIMEOUT).await {
+        Ok(BlockAck::Stored) => Ok(()),
+        Ok(BlockAck::Failed(error)) => Err(error),
+        Err(e) => Err(e.to_string()),
+    }
+}
+
+/// Encodes blocks as frames of limited size.
+fn encode_frames(blocks: &[Block]) -> Vec<Bytes> {
+    let mut frames = Vec::new();
+    let mut push = |blocks: Vec<Block>| frames.push(BlockBatch { blocks }.encode().into());
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for block in blocks {
+        // Small blocks are shorter than their CIDs.
+        let block_bytes = BlockBatch::bytes_of(block);
+        if bytes + block_bytes > BLOCK_BATCH_BYTES_MAX && !batch.is_empty() {
+            push(take(&mut batch));
+            bytes = 0;
+        }
+        bytes += block_bytes;
+        batch.push(block.clone());
+    }
+    if !batch.is_empty() {
+        push(batch);
+    }
+    frames
+}

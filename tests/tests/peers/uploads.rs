@@ -1,0 +1,59 @@
+//! Uploads to peers whose IPFS nodes are Kubo, which does not protect the blocks of an upload.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use ipfs_cluster_ctl::client::{Client, EntryContent, Target, UploadEntry};
+use ipfs_cluster_protocol::api::add::AddParams;
+use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
+use serde_json::Value;
+
+use crate::kubo::KuboDaemon;
+
+pub(crate) fn collection_during_upload() {
+    run_test(async {
+        let node = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", node.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        let put = http::upload(peer.proxy_port(), "/api/v0/dag/put?pin=true", b"[1]").await;
+        let put: Value = http::ok(put).unwrap().json().unwrap();
+        let cid = put["Cid"]["/"].as_str().unwrap();
+        cluster.wait_for_status(0, cid, "pinned", 1).await;
+        let sharded = "shard=true&shard-size=1000000";
+        let response = http::upload(
+            peer.rest_port(),
+            &format!("/add?{sharded}"),
+            &random_bytes(3_000_000),
+        )
+        .await;
+        assert_eq!(response.unwrap().header("x-stream-error"), None);
+
+        let (writer, reader) = tokio::io::duplex(1024);
+        let second = UploadEntry {
+            content: EntryContent::File(Box::pin(reader)),
+            ..UploadEntry::bytes("second", "")
+        };
+        let entries = vec![UploadEntry::bytes("first", random_bytes(3_000_000)), second];
+        let params = AddParams {
+            wrap_with_directory: true,
+            ..AddParams::default()
+        };
+        let client = Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap();
+        let lines = client.add(entries, &params).await.unwrap();
+        wait_until("removal of blocks", Duration::from_secs(60), || async {
+            let collected = client.gc(true).await.map_err(|e| e.to_string())?;
+            let removed = collected.peer_map.values().map(|peer| peer.keys.len());
+            match removed.sum::<usize>() {
+                // A new repository contains few blocks without a pin.
+                ..3 => Err("too few blocks".to_owned()),
+                _ => Ok(()),
+            }
+        })
+        .await;
+        drop(writer);
+        let last = lines.collect::<Vec<_>>().await.pop().unwrap();
+        let error = last.unwrap_err().to_string();
+        assert!(error.starts_with("upload is incomplete"), "{error}");
+    });
+}
