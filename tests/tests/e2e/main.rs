@@ -53,6 +53,7 @@ mod startup_errors;
 mod stored_data;
 mod timing;
 mod traces;
+mod uploads;
 mod user_pins;
 mod verify;
 
