@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
 use ipfs_cluster_protocol::{
     id::Epoch,
     units::{format_size, format_span},
@@ -15,8 +16,6 @@ use ipfs_cluster_protocol::{
 
 use crate::monitor::Storage;
 
-/// Key of the storage limit of the embedded IPFS node.
-const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
 

@@ -3,6 +3,7 @@
 //! `read`, `links` and `export` read files, directories and DAGs through the [`BlockSource`] of either
 //! implementation.
 
+mod capacity;
 pub mod denylist;
 pub mod embedded;
 pub mod export;
@@ -41,6 +42,8 @@ use self::{
     denylist::Denylist,
     integrity::{SourceBlocks, StoredBlocks},
 };
+
+pub use self::capacity::Capacity;
 
 /// Error of an operation of the IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -107,7 +110,7 @@ pub struct NodeInfo {
 pub struct RepoStat {
     /// Used bytes.
     pub repo_size: u64,
-    /// Configured maximum in bytes.
+    /// Maximum in bytes. The embedded node reports its [capacity](Capacity).
     pub storage_max: u64,
 }
 
@@ -293,6 +296,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     async fn free_space(&self) -> Result<u64, IpfsError> {
         let stat = self.repo_stat().await?;
         Ok(stat.storage_max.saturating_sub(stat.repo_size))
+    }
+
+    /// Returns the space for blocks, and what limits it.
+    async fn capacity(&self) -> Result<Capacity, IpfsError> {
+        let stat = self.repo_stat().await?;
+        Ok(Capacity::of_limit(stat.storage_max, stat.repo_size, None))
     }
 
     /// Removes the blocks that belong to no pin.

@@ -5,6 +5,7 @@
 //!
 //! **Architecture invariant:** only this directory uses all other modules of the crate.
 
+mod data_disk;
 mod join;
 mod running;
 mod servers;
@@ -18,6 +19,7 @@ use ipfs_cluster_runtime::net::{DialError, NetError};
 use ipfs_cluster_servers::ListenError;
 
 pub use self::{
+    data_disk::DataDisk,
     running::{Addresses, ExitReason, RunningPeer},
     start::{StartOptions, start},
 };

@@ -43,7 +43,9 @@ use multiaddr::Multiaddr;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{StartError, join, running::RunningPeer, servers, wanted_pins::AllocatedPins};
+use super::{
+    DataDisk, StartError, join, running::RunningPeer, servers, wanted_pins::AllocatedPins,
+};
 
 /// Maximum number of queued pin sizes. Other peers with the pin report further sizes.
 const QUEUED_SIZE_REPORTS_MAX: usize = 4096;
@@ -72,6 +74,10 @@ pub async fn start(
     options: StartOptions,
 ) -> Result<RunningPeer, StartError> {
     let env = env.with_reserves(data_directories(&config));
+    let data_disk = DataDisk::of(&config);
+    if let Some(disk) = &data_disk {
+        disk.verify(&env).await.map_err(StartError::Config)?;
+    }
     let mut workers = Tasks::new();
     let https = Https::open(&config, &env)
         .await
@@ -96,6 +102,9 @@ pub async fn start(
     let (subscriptions, updates) = opened.map_err(StartError::Config)?;
     workers.spawn("denylists", updates);
     let ipfs = LocalIpfs::open(&config.ipfs, wanted, denylist, &env).await?;
+    if let Some(disk) = data_disk {
+        disk.remember(&env).await;
+    }
     let (failed, failures) = mpsc::channel(1);
     watch_bootstrap_peers(&mut workers, &consensus, &net, &options.bootstrap, &failed);
     let peerstore = join::Peerstore::new(&config.cluster, &env);
@@ -478,7 +487,10 @@ impl LocalIpfs {
                 let config = EmbeddedConfig {
                     directory: e.repo_folder.clone(),
                     listen: listen.map(ToString::to_string).collect(),
-                    storage_max: e.storage_max_bytes,
+                    storage_max: match e.storage_max_bytes {
+                        0 => u64::MAX,
+                        limit => limit,
+                    },
                     pin_timeout: e.pin_timeout,
                     public: e.public_network(),
                 };

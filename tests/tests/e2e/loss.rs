@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, blocks, random_bytes, wait_until};
 
-use crate::{add, get, id, run_test};
+use crate::{add, cat, get, id, run_test, single_peer};
 
 /// Time limit for the detection of a problem.
 const DETECTION: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ fn damaged_last_copy_is_critical_until_added_again() {
         let cid = add(&cluster.peers[0], "name=thesis", &bytes).await;
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
         cluster.peers[0].stop().await;
-        fs::remove_dir_all(blocks::ipfs_dir(&cluster.peers[0].dir).join("blocks")).unwrap();
+        fs::remove_dir_all(blocks::ipfs_dir(&cluster.peers[0].dir).join("packs")).unwrap();
         for _ in 0..2 {
             cluster.restart(0).await;
             assert_lost(&cluster.peers[0], &cid).await;
@@ -96,6 +96,57 @@ fn removed_last_holder_is_critical_after_restarts() {
             .for_each(|peer| peer.spawn(&[]));
         cluster.peers[0].wait_ready().await;
         assert_lost(&cluster.peers[0], &cid).await;
+    });
+}
+
+async fn assert_refused(peer: &mut Peer, text: &str) {
+    peer.spawn(&[]);
+    assert_eq!(peer.wait_ready_or_exit().await, Err(Some(1)));
+    let log = peer.log_tail();
+    assert!(log.contains(text) && log.contains("new-disk"), "{log}");
+}
+
+#[test]
+fn peer_without_data_disk_refuses_to_start() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, away) = (temp.path().join("ipfs"), temp.path().join("away"));
+        let mut peer = single_peer(&temp.path().join("peer"));
+        peer.set_env("CLUSTER_EMBEDDED_REPOFOLDER", store.to_str().unwrap());
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        let bytes = random_bytes(1000);
+        let cid = add(&peer, "name=thesis", &bytes).await;
+        peer.wait_for_ctl(&["status", &cid], "PINNED").await;
+        peer.stop().await;
+
+        fs::rename(&store, &away).unwrap();
+        assert_refused(&mut peer, "is missing").await;
+        let doctor = peer.command(&["doctor"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&doctor.stdout).contains("mount its disk"));
+        // Earlier versions wrote no IDs.
+        fs::remove_file(peer.dir.join("ipfs-store-id")).unwrap();
+        fs::remove_file(away.join("store-id")).unwrap();
+        assert_refused(&mut peer, "is missing").await;
+        assert!(!store.exists());
+        fs::rename(&away, &store).unwrap();
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        assert!(cat(&peer, &cid).await == bytes);
+        peer.stop().await;
+
+        fs::rename(&store, &away).unwrap();
+        fs::create_dir(&store).unwrap();
+        assert_refused(&mut peer, "is missing").await;
+        fs::write(store.join("new-disk"), "").unwrap();
+        peer.set_env("CLUSTER_EMBEDDED_PINTIMEOUT", "1s");
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        assert_lost(&peer, &cid).await;
+        peer.stop().await;
+        fs::remove_dir_all(&store).unwrap();
+        fs::rename(&away, &store).unwrap();
+        assert_refused(&mut peer, "another IPFS store").await;
     });
 }
 

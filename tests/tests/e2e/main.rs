@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 mod bulk;
+mod capacity;
 mod client;
 mod content;
 mod crash_content;

@@ -450,8 +450,9 @@ async fn check_cordon_and_overview(cluster: &Cluster) {
             "WARNING peer2 has been down for *; repair of its * starts in *\n\
              next: start peer2, or postpone the repair: \
              ipfs-cluster-ctl peers cordon peer2 --for 1h",
-            "WARNING peer3 has * of * free\n\
-             next: free space, or move its pins away: ipfs-cluster-ctl peers drain peer3",
+            "WARNING peer3 has * of * free below its limit\n\
+             next: raise ipfs_connector.embedded.storage_max_bytes on peer3, \
+             or move its pins away: ipfs-cluster-ctl peers drain peer3",
             "WARNING 1 pin has no copy, and no peer can fetch the content; last error: *\n\
              next: start an IPFS node that has the content, or list the pins: \
              ipfs-cluster-ctl status --failing",

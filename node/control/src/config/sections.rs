@@ -331,8 +331,8 @@ section! {
         gateway_dns_servers: Vec<SocketAddr> = [],
         /// Directory for blocks, pins and the key of the node.
         repo_folder: PathBuf = "ipfs",
-        /// Maximum size of all blocks, in bytes.
-        storage_max_bytes: u64 = 10_000_000_000_u64 => positive,
+        /// Maximum size of all blocks, in bytes; 0 for the size of the disk, less a margin.
+        storage_max_bytes: u64 = 0,
         /// Interval at which the peer hashes all of its copies; 0 for no schedule.
         check_interval: Duration = "168h0m0s",
         /// Time without progress after which a pin fails.

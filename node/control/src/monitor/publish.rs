@@ -19,7 +19,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::{Reach, SharedIpfs};
+use ipfs_cluster_ipfs::{Capacity, Reach, SharedIpfs};
 use ipfs_cluster_protocol::{
     gossip::{Metric, MetricVersion, MetricsMessage},
     id::{PeerId, PinSeq},
@@ -35,6 +35,7 @@ use ipfs_cluster_runtime::{
     net::{Net, Topic},
     worker::Tasks,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
@@ -56,6 +57,8 @@ const PENDING_PINS_MAX: usize = 16 * 1024;
 const TAGS_MAX: usize = METRICS_PER_PEER_MAX - 8;
 /// Maximum length of an address or an error in a ping, in bytes.
 const PING_TEXT_BYTES_MAX: usize = 256;
+/// Time that a ping waits for the capacity of the IPFS repository.
+const CAPACITY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Delay after which a connected peer has usually subscribed to the metrics.
@@ -217,8 +220,9 @@ pub struct Sampler {
     sizes: PinSizes,
     /// Number of the last metric.
     last_number: AtomicU64,
-    /// Maximum size of the IPFS repository in bytes, or 0 if unknown.
+    /// Capacity of the IPFS repository in bytes, or 0 if unknown.
     storage_max: AtomicU64,
+    storage_limit_key: Mutex<Option<&'static str>>,
     https: Option<Https>,
     verified: watch::Receiver<Option<LastVerified>>,
 }
@@ -247,6 +251,7 @@ impl Sampler {
             sizes,
             last_number: AtomicU64::new(0),
             storage_max: AtomicU64::new(0),
+            storage_limit_key: Mutex::default(),
             https: None,
             verified: watch::channel(None).1,
         }
@@ -300,7 +305,6 @@ impl Sampler {
         let mut ping = Ping {
             peer_name: self.settings.peer_name.clone(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            storage_max: Some(self.storage_max.load(Ordering::Relaxed)).filter(|max| *max > 0),
             certificate_problem: self.https.as_ref().and_then(Https::problem),
             announces: self
                 .ipfs
@@ -315,19 +319,31 @@ impl Sampler {
             Ok(Ok(id)) => {
                 ping.ipfs_id = Some(id.id);
                 ping.ipfs_addresses = id.addresses;
+                if self.storage_max.load(Ordering::Relaxed) == 0 {
+                    let _ = timeout(CAPACITY_TIMEOUT, self.read_capacity()).await;
+                }
             }
             Ok(Err(e)) => ping.ipfs_error = Some(e.to_string()),
             Err(_) => ping.ipfs_error = Some(format!("no response within {ipfs_timeout:?}")),
         }
+        ping.storage_max = Some(self.storage_max.load(Ordering::Relaxed)).filter(|max| *max > 0);
+        ping.storage_limit_key = self.storage_limit_key.lock().map(str::to_owned);
         self.metric(PING, ping.to_json(), 0, self.settings.ping_ttl)
     }
 
-    /// Reads the maximum size of the IPFS repository, which the next ping contains.
-    async fn read_storage_max(&self) {
-        if self.storage_max.load(Ordering::Relaxed) == 0
-            && let Ok(stat) = self.ipfs.repo_stat().await
-        {
-            self.storage_max.store(stat.storage_max, Ordering::Relaxed);
+    /// Reads the capacity of the IPFS repository, which the next ping contains.
+    async fn read_capacity(&self) {
+        let Ok(Capacity {
+            bytes, limit_key, ..
+        }) = self.ipfs.capacity().await
+        else {
+            return;
+        };
+        *self.storage_limit_key.lock() = limit_key;
+        // The size of some file systems varies, and each new capacity starts a balance again.
+        let known = self.storage_max.load(Ordering::Relaxed);
+        if known.abs_diff(bytes) > known / 100 {
+            self.storage_max.store(bytes, Ordering::Relaxed);
         }
     }
 
@@ -342,20 +358,17 @@ impl Sampler {
                 } else {
                     0
                 };
-                if free.is_ok() {
-                    self.read_storage_max().await;
-                }
                 let weight = |free| signed(free).saturating_sub(pending);
                 (FREE_SPACE, free.map(|free| (free, weight(free), free > 0)))
             }
             DiskMetric::RepoSize => {
-                let size = self.ipfs.repo_stat().await.map(|stat| {
-                    self.storage_max.store(stat.storage_max, Ordering::Relaxed);
-                    stat.repo_size
-                });
+                let size = self.ipfs.repo_stat().await.map(|stat| stat.repo_size);
                 (REPO_SIZE, size.map(|size| (size, -signed(size), true)))
             }
         };
+        if measured.is_ok() {
+            self.read_capacity().await;
+        }
         let (value, weight, valid) = match measured {
             Ok((bytes, weight, valid)) => (bytes.to_string(), weight, valid),
             Err(e) => {
@@ -422,9 +435,12 @@ pub struct Ping {
     /// Version of the peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Maximum size of the IPFS repository in bytes.
+    /// Capacity of the IPFS repository in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_max: Option<u64>,
+    /// Configuration key that limits the free space. None if the disk does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_limit_key: Option<String>,
     /// First problem with a TLS certificate of the peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_problem: Option<CertificateProblem>,

@@ -44,7 +44,7 @@ impl Monitor {
         Some(Storage {
             free: self.free_bytes(peer, ping.storage_max)?,
             total: ping.storage_max,
-            limit_key: None,
+            limit_key: ping.storage_limit_key,
         })
     }
 }

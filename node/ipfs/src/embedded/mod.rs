@@ -98,6 +98,8 @@ const PREVIOUS_FORMATS: [&str; 2] = ["1", "2"];
 const METADATA_BYTES_MAX: u64 = 64 * 1024;
 /// Header `User-Agent` of requests to HTTP routers and gateways.
 const USER_AGENT: &str = concat!("ipfs-cluster-embedded/", env!("CARGO_PKG_VERSION"));
+/// Key of `service.json` for [`EmbeddedConfig::storage_max`].
+pub const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 /// Number of pins that are read from the table at once.
 const PINS_PER_PAGE: usize = 1024;
 
@@ -492,12 +494,16 @@ impl IpfsNode for Embedded {
     async fn repo_stat(&self) -> Result<RepoStat, IpfsError> {
         Ok(RepoStat {
             repo_size: self.store.used_bytes().await?,
-            storage_max: self.store.storage_max(),
+            storage_max: self.store.capacity().await?.bytes,
         })
     }
 
     async fn free_space(&self) -> Result<u64, IpfsError> {
         Ok(self.store.free_space().await?)
+    }
+
+    async fn capacity(&self) -> Result<crate::Capacity, IpfsError> {
+        Ok(self.store.capacity().await?)
     }
 
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {

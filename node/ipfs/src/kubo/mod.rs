@@ -4,6 +4,7 @@
 //! module handles the pins, and the identity, size and connections of the node.
 
 mod blocks;
+mod capacity;
 mod integrity;
 mod records;
 mod rpc;
@@ -441,6 +442,14 @@ impl IpfsNode for Kubo {
             repo_size: stat.repo_size,
             storage_max: stat.storage_max,
         })
+    }
+
+    async fn free_space(&self) -> Result<u64, IpfsError> {
+        Ok(self.read_capacity().await?.free)
+    }
+
+    async fn capacity(&self) -> Result<crate::Capacity, IpfsError> {
+        self.read_capacity().await
     }
 
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {

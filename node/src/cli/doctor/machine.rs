@@ -8,9 +8,17 @@ use ipfs_cluster_control::config::{
 };
 use ipfs_cluster_ipfs::{
     IpfsNode, RepoStat,
+    embedded::STORAGE_LIMIT_KEY,
     kubo::{Kubo, KuboTimeouts},
 };
-use ipfs_cluster_protocol::{api::peers::PeerInfo, units::format_size};
+use ipfs_cluster_node::peer::DataDisk;
+use ipfs_cluster_protocol::{
+    api::{
+        overview::{Overview, ProblemCode},
+        peers::PeerInfo,
+    },
+    units::format_size,
+};
 use ipfs_cluster_runtime::env::{
     Addr, Env,
     real::{self, DiskSpace},
@@ -114,6 +122,28 @@ pub(super) fn check_disk(config_dir: &Path, config: Option<&Config>) -> Vec<Find
     findings.collect()
 }
 
+/// Checks that the store of the embedded IPFS node is mounted, and names a limit below its disk.
+pub(super) fn check_store(config: &Config, env: &Env) -> Option<Finding> {
+    let IpfsConnector::Embedded(ipfs) = &config.ipfs else {
+        return None;
+    };
+    if let Err(error) = DataDisk::of(config)?.check(&*env.disk) {
+        return Some(Finding::from_error("disk", &error));
+    }
+    let existing = ipfs.repo_folder.ancestors().find(|path| path.exists())?;
+    let (limit, total) = (
+        ipfs.storage_max_bytes,
+        real::disk_space(existing).ok()?.total,
+    );
+    (1..total).contains(&limit).then(|| {
+        let (limit, total) = (format_size(limit), format_size(total));
+        Finding::ok(
+            "disk",
+            format!("{STORAGE_LIMIT_KEY} limits the content to {limit} of {total}"),
+        )
+    })
+}
+
 fn disk_finding(directory: &Path, space: io::Result<DiskSpace>) -> Finding {
     let directory = directory.display();
     let DiskSpace { free, total } = match space {
@@ -203,7 +233,8 @@ async fn check_embedded_ipfs(config: &Config, env: &Env, process: &PeerProcess) 
     };
     match info.await {
         Ok(info) if info.ipfs.error.is_empty() => {
-            Finding::ok("ipfs", "the embedded IPFS node responds")
+            let full = full_store(config, env, rest).await;
+            full.unwrap_or_else(|| Finding::ok("ipfs", "the embedded IPFS node responds"))
         }
         Ok(info) => {
             let text = format!("the embedded IPFS node failed: {}", info.ipfs.error);
@@ -214,6 +245,18 @@ async fn check_embedded_ipfs(config: &Config, env: &Env, process: &PeerProcess) 
             Finding::warning("ipfs", text, "check the log of the peer")
         }
     }
+}
+
+/// Returns the problem `disk_full` of the running peer.
+async fn full_store(config: &Config, env: &Env, rest: &str) -> Option<Finding> {
+    let response = fetch::get(env, rest, "/overview", config.rest.as_ref())
+        .await
+        .ok()?;
+    let overview: Overview = response.json(RESPONSE_BYTES_MAX).await.ok()?;
+    let mut problems = overview.problems.into_iter();
+    let full = problems
+        .find(|p| p.code == ProblemCode::DiskFull && p.peer.as_ref() == Some(&overview.peer))?;
+    Some(Finding::warning("ipfs", full.message, full.hint))
 }
 
 /// Server with its configured addresses.

@@ -174,6 +174,7 @@ impl CommandContext {
         let Some(config) = config else {
             return report.exit_code();
         };
+        report.add(machine::check_store(&config, &self.env));
         report.add(files::check_owners(&self.config_dir, &config));
         report.add(https::check(&config, &self.env, &process).await);
         report.add([machine::check_ipfs(&config, &self.env, &process).await]);

@@ -151,18 +151,19 @@ impl BlockFiles {
         }
     }
 
-    /// Returns the free space for blocks in bytes. The last space is for pins and for garbage
-    /// collection, so that a peer can free its disk.
-    pub(super) fn free_space(&self) -> Result<u64, StoreError> {
+    /// Returns the size of the disk if it is known, and its free space, in bytes.
+    pub(super) fn disk_space(&self) -> Result<(Option<u64>, u64), StoreError> {
         let free = self.disk.free_space(&self.root);
         let free = free.map_err(|e| StoreError::io(&self.root, &e))?;
-        Ok(free.saturating_sub(RESERVE_BYTES))
+        Ok((self.disk.total_space(&self.root), free))
     }
 
-    /// Returns an error if the disk has no free space for blocks.
+    /// Returns an error if the disk has no free space for blocks. The last space is for pins and
+    /// for garbage collection, so that a peer can free its disk.
     pub(super) fn check_free_space(&self) -> Result<(), StoreError> {
-        match self.free_space()? {
-            0 => Err(StoreError::io(&self.root, &ErrorKind::StorageFull.into())),
+        let free = self.disk.free_space(&self.root);
+        match free.map_err(|e| StoreError::io(&self.root, &e))? {
+            ..=RESERVE_BYTES => Err(StoreError::io(&self.root, &ErrorKind::StorageFull.into())),
             _ => Ok(()),
         }
     }

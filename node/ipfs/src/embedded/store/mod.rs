@@ -14,6 +14,7 @@ mod leaves;
 mod packs;
 mod scan;
 mod sizes;
+mod space;
 #[cfg(test)]
 mod tests;
 mod verified;
@@ -83,6 +84,8 @@ struct BlockStoreShared {
     /// Size of the blocks counted so far, in bytes.
     used_bytes: AtomicU64,
     storage_max: u64,
+    /// See [`BlockStore::storage_max`].
+    usable_bytes: AtomicU64,
     gc_guard: GcGuard,
     leaves: LeafCache,
     verified: VerifiedBlocks,
@@ -139,6 +142,7 @@ impl BlockStore {
             next_reader: AtomicUsize::new(0),
             used_bytes: AtomicU64::new(0),
             storage_max: max,
+            usable_bytes: AtomicU64::new(max),
             gc_guard: GcGuard::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
@@ -168,26 +172,6 @@ impl BlockStore {
         self.0.grown.notified().await;
     }
 
-    /// Returns the free space in bytes. It is 0 for some time after the disk was full.
-    pub(super) async fn free_space(&self) -> Result<u64, StoreError> {
-        let used = self.used_bytes().await?;
-        let allowed = self.0.storage_max.saturating_sub(used);
-        if self
-            .0
-            .disk_full_since
-            .lock()
-            .is_some_and(|at| at.elapsed() < DISK_FULL_PAUSE)
-        {
-            return Ok(0);
-        }
-        let files = self.0.files.clone();
-        let on_disk = self
-            .read_executor()
-            .run(move || files.free_space())
-            .await??;
-        Ok(allowed.min(on_disk))
-    }
-
     /// Returns whether a block has no links. May return `false` for a leaf, and does not check
     /// whether the block exists.
     pub(super) fn is_leaf(&self, cid: &Cid) -> bool {
@@ -197,11 +181,6 @@ impl BlockStore {
     /// Returns whether a block has no links, and arrived or was hashed within the last hour.
     pub(super) fn is_recent_leaf(&self, cid: &Cid) -> bool {
         self.0.leaves.is_recent(cid)
-    }
-
-    /// Returns the configured maximum size in bytes.
-    pub(super) fn storage_max(&self) -> u64 {
-        self.0.storage_max
     }
 
     pub(super) fn removals(&self) -> u64 {
@@ -487,7 +466,11 @@ pub enum StoreError {
         text: String,
     },
     /// The store reached its configured maximum size.
-    #[error("the IPFS store is full: {used} of {max} bytes used, {incoming} more needed")]
+    #[error(
+        "the IPFS store is full: {used} of {max} bytes used, {incoming} more needed; raise {}, or set \
+         it to 0 to use the whole disk",
+        super::STORAGE_LIMIT_KEY
+    )]
     StorageMaxReached {
         /// Used bytes.
         used: u64,

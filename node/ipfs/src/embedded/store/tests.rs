@@ -214,7 +214,8 @@ async fn full_store_rejects_put_and_keeps_blocks() {
     let error = store.put(vec![b.clone()]).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the IPFS store is full: 5 of 10 bytes used, 6 more needed"
+        "the IPFS store is full: 5 of 10 bytes used, 6 more needed; raise \
+         ipfs_connector.embedded.storage_max_bytes, or set it to 0 to use the whole disk"
     );
     assert_eq!(
         store.block_sizes(vec![a.cid, b.cid]).await,

@@ -243,7 +243,7 @@ fn lost_pin_is_unavailable_until_copy_returns() {
 #[test]
 fn error_of_storage_limit_names_its_key() {
     let mut facts = facts([Waiting, Waiting]);
-    let key = "ipfs_connector.embedded.storage_max_bytes";
+    let key = ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
     facts.holders[0].failed = 1;
     facts.holders[0].error = format!("the IPFS store is full; raise {key}");
     assert_eq!(explain(&facts).hint, format!("raise {key} on peer1"));

@@ -1,0 +1,131 @@
+//! Detects that the disk of the embedded IPFS node is not mounted.
+//!
+//! A peer would otherwise create an empty store below the mount point and fill the system disk. The
+//! store and the configuration directory therefore contain the same ID.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use ipfs_cluster_consensus::storage::DataDir;
+use ipfs_cluster_control::config::{Config, IpfsConnector};
+use ipfs_cluster_protocol::api::hint::with_hint;
+use ipfs_cluster_runtime::env::{Disk, Env, wall_clock};
+
+/// File in the store with its ID.
+const ID_FILE: &str = "store-id";
+/// File in the configuration directory with the ID of the store that the peer uses.
+const EXPECTED_ID_FILE: &str = "ipfs-store-id";
+/// File with which an operator accepts another store for one start.
+const NEW_DISK_FILE: &str = "new-disk";
+/// File that the stores of all versions contain.
+const FORMAT_FILE: &str = "format";
+/// Maximum size of an ID in bytes.
+const ID_BYTES_MAX: u64 = 1024;
+
+/// Locations of the store of a peer and of its configuration.
+#[derive(Debug, Clone)]
+pub struct DataDisk {
+    config_dir: PathBuf,
+    store: PathBuf,
+    /// ID for a store that has none.
+    new_id: String,
+}
+
+fn read_id(disk: &dyn Disk, path: &Path) -> Option<Vec<u8>> {
+    disk.read(path, ID_BYTES_MAX)
+        .ok()
+        .filter(|id| !id.is_empty())
+}
+
+impl DataDisk {
+    /// Returns the locations, or `None` if the peer has no embedded IPFS node.
+    #[must_use]
+    pub fn of(config: &Config) -> Option<Self> {
+        let IpfsConnector::Embedded(ipfs) = &config.ipfs else {
+            return None;
+        };
+        Some(Self {
+            config_dir: config.dir.clone(),
+            store: ipfs.repo_folder.clone(),
+            new_id: format!("{} {}\n", config.identity.peer_id, wall_clock().0),
+        })
+    }
+
+    /// Checks that the store is the one of the last start.
+    ///
+    /// # Errors
+    /// Returns a message with the next step if the store is missing or another one.
+    pub fn check(&self, disk: &dyn Disk) -> Result<(), String> {
+        let has_store = disk.exists(&self.store.join(FORMAT_FILE));
+        let is_expected = match read_id(disk, &self.config_dir.join(EXPECTED_ID_FILE)) {
+            Some(expected) => read_id(disk, &self.store.join(ID_FILE)) == Some(expected),
+            // Earlier versions wrote no ID. Their store inside the configuration directory is on
+            // the disk of the state, and is missing after a change from Kubo.
+            None => {
+                let owned_pins = self
+                    .config_dir
+                    .join(DataDir::NAME)
+                    .join(DataDir::OWNED_PINS);
+                has_store || self.store.starts_with(&self.config_dir) || !disk.exists(&owned_pins)
+            }
+        };
+        if is_expected || disk.exists(&self.store.join(NEW_DISK_FILE)) {
+            return Ok(());
+        }
+        let store = self.store.display();
+        let message = match has_store {
+            true => format!("{store} contains another IPFS store than at the last start"),
+            false => format!("the IPFS store of this peer is missing in {store}"),
+        };
+        let hint = format!(
+            "mount its disk, or correct ipfs_connector.embedded.repo_folder; to continue with a new \
+             disk and fetch the content from other peers, run `mkdir -p {store} && touch \
+             {store}/{NEW_DISK_FILE}`"
+        );
+        Err(with_hint(message, hint))
+    }
+
+    /// Runs [`Self::check`] outside of the runtime.
+    pub(super) async fn verify(&self, env: &Env) -> Result<(), String> {
+        let (this, disk) = (self.clone(), env.disk.clone());
+        let executor = env.executors.serial_executor("data-disk");
+        let checked = executor.run(move || this.check(&*disk)).await;
+        checked.map_err(|e| e.to_string())?
+    }
+
+    /// Records the opened store for the next start. A full disk must not prevent this start.
+    pub(super) async fn remember(self, env: &Env) {
+        let (disk, executor) = (env.disk.clone(), env.executors.serial_executor("data-disk"));
+        if let Ok(Err(error)) = executor.run(move || self.write_ids(&*disk)).await {
+            tracing::warn!(%error, "failed to record ID of IPFS store");
+        }
+    }
+
+    /// After a crash between two of the writes, the next start passes the check again.
+    fn write_ids(&self, disk: &dyn Disk) -> io::Result<()> {
+        let path = self.store.join(ID_FILE);
+        let id = match read_id(disk, &path) {
+            Some(id) => id,
+            None => {
+                disk.write_atomic(&path, self.new_id.as_bytes())?;
+                // The entry of a new store in its parent directory may not be durable yet.
+                self.store
+                    .parent()
+                    .map_or(Ok(()), |dir| disk.sync_dir(dir))?;
+                self.new_id.clone().into_bytes()
+            }
+        };
+        let expected = self.config_dir.join(EXPECTED_ID_FILE);
+        if read_id(disk, &expected).as_ref() != Some(&id) {
+            disk.write_atomic(&expected, &id)?;
+        }
+        let accepted = self.store.join(NEW_DISK_FILE);
+        if disk.exists(&accepted) {
+            disk.remove_file(&accepted)?;
+            disk.sync_dir(&self.store)?;
+        }
+        Ok(())
+    }
+}
