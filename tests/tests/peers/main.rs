@@ -22,6 +22,7 @@ mod pebble;
 mod public_network;
 mod unixfs_importer;
 mod uploads;
+mod verify;
 mod website;
 
 use std::{
@@ -98,6 +99,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         "digests_match_noble_hashes",
         UNIXFS_IMPORTER,
         unixfs_importer::compare_digests,
+    ),
+    (
+        "damaged_copy_on_kubo_is_repaired",
+        KUBO,
+        verify::repair_kubo,
     ),
     ("file_cids_match_kubo", PYTHON, libkubo::compare_file_cids),
     (

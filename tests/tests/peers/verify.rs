@@ -26,7 +26,10 @@ pub(crate) fn repair_kubo() {
         assert_eq!(status["peer_map"][&first]["status"], "pinned");
 
         let (code, out, err) = cluster.peers[0].ctl(&["verify", &cid]);
-        assert!(code == 0 && out.contains("1 of them after a repair"), "{out} {err}");
+        assert!(
+            code == 0 && out.contains("1 of them after a repair"),
+            "{out} {err}"
+        );
         let drained = cluster.peers[0].ctl(&["peers", "drain", &first, "--wait"]);
         assert_eq!(drained.0, 0, "{drained:?}");
         let read = kubo.command().args(["cat", "--offline", &cid]).output();

@@ -112,6 +112,8 @@
     },
     unpin: (cids) => each(cids, (cid) => object('DELETE', `/pins/${cid}`)),
     retry: (cids) => each(cids, (cid) => object('POST', `/pins/${cid}/recover`)),
+    /** Returns, starts (`POST`) or ends (`DELETE`) the verification of a pin, or of all pins. */
+    verification: (cids, method = 'GET') => object(method, '/verify', { cids }),
 
     sites: () => object('GET', '/sites'),
     setSite: (host, target, force = false) => object('POST', `/sites/${encodeURIComponent(host)}`, {}, JSON.stringify({ target, force })),
