@@ -62,7 +62,7 @@ pub(crate) fn raise_limit(key: &str, peers: &str) -> String {
     format!("raise {key} on {peers}")
 }
 
-/// Returns the next step for an error of a pin that is no failure to find the content.
+/// Returns the next step if a storage limit or a denylist causes the error of a pin.
 pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
     if error.contains(STORAGE_LIMIT_KEY) {
         return Some(raise_limit(STORAGE_LIMIT_KEY, peers));

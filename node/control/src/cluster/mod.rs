@@ -427,6 +427,12 @@ impl ClusterError {
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::NotPinned => Some("search by name: `ipfs-cluster-ctl pin ls --name NAME`"),
+            Self::Recovering {
+                entries_left: 0, ..
+            } => {
+                let retry = "retry in a few seconds, or start the other voters";
+                return Some(format!("{retry}; {}", crate::causes::RECOVER_QUORUM));
+            }
             Self::Recovering { .. } | Self::NotAppliedInTime(_) => {
                 Some("retry in a few seconds, or use another peer")
             }

@@ -9,7 +9,7 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use http::header;
 use ipfs_cluster_consensus::storage::DataDir;
 use ipfs_cluster_control::{
-    causes::{Cause, REJOIN},
+    causes::{Cause, RECOVER_QUORUM, REJOIN},
     config::Config,
     monitor::CLOCK_OFFSET_MAX_MS,
 };
@@ -440,6 +440,17 @@ fn reachable_findings(contacts: &[Contact], names: &Names) -> Vec<Finding> {
         .iter()
         .filter(|contact| contact.reached > 0)
         .count();
+    let is_silent = |contact: &&Contact| contact.reached == 0 && !contact.unreachable.is_empty();
+    let (silent, all) = (
+        contacts.iter().filter(is_silent).count(),
+        contacts.len() + 1,
+    );
+    if 2 * silent > all {
+        let text =
+            format!("{silent} of {all} known peers do not respond, so the quorum may be lost");
+        let next = format!("start them; {RECOVER_QUORUM}");
+        findings.push(Finding::warning("reachable", text, next));
+    }
     if findings.is_empty() && reached > 0 {
         let text = count(reached, "peer responds", "peers respond");
         findings.push(Finding::ok("reachable", text));
