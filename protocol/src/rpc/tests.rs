@@ -205,6 +205,7 @@ impl Sample {
                 moved: self.number,
                 no_target: self.number,
                 seconds: self.maybe(self.number),
+                obstacle: self.text.clone(),
             }],
             paused_until: self.maybe(self.time()),
             ..RepairReport::default()
