@@ -114,7 +114,7 @@ pub(crate) fn errors() {
             assert!(code != 0 && error.contains("not enough peers"), "{error}");
             let response = http::upload(nginx.port, "/add?replication=5", b"text").await;
             assert_eq!(response.unwrap().status, 500);
-            let (code, error, _) = nginx.ctl(&["cat", &cid]);
+            let (code, _, error) = nginx.ctl(&["cat", &cid]);
             assert!(code != 0 && error.contains("is denied"), "{error}");
         }
     });
