@@ -135,9 +135,10 @@ impl Cluster {
         };
         let has_leader = self.0.consensus.leader().borrow().is_some()
             && self.latest_problems().is_none_or(|(_, quorum)| quorum);
-        let blocked = candidates
-            .iter()
-            .filter_map(|(m, why)| Some((m.peer.clone(), (*why)?)));
+        let each = candidates.iter().map(|(m, why)| (m.peer.clone(), *why));
+        let blocked: Vec<_> = each.filter_map(|(peer, why)| Some((peer, why?))).collect();
+        let is_lost = |pin: &Pin| self.0.replicas.is_lost(pin.seq);
+        let labeled = candidates.iter().map(|(member, why)| (label(member), *why));
         let facts = Facts {
             cid,
             now,
@@ -145,15 +146,10 @@ impl Cluster {
             members: members.len(),
             voters: self.voters(&members, has_leader),
             has_leader,
-            was_lost: pin
-                .as_ref()
-                .is_some_and(|pin| self.0.replicas.is_lost(pin.seq)),
+            was_lost: pin.as_ref().is_some_and(is_lost),
             limit_hint: limit_hint(&self.0.monitor, &blocked.collect::<Vec<_>>(), &members),
             holders,
-            candidates: candidates
-                .iter()
-                .map(|(member, obstacle)| (label(member), *obstacle))
-                .collect(),
+            candidates: labeled.collect(),
             has_lost_holder,
             repair,
             max_size: pin.as_ref().and_then(|pin| pin.spec.placement().max_size),

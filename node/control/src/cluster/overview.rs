@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use ipfs_cluster_consensus::RaftStatus;
 use ipfs_cluster_protocol::{
     api::{
         health::RepairReport,
@@ -288,16 +289,7 @@ impl Cluster {
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
-        let names: BTreeMap<&PeerId, &MemberSituation> =
-            members.iter().map(|(m, found)| (&m.peer, found)).collect();
-        let voter = |peer: &PeerId| match names.get(peer) {
-            Some(found) => {
-                let is_starting = found.is_unknown && self.is_reachable(peer);
-                (found.name.clone(), found.is_up || is_starting)
-            }
-            None => (peer.to_string(), quorum || self.is_reachable(peer)),
-        };
-        let voters: Vec<(String, bool)> = raft.voters.iter().map(voter).collect();
+        let voters = self.voter_states(&raft, &members, quorum);
         let leader = raft.leader.clone().filter(|_| quorum);
         let mut peers: Vec<OverviewPeer> = members
             .iter()
@@ -343,6 +335,23 @@ impl Cluster {
             repair: situation.repair,
             problems,
         }
+    }
+
+    /// Returns the names of the voters, and whether they respond.
+    fn voter_states(
+        &self,
+        raft: &RaftStatus,
+        members: &[(&Member, MemberSituation)],
+        quorum: bool,
+    ) -> Vec<(String, bool)> {
+        let voter = |peer: &PeerId| match members.iter().find(|(m, _)| m.peer == *peer) {
+            Some((_, found)) => {
+                let is_starting = found.is_unknown && self.is_reachable(peer);
+                (found.name.clone(), found.is_up || is_starting)
+            }
+            None => (peer.to_string(), quorum || self.is_reachable(peer)),
+        };
+        raft.voters.iter().map(voter).collect()
     }
 
     fn reported_problems(&self, now: Timestamp) -> Vec<(ProblemCode, Cause)> {

@@ -13,7 +13,7 @@ use ipfs_cluster_runtime::{
     net::{Net, PeerStream, Protocol},
 };
 
-use super::Cluster;
+use super::{Cluster, ClusterError};
 use crate::monitor::MetricsQuery;
 
 /// Maximum number of requests that this peer handles concurrently.
@@ -53,43 +53,39 @@ impl Cluster {
     }
 
     async fn respond(&self, request: RpcRequest) -> RpcResponse {
-        match request {
+        let response = self.try_respond(request).await;
+        response.unwrap_or_else(|e| RpcResponse::Error(e.to_string()))
+    }
+
+    async fn try_respond(&self, request: RpcRequest) -> Result<RpcResponse, ClusterError> {
+        Ok(match request {
             RpcRequest::Id => RpcResponse::Id(Box::new(self.id().await)),
-            RpcRequest::HasPin { seq, rev } => match self.confirm_copy(seq, rev).await {
-                Ok(holds) => RpcResponse::Bool(holds),
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
+            RpcRequest::HasPin { seq, rev } => {
+                RpcResponse::Bool(self.confirm_copy(seq, rev).await?)
+            }
             RpcRequest::CheckConnection { peer } => {
                 let response = call_remote(&self.0.net, &peer, &RpcRequest::Id).await;
                 RpcResponse::Bool(matches!(response, Ok(RpcResponse::Id(_))))
             }
-            RpcRequest::Recover { cid } => match self.recover_copy(cid).await {
-                Ok(queued) => RpcResponse::Recovered(queued.then_some(cid).into_iter().collect()),
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
+            RpcRequest::Recover { cid } => {
+                let queued = self.recover_copy(cid).await?;
+                RpcResponse::Recovered(queued.then_some(cid).into_iter().collect())
+            }
             RpcRequest::RecoverAll => RpcResponse::Recovered(self.0.tracker.recover_all().await),
-            RpcRequest::RepoGc => match self.local_repo_gc().await {
-                Ok(collected) => RpcResponse::RepoGc(Box::new(collected)),
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
-            RpcRequest::RepoStat => match self.0.ipfs.repo_stat().await {
-                Ok(stat) => RpcResponse::RepoStat {
+            RpcRequest::RepoGc => RpcResponse::RepoGc(Box::new(self.local_repo_gc().await?)),
+            RpcRequest::RepoStat => {
+                let stat = self.0.ipfs.repo_stat().await?;
+                RpcResponse::RepoStat {
                     repo_size: stat.repo_size,
                     storage_max: stat.storage_max,
-                },
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
-            RpcRequest::IpfsPeers => match self.0.ipfs.swarm_peers().await {
-                Ok(mut peers) => {
-                    peers.truncate(SWARM_PEERS_MAX);
-                    RpcResponse::IpfsPeers(peers)
                 }
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
-            RpcRequest::Repair => match self.repair_report().await {
-                Ok(report) => RpcResponse::Repair(Box::new(report)),
-                Err(e) => RpcResponse::Error(e.to_string()),
-            },
+            }
+            RpcRequest::IpfsPeers => {
+                let mut peers = self.0.ipfs.swarm_peers().await?;
+                peers.truncate(SWARM_PEERS_MAX);
+                RpcResponse::IpfsPeers(peers)
+            }
+            RpcRequest::Repair => RpcResponse::Repair(Box::new(self.repair_report().await?)),
             RpcRequest::Metrics => RpcResponse::Metrics(self.0.monitor.own_metrics()),
             RpcRequest::Alerts => {
                 let alerts = self.local_alerts().into_iter();
@@ -115,17 +111,14 @@ impl Cluster {
             }
             RpcRequest::Verify { selection, action } => {
                 let report = self.0.verifier.passes.respond(self, selection, action);
-                match report.await {
-                    Ok(report) => RpcResponse::Verification(Box::new(report)),
-                    Err(e) => RpcResponse::Error(e.to_string()),
-                }
+                RpcResponse::Verification(Box::new(report.await?))
             }
             RpcRequest::Damage { peer, events } => {
                 self.events().record_damage(&peer, events, wall_clock());
                 RpcResponse::Bool(true)
             }
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
-        }
+        })
     }
 }
 

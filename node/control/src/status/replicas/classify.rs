@@ -185,14 +185,9 @@ pub(super) fn classify(
     let pending = &others - &unavailable - &under_replicated;
     let without_copy = &pending - &live[0] - &uncertain;
     let lost = history.lost(&without_copy, members);
-    let mut failing = RoaringBitmap::new();
-    let mut of_members = Vec::with_capacity(members.len());
-    for member in members {
-        of_members.push(member.count(&unavailable));
-        if member.is_live {
-            failing |= member.failed();
-        }
-    }
+    let of_members = members.iter().map(|m| m.count(&unavailable)).collect();
+    let live_members = members.iter().filter(|member| member.is_live);
+    let failing = live_members.fold(RoaringBitmap::new(), |all, member| all | member.failed());
     BlockCount {
         classes: [
             replicated,

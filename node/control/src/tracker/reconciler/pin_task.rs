@@ -288,27 +288,7 @@ impl Reconciler {
     /// Updates the status table, and schedules a retry if necessary.
     pub(super) async fn record_result(&mut self, seq: PinSeq, result: JobResult) {
         match result {
-            // The damage is newer than the job.
-            JobResult::Pinned if self.context.ledger.is_damaged(seq) => {
-                self.lost_pins.insert(seq.0);
-                self.set_phase(seq, PinPhase::UnexpectedlyUnpinned);
-                self.enqueue(seq, JobKind::Repair);
-            }
-            JobResult::Pinned => {
-                let task = self.tasks.remove(&seq);
-                let was_lost = self.lost_pins.remove(seq.0);
-                self.set_phase(seq, PinPhase::Pinned);
-                let failures = task.map_or(0, |task| task.failures);
-                if (was_lost || failures >= LOGGED_ATTEMPTS_MIN)
-                    && let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await
-                {
-                    if was_lost {
-                        self.context.ledger.report_repair(&pin.spec);
-                    }
-                    self.failure_log
-                        .log_recovery(failures, pin.spec.cid, &pin.spec.name);
-                }
-            }
+            JobResult::Pinned => self.record_pinned(seq).await,
             // `finish_job` returns the pin to the queue.
             JobResult::BlocksMissing => {}
             // The work ends when the state contains the report, which can get lost.
@@ -361,6 +341,28 @@ impl Reconciler {
                     self.log_failure(seq, &info).await;
                 }
             }
+        }
+    }
+
+    async fn record_pinned(&mut self, seq: PinSeq) {
+        // The damage is newer than the job.
+        if self.context.ledger.is_damaged(seq) {
+            self.lost_pins.insert(seq.0);
+            self.set_phase(seq, PinPhase::UnexpectedlyUnpinned);
+            return self.enqueue(seq, JobKind::Repair);
+        }
+        let task = self.tasks.remove(&seq);
+        let was_lost = self.lost_pins.remove(seq.0);
+        self.set_phase(seq, PinPhase::Pinned);
+        let failures = task.map_or(0, |task| task.failures);
+        if (was_lost || failures >= LOGGED_ATTEMPTS_MIN)
+            && let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await
+        {
+            if was_lost {
+                self.context.ledger.report_repair(&pin.spec);
+            }
+            self.failure_log
+                .log_recovery(failures, pin.spec.cid, &pin.spec.name);
         }
     }
 
