@@ -99,9 +99,9 @@ fn export_of_simulated_peers_shows_losses() {
     std::fs::write(dir.path().join("pins.json"), &exported).unwrap();
     let output = run(dir.path(), &["run", "--state", "pins.json"]);
     assert!(output.contains("12 pins with 13 MB on 3 peers"), "{output}");
-    for (peer, number) in peers.iter().zip(1..) {
+    for peer in &peers {
         let held = exported.matches(peer.as_str()).count();
-        let name = format!("peer{number} ");
+        let name = format!("{peer} ");
         let row = output.lines().find(|line| line.starts_with(&name)).unwrap();
         let cells: Vec<&str> = row.split_whitespace().collect();
         let held = held.to_string();
@@ -118,7 +118,8 @@ fn export_of_simulated_peers_shows_losses() {
     let former: Vec<&str> = former.split_whitespace().collect();
     let output = run(dir.path(), &former);
     assert!(output.contains("size of 11 pins unknown"), "{output}");
-    assert!(output.contains("partition: peer1 disconnected"), "{output}");
+    let partition = format!("partition: {} disconnected", peers[0]);
+    assert!(output.contains(&partition), "{output}");
     assert!(output.lines().any(|line| line.starts_with("scenario ")));
 }
 

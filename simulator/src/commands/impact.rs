@@ -17,6 +17,9 @@ use crate::{
     scenario::{LinkConditions, PeerConfig},
 };
 
+/// Maximum width of the first column of the table, which is the length of a peer ID.
+const NAME_WIDTH_MAX: usize = 52;
+
 /// Selects the exported pins and the lost peers.
 #[derive(Debug, Clone, Args)]
 pub(super) struct ImpactArgs {
@@ -193,6 +196,9 @@ fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &Repair
             args.pin_mib
         );
     }
+    if !cluster.peers.iter().all(|peer| peer.has_name()) {
+        println!("names of peers unknown: showing their IDs; use --metrics");
+    }
     if cluster.peers.iter().any(|peer| peer.free_bytes.is_none()) {
         println!("free space unknown: assuming that all copies fit; use --metrics");
     }
@@ -206,8 +212,9 @@ fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &Repair
         let free = peer
             .free_bytes
             .map(|free| format!("  {} free", format_size(free)));
-        let (name, id) = (printable(&peer.name), &peer.id);
-        println!("{number:>4}  {id}  {name}{}", free.unwrap_or_default());
+        let name = peer.has_name().then(|| format!("  {}", printable(&peer.name)));
+        let (name, free) = (name.unwrap_or_default(), free.unwrap_or_default());
+        println!("{number:>4}  {}{name}{free}", peer.id);
     }
     let notes = [
         (
@@ -233,7 +240,7 @@ impl Table {
     /// Prints the header of a table with these names.
     fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let longest = names.map(|name| name.chars().count()).max().unwrap_or(0);
-        let name_width = longest.clamp(4, 40);
+        let name_width = longest.clamp(4, NAME_WIDTH_MAX);
         println!(
             "\n{:<name_width$}  {:>11}  {:>13}  {:>11}  {:>11}  {:>8}  {:>8}  repaired after",
             "lost", "readable", "below minimum", "no copy", "copied", "size", "free"

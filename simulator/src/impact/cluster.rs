@@ -49,10 +49,17 @@ pub struct Peer {
     pub(super) member: MemberNo,
     /// Peer ID.
     pub id: PeerId,
-    /// Name. Without any known names, `peer` with the position.
+    /// Name in the metrics, or the ID. An export contains no names.
     pub name: String,
     /// Free space in bytes, if it is known.
     pub free_bytes: Option<u64>,
+}
+
+impl Peer {
+    /// Returns whether the name of the peer is known.
+    pub(crate) fn has_name(&self) -> bool {
+        self.name != self.id.as_str()
+    }
 }
 
 /// Cluster with all pins of an export.
@@ -227,21 +234,16 @@ impl ExportedCluster {
         let members = members.map(|member| (metrics.peer_name(&member.peer), member));
         let mut members: Vec<(Option<String>, Member)> = members.collect();
         members.sort_by(|(a, one), (b, other)| (a, &one.peer).cmp(&(b, &other.peer)));
-        let has_names = members.iter().any(|(name, _)| name.is_some());
-        let peer = |((name, member), number): (&(Option<String>, Member), usize)| {
-            let unnamed = || match has_names {
-                true => member.peer.to_string(),
-                false => format!("peer{number}"),
-            };
+        let peer = |(name, member): &(Option<String>, Member)| {
             let free = metrics.get(&member.peer, FREE_SPACE);
             Peer {
                 member: member.number,
                 id: member.peer.clone(),
-                name: name.clone().unwrap_or_else(unnamed),
+                name: name.clone().unwrap_or_else(|| member.peer.to_string()),
                 free_bytes: free.map(|free| u64::try_from(free.weight).unwrap_or(0)),
             }
         };
-        let peers: Vec<Peer> = members.iter().zip(1..).map(peer).collect();
+        let peers: Vec<Peer> = members.iter().map(peer).collect();
         let has_all = |name: &&str| peers.iter().all(|p| metrics.get(&p.id, name).is_some());
         let allocate_by = ["tag:group", FREE_SPACE].iter().copied().filter(has_all);
         let mut cluster = Self {

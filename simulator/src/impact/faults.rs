@@ -110,20 +110,39 @@ impl ExportedCluster {
                 names.push(format!("{key}={value}"));
                 continue;
             }
-            let is_named = |peer: &Peer| peer.name == word || peer.id.as_str() == word;
-            let number = word.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
-            let found = self.peers.iter().position(is_named);
-            let found = found.or(number.filter(|at| *at < self.peers.len()));
-            let Some((at, peer)) = found.and_then(|at| Some((at, self.peers.get(at)?))) else {
-                let known: Vec<&str> = self.peers.iter().map(|p| p.name.as_str()).collect();
-                let known = known.join(", ");
-                return Err(format!("unknown peer {word:?}; use one of {known}"));
-            };
+            let (at, peer) = self.find_peer(word)?;
             peers.insert(at);
             names.push(peer.name.clone());
         }
         let name = names.join(", ");
         Ok(Loss { name, peers })
+    }
+
+    /// Returns the peer with this name, ID or position, and its index.
+    fn find_peer(&self, word: &str) -> Result<(usize, &Peer), String> {
+        let peers = self.peers.iter().enumerate();
+        let is_named = |(_, peer): &(usize, &Peer)| peer.name == word || peer.id.as_str() == word;
+        let mut named = peers.clone().filter(is_named);
+        let by_position = || peers.clone().nth(word.parse::<usize>().ok()?.checked_sub(1)?);
+        match (named.next().or_else(by_position), named.next()) {
+            (Some(found), None) => Ok(found),
+            (Some((_, one)), Some((_, other))) => Err(format!(
+                "several peers have the name {word:?}; use an ID, such as {} or {}",
+                one.id, other.id
+            )),
+            (None, _) => {
+                let known: Vec<&str> = self.peers.iter().map(|p| p.name.as_str()).collect();
+                let names = match self.peers.iter().all(Peer::has_name) {
+                    true => "",
+                    false => {
+                        "an export contains no names, so add --metrics with the output of \
+                         \"ipfs-cluster-ctl --enc json health metrics ping\", or "
+                    }
+                };
+                let known = known.join(", ");
+                Err(format!("unknown peer {word:?}; {names}use one of {known}"))
+            }
+        }
     }
 
     /// Returns the faults of a scenario as events. The first reachable peer counts as the leader.
