@@ -212,7 +212,9 @@ fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &Repair
         let free = peer
             .free_bytes
             .map(|free| format!("  {} free", format_size(free)));
-        let name = peer.has_name().then(|| format!("  {}", printable(&peer.name)));
+        let name = peer
+            .has_name()
+            .then(|| format!("  {}", printable(&peer.name)));
         let (name, free) = (name.unwrap_or_default(), free.unwrap_or_default());
         println!("{number:>4}  {}{name}{free}", peer.id);
     }

@@ -55,6 +55,25 @@ impl SimDisk {
         })
     }
 
+    /// Flips one bit wherever the files contain this block. A running node does not notice.
+    pub(crate) fn flip_bit(&self, block: &Block) {
+        let mut store = self.store();
+        let bits = block.data.len() as u64 * 8;
+        let bit = usize::try_from(store.rng.in_range(1, bits) - 1).unwrap_or(0);
+        let finder = memmem::Finder::new(&block.data);
+        for number in store.block_files() {
+            if let Some(inode) = store.inodes.get_mut(&number) {
+                inode.edit(|content| {
+                    for start in finder.find_iter(content).collect::<Vec<_>>() {
+                        if let Some(byte) = content.get_mut(start + bit / 8) {
+                            *byte ^= 1 << (bit % 8);
+                        }
+                    }
+                });
+            }
+        }
+    }
+
     /// Damages the files with blocks. Requires [`fence`](Self::fence).
     pub fn damage_blocks(&self, damage: BlockDamage) {
         let mut store = self.store();
@@ -113,6 +132,19 @@ mod tests {
         assert!(!has("/ipfs/corrupt/block", true));
         let others = workload::blocks(1_000_001);
         assert!(!disk_with("/packs/1", &blocks, true).has_blocks(&others, 1));
+    }
+
+    #[test]
+    fn flipped_bit_damages_only_its_block() {
+        let blocks = workload::blocks(1_000_000);
+        let disk = disk_with(
+            "/ipfs/packs/0/00000001",
+            &[&blocks[..], &blocks].concat(),
+            true,
+        );
+        disk.flip_bit(&blocks[0]);
+        assert!(!disk.has_blocks(&blocks[..1], 1));
+        assert!(disk.has_blocks(&blocks[1..], 1));
     }
 
     #[test]

@@ -123,7 +123,11 @@ impl ExportedCluster {
         let peers = self.peers.iter().enumerate();
         let is_named = |(_, peer): &(usize, &Peer)| peer.name == word || peer.id.as_str() == word;
         let mut named = peers.clone().filter(is_named);
-        let by_position = || peers.clone().nth(word.parse::<usize>().ok()?.checked_sub(1)?);
+        let by_position = || {
+            peers
+                .clone()
+                .nth(word.parse::<usize>().ok()?.checked_sub(1)?)
+        };
         match (named.next().or_else(by_position), named.next()) {
             (Some(found), None) => Ok(found),
             (Some((_, one)), Some((_, other))) => Err(format!(
@@ -280,7 +284,7 @@ impl Outage<'_> {
                 let text = format!("{} draining", self.names(&peers));
                 (text, vec![self.maintenance(&peers, Maintenance::Draining)])
             }
-            Fault::RemovePeer { peer, drain: false } => {
+            Fault::RemovePeer { peer, drain: false } | Fault::Shutdown { peer, leave: true } => {
                 let peers = self.resolve(peer);
                 let text = format!("{} removed from the cluster", self.names(&peers));
                 let force = true;

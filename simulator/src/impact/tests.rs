@@ -187,12 +187,20 @@ fn regions_and_free_space_come_from_metrics() {
 #[test]
 fn peers_have_only_their_real_names() {
     let pins = export(&[(1, 1, MIB, &[2]), (2, 2, MIB, &[1, 2])]);
-    let error = cluster(&pins, PeerMetrics::default()).losses("peer1").unwrap_err();
-    assert!(error.contains("--metrics") && error.contains(peer(2).as_str()), "{error}");
+    let error = cluster(&pins, PeerMetrics::default())
+        .losses("peer1")
+        .unwrap_err();
+    assert!(
+        error.contains("--metrics") && error.contains(peer(2).as_str()),
+        "{error}"
+    );
 
     let named = |one: &str, two: &str| {
-        let [one, two] = [one, two].map(|name| format!("{{\"Peername\":\"{name}\"}}"));
-        cluster(&pins, metrics(&[(1, "ping", &one, 0), (2, "ping", &two, 0)]))
+        let [one, two] = [one, two].map(|name| format!("{{\"peer_name\":\"{name}\"}}"));
+        cluster(
+            &pins,
+            metrics(&[(1, "ping", &one, 0), (2, "ping", &two, 0)]),
+        )
     };
     let mut swapped = named("peer2", "peer1");
     let event = swapped.losses("peer1").unwrap()[0].event(&swapped);
@@ -219,7 +227,10 @@ fn scenario_without_lasting_faults_copies_nothing() {
     let scenario = Scenario::parse("x", text).unwrap();
     let mut cluster = three_peers();
     let events = cluster.events(&scenario);
-    assert_eq!(events[0].text, format!("partition: {} disconnected", peer(2)));
+    assert_eq!(
+        events[0].text,
+        format!("partition: {} disconnected", peer(2))
+    );
     assert_eq!(events[2].text, "SlowDisk (no effect on the copies)");
     let impact = cluster.impact(&events, &SETTINGS).unwrap();
     assert_eq!((impact.below_minimum, impact.copied_pins), (40, 0));

@@ -5,7 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ipfs_cluster_protocol::{id::PeerId, pin::Pin, placement::RULES_KEY};
+use ipfs_cluster_protocol::{
+    id::PeerId,
+    pin::{Holders, Pin},
+    placement::RULES_KEY,
+};
 
 use super::Invariant;
 use crate::observe::Observation;
@@ -62,6 +66,7 @@ impl Invariant for RulesKept {
         let members = view.members.iter().map(|member| &member.peer).collect();
         for pin in &view.pins {
             if let Some(rules) = pin.spec.metadata.get(RULES_KEY)
+                && matches!(pin.spec.holders(), Holders::Allocated { .. })
                 && !self.is_met(pin, rules, &members)
             {
                 return Err(format!(

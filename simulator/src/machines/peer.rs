@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
@@ -18,6 +18,7 @@ use ipfs_cluster_control::{
 use ipfs_cluster_node::peer::{self, ExitReason, StartOptions};
 use ipfs_cluster_protocol::id::PeerId;
 use ipfs_cluster_runtime::env::{Disk, Env};
+use tokio::sync::oneshot;
 
 use super::host::Program;
 use crate::{machines::kubo::RPC_PORT, network::address_of, scenario::PeerConfig, world::HostId};
@@ -28,6 +29,8 @@ const CONFIG_DIR: &str = "/cluster";
 pub const SWARM_PORT: u16 = 9096;
 /// Port of the REST API.
 pub const REST_PORT: u16 = 9094;
+/// Port of the IPFS proxy.
+pub(crate) const PROXY_PORT: u16 = 9095;
 
 /// Secret of all simulated clusters.
 const SECRET: [u8; 32] = [7; 32];
@@ -45,6 +48,8 @@ pub struct ClusterSetup {
     /// Addresses of another cluster that the peers know.
     other_cluster_addresses: Vec<String>,
     peer_config: PeerConfig,
+    /// Default replication factors, if they differ from those of a new configuration.
+    replication: Option<(i32, i32)>,
 }
 
 impl ClusterSetup {
@@ -64,6 +69,15 @@ impl ClusterSetup {
             kubos: BTreeMap::new(),
             other_cluster_addresses: Vec::new(),
             peer_config,
+            replication: None,
+        }
+    }
+
+    /// Sets the default replication factors.
+    pub(crate) fn with_replication(self, replication: Option<(i32, i32)>) -> Self {
+        Self {
+            replication,
+            ..self
         }
     }
 
@@ -147,16 +161,37 @@ pub struct PeerHandles {
 
 /// Handles of a peer while it runs. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct RunningPeer(Arc<Mutex<Option<PeerHandles>>>);
+pub struct RunningPeer(Arc<Mutex<Process>>);
+
+#[derive(Debug, Default)]
+struct Process {
+    handles: Option<PeerHandles>,
+    /// Requests a clean stop. The value replaces `leave_on_shutdown`.
+    shutdown: Option<oneshot::Sender<bool>>,
+    /// Whether a process run has ended because the peer was no longer a member.
+    is_retired: bool,
+}
 
 impl RunningPeer {
+    fn lock(&self) -> MutexGuard<'_, Process> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the handles of the current process run, once the peer is a member.
     #[must_use]
     pub fn handles(&self) -> Option<PeerHandles> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.lock().handles.clone()
+    }
+
+    /// Stops the peer like `SIGTERM`. Returns `false` if the peer has not started or already stops.
+    pub(crate) fn shut_down(&self, leaves: bool) -> bool {
+        let shutdown = self.lock().shutdown.take();
+        shutdown.is_some_and(|shutdown| shutdown.send(leaves).is_ok())
+    }
+
+    /// Returns whether the peer has stopped as a former member. The daemon then moves its state aside.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.lock().is_retired
     }
 
     /// Returns the consensus of the current process run, once the peer is a member.
@@ -167,16 +202,13 @@ impl RunningPeer {
 
     /// Reads the Raft status of the current process run, once the peer is a member.
     pub fn status<T>(&self, read: impl FnOnce(&RaftStatus) -> T) -> Option<T> {
-        let handles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let status = handles.as_ref()?.consensus.status();
+        let process = self.lock();
+        let status = process.handles.as_ref()?.consensus.status();
         Some(read(&status.borrow()))
     }
 
     fn put(&self, handles: Option<PeerHandles>) {
-        let old = std::mem::replace(
-            &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner),
-            handles,
-        );
+        let old = std::mem::replace(&mut self.lock().handles, handles);
         // Dropped after the lock, because the drop may use the disk or the network.
         drop(old);
     }
@@ -212,6 +244,13 @@ impl PeerProgram {
         let loaded = config::load(dir, &*env.disk, &EnvVars::new());
         let mut config = loaded.map_err(|e| e.to_string())?.config;
         self.cluster.peer_config.apply(&mut config);
+        if let Some(factors) = self.cluster.replication {
+            let cluster = &mut config.cluster;
+            (
+                cluster.replication_factor_min,
+                cluster.replication_factor_max,
+            ) = factors;
+        }
         let zone = self.cluster.zones.get(&self.host);
         if let (Some(zone), Some(informer)) = (zone, &mut config.tags_informer) {
             informer.tags.insert("group".to_owned(), zone.clone());
@@ -227,10 +266,27 @@ impl PeerProgram {
             consensus: running.consensus().clone(),
             cluster: running.cluster().clone(),
         }));
-        match running.wait().await {
-            ExitReason::Removed => Ok(()),
-            ExitReason::Failed(why) => Err(why),
+        let (shutdown, requested) = oneshot::channel();
+        self.running.lock().shutdown = Some(shutdown);
+        let leaves = tokio::select! {
+            biased;
+            exit = running.wait() => {
+                self.running.lock().is_retired = exit == ExitReason::Removed;
+                return match exit {
+                    ExitReason::Removed => Ok(()),
+                    ExitReason::Failed(why) => Err(why),
+                };
+            }
+            Ok(leaves) = requested => leaves,
+        };
+        if leaves {
+            let left = running.leave().await;
+            tracing::info!(?left, "tried to leave cluster");
+            self.running.lock().is_retired = left.is_ok();
         }
+        self.running.put(None);
+        running.shutdown().await;
+        Ok(())
     }
 
     /// Writes the configuration, like `ipfs-cluster-service init`.
@@ -257,7 +313,7 @@ impl PeerProgram {
             listen: Some(ListenAddresses {
                 swarm: tcp(SWARM_PORT),
                 rest: tcp(REST_PORT),
-                proxy: tcp(9095),
+                proxy: tcp(PROXY_PORT),
                 pinning: tcp(9097),
                 ipfs_swarm: tcp(4001),
             }),

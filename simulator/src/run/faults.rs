@@ -1,20 +1,16 @@
 //! Applies the faults of a scenario.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::AtomicBool},
-};
-
-use ipfs_cluster_consensus::RaftStatus;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{Run, violated};
 use crate::{
     disk::{Crash, DiskFaults},
+    history::RequestKind,
     invariants::Violation,
     network::Link,
     observe::Observation,
     scenario::{Fault, IpfsFault, Target},
-    workload::Maintenance,
+    workload::{Form, Maintenance},
     world::HostId,
 };
 
@@ -23,6 +19,8 @@ impl Run {
     #[expect(clippy::too_many_lines, reason = "one arm per fault")]
     pub(super) fn apply(&mut self, fault: &Fault) -> Result<(), Violation> {
         let mut lost = Vec::new();
+        self.quorum.note_fault(fault);
+        self.damage.note_fault(fault, self.sim.now());
         let text = match fault {
             Fault::Partition { side, one_way } => {
                 let near = self.partition_side(side);
@@ -72,7 +70,7 @@ impl Run {
             }
             Fault::Restart { peer } => {
                 let mut peers = self.resolve(peer);
-                peers.retain(|peer| !self.is_up(*peer));
+                peers.retain(|peer| !self.is_up(*peer) && !self.has_left(*peer));
                 self.start(&peers)?;
                 format!("peers {peers:?} start")
             }
@@ -164,6 +162,7 @@ impl Run {
             Fault::Drain { peer } => {
                 let peers = self.resolve(peer);
                 for peer in &peers {
+                    self.drained.insert(*peer);
                     self.maintain(*peer, Maintenance::Drain);
                 }
                 format!("the pins of peers {peers:?} move to other peers")
@@ -210,6 +209,61 @@ impl Run {
                 self.workload.burst(&self.sim, *pins);
                 format!("clients pin {pins} CIDs at once")
             }
+            Fault::Shutdown { peer, leave } => {
+                let peers = self.resolve(peer);
+                for peer in &peers {
+                    self.shut_down(*peer, *leave);
+                }
+                format!("peers {peers:?} shut down (leave_on_shutdown: {leave})")
+            }
+            Fault::UploadShards { peer, pause } => {
+                let peers = self.resolve(peer);
+                self.workload
+                    .upload_as(&self.sim, &peers, (Form::Sharded, 1), false, *pause);
+                format!("a client uploads shards to peers {peers:?}, with a pause of {pause:?}")
+            }
+            Fault::PutBlocks { peer, blocks } => {
+                let (peers, content) = (self.resolve(peer), (Form::Block, *blocks));
+                self.workload
+                    .upload_as(&self.sim, &peers, content, false, Duration::ZERO);
+                format!("clients put {blocks} blocks on peers {peers:?}")
+            }
+            Fault::FlipBits { peer, files } => {
+                let peers = self.resolve(peer);
+                let copies: usize = peers.iter().map(|peer| self.flip_bits(*peer, *files)).sum();
+                format!("bits flip in {copies} copies on peers {peers:?}")
+            }
+            Fault::UploadAgain => {
+                format!(
+                    "clients upload {} damaged files again",
+                    self.upload_damaged_files()
+                )
+            }
+            Fault::Recover => {
+                format!(
+                    "clients recover {} damaged copies",
+                    self.recover_damaged_copies()
+                )
+            }
+            Fault::Repin { files } => {
+                let mut peers = self.resolve(&Target::All);
+                peers.retain(|peer| self.is_up(*peer));
+                let files = self.latest_files(*files);
+                for (file, peer) in files.iter().zip(peers.iter().cycle()) {
+                    self.workload
+                        .send(&self.sim, *peer, RequestKind::Pin, *file);
+                }
+                format!("clients pin {} files again", files.len())
+            }
+            Fault::Deny { files } => {
+                let (via, files) = (self.resolve(&Target::All), self.latest_files(*files));
+                for file in &files {
+                    if let Some(block) = self.fault_rng.pick(&crate::workload::blocks(*file)) {
+                        self.workload.deny(&self.sim, *file, block.cid, &via);
+                    }
+                }
+                format!("clients deny a block of {} files", files.len())
+            }
         };
         self.report_event(&text);
         self.observe(Observation::FirstFault)?;
@@ -244,6 +298,15 @@ impl Run {
             return selected;
         }
         self.fault_rng.pick(&peers).copied().unwrap_or(selected)
+    }
+
+    /// Returns the latest acknowledged files that have one pin.
+    fn latest_files(&self, count: u64) -> Vec<u64> {
+        let files = self.workload.uploads(true);
+        let files = files.range(Form::File.numbers()).rev().copied();
+        files
+            .take(usize::try_from(count).unwrap_or(usize::MAX))
+            .collect()
     }
 
     /// Returns the peers with an embedded IPFS node.
@@ -348,41 +411,10 @@ impl Run {
         }
     }
 
-    /// Returns whether the cluster would lose its quorum for good without the log of this peer.
-    fn is_required_voter(&self, peer: HostId) -> bool {
-        let status = self.observer.latest_status(&self.active_peers);
-        let required = |status: RaftStatus| {
-            let id = self.cluster.id(peer);
-            status.voters.len() <= 2 && id.is_some_and(|id| status.voters.contains(&id))
-        };
-        status.is_some_and(required)
-    }
-
     /// Starts a client that changes the maintenance of a peer through any peer.
     fn maintain(&mut self, peer: HostId, change: Maintenance) {
         let via: Vec<HostId> = self.active_peers.iter().copied().collect();
         self.workload.maintain_peer(&self.sim, peer, change, &via);
-    }
-
-    /// Starts a client that removes a peer through the other peers.
-    fn remove_peer(&mut self, peer: HostId, drain: bool) {
-        self.active_peers.remove(&peer);
-        let wiped = self.wiped_peers.contains(&peer);
-        if wiped {
-            // The peer does not know that it was a member, and would join again.
-            self.sim.crash_host(peer, Crash::Kill, false);
-            self.restarts.remove(&peer);
-        }
-        let via: Vec<HostId> = self.active_peers.iter().copied().collect();
-        let removed = Arc::new(AtomicBool::new(false));
-        // The copies of a wiped peer are already lost.
-        let drain = drain && !wiped;
-        self.workload
-            .remove_peer(&self.sim, peer, drain, &via, removed.clone());
-        self.leaving.insert(peer, removed);
-        if !drain {
-            self.undrained.insert(peer);
-        }
     }
 
     /// Restores links, disks, clocks and Kubo nodes, and starts all stopped hosts.
@@ -392,11 +424,18 @@ impl Run {
             reset_ppm: 0,
             ..link
         };
+        self.quorum.cancel();
+        let members: Vec<HostId> = self
+            .active_peers
+            .iter()
+            .chain(self.leaving.keys())
+            .copied()
+            .collect();
         let mut world = self.sim.world().lock();
         let default = without_loss(self.topology.link(0, 0));
         world.network.links().set_default(default);
-        for a in &self.active_peers {
-            for b in &self.active_peers {
+        for a in &members {
+            for b in &members {
                 let link = without_loss(self.topology.link(*a, *b));
                 world.network.links().set(*a, *b, Some(link));
             }
@@ -405,7 +444,7 @@ impl Run {
         drop(world);
         let others = self.other_cluster.keys();
         let peers: Vec<HostId> = self.active_peers.iter().chain(others).copied().collect();
-        for peer in &peers {
+        for peer in peers.iter().chain(self.leaving.keys()) {
             if let Some(host) = self.sim.host_mut(*peer) {
                 host.set_wall_clock(0, 0);
                 host.disk().set_faults(|disk| *disk = DiskFaults::default());
@@ -419,9 +458,13 @@ impl Run {
     }
 
     pub(super) fn start(&mut self, hosts: &[HostId]) -> Result<(), Violation> {
-        hosts.iter().try_for_each(|host| {
-            let started = self.sim.start_host(*host);
-            started.map_err(|error| violated("simulator", error.to_string()))
-        })
+        for host in hosts {
+            if !self.is_up(*host) && !self.has_left(*host) {
+                self.damage.note_start(*host, self.sim.now());
+                let started = self.sim.start_host(*host);
+                started.map_err(|error| violated("simulator", error.to_string()))?;
+            }
+        }
+        Ok(())
     }
 }

@@ -79,8 +79,7 @@ impl Run {
     /// Returns the number of pins with fewer copies on running peers than wanted, according to the
     /// newest state.
     fn waiting_pins(&self) -> Option<u64> {
-        let newest = self.snapshots.values();
-        let state = newest.max_by_key(|view| view.state_header.index)?;
+        let state = self.newest_snapshot()?;
         let hosts = self.cluster.hosts_by_peer();
         let members = state.members.iter().filter_map(|m| hosts.get(&m.peer));
         let members: Vec<HostId> = members.copied().collect();

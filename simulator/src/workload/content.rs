@@ -1,10 +1,10 @@
-//! Content of the pins: small files, identified by numbers.
+//! Content of the pins: files and blocks, identified by numbers.
 
 use std::ops::Range;
 
 use ipfs_cluster_protocol::{
     api::add::AddParams,
-    content::{Block, file::FileBuilder},
+    content::{Block, file::FileBuilder, ipld::cluster_dag_node},
     id::Cid,
 };
 
@@ -12,17 +12,73 @@ use ipfs_cluster_protocol::{
 const LARGE_EVERY: u64 = 8;
 const LARGE_BYTES: usize = 48 * 1024;
 const SMALL_BYTES: usize = 200;
-/// Numbers of the files that only clients have. Each of these files consists of several blocks.
-pub(crate) const UPLOADS: Range<u64> = 1_000_000..2_000_000;
+/// Numbers of the content that only clients have. Each [`Form`] has a part of the range.
+pub(crate) const UPLOADS: Range<u64> = 1_000_000..4_000_000;
 /// Size of an uploaded file, and of its chunks.
 const UPLOAD_BYTES: usize = 2_500;
 const UPLOAD_CHUNKER: &str = "size-1024";
+const BLOCK_BYTES: usize = 1_000;
+/// Size of the part of a sharded file before the pause. A peer stores blocks in batches of 1 MiB, so
+/// it completes a shard during the pause.
+pub(super) const SHARDED_HEAD_BYTES: usize = 1_300 * 1024;
+const SHARDED_BYTES: usize = SHARDED_HEAD_BYTES + 10_000;
+/// Size limit of a shard, which permits two chunks of the default size.
+const SHARD_BYTES: u64 = 600_000;
+
+/// Way in which a client sends content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Form {
+    /// File of several blocks with one pin.
+    File,
+    /// File with a pin for each shard.
+    Sharded,
+    /// Single block, with `block/put` of the IPFS proxy.
+    Block,
+}
+
+impl Form {
+    pub(crate) const ALL: [Self; 3] = [Self::File, Self::Sharded, Self::Block];
+
+    /// Returns the numbers of the content in this form.
+    pub(crate) fn numbers(self) -> Range<u64> {
+        let first = UPLOADS.start * (1 + self as u64);
+        first..first + UPLOADS.start
+    }
+
+    /// Returns the form of uploaded content, or `None` for content of the origin.
+    pub(crate) fn of(number: u64) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|form| form.numbers().contains(&number))
+    }
+}
+
+/// Blocks that one pin keeps on its peers.
+#[derive(Debug, Clone)]
+pub(crate) struct Part {
+    /// CID of the pin.
+    pub(crate) root: Cid,
+    /// Blocks of the pin. The root is the last block.
+    pub(crate) blocks: Vec<Block>,
+}
+
+impl Part {
+    fn new(blocks: Vec<Block>) -> Option<Self> {
+        let root = blocks.last()?.cid;
+        Some(Self { root, blocks })
+    }
+}
 
 /// Returns the content with this number.
 pub(crate) fn bytes(number: u64) -> Vec<u8> {
-    if UPLOADS.contains(&number) {
+    if let Some(form) = Form::of(number) {
+        let len = match form {
+            Form::File => UPLOAD_BYTES,
+            Form::Sharded => SHARDED_BYTES,
+            Form::Block => BLOCK_BYTES,
+        };
         let words = (0..).flat_map(|word: u64| (number << 32 | word).to_be_bytes());
-        return words.take(UPLOAD_BYTES).collect();
+        return words.take(len).collect();
     }
     let len = if number.is_multiple_of(LARGE_EVERY) {
         LARGE_BYTES
@@ -41,8 +97,10 @@ pub(super) fn add_params(number: u64) -> AddParams {
         raw_leaves: true,
         ..AddParams::default()
     };
-    if UPLOADS.contains(&number) {
-        UPLOAD_CHUNKER.clone_into(&mut params.chunker);
+    match Form::of(number) {
+        Some(Form::File) => UPLOAD_CHUNKER.clone_into(&mut params.chunker),
+        Some(Form::Sharded) => (params.shard, params.options.shard_size) = (true, SHARD_BYTES),
+        Some(Form::Block) | None => {}
     }
     params
 }
@@ -65,9 +123,46 @@ pub fn blocks(number: u64) -> Vec<Block> {
     blocks
 }
 
+/// Returns the pins that store the content. Those of a sharded file are the shards and their list.
+pub(super) fn parts(number: u64) -> Vec<Part> {
+    if Form::of(number) != Some(Form::Sharded) {
+        return Part::new(blocks(number)).into_iter().collect();
+    }
+    let mut shards: Vec<Vec<Block>> = Vec::new();
+    for block in blocks(number) {
+        let fits = |shard: &&mut Vec<Block>| {
+            let sizes = shard.iter().chain([&block]).map(|b| b.data.len() as u64);
+            sizes.sum::<u64>() < SHARD_BYTES
+        };
+        match shards.last_mut().filter(fits) {
+            Some(shard) => shard.push(block),
+            None => shards.push(vec![block]),
+        }
+    }
+    let with_list = |mut blocks: Vec<Block>| {
+        let links: Vec<Cid> = blocks.iter().map(|block| block.cid).collect();
+        blocks.push(cluster_dag_node(&links)?);
+        Part::new(blocks)
+    };
+    let mut parts: Vec<Part> = shards.into_iter().filter_map(with_list).collect();
+    let roots: Vec<Cid> = parts.iter().map(|part| part.root).collect();
+    parts.extend(cluster_dag_node(&roots).and_then(|list| Part::new(vec![list])));
+    parts
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_form_has_its_own_pins() {
+        let sizes = Form::ALL.map(|form| {
+            assert!(UPLOADS.contains(&(form.numbers().end - 1)));
+            let parts = parts(form.numbers().start).into_iter();
+            parts.map(|part| part.blocks.len()).collect::<Vec<_>>()
+        });
+        assert_eq!(sizes, [vec![4], vec![3, 3, 4, 1], vec![1]]);
+    }
 
     #[test]
     fn files_of_other_nodes_are_one_block() {

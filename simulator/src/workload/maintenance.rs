@@ -1,9 +1,9 @@
-//! Client that cordons or drains a peer or collects its garbage, with retries.
+//! Client that requests the maintenance of a peer, with retries.
 
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_ctl::client::{Client, Connector, Options, Target};
-use ipfs_cluster_protocol::id::PeerId;
+use ipfs_cluster_protocol::id::{Cid, PeerId};
 
 use crate::world::World;
 
@@ -25,6 +25,8 @@ pub enum Maintenance {
     CollectGarbage,
     /// Pins move between all peers until their fill levels are equal.
     Balance,
+    /// The peer checks and repairs its copy of this pin.
+    Recover(Cid),
 }
 
 pub(super) struct MaintenanceRequest {
@@ -66,6 +68,7 @@ impl MaintenanceRequest {
                 }
                 Maintenance::Drain => client.peer_drain(&self.peer).await.map(drop),
                 Maintenance::Balance => client.balance_start().await.map(drop),
+                Maintenance::Recover(cid) => client.recover(cid, true).await.map(drop),
                 Maintenance::CollectGarbage => client.gc(true).await.map(drop),
             }
         };

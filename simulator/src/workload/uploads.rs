@@ -1,19 +1,23 @@
 //! Uploads of new files, and reads of these files through all peers.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures::TryStreamExt as _;
 use ipfs_cluster_ctl::client::{Client, Connector, Error, Options};
+use ipfs_cluster_protocol::{
+    content::Block,
+    id::{Cid, PeerId},
+};
 
-use super::{Workload, content, tcp};
+use super::{Form, Part, Workload, content, tcp};
 use crate::{
     history::{RequestKind, Response},
     simulation::Simulation,
-    world::{HostId, World},
+    world::{HostId, Micros, World},
 };
 
 /// Time limit for reading a file.
@@ -23,6 +27,30 @@ const READS_MAX: usize = 64;
 
 /// File to read, and the peer that serves it.
 type Read = (HostId, u64);
+
+/// Successful response to an upload.
+#[derive(Debug, Clone)]
+pub(crate) struct Receipt {
+    /// Number of the content.
+    pub(crate) file: u64,
+    /// Time of the request.
+    pub(crate) from: Micros,
+    /// Peers that stored the blocks according to the response, by root.
+    pub(crate) holders: BTreeMap<Cid, Vec<PeerId>>,
+}
+
+/// Receipts that the run has not checked yet. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Receipts(Arc<Mutex<Vec<Receipt>>>);
+
+impl Receipts {
+    pub(super) fn push(&self, receipt: Receipt) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(receipt);
+    }
+}
 
 /// Results of reading the uploaded files. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -45,11 +73,54 @@ impl FileReads {
 impl Workload {
     /// Uploads new files, each to the next of these peers.
     pub fn upload(&mut self, sim: &Simulation, peers: &[HostId], files: u64, local: bool) {
-        let numbers = self.next_upload..self.next_upload + files;
-        for (number, peer) in numbers.zip(peers.iter().cycle()) {
-            self.send(sim, *peer, RequestKind::Add { local }, number);
+        self.upload_as(sim, peers, (Form::File, files), local, Duration::ZERO);
+    }
+
+    /// Uploads new content in a form. A sharded upload pauses after its first shards.
+    pub(crate) fn upload_as(
+        &mut self,
+        sim: &Simulation,
+        peers: &[HostId],
+        (form, count): (Form, u64),
+        local: bool,
+        pause: Duration,
+    ) {
+        let next = self
+            .next_uploads
+            .entry(form)
+            .or_insert(form.numbers().start);
+        let first = std::mem::replace(next, *next + count);
+        for (number, peer) in (first..first + count).zip(peers.iter().cycle()) {
+            self.send_with_pause(sim, *peer, RequestKind::Add { local }, number, pause);
         }
-        self.next_upload += files;
+    }
+
+    /// Returns the pins that store an upload.
+    pub(crate) fn parts(&self, file: u64) -> Arc<[Part]> {
+        self.parts.get(&file).cloned().unwrap_or_default()
+    }
+
+    /// Returns the blocks that a pin keeps on its peers.
+    pub(crate) fn blocks_of(&self, root: &Cid) -> Vec<Block> {
+        let Some(number) = self.numbers_by_cid.get(root) else {
+            return Vec::new();
+        };
+        let Some(parts) = self.parts.get(number) else {
+            return content::blocks(*number);
+        };
+        let part = parts.iter().find(|part| part.root == *root);
+        part.map(|part| part.blocks.clone()).unwrap_or_default()
+    }
+
+    /// Returns the responses to uploads since the last call.
+    pub(crate) fn take_receipts(&self) -> Vec<Receipt> {
+        std::mem::take(
+            &mut self
+                .receipts
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     /// Returns the numbers of the files that clients have uploaded; if `acknowledged`, only of
@@ -59,7 +130,8 @@ impl Workload {
         let history = self.history.lock();
         let uploads = history.iter().filter(|request| {
             let succeeded = matches!(request.response, Some((_, Response::Acknowledged { .. })));
-            content::UPLOADS.contains(&request.cid) && (succeeded || !acknowledged)
+            let is_upload = matches!(request.kind, RequestKind::Add { .. });
+            is_upload && content::UPLOADS.contains(&request.cid) && (succeeded || !acknowledged)
         });
         uploads.map(|request| request.cid).collect()
     }
