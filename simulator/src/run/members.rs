@@ -52,7 +52,7 @@ impl Run {
             };
             votes(&peer) && self.active_peers.iter().filter(|peer| votes(peer)).count() <= 2
         };
-        status.is_some_and(required)
+        status.is_none_or(required)
     }
 
     /// Starts a client that removes a peer through the other peers.

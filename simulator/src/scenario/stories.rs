@@ -132,12 +132,14 @@ struct Stories<'a> {
 
 impl Stories<'_> {
     fn add_story(&mut self) {
+        let mut factors = self.scenario.workload.replication.iter();
+        let has_siblings = factors.any(|(_, max)| *max != 1);
         match self.rng.in_range(0, 11) {
-            0..=3 => self.silent_damage(),
-            4 => self.removal_after_crash(),
-            5 => self.removal_of_lost_peer(),
+            0..=3 if has_siblings => self.silent_damage(),
+            0 | 7 | 8 => self.upload_after_crash(),
+            1 | 5 => self.removal_of_lost_peer(),
+            2 | 4 => self.removal_after_crash(),
             6 => self.departure_of_two(),
-            7 | 8 => self.upload_after_crash(),
             9 => self.restarts_during_sharded_upload(),
             10 => self.departure_with_denied_content(),
             _ => self.disk_loss_after_upload(),
@@ -149,7 +151,13 @@ impl Stories<'_> {
     fn silent_damage(&mut self) {
         let (damaged, other) = self.two_peers();
         self.upload(SETTLED, other, false);
-        let (peer, files) = (Target::Peer(damaged), self.rng.in_range(1, 8));
+        // One peer may hold none of the files.
+        let peer = if self.one_in(3) {
+            Target::All
+        } else {
+            Target::Peer(damaged)
+        };
+        let files = self.rng.in_range(1, 8);
         self.then(SETTLED, Fault::FlipBits { peer, files });
         match self.rng.in_range(0, 7) {
             0 => self.then(SOON, Fault::UploadAgain),
@@ -233,16 +241,18 @@ impl Stories<'_> {
 
     /// Restarts the peers with the first shards and collects their garbage, before the upload ends.
     fn restarts_during_sharded_upload(&mut self) {
-        let (receiver, _) = self.two_peers();
-        let (peer, pause) = (Target::Peer(receiver), Duration::from_secs(12));
+        let (receiver, first) = self.two_peers();
+        let (peer, pause) = (Target::Peer(receiver), Duration::from_secs(9));
         self.then(SETTLED, Fault::UploadShards { peer, pause });
-        self.at += Duration::from_secs(2);
+        // The upload continues as long as one peer of the current shard runs.
+        self.restart(SOON, first);
+        self.at += pause;
         for peer in self.staying.clone() {
-            if peer != receiver {
+            if peer != receiver && peer != first {
                 self.restart(AT_ONCE, peer);
             }
         }
-        self.then(LATER, Fault::CollectGarbage { peer: Target::All });
+        self.then(SETTLED, Fault::CollectGarbage { peer: Target::All });
     }
 
     fn departure_with_denied_content(&mut self) {

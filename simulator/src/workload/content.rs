@@ -18,10 +18,11 @@ pub(crate) const UPLOADS: Range<u64> = 1_000_000..4_000_000;
 const UPLOAD_BYTES: usize = 2_500;
 const UPLOAD_CHUNKER: &str = "size-1024";
 const BLOCK_BYTES: usize = 1_000;
-/// Size of the part of a sharded file before the pause. A peer stores blocks in batches of 1 MiB, so
-/// it completes a shard during the pause.
-pub(super) const SHARDED_HEAD_BYTES: usize = 1_300 * 1024;
-const SHARDED_BYTES: usize = SHARDED_HEAD_BYTES + 10_000;
+/// Number of pauses in a sharded upload, and size of the piece before each of them. A peer stores
+/// blocks in batches of 1 MiB, so it completes a shard before each pause.
+pub(super) const PAUSES: u32 = 2;
+pub(super) const PIECE_BYTES: usize = 1_100 * 1024;
+const SHARDED_BYTES: usize = PAUSES as usize * PIECE_BYTES + 10_000;
 /// Size limit of a shard, which permits two chunks of the default size.
 const SHARD_BYTES: u64 = 600_000;
 
@@ -161,7 +162,7 @@ mod tests {
             let parts = parts(form.numbers().start).into_iter();
             parts.map(|part| part.blocks.len()).collect::<Vec<_>>()
         });
-        assert_eq!(sizes, [vec![4], vec![3, 3, 4, 1], vec![1]]);
+        assert_eq!(sizes, [vec![4], vec![3, 3, 3, 3, 3, 1], vec![1]]);
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Workload {
         self.upload_as(sim, peers, (Form::File, files), local, Duration::ZERO);
     }
 
-    /// Uploads new content in a form. A sharded upload pauses after its first shards.
+    /// Uploads new content in a form. A sharded upload pauses twice for this time.
     pub(crate) fn upload_as(
         &mut self,
         sim: &Simulation,
