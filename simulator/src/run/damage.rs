@@ -63,6 +63,7 @@ impl Damage {
                 | Fault::RemovePeer { .. }
                 | Fault::Shutdown { leave: true, .. }
                 | Fault::Recover
+                | Fault::Verify
                 | Fault::Repin { .. }
                 | Fault::UploadAgain
         ) {
@@ -242,17 +243,21 @@ impl Run {
         copy.is_some_and(|copy| copy.checked_in != Some(self.process_run(peer)))
     }
 
-    /// Runs `recover` for each damaged copy. Returns their number.
-    pub(super) fn recover_damaged_copies(&mut self) -> usize {
+    /// Sends a request to the peer of each damaged copy, which must then repair the copy. Returns the
+    /// number of copies.
+    pub(super) fn check_damaged_copies(&mut self, request: impl Fn(Cid) -> Maintenance) -> usize {
         let copies: Vec<(HostId, Cid)> = self.damage.copies.keys().copied().collect();
+        let mut requests = Vec::new();
         for (peer, root) in copies.iter().copied() {
             let process_run = self.process_run(peer);
-            self.damage
-                .copies
-                .entry((peer, root))
-                .and_modify(|copy| copy.checked_in = Some(process_run));
+            let copy = self.damage.copies.entry((peer, root));
+            copy.and_modify(|copy| copy.checked_in = Some(process_run));
+            requests.push((peer, request(root)));
+        }
+        requests.dedup();
+        for (peer, request) in requests {
             self.workload
-                .maintain_peer(&self.sim, peer, Maintenance::Recover(root), &[peer]);
+                .maintain_peer(&self.sim, peer, request, &[peer]);
         }
         copies.len()
     }

@@ -240,10 +240,15 @@ impl Run {
                 )
             }
             Fault::Recover => {
-                format!(
-                    "clients recover {} damaged copies",
-                    self.recover_damaged_copies()
-                )
+                let copies = self.check_damaged_copies(Maintenance::Recover);
+                format!("clients recover {copies} damaged copies")
+            }
+            Fault::Verify => {
+                let copies = self.check_damaged_copies(|_| Maintenance::Verify);
+                if copies == 0 {
+                    self.maintain(1, Maintenance::Verify);
+                }
+                format!("clients verify all pins, with {copies} damaged copies")
             }
             Fault::Repin { files } => {
                 let mut peers = self.resolve(&Target::All);

@@ -111,6 +111,11 @@ impl Scenario {
         while stories.at < self.duration {
             stories.add_story();
         }
+        for _ in 0..stories.rng.in_range(0, 2) {
+            let end = u64::try_from(self.duration.as_millis()).unwrap_or(u64::MAX / 2);
+            stories.at = Duration::ZERO;
+            stories.then((0, end), Fault::Verify);
+        }
         let mut faults = stories.faults;
         faults.retain(|fault| fault.at < self.duration);
         self.faults.extend(faults);
@@ -393,6 +398,7 @@ mod tests {
             "upload-again",
             "recover\"",
             "repin",
+            "verify",
             "deny",
             "upload-shards",
             "put-blocks",

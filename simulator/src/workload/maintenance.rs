@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_ctl::client::{Client, Connector, Options, Target};
-use ipfs_cluster_protocol::id::{Cid, PeerId};
+use ipfs_cluster_protocol::{
+    api::verify::VerifySelection,
+    id::{Cid, PeerId},
+};
 
 use crate::world::World;
 
@@ -27,6 +30,8 @@ pub enum Maintenance {
     Balance,
     /// The peer checks and repairs its copy of this pin.
     Recover(Cid),
+    /// All peers hash and repair their copies.
+    Verify,
 }
 
 pub(super) struct MaintenanceRequest {
@@ -69,6 +74,10 @@ impl MaintenanceRequest {
                 Maintenance::Drain => client.peer_drain(&self.peer).await.map(drop),
                 Maintenance::Balance => client.balance_start().await.map(drop),
                 Maintenance::Recover(cid) => client.recover(cid, true).await.map(drop),
+                Maintenance::Verify => client
+                    .verify_start(&VerifySelection::default())
+                    .await
+                    .map(drop),
                 Maintenance::CollectGarbage => client.gc(true).await.map(drop),
             }
         };

@@ -85,6 +85,7 @@ impl Workload {
         local: bool,
         pause: Duration,
     ) {
+        self.pauses_max = self.pauses_max.max(pause * content::PAUSES);
         let next = self
             .next_uploads
             .entry(form)
@@ -92,6 +93,14 @@ impl Workload {
         let first = std::mem::replace(next, *next + count);
         for (number, peer) in (first..first + count).zip(peers.iter().cycle()) {
             self.send_with_pause(sim, *peer, RequestKind::Add { local }, number, pause);
+        }
+    }
+
+    /// Returns the time by which pauses may prolong a request for this content.
+    pub(crate) fn pauses(&self, number: u64) -> Duration {
+        match Form::of(number) {
+            Some(Form::Sharded) => self.pauses_max,
+            _ => Duration::ZERO,
         }
     }
 
