@@ -12,7 +12,7 @@ use crate::{
     world::HostId,
 };
 
-/// Number of peers that sync an upload before its response, unless the response names fewer.
+/// Number of peers that sync an upload before its response, unless the response names fewer or warns.
 const SYNCED_COPIES: usize = 2;
 
 impl Run {
@@ -86,7 +86,7 @@ impl Run {
         host.is_some_and(|host| host.disk().has_blocks(blocks, self.sim.now()))
     }
 
-    /// Checks that the peers in the response to an upload have synced its blocks.
+    /// Checks that as many peers have synced an upload as its response promises.
     pub(super) fn check_receipt(&self, receipt: &Receipt) -> Result<(), Violation> {
         if receipt.from <= self.data_lost_at {
             return Ok(());
@@ -95,14 +95,21 @@ impl Run {
         for part in self.workload.parts(receipt.file).iter() {
             let named = receipt.holders.get(&part.root).into_iter().flatten();
             let named: Vec<HostId> = named.filter_map(|id| hosts.get(id).copied()).collect();
-            let whole = named
-                .iter()
-                .filter(|peer| self.has_blocks(**peer, &part.blocks));
-            let whole: Vec<&HostId> = whole.collect();
-            if whole.len() < named.len().min(SYNCED_COPIES) {
+            let required = named.len().min(if receipt.has_warning {
+                1
+            } else {
+                SYNCED_COPIES
+            });
+            // Another peer may replace a receiver that fails, unless there is only one.
+            let may_hold = |peer: &HostId| named.len() > 1 || named.contains(peer);
+            let whole = hosts.values().copied().filter(may_hold);
+            let whole: Vec<HostId> = whole
+                .filter(|peer| self.has_blocks(*peer, &part.blocks))
+                .collect();
+            if whole.len() < required {
                 let message = format!(
-                    "the response to the upload of {} names peers {named:?}, but only {whole:?} \
-                     have synced its blocks",
+                    "the upload of {} to peers {named:?} is acknowledged with {required} copies, \
+                     but only peers {whole:?} have synced its blocks",
                     part.root
                 );
                 return Err(violated("acknowledged-copies-stored", message));

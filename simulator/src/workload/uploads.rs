@@ -35,8 +35,10 @@ pub(crate) struct Receipt {
     pub(crate) file: u64,
     /// Time of the request.
     pub(crate) from: Micros,
-    /// Peers that stored the blocks according to the response, by root.
+    /// Peers that received the blocks according to the response, by root.
     pub(crate) holders: BTreeMap<Cid, Vec<PeerId>>,
+    /// Whether the response says that only one peer has the content.
+    pub(crate) has_warning: bool,
 }
 
 /// Receipts that the run has not checked yet. Cheap to clone.
