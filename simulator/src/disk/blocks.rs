@@ -45,7 +45,12 @@ impl SimDisk {
     #[must_use]
     pub fn has_blocks(&self, blocks: &[Block], now: Micros) -> bool {
         let mut store = self.store();
-        let files = store.block_files();
+        // A compaction that has run ahead has removed its old pack, and not synced the new one yet.
+        let files = store
+            .names
+            .files_at(now)
+            .filter(|(path, _)| contains_blocks(path));
+        let files: Vec<u64> = files.map(|(_, number)| number).collect();
         blocks.iter().all(|block| {
             let finder = memmem::Finder::new(&block.data);
             files.iter().any(|number| {

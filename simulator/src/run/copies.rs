@@ -86,7 +86,7 @@ impl Run {
         host.is_some_and(|host| host.disk().has_blocks(blocks, self.sim.now()))
     }
 
-    /// Checks that as many peers have synced an upload as its response promises.
+    /// Checks that as many peers have synced an upload as its response states.
     pub(super) fn check_receipt(&self, receipt: &Receipt) -> Result<(), Violation> {
         if receipt.from <= self.data_lost_at {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Random sequences of faults that endanger stored content.
 //!
 //! Content is lost only if several events meet: a copy is damaged, its sibling is released, and the
-//! garbage is collected. Independent faults rarely produce such an order. A story fixes the order,
+//! garbage is collected. Independent faults rarely produce such an order. A sequence fixes the order,
 //! and the seed draws the peers, the delays and the variant of each step.
 //!
 //! **Invariant:** the peers that stay can hold all pins, so each drain and each removal can end.
@@ -14,10 +14,12 @@ use crate::{
     world::{HostId, Rng},
 };
 
-/// Probability that a random scenario has stories.
-const STORIES_PPM: u64 = 700_000;
-/// Time before the first story, in which the peers exchange their metrics.
-const FIRST_STORY: Duration = Duration::from_secs(3);
+/// Probability that a random scenario has sequences.
+const SEQUENCES_PPM: u64 = 700_000;
+/// Names of the random streams. Other names would change the run of each seed.
+const STREAMS: (&str, &str) = ("has stories", "stories");
+/// Time before the first sequence, in which the peers exchange their metrics.
+const FIRST_SEQUENCE: Duration = Duration::from_secs(3);
 /// Ranges of delays in milliseconds. Within `AT_ONCE`, the peers notice nothing. After `SETTLED`, new
 /// pins are in the state and on their peers.
 const AT_ONCE: (u64, u64) = (1, 60);
@@ -35,13 +37,13 @@ const RULES: [&str; 4] = [
 ];
 
 impl Scenario {
-    /// Returns whether the seed of a random scenario selects stories.
-    pub(super) fn has_stories(&self) -> bool {
-        Rng::new(self.seed, "has stories").chance_ppm(STORIES_PPM)
+    /// Returns whether the seed of a random scenario selects sequences.
+    pub(super) fn has_sequences(&self) -> bool {
+        Rng::new(self.seed, STREAMS.0).chance_ppm(SEQUENCES_PPM)
     }
 
-    /// Draws few copies, few requests and few other faults, so that the stories take effect.
-    pub(super) fn randomize_for_stories(&mut self, rng: &mut Rng) {
+    /// Draws few copies, few requests and few other faults, so that the sequences take effect.
+    pub(super) fn randomize_for_sequences(&mut self, rng: &mut Rng) {
         let work = &mut self.workload;
         (work.writes_per_second, work.reads_per_second) = (rng.in_range(1, 3), 1);
         work.cids = work.cids.min(10);
@@ -97,33 +99,33 @@ impl Scenario {
         permitted.unwrap_or(peers.len()) >= min
     }
 
-    /// Adds one story after the other, until the workload ends.
-    pub(super) fn add_stories(&mut self) {
-        let mut stories = Stories {
-            rng: Rng::new(self.seed, "stories"),
-            at: FIRST_STORY,
+    /// Adds one sequence after the other, until the workload ends.
+    pub(super) fn add_sequences(&mut self) {
+        let mut sequences = Sequences {
+            rng: Rng::new(self.seed, STREAMS.1),
+            at: FIRST_SEQUENCE,
             staying: (1..=self.peers).collect(),
             has_joiner: false,
             has_wiped: false,
             faults: Vec::new(),
             scenario: self,
         };
-        while stories.at < self.duration {
-            stories.add_story();
+        while sequences.at < self.duration {
+            sequences.add_sequence();
         }
-        for _ in 0..stories.rng.in_range(0, 2) {
+        for _ in 0..sequences.rng.in_range(0, 2) {
             let end = u64::try_from(self.duration.as_millis()).unwrap_or(u64::MAX / 2);
-            stories.at = Duration::ZERO;
-            stories.then((0, end), Fault::Verify);
+            sequences.at = Duration::ZERO;
+            sequences.then((0, end), Fault::Verify);
         }
-        let mut faults = stories.faults;
+        let mut faults = sequences.faults;
         faults.retain(|fault| fault.at < self.duration);
         self.faults.extend(faults);
         self.faults.sort_by_key(|fault| fault.at);
     }
 }
 
-struct Stories<'a> {
+struct Sequences<'a> {
     scenario: &'a Scenario,
     rng: Rng,
     /// Time of the last fault.
@@ -135,8 +137,8 @@ struct Stories<'a> {
     faults: Vec<TimedFault>,
 }
 
-impl Stories<'_> {
-    fn add_story(&mut self) {
+impl Sequences<'_> {
+    fn add_sequence(&mut self) {
         let mut factors = self.scenario.workload.replication.iter();
         let has_siblings = factors.any(|(_, max)| *max != 1);
         match self.rng.in_range(0, 11) {
@@ -317,7 +319,7 @@ impl Stories<'_> {
         self.then(SETTLED, Fault::Balance);
     }
 
-    /// Takes the pins from a peer in one of the ways that promise to keep all content.
+    /// Takes the pins from a peer in one of the ways that must keep all content.
     fn depart(&mut self, delay: (u64, u64), peer: HostId) {
         match self.rng.in_range(0, 2) {
             0 if self.spare(peer) => self.then(
@@ -419,7 +421,7 @@ mod tests {
 
     #[test]
     fn peers_that_stay_can_hold_all_pins() {
-        for scenario in drawn().filter(Scenario::has_stories) {
+        for scenario in drawn().filter(Scenario::has_sequences) {
             let mut peers: BTreeSet<HostId> = (1..=scenario.peers).collect();
             for timed in &scenario.faults {
                 if let Fault::Drain {
