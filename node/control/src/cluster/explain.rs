@@ -147,7 +147,7 @@ impl Cluster {
             voters: self.voters(&members, has_leader),
             has_leader,
             was_lost: pin.as_ref().is_some_and(is_lost),
-            limit_hint: limit_hint(&self.0.monitor, &blocked.collect::<Vec<_>>(), &members),
+            limit_hint: limit_hint(&self.0.monitor, &blocked, &members),
             holders,
             candidates: labeled.collect(),
             has_lost_holder,
