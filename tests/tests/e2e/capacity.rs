@@ -62,9 +62,8 @@ fn balance_and_placement_avoid_nearly_full_peer() {
         let peer = &cluster.peers[0];
         peer.wait_for_ctl(&["overview"], "peer2 has").await;
         let mut cids = Vec::new();
-        for max in [1, 1, 1, 1, 1, 1, 2] {
-            let query = format!("replication-min=1&replication-max={max}");
-            let cid = add(peer, &query, &random_bytes(10_000)).await;
+        for _ in 0..6 {
+            let cid = add(peer, "replication=1", &random_bytes(10_000)).await;
             cluster.wait_for_status(0, &cid, "pinned", 1).await;
             cids.push(cid);
         }
@@ -73,7 +72,12 @@ fn balance_and_placement_avoid_nearly_full_peer() {
             let pin = get(peer, &format!("/allocations/{cid}")).await;
             assert_eq!(pin["allocations"], serde_json::json!([id(&cluster, 0)]));
         }
-        let cid = add(peer, "replication=2", &random_bytes(10_000)).await;
+        let cid = add(
+            peer,
+            "replication-min=1&replication-max=2",
+            &random_bytes(10_000),
+        )
+        .await;
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
     });
 }

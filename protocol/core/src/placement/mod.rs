@@ -6,8 +6,8 @@
 //!
 //! The peers that the user named come first, then the current holders in their order. The best
 //! other peers follow until there are `max` peers. With fewer than `min` peers, the placement fails
-//! and nothing changes. A [nearly full](Fill) peer only supplies a copy that `min` or a rule
-//! requires and no other peer can store.
+//! and nothing changes. A [nearly full](Fill) peer only supplies a copy that no other peer can
+//! store: the second one, or one that `min` or a rule requires.
 //!
 //! `spread` selects the best peers over nested partitions, with one level per metric in
 //! `allocate_by`. Peers with an equal value of a partitionable metric (a tag) form one partition.
@@ -134,7 +134,7 @@ pub fn place(
     let others = candidates.iter().filter(|c| !chosen.contains(&c.peer));
     let possible = others.filter(|c| has_room(&c.peer)).count();
     let required = candidates.vacancies(request.rules, &chosen);
-    let required = required.max(min.saturating_sub(chosen.len()));
+    let required = required.max(min.max(max.min(2)).saturating_sub(chosen.len()));
     let missing = (max - chosen.len()).min(possible.max(required));
     chosen.extend(place_additional(request, &chosen, missing, candidates));
     Ok(chosen)

@@ -398,7 +398,10 @@ fn nearly_full_peer_only_supplies_required_copies() {
     let mut view = up(&[(1, "a", 100), (2, "b", 1000), (3, "c", 2000)]);
     view.set_fill(peer(2), super::Fill::NearlyFull);
     view.set_fill(peer(3), super::Fill::Full);
-    assert_eq!(placed(&view, (1, 3), &[], &[]).unwrap(), [peer(1)]);
-    assert_eq!(placed(&view, (2, 3), &[], &[]).unwrap(), peers(&[1, 2]));
+    assert_eq!(placed(&view, (1, 1), &[], &[]).unwrap(), [peer(1)]);
+    assert_eq!(placed(&view, (1, 3), &[], &[]).unwrap(), peers(&[1, 2]));
     assert!(placed(&view, (3, 3), &[], &[]).is_err());
+    view.set_fill(peer(3), super::Fill::NearlyFull);
+    assert_eq!(placed(&view, (1, 3), &[], &[]).unwrap().len(), 2);
+    assert_eq!(placed(&view, (3, 3), &[], &[]).unwrap().len(), 3);
 }

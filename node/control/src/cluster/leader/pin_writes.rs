@@ -59,8 +59,11 @@ impl Leader {
         while Instant::now() < deadline {
             let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
             let current = current.await?;
-            // The size is a property of the CID, so it outlives changes of the pin.
-            if let Some(pin) = current.as_ref().filter(|_| spec.size == 0) {
+            // The size is a property of the CID and the mode, so it outlives other changes of the pin.
+            if let Some(pin) = &current
+                && spec.size == 0
+                && pin.spec.mode == spec.mode
+            {
                 spec.size = pin.spec.size;
             }
             self.admit_placement(&mut spec, deadline).await?;
