@@ -303,7 +303,8 @@ impl<'a> PinWalk<'a> {
             return Err(IpfsError::NotPinned);
         }
         let blocks = cids.iter().zip(states);
-        let blocks = join_all(blocks.map(|(cid, state)| self.settle(cid, state, repair))).await;
+        let blocks =
+            join_all(blocks.map(|(cid, state)| self.repair_block(cid, state, repair))).await;
         let sizes = blocks.iter().filter_map(|block| block.data.as_ref());
         let bytes = sizes.map(|data| data.len() as u64).sum();
         for counter in &self.counters {
@@ -312,8 +313,9 @@ impl<'a> PinWalk<'a> {
         Ok(blocks)
     }
 
-    async fn settle(&self, cid: &Cid, state: BlockState, repair: Repair) -> CheckedBlock {
-        let is_stored = state != BlockState::Missing;
+    async fn repair_block(&self, cid: &Cid, state: BlockState, repair: Repair) -> CheckedBlock {
+        // A read error may be temporary, so only a wrong hash justifies a deletion.
+        let is_corrupt = state == BlockState::Corrupt;
         let mut damage = match state {
             BlockState::Whole(data) => {
                 let (data, damage) = (Some(data), None);
@@ -325,13 +327,16 @@ impl<'a> PinWalk<'a> {
         };
         let mut data = None;
         if repair == Repair::Replace
-            && is_stored
+            && is_corrupt
             && let Err(error) = self.blocks.discard(cid).await
         {
             damage = format!("{damage}, and {error}");
         } else if repair != Repair::Never {
-            let fetched = timeout(REPLACE_TIMEOUT, self.blocks.fetch(cid)).await;
-            data = fetched.ok().and_then(Result::ok);
+            match timeout(REPLACE_TIMEOUT, self.blocks.fetch(cid)).await {
+                Ok(Ok(fetched)) => data = Some(fetched),
+                Ok(Err(error)) => damage = format!("{damage}: {error}"),
+                Err(_) => damage = format!("{damage}, and no other node sends it"),
+            }
         }
         let damage = Some(damage);
         CheckedBlock { data, damage }

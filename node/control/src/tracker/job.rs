@@ -143,6 +143,7 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
     // copy may lie on the disk for a long time before its confirmation.
     let confirms =
         is_moving && observed == Observed::Unpinned && ipfs.stored_blocks().hashes_new_pins();
+    let started_at = Instant::now();
     if confirms {
         ledger.start_hashing(seq);
     }
@@ -164,7 +165,7 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
             Box::pin(context.repair(seq, spec)).await
         }
         (JobResult::Pinned, _) if confirms => {
-            ledger.set_hashed(seq);
+            ledger.set_hashed(seq, started_at.elapsed());
             JobResult::Pinned
         }
         (result, _) => result,

@@ -1,7 +1,7 @@
 //! Hashes single copies, before the leader releases another copy and for `recover CID`.
 //!
-//! A large copy takes longer than its callers wait. The check continues in the background, and a later
-//! request gets the result from the ledger.
+//! A large copy takes longer than its callers wait. The check continues in the background, and
+//! records its result in the ledger.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,6 +30,11 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of the search for blocks that were lost after the hash.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time after its start for which a failed check is not repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Maximum number of remembered failed checks.
+const FAILED_CHECKS_MAX: usize = 1024;
+
 /// Result of a check: the damage, if there is any.
 type Found = Result<Option<String>, IpfsError>;
 
@@ -40,7 +45,20 @@ struct Check {
     _task: JoinSet<()>,
 }
 
-/// Checks in flight. `None` before the start and after the stop of the verification.
+impl Check {
+    fn is_running(&self) -> bool {
+        // The sender ends with its task.
+        self.result.has_changed().is_ok() && self.result.borrow().is_none()
+    }
+
+    /// Returns whether the node has recently refused to read the copy.
+    fn has_failed(&self) -> bool {
+        let is_refused = matches!(*self.result.borrow(), Some(Err(IpfsError::Rejected(_))));
+        is_refused && self.started_at.elapsed() < RETRY_DELAY
+    }
+}
+
+/// Checks in flight, and failed ones. `None` before the start and after the stop of the verification.
 #[derive(Debug, Default)]
 pub(super) struct RunningChecks(Mutex<Option<BTreeMap<PinSeq, Check>>>);
 
@@ -122,7 +140,7 @@ impl Cluster {
         tables.read_own(|own| own.phases().get(seq).map(|(phase, _)| phase))
     }
 
-    /// Looks up the blocks of a hashed copy. If there are too many, the hash alone counts.
+    /// Looks up the blocks of a hashed copy. If there are too many, only the hash counts.
     async fn lost_since_hash(&self, cid: Cid) -> Found {
         let lookup = timeout(LOOKUP_TIMEOUT, self.ipfs().missing_content(cid));
         let missing = lookup.await.unwrap_or(Ok(None))?;
@@ -142,7 +160,9 @@ impl Cluster {
         match timeout_at(started_at + RESULT_TIMEOUT, ended).await {
             Ok(Ok(found)) => found.clone().unwrap_or(Err(unknown("the check failed"))),
             Ok(Err(_)) => Err(unknown("the peer stops")),
-            Err(_) => Err(unknown("the peer still reads the copy")),
+            Err(_) => Err(unknown(
+                "the peer still reads it; `ipfs-cluster-ctl verify CID` waits",
+            )),
         }
     }
 
@@ -152,9 +172,10 @@ impl Cluster {
     ) -> Result<(Instant, watch::Receiver<Option<Found>>), &'static str> {
         let mut checks = self.verifier().checks.0.lock();
         let checks = checks.as_mut().ok_or("the peer is not ready")?;
-        // The sender of a check ends with its task.
-        checks.retain(|_, check| check.result.has_changed().is_ok());
-        if checks.len() >= CHECKS_MAX && !checks.contains_key(&pin.seq) {
+        let keeps_failed = checks.len() < FAILED_CHECKS_MAX;
+        checks.retain(|_, check| check.is_running() || (keeps_failed && check.has_failed()));
+        let running = checks.values().filter(|check| check.is_running()).count();
+        if running >= CHECKS_MAX && !checks.contains_key(&pin.seq) {
             return Err("the peer reads other copies");
         }
         let check = checks.entry(pin.seq).or_insert_with(|| {
@@ -173,15 +194,19 @@ impl Cluster {
     }
 
     async fn hash_copy(&self, pin: &Pin) -> Found {
-        let ledger = self.ledger();
+        let (ledger, started_at) = (self.ledger(), Instant::now());
         ledger.start_hashing(pin.seq);
         let mut hashing = ledger.hashing(&**self.ipfs(), pin.seq, &pin.spec, Repair::Never);
         hashing.is_known |= self.own_phase(pin.seq) == Some(PinPhase::UnexpectedlyUnpinned);
         let report = hashing.run().await.inspect_err(|error| {
-            tracing::debug!(cid = %pin.spec.cid, %error, "failed to hash copy");
+            if matches!(error, IpfsError::Rejected(_)) {
+                let hint =
+                    "the cluster keeps the other copies of the pin until this one is readable";
+                tracing::warn!(cid = %pin.spec.cid, %error, hint, "failed to hash copy");
+            }
         })?;
         if report.lost == 0 {
-            ledger.set_hashed(pin.seq);
+            ledger.set_hashed(pin.seq, started_at.elapsed());
         }
         Ok(report.damage)
     }

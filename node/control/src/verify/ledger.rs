@@ -45,7 +45,7 @@ pub(crate) struct CopyLedger {
 
 #[derive(Debug, Default)]
 struct Sets {
-    /// Whole copies, by the start of the period in which they were hashed.
+    /// Whole copies, by the time at which their hashes expire. The last entry is the current period.
     hashed: VecDeque<(Instant, RoaringTreemap)>,
     /// Copies that are being hashed, and whose pins have not changed since.
     unchanged: RoaringTreemap,
@@ -91,7 +91,7 @@ impl CopyLedger {
     pub(super) fn is_hashed(&self, seq: PinSeq) -> bool {
         let sets = self.sets.lock();
         let mut periods = sets.hashed.iter();
-        periods.any(|(start, seqs)| start.elapsed() < HASH_AGE_MAX && seqs.contains(seq.0))
+        periods.any(|(expiry, seqs)| Instant::now() < *expiry && seqs.contains(seq.0))
     }
 
     /// Records that the node starts to hash all blocks of a copy.
@@ -100,16 +100,25 @@ impl CopyLedger {
     }
 
     /// Records that the blocks were whole, unless the pin changed after [`Self::start_hashing`].
-    pub(crate) fn set_hashed(&self, seq: PinSeq) {
+    ///
+    /// The hash of a huge copy counts for twice its `read_time`. Otherwise the holders of the pin might
+    /// never have valid hashes at the same time.
+    pub(crate) fn set_hashed(&self, seq: PinSeq, read_time: Duration) {
         let mut sets = self.sets.lock();
         if !sets.unchanged.remove(seq.0) {
             return;
         }
-        let is_within = |age| move |(start, _): &(Instant, _)| start.elapsed() < age;
-        sets.hashed.retain(is_within(HASH_AGE_MAX));
-        if !sets.hashed.back().is_some_and(is_within(PERIOD)) {
-            sets.hashed
-                .push_back((Instant::now(), RoaringTreemap::new()));
+        let now = Instant::now();
+        sets.hashed.retain(|(expiry, _)| now < *expiry);
+        if 2 * read_time > HASH_AGE_MAX {
+            let only = [seq.0].into_iter().collect();
+            return sets.hashed.push_front((now + 2 * read_time, only));
+        }
+        let latest = now + HASH_AGE_MAX;
+        let is_current =
+            |(expiry, _): &(Instant, _)| *expiry <= latest && latest - *expiry < PERIOD;
+        if !sets.hashed.back().is_some_and(is_current) {
+            sets.hashed.push_back((latest, RoaringTreemap::new()));
         }
         if let Some((_, seqs)) = sets.hashed.back_mut() {
             seqs.insert(seq.0);
@@ -239,7 +248,7 @@ mod tests {
 
     fn hash(ledger: &CopyLedger, seq: u64) {
         ledger.start_hashing(PinSeq(seq));
-        ledger.set_hashed(PinSeq(seq));
+        ledger.set_hashed(PinSeq(seq), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
@@ -254,6 +263,18 @@ mod tests {
         assert_eq!(ledger.sets.lock().hashed.len(), 12);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn hash_of_huge_copy_outlasts_its_read() {
+        let (ledger, huge) = (CopyLedger::default(), PinSeq(1));
+        ledger.start_hashing(huge);
+        ledger.set_hashed(huge, 3 * HASH_AGE_MAX);
+        hash(&ledger, 2);
+        tokio::time::advance(5 * HASH_AGE_MAX).await;
+        assert!(ledger.is_hashed(huge) && !ledger.is_hashed(PinSeq(2)));
+        tokio::time::advance(HASH_AGE_MAX).await;
+        assert!(!ledger.is_hashed(huge));
+    }
+
     #[tokio::test]
     async fn change_of_pin_requires_new_hash() {
         let (ledger, seq) = (CopyLedger::default(), PinSeq(7));
@@ -262,7 +283,7 @@ mod tests {
         assert!(!ledger.is_hashed(seq));
         ledger.start_hashing(seq);
         ledger.forget_hash(seq);
-        ledger.set_hashed(seq);
+        ledger.set_hashed(seq, Duration::ZERO);
         assert!(!ledger.is_hashed(seq), "the read began before the change");
     }
 }

@@ -21,7 +21,7 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{FailedCopy, LISTED_FAILURES_MAX, PeerVerification, VerifySelection, VerifyState},
     },
-    id::PinSeq,
+    id::{PeerId, PinSeq},
     pin::{Pin, PinPhase},
     state::{
         StateHeader,
@@ -38,7 +38,10 @@ use super::{
     Settings,
     selection::{Position, Selected, SelectedCopies, is_held_by},
 };
-use crate::cluster::{Cluster, ClusterError};
+use crate::{
+    cluster::{Cluster, ClusterError},
+    status::TablesView,
+};
 
 /// Number of copies that a requested pass examines concurrently. Most of them only wait for a repair.
 const CONCURRENT_COPIES: usize = 8;
@@ -282,9 +285,9 @@ impl Run<'_> {
         if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
             return Ok(self.examine_absent(&pin).await);
         }
-        let repair = match self.pass.is_scheduled() {
-            true => Repair::Fetch,
-            false => Repair::Replace,
+        let repair = match !self.pass.is_scheduled() && self.has_other_copy(&pin) {
+            true => Repair::Replace,
+            false => Repair::Fetch,
         };
         let was_lost = cluster.own_phase(seq) == Some(PinPhase::UnexpectedlyUnpinned);
         let ledger = cluster.ledger();
@@ -310,6 +313,19 @@ impl Run<'_> {
         })
     }
 
+    /// Returns whether another connected member reports a copy. Without one, a corrupt block may be
+    /// the last trace of its content.
+    fn has_other_copy(&self, pin: &Pin) -> bool {
+        let (members, net) = (self.cluster.member_watch(), self.cluster.net());
+        let members: Vec<PeerId> = members.borrow().members.keys().cloned().collect();
+        members.iter().any(|peer| {
+            let phase = |tables: &TablesView<'_>| Some(tables.status(peer, pin.seq, pin.rev)?.0);
+            peer != net.local_peer()
+                && net.is_connected(peer)
+                && self.cluster.status_tables().read(phase) == Some(PinPhase::Pinned)
+        })
+    }
+
     /// Examines a copy without a pin on the IPFS node.
     async fn examine_absent(&self, pin: &Pin) -> Examined {
         let shown = self.cluster.status_tables().read_own(|own| {
@@ -321,6 +337,9 @@ impl Run<'_> {
             // The tracker confirms the loss, unless the node has pinned the content meanwhile.
             Some((PinPhase::Pinned, _)) if self.cluster.tracker().recover(pin.spec.cid).await => {
                 None
+            }
+            _ if self.cluster.replicas().is_lost(pin.seq) => {
+                return Examined::Damaged("the pin has lost all of its copies".to_owned());
             }
             _ => return Examined::Pending,
         };

@@ -157,6 +157,7 @@ impl DagFetch<'_> {
                 Err(error) => return Err(error.into()),
             },
         };
+        self.store.set_hashed(&cid, &block);
         let children = match follow_links {
             true => links(&cid, &block).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))?,
             false => vec![],

@@ -40,7 +40,13 @@ impl StoredBlocks for Kubo {
     }
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        self.get(cid).await
+        let fetched = self.get(cid).await;
+        if fetched.is_err() && self.read_stored(cid).await? == BlockState::Corrupt {
+            return Err(IpfsError::rejected(
+                "Kubo keeps it until `ipfs repo verify --drop` deletes it",
+            ));
+        }
+        fetched
     }
 
     async fn foreign_links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
@@ -62,7 +68,7 @@ impl StoredBlocks for Kubo {
         let _turn = self.discarding.lock().await;
         let is_bad = async || {
             let state = self.read_stored(cid).await?;
-            Ok::<_, IpfsError>(!matches!(state, BlockState::Whole(_) | BlockState::Missing))
+            Ok::<_, IpfsError>(state == BlockState::Corrupt)
         };
         // The previous request may have removed this block, too.
         if !is_bad().await? {

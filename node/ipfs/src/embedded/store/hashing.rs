@@ -11,7 +11,9 @@ use ipfs_cluster_protocol::{
     id::Cid,
 };
 
-use super::{BlockStore, BlockStoreShared, StoreError, cid_key, leaves::LeafKey};
+use super::{
+    BlockStore, BlockStoreShared, StoreError, cid_key, files::StoredBlock, leaves::LeafKey,
+};
 use crate::integrity::BlockState;
 
 /// Number of bytes after which a read of several blocks ends, so that it hardly delays clients.
@@ -41,6 +43,12 @@ impl BlockStore {
             });
         }
         Ok(states)
+    }
+
+    /// Records that a block has matched its hash, so that the next attempt to pin it need not read it.
+    pub(in super::super) fn set_hashed(&self, cid: &Cid, data: &[u8]) {
+        let leaves = LeafKey::of_blocks([(cid, data)].into_iter());
+        self.0.leaves.record(leaves);
     }
 
     /// Moves a corrupt block aside and returns an error, or returns the block if it is valid now.
@@ -113,10 +121,18 @@ impl BlockStoreShared {
         let (path, removed) = match cid_key(cid).filter(|key| packs.len(key).is_some()) {
             Some(key) => {
                 let path = packs.pack_containing(&key);
-                if let Some(data) = data {
-                    self.files.write_quarantined(cid, data)?;
+                let (cid, len) = (*cid, packs.len(&key).unwrap_or(0));
+                match data {
+                    Some(data) => {
+                        self.files.write_quarantined(&cid, data)?;
+                        packs.quarantine(&key, &cid);
+                    }
+                    // The read error may be temporary, so the record stays in its pack.
+                    None => {
+                        packs.remove_from_index(&StoredBlock { key, cid, len });
+                    }
                 }
-                (path, packs.quarantine(&key, cid))
+                (path, len)
             }
             None => {
                 let mut directories = self.partitions[n].directories.lock();

@@ -249,34 +249,17 @@ impl BlockStore {
     }
 
     async fn write(&self, n: usize, blocks: Vec<Block>) -> Result<(), StoreError> {
-        let (store, partition) = (self.0.clone(), self.0.partitions[n].clone());
+        let store = self.0.clone();
         let write = self.0.partitions[n].executor.run(move || {
-            store.files.check_free_space()?;
-            let grown = |bytes| {
-                store.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-            };
-            let (mut small, mut large, mut replaced) = (vec![], vec![], vec![]);
-            for block in blocks {
-                if store.remove_if_different(n, &block)? {
-                    replaced.push(block.cid);
-                }
-                match pack_key(&block) {
-                    // Earlier versions stored small blocks as files. Those stay files.
-                    Some(key) if store.files.len(&block.cid)? != Some(block.data.len() as u64) => {
-                        small.push((key, block));
-                    }
-                    Some(_) | None => large.push(block),
+            let mut removed = Vec::new();
+            let written = store.write(n, blocks, &mut removed);
+            for cid in removed {
+                match written {
+                    Ok(()) => store.damage.report_replaced(cid),
+                    Err(_) => store.damage.report(),
                 }
             }
-            partition.packs.write(&small, &grown)?;
-            for batch in large.chunks(BATCH_FILES_MAX) {
-                let mut directories = partition.directories.lock();
-                store.files.write(n, &mut directories, batch, &grown)?;
-            }
-            for cid in replaced {
-                store.damage.report_replaced(cid);
-            }
-            Ok(())
+            written
         });
         write.await?
     }
@@ -379,6 +362,39 @@ impl BlockStoreShared {
     /// Returns the partition that owns a block.
     fn partition(&self, cid: &Cid) -> usize {
         partition_of(&self.files.block_path(cid).shard)
+    }
+
+    /// Writes blocks of the partition `n`, on its executor. Adds those that replace damaged blocks to
+    /// `removed`.
+    fn write(
+        &self,
+        n: usize,
+        blocks: Vec<Block>,
+        removed: &mut Vec<Cid>,
+    ) -> Result<(), StoreError> {
+        self.files.check_free_space()?;
+        let grown = |bytes| {
+            self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+        };
+        let (mut small, mut large) = (vec![], vec![]);
+        for block in blocks {
+            if self.remove_if_different(n, &block)? {
+                removed.push(block.cid);
+            }
+            match pack_key(&block) {
+                // Earlier versions stored small blocks as files. Those stay files.
+                Some(key) if self.files.len(&block.cid)? != Some(block.data.len() as u64) => {
+                    small.push((key, block));
+                }
+                Some(_) | None => large.push(block),
+            }
+        }
+        self.partitions[n].packs.write(&small, &grown)?;
+        for batch in large.chunks(BATCH_FILES_MAX) {
+            let mut directories = self.partitions[n].directories.lock();
+            self.files.write(n, &mut directories, batch, &grown)?;
+        }
+        Ok(())
     }
 
     /// Looks up the sizes of blocks, and checks the lengths of their packs.

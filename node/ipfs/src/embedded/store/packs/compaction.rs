@@ -157,10 +157,10 @@ impl Packs {
         Ok(())
     }
 
-    /// Removes a corrupt block, also after a restart. Returns its size.
-    pub(in super::super) fn quarantine(&self, key: &BlockKey, cid: &Cid) -> u64 {
+    /// Removes a corrupt block, also after a restart.
+    pub(in super::super) fn quarantine(&self, key: &BlockKey, cid: &Cid) {
         let Some(location) = self.index.read().locations.get(key).copied() else {
-            return 0;
+            return;
         };
         let len = u64::from(location.len);
         self.remove_from_index(&StoredBlock {
@@ -171,6 +171,5 @@ impl Packs {
         if let Err(error) = self.compact_if_needed(location.pack, true) {
             tracing::warn!(%error, %cid, "failed to remove corrupt block permanently");
         }
-        len
     }
 }
