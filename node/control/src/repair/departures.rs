@@ -94,6 +94,7 @@ impl Repairer {
         let (cluster, number) = (&self.cluster, member.number);
         let allocated = remaining_pins(cluster, member, members, PinSet::Allocated(number)).await?;
         if allocated.may_move {
+            self.shared_pins.postpone(number);
             return Ok(false);
         }
         let (mut pins, mut example) = (allocated.stuck, allocated.example);
@@ -101,6 +102,9 @@ impl Repairer {
         if shared_left > 0 {
             let shared = remaining_pins(cluster, member, members, PinSet::Everywhere).await?;
             pins += shared.stuck.min(shared_left);
+            if shared.stuck >= shared_left {
+                self.shared_pins.postpone(number);
+            }
             example = shared.example.or(example);
         }
         if let Some((cid, is_denied)) = example {
@@ -131,7 +135,12 @@ impl Repairer {
         let (leader, member) = (self.cluster.leader(), check.member().clone());
         let (number, peer) = (member.number, &member.peer);
         let found = leader.last_copies(&mut check, Instant::now() + QUERY_TIME);
-        match found.await? {
+        let found = found.await?;
+        // The removal rests on recent confirmations.
+        let is_renewed =
+            found.is_none() && (check.renew() || (!is_lost && self.shared_pins.renew(number)));
+        match found {
+            None if is_renewed => {}
             None => {
                 tracing::info!(%peer, name = member.name, "removing drained member");
                 let deadline = Instant::now() + REMOVAL_TIMEOUT;
@@ -145,6 +154,7 @@ impl Repairer {
             Some(found) => {
                 // The confirmations would be old by the time an operator has acted.
                 check.forget_confirmations();
+                self.shared_pins.postpone(number);
                 let (obstacles, reason) = (&mut self.departures.obstacles, found.reason());
                 let accept = "or lose them with `ipfs-cluster-ctl peers rm --no-drain`";
                 if is_lost {

@@ -83,6 +83,12 @@ async fn release_replicas(
     let Some(pin) = pins.get(&release.seq) else {
         return;
     };
+    // A query lets the holder hash its copy, and the result would expire during a slow move.
+    let mut reported = release.holders.clone();
+    reported.retain(|peer| reports_copy(cluster, peer, pin.seq));
+    if release_command(pin, input, &reported).is_none() && !is_injected(Mutation::ReleaseOnGossip) {
+        return;
+    }
     let mut confirmed = Vec::new();
     let responses = ask_holders(cluster, release).await;
     for (peer, holds) in release.holders.iter().zip(responses) {

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{Cluster, ClusterError, leader::last_copies::RENEWAL_AGE};
 
 /// Time for queries in each round of the repair.
 const ROUND_TIME: Duration = Duration::from_millis(300);
@@ -34,6 +34,8 @@ struct LeavingMember {
     since: Rev,
     /// First pin that needs no check. `None` until the member knows that it leaves.
     first_exempt: Option<PinSeq>,
+    /// Whether other pins have kept the member until the confirmations became too old.
+    is_outdated: bool,
 }
 
 /// Pins of all members during the term of this leader.
@@ -41,6 +43,8 @@ struct LeavingMember {
 pub(super) struct SharedPins {
     leaving: BTreeMap<MemberNo, LeavingMember>,
     checks: SharedPinChecks,
+    /// Start of the queries in `checks`.
+    started_at: Option<Instant>,
     /// Number of pins that may be lost with each leaving member.
     unsafe_pins: BTreeMap<MemberNo, u64>,
 }
@@ -58,6 +62,30 @@ impl SharedPins {
     pub(super) fn are_safe(&self, member: MemberNo) -> bool {
         let leaving = self.leaving.get(&member);
         leaving.is_some_and(|leaving| leaving.first_exempt.is_some()) && self.left(member) == 0
+    }
+
+    /// Records that a member waits for something other than confirmations.
+    pub(super) fn postpone(&mut self, member: MemberNo) {
+        let is_old = |at: Instant| at.elapsed() >= RENEWAL_AGE;
+        if let Some(leaving) = self.leaving.get_mut(&member) {
+            leaving.is_outdated |= self.started_at.is_some_and(is_old);
+        }
+    }
+
+    /// Starts the queries again if the confirmations became too old while a member was waiting.
+    /// Returns whether it does. A long pass does not cause a repetition, so the queries end.
+    pub(super) fn renew(&mut self, member: MemberNo) -> bool {
+        let leaving = self.leaving.get_mut(&member);
+        let is_outdated = leaving.is_some_and(|leaving| std::mem::take(&mut leaving.is_outdated));
+        if is_outdated {
+            self.restart();
+        }
+        is_outdated
+    }
+
+    fn restart(&mut self) {
+        self.checks = SharedPinChecks::default();
+        self.started_at = Some(Instant::now());
     }
 
     /// Asks for some of the copies, and updates the numbers.
@@ -117,12 +145,13 @@ impl SharedPins {
             let known = known.filter(|known| known.is_removing == is_removing);
             if known.is_none() && is_removing {
                 // The confirmations for an earlier drain can be weeks old.
-                self.checks = SharedPinChecks::default();
+                self.restart();
             }
             let mut leaving = known.unwrap_or(LeavingMember {
                 is_removing,
                 since: header.rev,
                 first_exempt: None,
+                is_outdated: false,
             });
             let as_of = cluster.status_tables().read(|t| t.as_of(&member.peer));
             // A member that is down accepts no uploads.

@@ -34,6 +34,8 @@ const CONCURRENT_QUERIES: usize = 32;
 const FAILED_PINS_MAX: u64 = 1000;
 /// Time that the other peers have to fetch and report the latest pins.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// Age from which the leader asks for confirmations again before a removal.
+pub(crate) const RENEWAL_AGE: Duration = Duration::from_secs(3600);
 /// Interval between two passes over the pins.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -85,6 +87,8 @@ pub(crate) struct LastCopyCheck {
     first_new: PinSeq,
     /// Pins that other members have confirmed.
     confirmed: Arc<BTreeMap<MemberNo, SeqSet>>,
+    /// Start of the queries for these pins. `None` after their renewal.
+    started_at: Option<Instant>,
     /// Failed pins of which the member has confirmed that it stores nothing.
     absent: SeqSet,
 }
@@ -111,6 +115,17 @@ impl LastCopyCheck {
     /// Lets the next pass ask the other members for all copies again.
     pub(crate) fn forget_confirmations(&mut self) {
         self.confirmed = Arc::default();
+        self.started_at = Some(Instant::now());
+    }
+
+    /// Forgets the confirmations if the first ones are too old, and returns whether it does. This
+    /// happens only once, because each pass over much content may take that long.
+    pub(crate) fn renew(&mut self) -> bool {
+        let old = self.started_at.take_if(|at| at.elapsed() >= RENEWAL_AGE);
+        if old.is_some() {
+            self.confirmed = Arc::default();
+        }
+        old.is_some()
     }
 
     /// Omits the pins with the factor -1, for a caller that has checked them.
@@ -222,6 +237,7 @@ impl Leader {
             sets: vec![PinSet::Allocated(member.number), PinSet::Everywhere],
             first_new: header.next_seq,
             confirmed: Arc::default(),
+            started_at: Some(Instant::now()),
             absent: SeqSet::default(),
         })
     }

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     placement::Availability,
     rpc::{WriteError, Written},
-    state::{Member, query},
+    state::{Member, PinSet, query},
 };
 use tokio::{
     sync::{RwLockReadGuard, RwLockWriteGuard},
@@ -53,7 +53,7 @@ impl Leader {
                 return self.hand_over_removal(deadline).await;
             }
             let _only = self.start_removal(deadline).await?;
-            return self.commit_removal(peer, deadline).await;
+            return self.commit_removal(peer, false, deadline).await;
         }
         if self.0.monitor.availability(&member) == Availability::Down {
             match self.check_and_remove(&member, deadline).await? {
@@ -145,9 +145,12 @@ impl Leader {
         let _only = self.start_removal(deadline).await?;
         let (peer, status) = (check.member().peer.clone(), self.0.consensus.status());
         let term = status.borrow().term;
-        if self.removable_member(&peer).await?.is_none() {
+        let Some(member) = self.removable_member(&peer).await? else {
             return Ok(Ok(NOTHING_TO_WRITE));
-        }
+        };
+        let allocated = PinSet::Allocated(member.number);
+        let pins = self.read_state(move |state| query::set_len(state, allocated));
+        let is_drained = pins.await? == 0 && member.is_removing();
         let checked_by = deadline.min(Instant::now() + LAST_CHECK_TIMEOUT);
         if let Some(found) = self.wait_for_copies(check, checked_by).await? {
             return Ok(Err(found));
@@ -158,7 +161,9 @@ impl Leader {
             let reason = "the leader or the members changed during the removal";
             return Err(WriteError::Unavailable(reason.to_owned()));
         }
-        self.commit_removal(peer, deadline).await.map(Ok)
+        self.commit_removal(peer, is_drained, deadline)
+            .await
+            .map(Ok)
     }
 
     /// Delays removals while the guard exists. The last check of a member then sees the result of
@@ -183,10 +188,16 @@ impl Leader {
         Ok(only)
     }
 
-    /// Removes another member immediately. Repair replaces the copies of its pins.
-    async fn commit_removal(&self, peer: PeerId, deadline: Instant) -> Result<Written, WriteError> {
+    /// Removes another member immediately. Repair replaces the copies of its pins. If the member must
+    /// be `empty`, the removal fails if a pin was allocated to the member in the meantime.
+    async fn commit_removal(
+        &self,
+        peer: PeerId,
+        empty: bool,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
         let consensus = &self.0.consensus;
-        let removal = consensus.remove_member(peer.clone(), false, deadline).await;
+        let removal = consensus.remove_member(peer.clone(), empty, deadline).await;
         if matches!(removal, Err(WriteError::Invalid(_))) {
             let member = self.read_state(move |state| query::member(state, &peer));
             if member.await?.is_none() {
