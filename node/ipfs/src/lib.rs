@@ -445,6 +445,11 @@ pub trait Upload: Send + Sync + fmt::Debug {
     /// Ends the upload. The node still protects the blocks for some time, so that the caller can
     /// pin them.
     fn complete(self: Box<Self>);
+
+    /// Returns whether garbage collection spares the blocks until the node has pinned them.
+    fn protects_blocks(&self) -> bool {
+        true
+    }
 }
 
 /// Blocks for one request.

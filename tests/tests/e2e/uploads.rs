@@ -99,6 +99,23 @@ fn pinned_block_reaches_its_holder_before_response() {
 }
 
 #[test]
+fn pinned_node_waits_for_its_earlier_children() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let put = async |command: &str, body: &[u8]| {
+            let path = format!("/api/v0/{command}");
+            let response = http::upload(cluster.peers[0].proxy_port(), &path, body).await;
+            http::ok(response).unwrap().json::<Value>().unwrap()
+        };
+        let child = put("block/put", &random_bytes(100_000)).await;
+        let node = json!({ "child": { "/": child["Key"] } }).to_string();
+        let root = put("dag/put?pin=true", node.as_bytes()).await;
+        let root = root["Cid"]["/"].as_str().unwrap();
+        assert!(cluster.peers.iter().all(|peer| has_dag(peer, root)));
+    });
+}
+
+#[test]
 fn replacement_of_crashed_peer_stores_second_copy() {
     run_test(async {
         let (mut cluster, [first, ..]) = three_peers(Setup::with_peers(3)).await;

@@ -42,7 +42,6 @@ impl Cluster {
 
     /// Collects the garbage of this peer's IPFS node.
     pub(super) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
-        let _running = self.uploads().begin_collection();
         let mut collected = self.0.ipfs.repo_gc().await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),

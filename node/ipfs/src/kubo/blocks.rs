@@ -106,6 +106,10 @@ impl Upload for Kubo {
     }
 
     fn complete(self: Box<Self>) {}
+
+    fn protects_blocks(&self) -> bool {
+        false
+    }
 }
 
 #[async_trait]

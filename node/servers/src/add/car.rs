@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
-    BATCH_BYTES, OutputSink, UploadParts, UploadTarget,
+    BATCH_BYTES, MissingBlocks, OutputSink, UploadParts, UploadTarget,
     import::{AddError, report_shards},
     multipart::{MultipartError, MultipartEvent},
     start_upload,
@@ -131,8 +131,10 @@ pub(super) async fn import(
     }
     let mut session = start_upload(target, params, parts.bytes).await?;
     let (mut archive, mut reported) = (CarArchive::default(), 0);
+    let mut missing = MissingBlocks::default();
     while let Some(blocks) = archive.next_batch(parts).await? {
         archive.single_root()?;
+        missing.add_blocks(&blocks);
         session.put_blocks(blocks).await?;
         // Like Go IPFS Cluster, report no progress for small archives.
         if params.progress && archive.bytes - reported >= BATCH_BYTES as u64 {
@@ -147,6 +149,9 @@ pub(super) async fn import(
     // Other parts have no effect, but the client must be able to send them.
     while parts.next().await? != MultipartEvent::End {}
     let root = archive.single_root()?;
+    if missing.may_lack_blocks() || !missing.has_block(&root) {
+        session.set_partial();
+    }
     let output = AddedOutput {
         name: String::from_utf8_lossy(&head.path).into_owned(),
         cid: Some(root),

@@ -320,6 +320,10 @@ impl ImportSession for ClusterImport {
     }
 
     async fn end_of_blocks(&mut self, roots: &[ImportedRoot]) -> Result<(), ApiError> {
+        let lacks_root = roots.iter().any(|root| !self.missing.has_block(&root.cid));
+        if lacks_root || self.missing.may_lack_blocks() {
+            self.upload.set_partial();
+        }
         let root = roots.first().map(|root| root.cid);
         Ok(self.upload.end_of_blocks(root).await?)
     }

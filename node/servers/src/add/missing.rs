@@ -28,7 +28,7 @@ fn block_key(cid: &Cid) -> BlockKey {
 
 /// Blocks and links of all archives of an import. Archives above the limits count as complete.
 #[derive(Debug, Default)]
-pub(super) struct MissingBlocks {
+pub(crate) struct MissingBlocks {
     /// At most [`DAG_SEEN_MAX`].
     blocks: BTreeSet<BlockKey>,
     /// Links by their archive and block.
@@ -39,9 +39,20 @@ pub(super) struct MissingBlocks {
 impl MissingBlocks {
     /// Adds a block and its links.
     pub(super) fn add_block(&mut self, archive: usize, block: &Block) -> Result<(), LinksError> {
-        let links = links(&block.cid, &block.data)?;
+        self.add_links(archive, block, links(&block.cid, &block.data)?);
+        Ok(())
+    }
+
+    /// Adds blocks of a single archive. A block with an unknown format has no links.
+    pub(crate) fn add_blocks(&mut self, blocks: &[Block]) {
+        for block in blocks {
+            self.add_links(0, block, links(&block.cid, &block.data).unwrap_or_default());
+        }
+    }
+
+    fn add_links(&mut self, archive: usize, block: &Block, links: Vec<Cid>) {
         if self.is_above_limit {
-            return Ok(());
+            return;
         }
         let key = block_key(&block.cid);
         self.blocks.insert(key);
@@ -55,7 +66,12 @@ impl MissingBlocks {
                 ..Self::default()
             };
         }
-        Ok(())
+    }
+
+    /// Returns whether a block may link to a block that no archive contains.
+    pub(crate) fn may_lack_blocks(&self) -> bool {
+        let mut links = self.pending.keys();
+        self.is_above_limit || links.any(|(_, key)| !self.blocks.contains(key))
     }
 
     /// Returns whether an archive contains a block.
@@ -116,12 +132,14 @@ mod tests {
         missing.add_block(0, &a).unwrap();
         assert!(missing.has_block(&first.cid) && !missing.has_block(&b.cid));
         assert_eq!(missing.missing_link(0), Some(b.cid));
+        assert!(missing.may_lack_blocks());
         // Another archive contains the block.
         missing.add_block(1, &b).unwrap();
         assert_eq!(missing.missing_link(0), None);
         assert_eq!(missing.missing_link(1), Some(c.cid));
         missing.add_block(2, &c).unwrap();
         assert_eq!(missing.missing_link(1), None);
+        assert!(!missing.may_lack_blocks());
         let inline = build_cid(1, RAW, 0, 0, b"inline").unwrap();
         missing.add_block(3, &node(&[inline])).unwrap();
         assert_eq!(missing.missing_link(3), None);

@@ -38,6 +38,7 @@ use tokio::{sync::mpsc, time::timeout};
 pub(super) use self::{
     dag_import::{dag_import, pins_roots},
     import::ROOTS_MAX,
+    missing::MissingBlocks,
 };
 use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
 use ipfs_cluster_ipfs::embedded::Embedded;

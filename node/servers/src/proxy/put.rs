@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::ClusterCommand;
 use crate::{
-    add::{BATCH_BYTES, ROOTS_MAX},
+    add::{BATCH_BYTES, MissingBlocks, ROOTS_MAX},
     error::ApiError,
     response::{self, JSON, Response, STREAM_ERROR, streamed, with_position},
 };
@@ -57,6 +57,7 @@ async fn upload(cluster: &Cluster, cids: Vec<Cid>) -> Result<Uploaded, ApiError>
     let mut session = cluster.start_upload(AddParams::default(), 0).await?;
     let source = cluster.ipfs().block_source();
     let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut missing = MissingBlocks::default();
     for &cid in &cids {
         let data = timeout(READ_TIMEOUT, source.get(&cid))
             .await
@@ -68,12 +69,17 @@ async fn upload(cluster: &Cluster, cids: Vec<Cid>) -> Result<Uploaded, ApiError>
         bytes += data.len();
         batch.push(Block { cid, data });
         if bytes >= BATCH_BYTES {
+            missing.add_blocks(&batch);
             session.put_blocks(take(&mut batch)).await?;
             bytes = 0;
         }
     }
     if !batch.is_empty() {
+        missing.add_blocks(&batch);
         session.put_blocks(batch).await?;
+    }
+    if missing.may_lack_blocks() {
+        session.set_partial();
     }
     // The size of a DAG is unknown, because a block can link to earlier ones.
     let roots = cids.into_iter().map(|cid| UploadRoot { cid, bytes: 0 });

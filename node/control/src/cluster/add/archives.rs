@@ -40,6 +40,11 @@ impl ArchiveUpload {
         self.upload.put_blocks(blocks).await
     }
 
+    /// Reports that the archives link to blocks outside of them, see [`UploadSession::set_partial`].
+    pub fn set_partial(&mut self) {
+        self.upload.set_partial();
+    }
+
     /// Waits until the peers have stored the blocks. If a peer has failed, the log names `root`.
     pub async fn end_of_blocks(&mut self, root: Option<Cid>) -> Result<(), ClusterError> {
         let root = root.unwrap_or(self.upload.cluster.0.settings.placeholder_cid);
@@ -49,14 +54,21 @@ impl ArchiveUpload {
     /// Pins a root on these peers. `bytes` is the size of its DAG, or 0 if it is unknown.
     pub async fn pin(&self, root: Cid, bytes: u64) -> Result<(Pin, Commit), ClusterError> {
         let roots = [UploadRoot { cid: root, bytes }];
-        let pinned = self.upload.pin_roots(&roots, OnError::Stop).await.pop();
+        let pinned = self
+            .upload
+            .pin_roots(&roots, false, OnError::Stop)
+            .await
+            .pop();
         let pinned = pinned.ok_or(ClusterError::NotPinned)??;
         Ok((pinned.pin, pinned.commit))
     }
 
     /// Pins roots on these peers and ends the upload. Returns a result for each root.
     pub async fn pin_all(self, roots: &[UploadRoot]) -> Vec<Result<Uploaded, ClusterError>> {
-        let pinned = self.upload.pin_roots(roots, OnError::Continue).await;
+        let pinned = self
+            .upload
+            .pin_roots(roots, !roots.is_empty(), OnError::Continue)
+            .await;
         pinned.into_iter().map(|root| Ok(root?.into())).collect()
     }
 }

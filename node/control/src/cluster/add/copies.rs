@@ -23,9 +23,9 @@ use crate::cluster::{Cluster, ClusterError};
 
 /// Maximum number of copies that an upload waits for.
 const AWAITED_COPIES_MAX: usize = 2;
-/// Time without a new block after which a peer does not count.
+/// Time without progress after which a peer does not count.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum time that the first copy may wait for a worker of its peer.
+/// Maximum time that the first copy may wait in a queue that does not move.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time in which a peer applies the pin. Until then, it may report the errors of an earlier pin.
 const APPLY_TIME: Duration = Duration::from_secs(1);
@@ -122,7 +122,8 @@ impl<'a> CopyCheck<'a> {
         let Some(peer) = holders.pop() else {
             return Err(ClusterError::Unknown(format!(
                 "upload is incomplete: no selected peer confirms the blocks of {cid}, for example \
-                 after a restart or a garbage collection; upload the content again"
+                 after a restart or a garbage collection, or if the upload links to blocks that no \
+                 peer has; upload the whole content again"
             )));
         };
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
@@ -138,29 +139,37 @@ impl<'a> CopyCheck<'a> {
         peer: PeerId,
         has_copy: &AtomicBool,
     ) -> Option<PeerId> {
-        let (mut blocks, mut last_block) = (0, Instant::now());
+        let (mut blocks, mut pins_ahead, mut last_progress) = (0, None, Instant::now());
         let mut interval = QUERY_INTERVALS.0;
         loop {
             let attempts = self.attempts(pin, &peer).await;
             let is_needed = !has_copy.load(Ordering::Relaxed);
+            if let Some(attempts) = &attempts {
+                // An attempt hashes the stored blocks before it fetches, and reports no blocks then.
+                let is_hashing = attempts.running_ms.is_some()
+                    && attempts.failed == 0
+                    && attempts.phase != Some(PinPhase::Pinning);
+                let has_advanced =
+                    is_needed && attempts.failed == 0 && attempts.pins_ahead < pins_ahead;
+                if is_hashing || has_advanced || attempts.blocks > blocks {
+                    last_progress = Instant::now();
+                }
+                (blocks, pins_ahead) = (blocks.max(attempts.blocks), attempts.pins_ahead);
+            }
             let limit = match attempts {
                 Some(attempts) if attempts.phase == Some(PinPhase::Pinned) => return Some(peer),
                 _ if !is_needed && self.failed.lock().contains(&peer) => Duration::ZERO,
-                Some(attempts) if attempts.blocks > blocks => {
-                    (blocks, last_block) = (attempts.blocks, Instant::now());
-                    STALL_TIMEOUT
-                }
                 Some(attempts) if is_needed && attempts.pins_ahead.is_some() => QUEUE_TIMEOUT,
                 Some(attempts) if !is_needed && attempts.retry_in_ms.is_some() => APPLY_TIME,
                 None if !is_needed => Duration::ZERO,
                 _ => STALL_TIMEOUT,
             };
-            if last_block.elapsed() >= limit {
+            if last_progress.elapsed() >= limit {
                 self.failed.lock().insert(peer);
                 return None;
             }
             sleep(interval).await;
-            interval = QUERY_INTERVALS.1.min(interval * 2);
+            interval = QUERY_INTERVALS.1.min(interval * 5 / 4);
         }
     }
 

@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, fmt, mem::take, time::Duration};
 
 use bytes::Bytes;
+use ipfs_cluster_ipfs::Upload;
 use ipfs_cluster_protocol::{
     content::Block,
     id::PeerId,
@@ -15,7 +16,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::net::{PeerStream, Protocol};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::receive::{ReceivedUpload, UploadMessage};
+use super::receive::{UploadMessage, end_upload};
 use crate::cluster::Cluster;
 
 /// Timeout for storing one batch on a peer.
@@ -54,7 +55,7 @@ impl Drop for Destination {
 
 /// Upload that has not ended on its peer.
 enum OpenUpload {
-    Local(ReceivedUpload),
+    Local(Box<dyn Upload>),
     Remote(Box<PeerStream>),
 }
 
@@ -119,10 +120,10 @@ impl Destination {
 impl StoredCopy {
     /// Ends the upload. `is_pinned` states that committed pins keep the blocks on this peer.
     ///
-    /// Returns the peer if it confirms that it still has the blocks. Older peers confirm nothing.
+    /// Returns the peer if it confirms that it keeps the blocks. Older peers and peers with Kubo do not.
     pub(super) async fn end(self, cluster: &Cluster, is_pinned: bool) -> Option<PeerId> {
         let is_intact = match self.upload {
-            OpenUpload::Local(upload) => upload.end(cluster, is_pinned).is_ok(),
+            OpenUpload::Local(upload) => end_upload(upload, is_pinned).is_ok(),
             OpenUpload::Remote(mut stream) => {
                 let exchange = async {
                     let blocks = Vec::new();
@@ -142,11 +143,11 @@ async fn store_local(
     cluster: Cluster,
     mut queue: mpsc::Receiver<Vec<Block>>,
 ) -> Result<OpenUpload, String> {
-    let upload = ReceivedUpload::begin(&cluster);
+    let upload = cluster.ipfs().begin_upload();
     let mut batches = Vec::new();
     while queue.recv_many(&mut batches, UNACKNOWLEDGED_BATCHES).await > 0 {
         let blocks = take(&mut batches).concat();
-        let stored = cluster.uploads().store_blocks(&*upload.blocks, blocks);
+        let stored = cluster.uploads().store_blocks(&*upload, blocks);
         stored.await.map_err(|e| e.to_string())?;
     }
     Ok(OpenUpload::Local(upload))

@@ -83,6 +83,10 @@ pub trait UploadSession: Send {
         Vec::new()
     }
 
+    /// Reports that the roots link to blocks outside the upload. A peer then has a copy only after it
+    /// has fetched them.
+    fn set_partial(&mut self) {}
+
     /// Completes the last shard.
     async fn end_of_blocks(&mut self) -> Result<(), ClusterError> {
         Ok(())
@@ -115,6 +119,8 @@ struct ReplicatedUpload {
     allocations: Vec<PeerId>,
     /// Number of copies that the response waits for.
     copies: usize,
+    /// Whether the roots link to blocks outside the upload.
+    is_partial: bool,
     destinations: Vec<Destination>,
     /// Peers that have synced all blocks.
     stored: Mutex<Vec<StoredCopy>>,
@@ -184,6 +190,7 @@ impl Cluster {
             } else {
                 self.awaited_copies(&spec)
             },
+            is_partial: false,
             destinations: Vec::new(),
             stored: Mutex::default(),
             failed: Vec::new(),
@@ -228,6 +235,10 @@ impl UploadSession for ReplicatedUpload {
         self.check_destinations()
     }
 
+    fn set_partial(&mut self) {
+        self.is_partial = true;
+    }
+
     async fn finish(
         self: Box<Self>,
         roots: Vec<UploadRoot>,
@@ -246,7 +257,10 @@ impl UploadSession for ReplicatedUpload {
         if self.params.no_pin {
             return Ok(self.end_without_pin().await);
         }
-        let mut results = self.pin_roots(&roots, OnError::Stop).await.into_iter();
+        let mut results = self
+            .pin_roots(&roots, true, OnError::Stop)
+            .await
+            .into_iter();
         results.try_fold(Uploaded::default(), |all, root| Ok(all.merge(root?.into())))
     }
 }
@@ -330,10 +344,12 @@ impl ReplicatedUpload {
     }
 
     /// Pins roots on the peers that received the blocks, ends the upload, and waits for the copies.
-    /// Returns the results in the order of the roots.
+    /// Returns the results in the order of the roots. Unless `has_all_roots`, the peers protect the
+    /// blocks for later pins.
     async fn pin_roots(
         &self,
         roots: &[UploadRoot],
+        has_all_roots: bool,
         on_error: OnError,
     ) -> Vec<Result<PinnedRoot, ClusterError>> {
         let commits = (0..roots.len()).map(|n| self.commit_pin(roots[n]).boxed());
@@ -341,15 +357,18 @@ impl ReplicatedUpload {
         let stored = take(&mut *self.stored.lock());
         let is_refused = |pin: &Result<_, _>| !matches!(pin, Ok(_) | Err(ClusterError::Unknown(_)));
         let mut intact = Vec::new();
+        let is_final = has_all_roots && !self.is_partial && pins.len() == roots.len();
         // Otherwise, no pin needs the blocks.
-        if pins.len() < roots.len() || !pins.iter().all(is_refused) {
+        if !is_final || !pins.iter().all(is_refused) {
             let end = |copy: StoredCopy| {
                 let mut pins = pins.iter().map(Result::as_ref);
                 let is_pinned = pins.all(|p| p.is_ok_and(|(pin, _)| is_selected(pin, &copy.peer)));
-                copy.end(&self.cluster, is_pinned)
+                copy.end(&self.cluster, is_final && is_pinned)
             };
             let ended = join_all(stored.into_iter().map(end)).await;
-            intact.extend(ended.into_iter().flatten());
+            if !self.is_partial {
+                intact.extend(ended.into_iter().flatten());
+            }
         }
         let (check, intact) = (&CopyCheck::new(&self.cluster), &intact);
         let confirmed = pins.into_iter().map(|pinned| {

@@ -37,19 +37,6 @@ pub(crate) struct UploadCounters {
     pub(in crate::cluster) stored: AtomicU64,
     /// Size of the stored blocks in bytes.
     pub(in crate::cluster) bytes: AtomicU64,
-    /// Garbage collections that this peer has started on its node.
-    collections_started: AtomicU64,
-    /// Garbage collections that have ended.
-    collections_ended: AtomicU64,
-}
-
-/// Garbage collection that runs until the value is dropped.
-pub(in crate::cluster) struct RunningCollection<'a>(&'a UploadCounters);
-
-impl Drop for RunningCollection<'_> {
-    fn drop(&mut self) {
-        self.0.collections_ended.fetch_add(1, Ordering::SeqCst);
-    }
 }
 
 /// [`BlockBatch`] with a field for the end of the upload, which older peers ignore.
@@ -63,45 +50,22 @@ pub(super) struct UploadMessage {
     pub(super) is_pinned: bool,
 }
 
-/// Upload to the IPFS node of this peer.
-#[derive(Debug)]
-pub(super) struct ReceivedUpload {
-    pub(super) blocks: Box<dyn Upload>,
-    /// Number of garbage collections that had ended before the upload.
-    earlier_collections: u64,
-}
-
-impl ReceivedUpload {
-    pub(super) fn begin(cluster: &Cluster) -> Self {
-        Self {
-            earlier_collections: cluster.uploads().collections_ended.load(Ordering::SeqCst),
-            blocks: cluster.ipfs().begin_upload(),
-        }
+/// Ends an upload. Without a pin, the node protects the blocks for some time.
+///
+/// # Errors
+/// Fails if the blocks count as a copy only after the node has pinned them.
+pub(super) fn end_upload(upload: Box<dyn Upload>, is_pinned: bool) -> Result<(), String> {
+    let is_protected = upload.protects_blocks();
+    if !is_pinned {
+        upload.complete();
     }
-
-    /// Ends the upload. Without a pin, the node protects the blocks for some time.
-    ///
-    /// # Errors
-    /// Fails if blocks may be missing. Kubo does not protect them from a garbage collection.
-    pub(super) fn end(self, cluster: &Cluster, is_pinned: bool) -> Result<(), String> {
-        if !is_pinned {
-            self.blocks.complete();
-        }
-        let collections = cluster.uploads().collections_started.load(Ordering::SeqCst);
-        match collections == self.earlier_collections {
-            true => Ok(()),
-            false => Err("garbage collection ran during the upload".to_owned()),
-        }
+    match is_protected {
+        true => Ok(()),
+        false => Err("the IPFS node does not protect blocks without a pin".to_owned()),
     }
 }
 
 impl UploadCounters {
-    /// Records a garbage collection, so that concurrent uploads check their blocks.
-    pub(in crate::cluster) fn begin_collection(&self) -> RunningCollection<'_> {
-        self.collections_started.fetch_add(1, Ordering::SeqCst);
-        RunningCollection(self)
-    }
-
     /// Stores blocks and counts them.
     pub(in crate::cluster) async fn store_blocks(
         &self,
@@ -181,10 +145,10 @@ async fn store_upload(
 
 /// Receives an upload from another peer.
 pub async fn serve(cluster: Cluster, mut stream: PeerStream) -> Result<(), String> {
-    let upload = ReceivedUpload::begin(&cluster);
-    match store_upload(cluster.uploads(), &*upload.blocks, &mut stream).await {
+    let upload = cluster.ipfs().begin_upload();
+    match store_upload(cluster.uploads(), &*upload, &mut stream).await {
         Ok(is_pinned) => {
-            let ended = upload.end(&cluster, is_pinned);
+            let ended = end_upload(upload, is_pinned);
             let ack = ended.map_or_else(BlockAck::Failed, |()| BlockAck::Stored);
             // Older peers have closed the stream.
             let _ = stream.send_msg(&ack).await;
