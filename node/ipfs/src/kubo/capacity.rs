@@ -11,13 +11,17 @@ use crate::{Capacity, IpfsError, IpfsNode};
 const LIMIT_KEY: &str = "Datastore.StorageMax";
 /// Timeout of the request for the size of the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Free space in bytes below which the disk of the repository directory counts. The blocks may be on
+/// another disk, but Kubo needs this one in any case.
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
 #[derive(Deserialize)]
 struct SystemInfo {
     diskinfo: DiskInfo,
 }
 
-/// Disk of the repository, in bytes.
+/// Disk of the repository, in bytes. Kubo 0.40 reports the available space as `total_space`, and adds
+/// the space that only root can use in `free_space`.
 #[derive(Deserialize)]
 struct DiskInfo {
     total_space: u64,
@@ -33,10 +37,9 @@ impl Kubo {
         let Ok(SystemInfo { diskinfo: disk }) = system.await else {
             return Ok(capacity);
         };
-        // Blocks that exceed the used space of this disk are on another one.
-        let used = disk.total_space.saturating_sub(disk.free_space);
-        Ok(match disk.total_space > 0 && stat.repo_size <= used {
-            true => capacity.on_disk(disk.total_space, disk.free_space),
+        let free = disk.total_space.min(disk.free_space);
+        Ok(match free < FREE_BYTES_MIN {
+            true => capacity.on_disk(stat.repo_size.saturating_add(free), free),
             false => capacity,
         })
     }
