@@ -115,6 +115,25 @@ fn new_pin_hashes_old_blocks() {
 }
 
 #[test]
+fn corrupt_record_header_costs_no_block() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let data = random_bytes(8_000_000);
+        let cid = add(&cluster.peers[0], "", &data).await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        // The bit belongs to the length of the first record.
+        let pack = blocks::ipfs_dir(&cluster.peers[0].dir).join("packs/0/00000001");
+        let mut bytes = std::fs::read(&pack).unwrap();
+        bytes[7] ^= 1;
+        std::fs::write(&pack, bytes).unwrap();
+        assert_eq!(verify(&cluster.peers[0], &[&cid]).0, 0);
+        cluster.peers[0].kill();
+        cluster.restart(0).await;
+        assert!(cat(&cluster.peers[0], &cid).await == data);
+    });
+}
+
+#[test]
 fn recover_finds_damaged_block() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

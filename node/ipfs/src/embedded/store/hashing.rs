@@ -32,8 +32,9 @@ impl BlockStore {
         let blocks = read.await?;
         drop(permit);
         let mut states = Vec::with_capacity(blocks.len());
-        for (cid, state) in blocks {
+        for (cid, state, has_corrupt_header) in blocks {
             states.push(match state {
+                BlockState::Whole(data) if has_corrupt_header => self.rewrite(cid, data).await?,
                 BlockState::Corrupt => match self.quarantine(cid).await {
                     Ok(Some(data)) => BlockState::Whole(data),
                     Err(StoreError::Closed) => return Err(StoreError::Closed),
@@ -43,6 +44,20 @@ impl BlockStore {
             });
         }
         Ok(states)
+    }
+
+    /// Gives a whole block a new record in its pack. The block counts only if this works.
+    async fn rewrite(&self, cid: Cid, data: Bytes) -> Result<BlockState, StoreError> {
+        let (store, n) = (self.0.clone(), self.0.partition(&cid));
+        let block = Block {
+            cid,
+            data: data.clone(),
+        };
+        let written = self.0.partitions[n].executor.run(move || {
+            let packs = &store.partitions[n].packs;
+            cid_key(&cid).map_or(Ok(()), |key| packs.rewrite(key, block))
+        });
+        written.await?.map(|()| BlockState::Whole(data))
     }
 
     /// Records that a block has matched its hash, so that the next attempt to pin it need not read it.
@@ -73,7 +88,8 @@ impl BlockStore {
 }
 
 impl BlockStoreShared {
-    fn hash_blocks(&self, cids: Vec<Cid>) -> Vec<(Cid, BlockState)> {
+    /// Returns the states of the first blocks, and whether their records have corrupt headers.
+    fn hash_blocks(&self, cids: Vec<Cid>) -> Vec<(Cid, BlockState, bool)> {
         let (mut blocks, mut bytes) = (Vec::new(), 0);
         for cid in cids {
             let inline = inline_data(&cid).map(Bytes::copy_from_slice);
@@ -85,17 +101,26 @@ impl BlockStoreShared {
                 Ok(None) => BlockState::Missing,
                 Err(error) => BlockState::Unreadable(error.to_string()),
             };
-            blocks.push((cid, state));
+            let has_corrupt_header = match &state {
+                BlockState::Whole(data) => self.has_corrupt_header(&cid, data),
+                _ => false,
+            };
+            blocks.push((cid, state, has_corrupt_header));
             if bytes >= HASHED_BYTES_PER_JOB {
                 break;
             }
         }
-        let whole = blocks.iter().filter_map(|(cid, state)| match state {
+        let whole = blocks.iter().filter_map(|(cid, state, _)| match state {
             BlockState::Whole(data) => Some((cid, &data[..])),
             _ => None,
         });
         self.leaves.record(LeafKey::of_blocks(whole));
         blocks
+    }
+
+    fn has_corrupt_header(&self, cid: &Cid, data: &[u8]) -> bool {
+        let packs = &self.partitions[self.partition(cid)].packs;
+        cid_key(cid).is_some_and(|key| packs.has_corrupt_header(&key, cid.0.hash(), data))
     }
 
     /// Removes the stored copy of a valid block, unless it has the same bytes. Returns whether there
@@ -104,7 +129,11 @@ impl BlockStoreShared {
         let cid = &block.cid;
         let stored = match self.read(cid) {
             Ok(None) => return Ok(false),
-            Ok(Some(data)) if data == block.data => return Ok(false),
+            Ok(Some(data)) if data == block.data => {
+                let packs = &self.partitions[n].packs;
+                cid_key(cid).map_or(Ok(()), |key| packs.rewrite(key, block.clone()))?;
+                return Ok(false);
+            }
             Ok(Some(data)) => Some(data),
             // An error that does not concern the stored bytes also prevents their replacement.
             Err(error) if self.find_sizes(&[*cid]).is_err() => return Err(error),

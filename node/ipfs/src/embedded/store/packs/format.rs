@@ -29,6 +29,9 @@ pub(super) const FOOTER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum size of a pack in bytes.
 pub(super) const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
+/// Number of corrupt records at which a scan ends. The data of a block can resemble many records.
+const CORRUPT_RECORDS_MAX: usize = 16 * 1024;
+
 const RECORD_MAGIC: &[u8; 4] = b"BLCK";
 const FOOTER_MAGIC: &[u8; 8] = b"PACKEND1";
 /// Size of a record in bytes, without multihash and data.
@@ -183,29 +186,50 @@ fn read_footer(file: &dyn DiskFile, len: u64) -> io::Result<Option<PackContents>
     }))
 }
 
-/// Reads and verifies the records, up to the first invalid header.
+/// Reads and verifies the records. After a corrupt one, continues at the next header, because the
+/// length of the corrupt record may be wrong.
 fn scan(file: &dyn DiskFile, len: u64) -> io::Result<PackContents> {
     let mut found = PackContents::default();
-    let mut data = Vec::new();
-    while u64::from(found.end) < FILE_BYTES_MAX
-        && let Some(entry) = read_record_header(file, found.end)?
-    {
-        data.resize(entry.len as usize, 0);
-        if file.read_at(u64::from(entry.offset), &mut data)? < data.len() {
-            break;
+    let (mut next, mut data, mut corrupt) = (Some(0), Vec::new(), 0);
+    while let Some(at) = next.filter(|at| u64::from(*at) < len.min(FILE_BYTES_MAX)) {
+        let mut is_valid = false;
+        if let Some(entry) = read_record_header(file, at)?
+            && let Some(end) = entry.offset.checked_add(entry.len)
+            && u64::from(end) <= len
+        {
+            data.resize(entry.len as usize, 0);
+            is_valid = file.read_at(u64::from(entry.offset), &mut data)? == data.len()
+                && verify(&entry.cid(), &data).is_ok();
+            found.damaged += u64::from(at.saturating_sub(found.end)) + u64::from(!is_valid);
+            found.end = found.end.max(end);
+            found.entries.extend(is_valid.then_some(entry));
+            next = Some(end);
         }
-        let Some(end) = entry.offset.checked_add(entry.len) else {
-            break;
-        };
-        found.end = end;
-        if verify(&entry.cid(), &data).is_ok() {
-            found.entries.push(entry);
-        } else {
-            found.damaged += 1;
+        if !is_valid {
+            corrupt += 1;
+            next = next_magic(file, at + 1)?.filter(|_| corrupt < CORRUPT_RECORDS_MAX);
         }
     }
     found.damaged += len.saturating_sub(u64::from(found.end));
     Ok(found)
+}
+
+/// Returns the first offset from `at` on at which a record may start.
+fn next_magic(file: &dyn DiskFile, mut at: u32) -> io::Result<Option<u32>> {
+    const STEP: u32 = 4096;
+    let mut bytes = [0; STEP as usize + RECORD_MAGIC.len() - 1];
+    while u64::from(at) < FILE_BYTES_MAX {
+        let n = file.read_at(u64::from(at), &mut bytes)?;
+        let mut windows = bytes[..n].windows(RECORD_MAGIC.len());
+        if let Some(found) = windows.position(|window| window == RECORD_MAGIC) {
+            return Ok(u32_len(found).map(|found| at + found));
+        }
+        if n < bytes.len() {
+            break;
+        }
+        at += STEP;
+    }
+    Ok(None)
 }
 
 /// Reads the header of the record at an offset. Returns `None` if it is invalid.

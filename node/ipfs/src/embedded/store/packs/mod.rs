@@ -258,6 +258,40 @@ impl Packs {
         Ok(Some(Bytes::new()))
     }
 
+    /// Returns whether the next start would miss a block that the index has. Only a pack without a
+    /// footer depends on the headers of its records.
+    pub(super) fn has_corrupt_header(&self, key: &BlockKey, block: &CidHash, data: &[u8]) -> bool {
+        let location = self.index.read().locations.get(key).copied();
+        let last = self.last_number.load(Ordering::Relaxed);
+        let found = location
+            .filter(|location| location.pack == last)
+            .and_then(|location| {
+                let expected = record_header(block, data)?;
+                let at = u64::from(location.offset).checked_sub(expected.len() as u64)?;
+                let file = self.disk.open(&self.path(last), OpenMode::Read).ok()?;
+                let mut header = vec![0; expected.len()];
+                file.read_at(at, &mut header).ok()?;
+                Some(header != expected)
+            });
+        found.unwrap_or(false)
+    }
+
+    /// Writes a block again whose record has a corrupt header.
+    pub(super) fn rewrite(&self, key: BlockKey, block: Block) -> Result<(), StoreError> {
+        let (multihash, data) = (*block.cid.0.hash(), block.data);
+        if !self.has_corrupt_header(&key, &multihash, &data) {
+            return Ok(());
+        }
+        self.damage.report_corrupt(block.cid);
+        self.append(&[Record {
+            key,
+            multihash,
+            data,
+        }])?;
+        self.damage.report_replaced(block.cid);
+        Ok(())
+    }
+
     /// Returns the numbers of all packs.
     pub(super) fn numbers(&self) -> Vec<u32> {
         self.index.read().packs.keys().copied().collect()

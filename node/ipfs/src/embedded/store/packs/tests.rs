@@ -266,6 +266,22 @@ fn failed_compaction_succeeds_after_disk_recovers() {
 }
 
 #[test]
+fn corrupt_header_costs_only_its_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let all = blocks(20, 100);
+    write(&load(dir.path()), &all).unwrap();
+    let path = files(&dir).remove(0);
+    let records = fs::read(&path).unwrap();
+    let record_bytes = records.len() / 20;
+    for bit in 0..(record_bytes - 100) * 8 {
+        let mut pack = records.clone();
+        pack[3 * record_bytes + bit / 8] ^= 1 << (bit % 8);
+        fs::write(&path, &pack).unwrap();
+        has(&load(dir.path()), &[&all[..3], &all[4..]].concat());
+    }
+}
+
+#[test]
 fn damaged_pack_keeps_blocks_before_damage() {
     let dir = tempfile::tempdir().unwrap();
     let all = blocks(20, 100);
