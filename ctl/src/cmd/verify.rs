@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::api::verify::{
     PeerVerification, Verification, VerifySelection, VerifyState,
 };
@@ -64,7 +65,7 @@ impl CommandContext {
         }
         let mut found = match args.status {
             true => self.client.verification(&selection).await?,
-            false => self.client.verify_start(&selection).await?,
+            false => self.start_verification(&selection).await?,
         };
         if args.wait || limit.is_some() || !(args.status || args.cids.is_empty()) {
             let followed = self.follow_verification(&selection, &mut found);
@@ -78,6 +79,20 @@ impl CommandContext {
         }
         self.encoding.print(&found)?;
         Ok(exit_reason(&found, &selection, true))
+    }
+
+    /// Starts a verification. Names the first CID that is not pinned.
+    async fn start_verification(&self, selection: &VerifySelection) -> Result<Verification, Error> {
+        let started = self.client.verify_start(selection).await;
+        if selection.cids.len() > 1 && started.as_ref().is_err_and(|e| e.status() == 404) {
+            for cid in &selection.cids {
+                if self.client.allocation(cid).await.is_err() {
+                    eprintln!("{cid} is not pinned");
+                    break;
+                }
+            }
+        }
+        started
     }
 
     /// Updates a verification until its peers have ended, or until the remaining ones are stuck.

@@ -31,7 +31,7 @@ fn commands<'a>(line: &'a str, program: &str) -> Vec<&'a str> {
         } else {
             " "
         };
-        after.strip_prefix(separator)?.split(['`', '#']).next()
+        after.strip_prefix(separator)?.split(['`', '#', '>']).next()
     });
     found.collect()
 }

@@ -231,6 +231,10 @@ impl Run<'_> {
     async fn examine(&self, (step, after): (Selected, Position)) -> (Box<Pin>, Examined, Position) {
         let pin = match step {
             Selected::Copy(pin) => pin,
+            Selected::Unpinned(pin, part) => {
+                let cause = format!("part {part} is not pinned; upload the content again");
+                return (pin, Examined::Damaged(cause), after);
+            }
             Selected::Unlisted(pin, cause) => return (pin, Examined::Unread(cause), after),
         };
         self.rate.wait().await;

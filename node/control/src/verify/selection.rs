@@ -41,6 +41,8 @@ pub(super) enum Selected {
     Copy(Box<Pin>),
     /// Sharded pin whose shards are unknown, with the cause.
     Unlisted(Box<Pin>, String),
+    /// Sharded pin, and one of its parts that is not pinned.
+    Unpinned(Box<Pin>, Cid),
 }
 
 /// Reader of a selection.
@@ -94,7 +96,7 @@ impl SelectedCopies {
                 continue;
             };
             let step = match pin.spec.pin_type {
-                PinType::Meta => self.next_part(pin.clone()).await?,
+                PinType::Meta | PinType::ClusterDag => self.next_part(pin.clone()).await?,
                 _ => self.finish_pin().map(|pin| Selected::Copy(Box::new(pin))),
             };
             let local_peer = self.cluster.net().local_peer();
@@ -149,6 +151,10 @@ impl SelectedCopies {
                 Ok(parts) => self.parts = Some(parts),
                 Err(cause) => {
                     self.finish_pin();
+                    if root.spec.pin_type == PinType::ClusterDag && self.selection.cids.is_empty() {
+                        // The hash of the list shows its damage.
+                        return Ok(Some(Selected::Copy(Box::new(root))));
+                    }
                     return Ok(Some(Selected::Unlisted(Box::new(root), cause)));
                 }
             }
@@ -169,12 +175,18 @@ impl SelectedCopies {
                 && conditions.matches_name(&part.spec.name)
                 && conditions.matches_metadata(&part.spec.metadata)
         };
-        let part = part.filter(|part| !is_listed(part));
-        Ok(part.map(|part| Selected::Copy(Box::new(part))))
+        Ok(match part {
+            None => Some(Selected::Unpinned(Box::new(root), cid)),
+            Some(part) if part.seq != root.seq && is_listed(&part) => None,
+            Some(part) => Some(Selected::Copy(Box::new(part))),
+        })
     }
 
     async fn read_parts(&self, root: &Pin) -> Result<Vec<Cid>, String> {
-        let list = root.spec.related_cid.ok_or("the pin has no shard list")?;
+        let list = match root.spec.pin_type {
+            PinType::ClusterDag => root.spec.cid,
+            _ => root.spec.related_cid.ok_or("the pin has no shard list")?,
+        };
         let failed = |cause: String| format!("failed to read shard list {list}: {cause}");
         let source = self.cluster.ipfs().block_source();
         let block = timeout(SHARD_LIST_TIMEOUT, source.get(&list)).await;

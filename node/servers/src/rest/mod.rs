@@ -99,6 +99,15 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);
     DELETE "/tokens/{name}" => tokens::revoke(r).await;
         "tokenRevoke", "Delete a token", errors(&[404, 500, 503]);
+    POST "/verify" => verify::start(r).await;
+        "verifyStart", "Hash the copies of pins, and repair damaged ones",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 404, 500, 503]);
+    GET "/verify" => verify::progress(r).await;
+        "verification", "Return the progress of the latest verification of the same pins",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
+    DELETE "/verify" => verify::cancel(r).await;
+        "verifyCancel", "End the verification of the same pins",
+        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
     GET "/sites" => sites::list(r).await;
         "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
     POST "/sites/{host}" => sites::set(r).await;
@@ -248,15 +257,6 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         json::<BalanceReport>(), errors(&[400, 500, 503]);
     POST "/balance/cancel" => maintenance::set_balance(r, false).await;
         "balanceCancel", "End the balance", json::<BalanceReport>(), errors(&[400, 500, 503]);
-    POST "/verify" => verify::start(r).await;
-        "verifyStart", "Hash the copies of pins, and repair damaged ones",
-        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 404, 500, 503]);
-    GET "/verify" => verify::progress(r).await;
-        "verification", "Return the progress of the latest verification of the same pins",
-        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
-    DELETE "/verify" => verify::cancel(r).await;
-        "verifyCancel", "End the verification of the same pins",
-        parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
     GET "/events" => events::list(r).await;
         "events", "Return events, the oldest first",
         parameters(&[EVENTS, READ]), lines::<Event>(), errors(&[400, 409, 410, 429, 500, 503]);

@@ -316,7 +316,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         ProblemCode::StatusUnknown => s.members[1].is_unknown = true,
         ProblemCode::VerificationOverdue => {
             let (at, is_overdue) = (None, true);
-            s.members[0].verified = Some(crate::verify::LastVerified { at, is_overdue });
+            s.members[0].verified = Some(LastVerified { at, is_overdue });
         }
         ProblemCode::Unknown => {}
     }
