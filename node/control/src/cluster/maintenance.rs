@@ -156,7 +156,7 @@ impl Cluster {
             Ok((query::set_len(state, allocated)?, shared))
         };
         let (to_move, shared) = self.read_state(read).await?;
-        let without_copy = self.pins_without_copy_elsewhere(&peer).await?;
+        let (without_copy, shared_bytes) = self.pins_without_copy_elsewhere(&peer).await?;
         let candidates = self.0.leader.candidates().await?;
         let remaining_peers = remaining_peers(&candidates, &peer);
         let (mut estimate, denied) = self.examine_pins(allocated, &peer, candidates).await?;
@@ -175,7 +175,10 @@ impl Cluster {
         Ok(DrainImpact {
             pins: to_move + shared,
             without_copy,
-            bytes: estimate.bytes_of(to_move),
+            bytes: [estimate.bytes_of(to_move), shared_bytes]
+                .into_iter()
+                .flatten()
+                .reduce(u64::saturating_add),
             free_bytes: free.reduce(u64::saturating_add),
             seconds: pins_per_second.map(|rate| (to_move + without_copy).div_ceil(rate)),
             pins_per_second,
@@ -187,8 +190,12 @@ impl Cluster {
         })
     }
 
-    /// Returns the number of pins of all members that no other available member reports as pinned.
-    async fn pins_without_copy_elsewhere(&self, peer: &PeerId) -> Result<u64, ClusterError> {
+    /// Returns the number of pins of all members that no other available member reports as pinned,
+    /// and their estimated size in bytes.
+    async fn pins_without_copy_elsewhere(
+        &self,
+        peer: &PeerId,
+    ) -> Result<(u64, Option<u64>), ClusterError> {
         let silent = self.0.monitor.expired_pings();
         let members = self.members().await?.into_iter().map(|member| member.peer);
         let others = members.filter(|other| other != peer && !silent.contains(other));
@@ -196,14 +203,22 @@ impl Cluster {
         self.read_state(move |state| {
             let not_elsewhere =
                 |segment, pins| Ok(tables.read(|t| t.not_pinned_by(&others, segment, pins)));
-            let (mut count, mut next) = (0, Some(PinSeq(0)));
+            let (mut count, mut next) = (0_u64, Some(PinSeq(0)));
+            let mut sizes = DrainEstimate::default();
             while let Some(from) = next {
                 let set = [PinSet::Everywhere];
                 let page = query::filtered_seqs(state, &set, &not_elsewhere, from, PAGE_MAX)?;
+                if count < EXAMINED_PINS_MAX {
+                    let pins = query::pins_or_tombstones(state, &page.items)?.into_iter();
+                    for pin in pins.filter_map(query::StoredPin::live) {
+                        sizes.sized_pins += u64::from(pin.spec.size > 0);
+                        sizes.known_bytes = sizes.known_bytes.saturating_add(pin.spec.size);
+                    }
+                }
                 count += page.items.len() as u64;
                 next = page.next;
             }
-            Ok(count)
+            Ok((count, sizes.bytes_of(count)))
         })
         .await
     }
