@@ -257,6 +257,8 @@ impl PeerProgram {
         }
         let options = StartOptions {
             bootstrap: self.bootstrap()?,
+            // The first peer would otherwise join the other cluster, if that one forms earlier.
+            start_empty: !self.cluster.other_cluster_addresses.is_empty(),
             ..StartOptions::default()
         };
         let mut running = peer::start(config, env, options)
