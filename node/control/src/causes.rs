@@ -38,6 +38,9 @@ pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining 
 /// Next step if no peer has the content of a pin any more.
 pub(crate) const RESTORE_CONTENT: &str = "connect an IPFS node that has the content, or add the \
     original again with the same options: ipfs-cluster-ctl add FILE";
+/// Next step if no peer has a part of sharded content any more.
+pub(crate) const RESTORE_SHARDS: &str = "connect an IPFS node that has the content, or repeat the \
+    upload to /add?shard=true with the same parameters; ipfs-cluster-ctl add makes no shards";
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 

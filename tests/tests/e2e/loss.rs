@@ -3,7 +3,9 @@
 
 use std::{fs, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, blocks, random_bytes, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, wait_until,
+};
 
 use crate::{add, cat, get, id, run_test, single_peer};
 
@@ -96,6 +98,28 @@ fn removed_last_holder_is_critical_after_restarts() {
             .for_each(|peer| peer.spawn(&[]));
         cluster.peers[0].wait_ready().await;
         assert_lost(&cluster.peers[0], &cid).await;
+    });
+}
+
+#[test]
+fn root_with_lost_shard_is_lost() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, bytes) = (&cluster.peers[0], random_bytes(1_500_000));
+        let path = "/add?shard=true&shard-size=600000&name=big";
+        let response = http::upload(peer.rest_port(), path, &bytes).await.unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
+        let root = get(peer, "/allocations?filter=meta-pin").await;
+        let root = root["cid"].as_str().unwrap();
+        peer.wait_for_ctl(&["pin", "explain", root], ": replicated")
+            .await;
+        flip_stored_bit(&blocks::ipfs_dir(&peer.dir), &bytes[300_000..300_064]);
+        peer.ctl(&["verify", root]);
+        let explained = peer
+            .wait_for_ctl(&["pin", "explain", root], "CRITICAL, lost")
+            .await;
+        assert!(explained.contains("shard=true"), "{explained}");
+        overview_with(peer, "shard=true").await;
     });
 }
 

@@ -7,6 +7,7 @@
 mod browsers;
 mod cause;
 mod discovery;
+mod parts;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -101,8 +102,8 @@ fn to_candidate((member, obstacle): (Member, Option<Obstacle>)) -> PinCandidate 
 }
 
 impl Cluster {
-    /// Explains why a CID is not replicated. Does not need a quorum.
-    pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
+    /// Explains one pin, without the parts of sharded content.
+    async fn explain_pin(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
         let deadline = Instant::now() + PEERS_TIMEOUT;
         let read = move |state: &dyn StateRead| {
             let header = StateHeader::load(state)?;

@@ -23,7 +23,8 @@ use ipfs_cluster_protocol::{
         time::Time,
     },
     command::Maintenance,
-    id::{Cid, PeerId, PinSeq, Rev},
+    id::{PeerId, PinSeq, Rev},
+    pin::{PinSpec, PinType},
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
@@ -285,7 +286,9 @@ impl Cluster {
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
-        let lost_pins = self.first_lost_pins().await;
+        let lost = self.first_lost_pins().await;
+        let has_lost_shard = lost.iter().any(|spec| spec.pin_type != PinType::Data);
+        let lost_pins = lost.into_iter().map(|spec| (spec.name, spec.cid)).collect();
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
@@ -314,6 +317,7 @@ impl Cluster {
             members: members.into_iter().map(|(_, found)| found).collect(),
             pins: stored.pins,
             lost_pins,
+            has_lost_shard,
             pin_error: self.last_pin_error(),
             counts,
             repair,
@@ -462,8 +466,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the names and the CIDs of the first lost pins.
-    async fn first_lost_pins(&self) -> Vec<(String, Cid)> {
+    /// Returns the options of the first lost pins.
+    async fn first_lost_pins(&self) -> Vec<PinSpec> {
         let seqs = self.0.replicas.lost_pins(PinSeq(0), NAMED_PINS_MAX);
         if seqs.is_empty() {
             return Vec::new();
@@ -471,7 +475,7 @@ impl Cluster {
         let read = self.read_state(move |state| query::live_pins(state, &seqs));
         let pins = timeout(LEADER_TIMEOUT, read).await;
         let pins = pins.ok().and_then(Result::ok).into_iter().flatten();
-        pins.map(|pin| (pin.spec.name, pin.spec.cid)).collect()
+        pins.map(|pin| pin.spec).collect()
     }
 
     /// Returns the latest error among some pins that cannot be fetched.

@@ -56,6 +56,8 @@ pub(super) struct Situation {
     pub(super) pins: u64,
     /// Names and CIDs of the first lost pins.
     pub(super) lost_pins: Vec<(String, Cid)>,
+    /// Whether one of these pins is a part of sharded content.
+    pub(super) has_lost_shard: bool,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<String>,
     /// Report of the leader.

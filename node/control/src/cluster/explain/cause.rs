@@ -155,7 +155,9 @@ impl Facts {
 
     fn lost(&self) -> Option<Texts> {
         let message = "all copies are lost: the cluster had the content, and no peer has it now";
-        let hint = causes::RESTORE_CONTENT.to_owned();
+        let step = |holder: &HolderFacts| causes::step_for_pin_error(&holder.error, &holder.name);
+        let hint = self.holders.iter().find_map(step);
+        let hint = hint.unwrap_or_else(|| causes::RESTORE_CONTENT.to_owned());
         self.is_lost()
             .then(|| (PinCause::Lost, message.to_owned(), hint))
     }

@@ -22,7 +22,16 @@ impl Detector<'_> {
         };
         let lost = counts.classes.lost;
         if lost > 0 {
-            let cause = lost_pins(lost, &situation.lost_pins);
+            let mut cause = lost_pins(lost, &situation.lost_pins);
+            // The last error may otherwise be that of a pin with a copy.
+            let is_of_lost_pin = counts.lost_failing == counts.classes.failing;
+            let error = situation.pin_error.as_ref().filter(|_| is_of_lost_pin);
+            let step = error.and_then(|e| causes::step_for_pin_error(e, "the failing peers"));
+            if let Some(step) = step {
+                cause.hint = step;
+            } else if situation.has_lost_shard && cause.hint == causes::RESTORE_CONTENT {
+                causes::RESTORE_SHARDS.clone_into(&mut cause.hint);
+            }
             self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);
         }
         let unavailable = counts.classes.unavailable.saturating_sub(lost);

@@ -1,0 +1,95 @@
+//! Explains sharded content by its worst part, because no peer stores the root.
+
+use ipfs_cluster_protocol::{
+    api::{
+        explain::{PinCause, PinExplanation},
+        overview::ReplicaClass,
+    },
+    content::links::links,
+    id::Cid,
+    pin::{Pin, PinType},
+    state::{StateRead, query},
+};
+use tokio::time::timeout;
+
+use super::PEERS_TIMEOUT;
+use crate::{
+    causes::{RESTORE_CONTENT, RESTORE_SHARDS},
+    cluster::{Cluster, ClusterError},
+};
+
+impl Cluster {
+    /// Explains why a CID is not replicated. Does not need a quorum.
+    pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
+        let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
+        let spec = self.read_state(read).await?.map(|pin| pin.spec);
+        let pin_type = spec.as_ref().map_or(PinType::Data, |spec| spec.pin_type);
+        let mut explained = self.explain_pin(cid).await?;
+        if pin_type == PinType::Meta
+            && let Some(list) = spec.and_then(|spec| spec.related_cid)
+        {
+            explained = self.explain_parts(explained, list).await?;
+        }
+        if pin_type != PinType::Data && explained.hint == RESTORE_CONTENT {
+            RESTORE_SHARDS.clone_into(&mut explained.hint);
+        }
+        Ok(explained)
+    }
+
+    /// Replaces the cause of a root by that of its worst part. `list` contains the shards.
+    async fn explain_parts(
+        &self,
+        mut root: PinExplanation,
+        list: Cid,
+    ) -> Result<PinExplanation, ClusterError> {
+        let shards = self.read_shards(list).await;
+        let is_listed = shards.is_some();
+        let mut parts = shards.unwrap_or_default();
+        parts.push(list);
+        let cids = parts.clone();
+        let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
+        let pins = self.read_state(read).await?;
+        let parts = parts.into_iter().zip(pins);
+        let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
+        let mut part = self.explain_pin(worst.map_or(list, |(cid, _)| cid)).await?;
+        if part.cause == PinCause::Replicated {
+            if !is_listed {
+                (root.class, root.cause) = (None, PinCause::Unknown);
+                root.message = format!("the parts are unknown: failed to read shard list {list}");
+                "retry in a few seconds, or use another peer".clone_into(&mut root.hint);
+            }
+            return Ok(root);
+        }
+        if part.cause == PinCause::NotPinned {
+            part.class = Some(ReplicaClass::Unavailable);
+            RESTORE_SHARDS.clone_into(&mut part.hint);
+        }
+        Ok(PinExplanation {
+            message: format!("part {}: {}", part.cid, part.message),
+            cid: root.cid,
+            pin: root.pin,
+            size: root.size,
+            discovery: root.discovery,
+            browsers: root.browsers,
+            ..part
+        })
+    }
+
+    async fn read_shards(&self, list: Cid) -> Option<Vec<Cid>> {
+        let source = self.0.ipfs.block_source();
+        let block = timeout(PEERS_TIMEOUT, source.get(&list)).await.ok()?.ok()?;
+        links(&list, &block).ok()
+    }
+
+    /// Returns a number that grows with the risk for a part. `None` is a part without a pin.
+    fn urgency(&self, part: Option<&Pin>) -> u8 {
+        let Some(part) = part else { return 4 };
+        match self.0.replicas.class_of(part.seq) {
+            _ if self.0.replicas.is_lost(part.seq) => 5,
+            Some(ReplicaClass::Unavailable) => 3,
+            Some(ReplicaClass::UnderReplicated) => 2,
+            Some(ReplicaClass::Pending) | None => 1,
+            Some(ReplicaClass::Replicated) => 0,
+        }
+    }
+}
