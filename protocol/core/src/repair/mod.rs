@@ -227,7 +227,7 @@ impl RepairPlan {
             self.unplaceable.push((pin.seq, need.urgency));
             // A draining peer can still release the pin if enough others hold it.
             let vacancies = candidates.vacancies(&need.rules, &need.live_peers);
-            if need.urgency == Urgency::Draining && vacancies == 0 {
+            if need.is_draining && vacancies == 0 {
                 self.request_release(pin, need);
             }
             return added;
@@ -270,9 +270,9 @@ pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -
         .cloned()
         .partition(|peer| need.live_peers.contains(peer) && confirmed.contains(peer));
     let silent = need.kept_peers.len() - need.live_peers.len();
-    let reachable = match (need.missing_replicas, need.urgency) {
+    let reachable = match (need.missing_replicas, need.is_draining) {
         (0, _) => need.target_replicas,
-        (_, Urgency::Draining) => need.kept_peers.len(),
+        (_, true) => need.kept_peers.len(),
         _ => return None,
     };
     let required = reachable
@@ -346,6 +346,9 @@ impl Urgency {
 #[derive(Debug)]
 struct RepairNeed {
     urgency: Urgency,
+    /// Whether copies have to move although no holder is lost. The pin may lack other copies, for
+    /// example after an earlier removal without a replacement.
+    is_draining: bool,
     /// Number of peers to add.
     missing_replicas: usize,
     /// Number of wanted copies.
@@ -372,7 +375,8 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
     let (mut kept_peers, mut live_peers, mut leaving_peers) = (Vec::new(), Vec::new(), Vec::new());
     let rules = pin.spec.placement().rules;
     // Copies on peers that are up, including draining ones, and copies to replace.
-    let (mut live, mut lost) = (0, target.saturating_sub(pin.allocations.len()));
+    let unallocated = target.saturating_sub(pin.allocations.len());
+    let (mut live, mut lost) = (0, unallocated);
     for peer in &pin.allocations {
         // The member was removed after the pin was read.
         let Some(member) = input.member(peer) else {
@@ -407,8 +411,10 @@ fn repair_need(pin: &Pin, input: &PlanInput<'_>) -> Option<RepairNeed> {
     } else {
         Urgency::Surplus
     };
+    let leaves_without_loss = lost == unallocated && !leaving_peers.is_empty();
     Some(RepairNeed {
         urgency,
+        is_draining: urgency == Urgency::Draining || leaves_without_loss,
         missing_replicas: target.saturating_sub(kept_peers.len()).max(vacancies),
         target_replicas: target,
         minimum_replicas: minimum,
