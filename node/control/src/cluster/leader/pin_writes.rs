@@ -60,10 +60,8 @@ impl Leader {
             let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
             let current = current.await?;
             // The size is a property of the CID and the mode, so it outlives other changes of the pin.
-            if let Some(pin) = &current
-                && spec.size == 0
-                && pin.spec.mode == spec.mode
-            {
+            let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
+            if let Some(pin) = same_mode.filter(|_| spec.size == 0) {
                 spec.size = pin.spec.size;
             }
             self.admit_placement(&mut spec, deadline).await?;
