@@ -86,7 +86,7 @@ impl CommandContext {
         let started = self.client.verify_start(selection).await;
         if selection.cids.len() > 1 && started.as_ref().is_err_and(|e| e.status() == 404) {
             for cid in &selection.cids {
-                if self.client.allocation(cid).await.is_err() {
+                if self.client.allocation(*cid).await.is_err() {
                     eprintln!("{cid} is not pinned");
                     break;
                 }
