@@ -439,12 +439,12 @@ async fn check_cordon_and_overview(cluster: &Cluster) {
         &["overview"],
         &[
             "Status: WARNING Leader: peer* Quorum: 4 of 5 voters up, *",
-            "PEER STATE ROLE VERSION FREE PINS QUEUED FAILING\n\
+            "PEER STATE ROLE VERSION FREE PINS QUEUED FAILING VERIFIED\n\
              peer1 up * 3 * \n\
-             peer2 down * voter * - 1 - -\n\
-             peer3 up * 0 0 0\n\
+             peer2 down * voter * - 1 - - *\n\
+             peer3 up * 0 0 0 * ago\n\
              peer4 up * 2 *\n\
-             peer5 up,cordoned * 0 0 0",
+             peer5 up,cordoned * 0 0 0 * ago",
             "PINS REPLICATED PENDING UNDER-REPLICATED UNAVAILABLE\n\
              3 1 1 1 0",
             "WARNING peer2 has been down for *; repair of its * starts in *\n\
