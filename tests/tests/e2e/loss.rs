@@ -44,12 +44,11 @@ fn damaged_last_copy_is_critical_until_added_again() {
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
         cluster.peers[0].stop().await;
         fs::remove_dir_all(blocks::ipfs_dir(&cluster.peers[0].dir).join("packs")).unwrap();
-        for _ in 0..2 {
-            cluster.restart(0).await;
-            assert_lost(&cluster.peers[0], &cid).await;
-            cluster.peers[0].stop().await;
-        }
         cluster.restart(0).await;
+        assert_lost(&cluster.peers[0], &cid).await;
+        cluster.peers[0].stop().await;
+        cluster.restart(0).await;
+        assert_lost(&cluster.peers[0], &cid).await;
         assert_eq!(add(&cluster.peers[0], "name=thesis", &bytes).await, cid);
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
         overview_with(&cluster.peers[0], "Status: OK").await;
