@@ -98,6 +98,11 @@ async fn publish(
     monitor: Monitor,
 ) {
     let mut timer = PublishTimer::new(net.connections());
+    // The monitor drops the metrics of this peer until it has learned the members.
+    let wait_until = Instant::now() + ttl / 2;
+    while !is_known_member(&monitor) && Instant::now() < wait_until {
+        sleep_until(Instant::now() + PUBLISH_INTERVAL_MIN).await;
+    }
     let mut verified = sampler.verified.clone();
     loop {
         verified.mark_unchanged();
@@ -119,6 +124,11 @@ async fn publish(
             Ok(()) = verified.changed(), if kind == MetricKind::Ping => {}
         }
     }
+}
+
+fn is_known_member(monitor: &Monitor) -> bool {
+    let state = monitor.0.state.lock();
+    state.members.contains_key(&monitor.0.local_peer)
 }
 
 /// Schedules the publications of a metric, with two additional ones after each new connection.

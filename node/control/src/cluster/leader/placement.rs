@@ -243,11 +243,12 @@ impl Leader {
                         placement_hint(&spec.cid, &obstacles, &members)
                     }
                 };
-                let hint = match limit_hint(&inner.monitor, &obstacles, &members) {
-                    Some(limit) => format!("{limit}; {hint}"),
-                    None => hint,
+                // The error of a streamed upload has no hint.
+                let message = match limit_hint(&inner.monitor, &obstacles, &members) {
+                    Some(step) => format!("{error} (storage limit reached; {step})"),
+                    None => error.to_string(),
                 };
-                Err(WriteError::Invalid(Reason::new(error, hint)))
+                Err(WriteError::Invalid(Reason::new(message, hint)))
             }
         }
     }
