@@ -3,7 +3,7 @@
 //! The overview, `pin explain`, errors and `doctor` detect a cause in their own ways, but an
 //! operator must get the same advice from each of them.
 //!
-//! A step lists its alternatives with `, or `, and ends with its command. [`without_quorum`] relies
+//! A step lists its alternatives with `, or `, and ends with its command. `without_quorum` relies
 //! on this form.
 
 use std::time::Duration;
