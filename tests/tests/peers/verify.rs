@@ -22,7 +22,8 @@ pub(crate) fn repair_kubo() {
         cluster.wait_for_status(1, &cid, lost, 1).await;
         assert_eq!(cluster.peers[1].stop().await, Some(0));
         cluster.restart(1).await;
-        let status = cluster.wait_for_status(1, &cid, lost, 1).await;
+        cluster.wait_for_status(1, &cid, lost, 1).await;
+        let status = cluster.wait_for_status(1, &cid, "pinned", 1).await;
         assert_eq!(status["peer_map"][&first]["status"], "pinned");
 
         let (code, out, err) = cluster.peers[0].ctl(&["verify", &cid]);
