@@ -130,7 +130,7 @@ pub(crate) fn refusal() {
         let cluster = Cluster::start(setup).await;
         for directives in PROXIES {
             let nginx = Nginx::start(cluster.peers[0].rest_port(), directives).await;
-            let (_, _, error) = nginx.ctl(&["add", &nginx.file("file", &vec![7; 24 << 20])]);
+            let (_, error, _) = nginx.ctl(&["add", &nginx.file("file", &vec![7; 24 << 20])]);
             assert!(error.contains("Code: 401"), "{error}");
         }
     });
