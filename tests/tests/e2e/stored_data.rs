@@ -116,6 +116,18 @@ fn opens_whole(commit: &str) {
 }
 
 #[test]
+fn data_without_verification_opens_and_is_whole() {
+    opens_whole("af89e51");
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("af89e51", dir.path());
+    run_test(async {
+        let peers = start(dir.path(), &expected.secret).await;
+        let whole = "Whole: 11 copies.\n";
+        peers[0].wait_for_ctl(&["verify", "--wait"], whole).await;
+    });
+}
+
+#[test]
 fn data_of_version_0_2_opens() {
     opens_whole("86b8e19");
 }
