@@ -189,6 +189,7 @@ impl JobContext {
             Ok(Some(missing)) => missing,
             Err(e) => return JobResult::ipfs_failed(PinPhase::PinError, &e),
         };
+        self.ledger.set_incomplete(job.seq);
         let info = AttemptInfo {
             error: missing,
             attempts: job.failures,

@@ -152,6 +152,13 @@ impl CopyLedger {
         self.damage_added.notify_one();
     }
 
+    /// Requires a hash of a copy that the tracker already fetches again. The fetch only reads the
+    /// missing blocks, and their cause may have damaged the others.
+    pub(crate) fn set_incomplete(&self, seq: PinSeq) {
+        self.forget_hash(seq);
+        self.sets.lock().damaged.insert(seq.0);
+    }
+
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();

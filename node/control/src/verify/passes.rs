@@ -71,6 +71,9 @@ struct Times {
     verified_at: Option<Timestamp>,
     /// Start of the last scheduled pass.
     scheduled_at: Option<Timestamp>,
+    /// Whether the IPFS node has reported damage that no pass has followed yet.
+    #[serde(default)]
+    is_suspect: bool,
 }
 
 impl Times {
@@ -78,7 +81,7 @@ impl Times {
     fn is_due(&self, interval: Duration, now: Timestamp) -> bool {
         let is_recent = |at: Timestamp| at.0.abs_diff(now.0) < millis(interval);
         let mut starts = [self.verified_at, self.scheduled_at].into_iter().flatten();
-        !interval.is_zero() && !starts.any(is_recent)
+        !interval.is_zero() && (self.is_suspect || !starts.any(is_recent))
     }
 
     fn last_verified(&self, interval: Duration, now: Timestamp) -> LastVerified {
@@ -109,6 +112,8 @@ struct Entry {
 struct State {
     interval: Duration,
     times: Times,
+    /// Number of damage reports of the IPFS node at the last check of the schedule.
+    damage_reports: u64,
     /// Passes, the oldest first.
     entries: Vec<Entry>,
 }
@@ -192,6 +197,7 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
+        saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
             let pass = Pass::new(record);
@@ -201,6 +207,7 @@ impl Passes {
         *self.state.lock() = Some(State {
             interval: settings.interval,
             times: saved.times,
+            damage_reports: 0,
             entries: entries.collect(),
         });
         file
@@ -264,22 +271,28 @@ impl Passes {
     }
 
     async fn schedule(&self, cluster: &Cluster) -> Result<(), ClusterError> {
+        let reports = *cluster.ipfs().damage_reports().borrow();
         let is_due = self.with(|state| {
-            let mut entries = state.entries.iter();
-            let is_running = entries.any(|e| e.pass.is_active() && e.pass.is_scheduled());
+            let active = || state.entries.iter().filter(|e| e.pass.is_active());
+            let is_running = active().any(|e| e.pass.is_scheduled());
+            // A pass that finds damage needs no successor, or a failing disk would get no rest.
+            let reads_all = active().any(|e| e.pass.record.lock().report.total.is_some());
+            let is_new = std::mem::replace(&mut state.damage_reports, reports) < reports;
+            state.times.is_suspect |= is_new && !reads_all;
             !is_running && state.times.is_due(state.interval, wall_clock())
         });
         if is_due? {
             let record = new_record(cluster, String::new()).await?;
             self.with(|state| {
                 state.times.scheduled_at = Some(record.started_at);
+                state.times.is_suspect = false;
                 state.add(record)
             })??;
         }
         Ok(())
     }
 
-    fn finish(&self, pass: &Pass, has_read_all: bool) {
+    fn finish(&self, pass: &Pass, has_read_all: bool, damage_reports: u64) {
         let PassRecord {
             selection,
             started_at,
@@ -288,6 +301,9 @@ impl Passes {
         } = pass.snapshot();
         if has_read_all {
             let _ = self.with(|state| state.set_verified(started_at));
+        }
+        if selection.is_empty() {
+            let _ = self.with(|state| state.damage_reports = damage_reports);
         }
         pass.set_state(VerifyState::Done, "");
         let (copies, bytes) = (report.copies, report.bytes);
@@ -360,7 +376,9 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
             for entry in waiting.filter(|entry| entry.pass.is_active()) {
                 let pass = entry.pass.clone();
                 let (run, abort) = abortable(async move {
-                    passes.finish(&pass, pass.run(cluster, settings, rate).await);
+                    let has_read_all = pass.run(cluster, settings, rate).await;
+                    let reports = *cluster.ipfs().damage_reports().borrow();
+                    passes.finish(&pass, has_read_all, reports);
                 });
                 entry.abort = Some(abort);
                 running.push(run.boxed());
@@ -408,6 +426,8 @@ mod tests {
         times.verified_at = Some(day(105));
         assert!(!times.is_due(WEEK, day(111)) && times.is_due(WEEK, day(112)));
         assert!(times.is_due(WEEK, day(50)), "the clock was ahead");
+        times.is_suspect = true;
+        assert!(times.is_due(WEEK, day(106)) && !times.is_due(Duration::ZERO, day(106)));
     }
 
     #[test]

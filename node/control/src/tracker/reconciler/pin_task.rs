@@ -163,7 +163,7 @@ impl Reconciler {
             && self.phase(seq) == Some(PinPhase::Pinned)
             && self.lost_pins.insert(seq.0)
         {
-            ledger.forget_hash(seq);
+            ledger.set_incomplete(seq);
             ledger.report_damage(spec, "the IPFS node lost the pin or some of its blocks");
         }
         let is_lost = self.lost_pins.contains(seq.0);

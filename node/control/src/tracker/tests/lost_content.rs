@@ -81,6 +81,21 @@ async fn incomplete_pins_are_errors_until_fetched_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fetched_again_copy_counts_after_its_hash() {
+    let peer = Peer::start().await;
+    peer.pin(1).await;
+    peer.until_phase(1, PinPhase::Pinned).await;
+    peer.node.lose_block(cid(1));
+    peer.node.set_corrupt(cid(1), true);
+    peer.node.report_damage();
+    peer.until(|| peer.node.holds(cid(1))).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_ne!(peer.phase(1).await, Some(PinPhase::Pinned));
+    peer.node.set_corrupt(cid(1), false);
+    peer.until_phase(1, PinPhase::Pinned).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn damage_before_start_is_checked() {
     let mut peer = Peer::start().await;
     peer.pin(1).await;

@@ -13,6 +13,7 @@ use futures::{StreamExt, stream};
 use ipfs_cluster_ipfs::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
     RepoStat, Upload,
+    integrity::{BlockState, StoredBlocks},
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
@@ -35,6 +36,7 @@ struct World {
     slow: BTreeMap<Cid, Duration>,
     /// Pins without all of their blocks.
     incomplete: BTreeSet<Cid>,
+    blocks: Arc<Blocks>,
     damage: watch::Sender<u64>,
     damage_checked: u64,
     calls: usize,
@@ -46,6 +48,24 @@ struct World {
 
 #[derive(Debug, Default)]
 pub(super) struct Node(Mutex<World>);
+
+/// Blocks of the node. The set contains the corrupt ones, which no other node has.
+#[derive(Debug, Default)]
+struct Blocks(Mutex<BTreeSet<Cid>>);
+
+#[async_trait]
+impl StoredBlocks for Blocks {
+    async fn read(&self, cids: &[Cid]) -> Result<Vec<BlockState>, IpfsError> {
+        let state = |cid| match self.0.lock().contains(cid) {
+            true => BlockState::Corrupt,
+            false => BlockState::Whole(Bytes::new()),
+        };
+        Ok(cids.iter().map(state).collect())
+    }
+    async fn fetch(&self, _: &Cid) -> Result<Bytes, IpfsError> {
+        pending().await
+    }
+}
 
 /// Time without a block after which a fetch fails.
 const STALL: Duration = Duration::from_secs(120);
@@ -83,6 +103,15 @@ impl Node {
     /// Removes a block of a pin.
     pub(super) fn lose_block(&self, cid: Cid) {
         self.0.lock().incomplete.insert(cid);
+    }
+    /// Damages a block that only a hash finds, or repairs it.
+    pub(super) fn set_corrupt(&self, cid: Cid, corrupt: bool) {
+        let blocks = self.0.lock().blocks.clone();
+        if corrupt {
+            blocks.0.lock().insert(cid);
+        } else {
+            blocks.0.lock().remove(&cid);
+        }
     }
     /// Reports damage that may concern any pin.
     pub(super) fn report_damage(&self) {
@@ -238,6 +267,9 @@ impl IpfsNode for Node {
     }
     fn block_source(&self) -> Arc<dyn BlockSource> {
         panic!("the tracker reads no blocks")
+    }
+    fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
+        self.0.lock().blocks.clone()
     }
     async fn cat(&self, _: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         pending().await
