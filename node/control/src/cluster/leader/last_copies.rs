@@ -243,7 +243,8 @@ impl Leader {
     }
 
     /// Waits until other members have confirmed all pins. Returns the remaining ones at `deadline`,
-    /// or earlier if no other member fetches them.
+    /// or earlier if no other member fetches them. Copies that have just left with another member
+    /// are a task for the repair, and the call does not wait for them.
     pub(crate) async fn wait_for_copies(
         &self,
         check: &mut LastCopyCheck,
@@ -254,10 +255,13 @@ impl Leader {
             let Some(found) = self.last_copies(check, deadline).await? else {
                 return Ok(None);
             };
-            let end = if found.unconfirmed {
-                deadline
-            } else {
-                fetched_by
+            let removed_at = *self.0.removed_at.lock();
+            let end = match found.unconfirmed {
+                true => deadline,
+                false if removed_at.is_some_and(|at| at.elapsed() < FETCH_TIMEOUT) => {
+                    Instant::now()
+                }
+                false => fetched_by,
             };
             if Instant::now() + PASS_INTERVAL >= end {
                 return Ok(Some(found));

@@ -69,6 +69,8 @@ struct Inner {
     level_change: tokio::sync::Mutex<()>,
     /// Held exclusively from the last check of a member to its removal. See [`Leader::hold_members`].
     removal: tokio::sync::RwLock<()>,
+    /// Start of the last removal of a member by this leader.
+    removed_at: Mutex<Option<Instant>>,
     /// Owner of the leader, which responds to the queries for this peer.
     cluster: OnceLock<Weak<super::Inner>>,
 }
@@ -95,6 +97,7 @@ impl Leader {
             feature_level: AtomicU32::new(0),
             level_change: tokio::sync::Mutex::default(),
             removal: tokio::sync::RwLock::default(),
+            removed_at: Mutex::default(),
             cluster: OnceLock::new(),
         }))
     }

@@ -196,6 +196,7 @@ impl Leader {
         empty: bool,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
+        *self.0.removed_at.lock() = Some(Instant::now());
         let consensus = &self.0.consensus;
         let removal = consensus.remove_member(peer.clone(), empty, deadline).await;
         if matches!(removal, Err(WriteError::Invalid(_))) {
