@@ -32,6 +32,8 @@ pub(super) struct Damage {
     started_at: BTreeMap<HostId, Micros>,
     /// Damaged copies by peer and CID of the pin. They may have been repaired since.
     copies: BTreeMap<(HostId, Cid), DamagedCopy>,
+    /// Peers whose files of blocks got other content in many places.
+    pub(super) corrupt_disks: BTreeSet<HostId>,
 }
 
 #[derive(Debug)]
@@ -260,6 +262,15 @@ impl Run {
                 .maintain_peer(&self.sim, peer, request, &[peer]);
         }
         copies.len()
+    }
+
+    /// Starts a verification on the peers with corrupt files. If the damage has spared all parts that
+    /// a start reads, only their weekly pass would find it.
+    pub(super) fn verify_corrupt_disks(&self) {
+        for peer in self.damage.corrupt_disks.intersection(&self.active_peers) {
+            self.workload
+                .maintain_peer(&self.sim, *peer, Maintenance::Verify, &[*peer]);
+        }
     }
 
     /// Uploads the damaged files with one pin again, to the peers with the damage. Returns their

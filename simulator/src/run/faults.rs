@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Run, violated};
 use crate::{
-    disk::{Crash, DiskFaults},
+    disk::{BlockDamage, Crash, DiskFaults},
     history::RequestKind,
     invariants::Violation,
     network::Link,
@@ -199,6 +199,9 @@ impl Run {
                 for peer in &peers {
                     if let Some(host) = self.sim.host(*peer) {
                         host.disk().damage_blocks(*damage);
+                    }
+                    if *damage == BlockDamage::Corrupt {
+                        self.damage.corrupt_disks.insert(*peer);
                     }
                     lost.push(Observation::PinsLost { peer: *peer });
                 }
