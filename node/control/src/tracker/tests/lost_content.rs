@@ -82,7 +82,7 @@ async fn incomplete_pins_are_errors_until_fetched_again() {
 
 #[tokio::test(start_paused = true)]
 async fn fetched_again_copy_counts_after_its_hash() {
-    let peer = Peer::start().await;
+    let mut peer = Peer::start().await;
     peer.pin(1).await;
     peer.until_phase(1, PinPhase::Pinned).await;
     peer.node.lose_block(cid(1));
