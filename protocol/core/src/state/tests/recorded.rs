@@ -18,6 +18,12 @@ fn recorded_log_leads_to_recorded_hashes() {
     check_log(LOG);
 }
 
+/// The first log has no tokens, websites, names and rules.
+#[test]
+fn recorded_changes_of_records_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-9.txt"));
+}
+
 fn check_log(log: &str) {
     let mut state = MemoryState::default();
     for line in log.lines() {
