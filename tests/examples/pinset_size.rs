@@ -258,12 +258,12 @@ async fn measure(pins: u64) -> anyhow::Result<Vec<(String, String)>> {
     let memory = |kind| format!("{} MB", process_memory(pid, kind) / 1_000_000);
     figures.push(("memory".to_owned(), memory("VmRSS")));
     figures.push(("peak memory".to_owned(), memory("VmHWM")));
+    peer.kill();
+    let restart = seconds(start(&mut peer).await?);
+    figures.push(("start after `SIGKILL`, until ready".to_owned(), restart));
     peer.stop().await;
-    let restart = start(&mut peer).await?;
-    figures.push((
-        "restart until reads are served".to_owned(),
-        seconds(restart),
-    ));
+    let restart = seconds(start(&mut peer).await?);
+    figures.push(("start after a clean stop, until ready".to_owned(), restart));
     peer.stop().await;
     Ok(figures)
 }
