@@ -1,4 +1,4 @@
-//! Measures one peer with pin sets of several sizes. Prints the table of `docs/benchmarks.md`.
+//! Measures one peer with pin sets of several sizes. Prints a table for `docs/benchmarks.md`.
 //!
 //! The IPFS node is a server that has all pins. The arguments are the numbers of pins. 10 million
 //! pins need about 10 GB of disk space in the temporary directory and 10 minutes.
@@ -216,6 +216,8 @@ async fn measure(pins: u64) -> anyhow::Result<Vec<(String, String)>> {
     let mut vars = loopback_env("peer1");
     vars.push(("CLUSTER_IPFSHTTP_NODEMULTIADDRESS".into(), node.clone()));
     vars.push(("CLUSTER_IPFSPROXY_NODEMULTIADDRESS".into(), node));
+    // The server has no blocks, so a verification would report all copies as damaged.
+    vars.push(("CLUSTER_IPFSHTTP_CHECKINTERVAL".into(), "0s".into()));
     let mut peer = Peer::init_with("peer1", temp_dir.path(), vars, "http");
 
     let begun = Instant::now();
