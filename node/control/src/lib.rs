@@ -3,16 +3,18 @@
 //! [`cluster`] answers the requests of all APIs, and its leader places pins on peers. [`tracker`]
 //! makes the IPFS node hold the pins of this peer, [`status`] tells the other peers about it,
 //! [`monitor`] watches them, and [`repair`] moves the pins of lost peers. [`config`] contains the
-//! settings of a peer, and [`https`] its certificates. [`verify`] hashes the copies of this peer.
+//! settings of a peer. [`verify`] hashes the copies of this peer. [`features`] adds websites, IPNS
+//! names, denylists and certificates.
 
 pub mod causes;
 pub mod cluster;
+mod compat;
 pub mod config;
-pub mod denylists;
-pub mod https;
+pub mod features;
 pub mod monitor;
-pub mod names;
 pub mod repair;
 pub mod status;
 pub mod tracker;
 pub mod verify;
+
+pub use compat::{denylists, https, names};

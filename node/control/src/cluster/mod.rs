@@ -11,32 +11,13 @@
 
 pub mod add;
 mod announcements;
-mod backup;
-pub(crate) mod balance;
-mod bulk;
-mod explain;
 pub mod forward;
-mod health;
-pub(crate) mod hints;
+pub(crate) mod health;
 pub mod leader;
-mod leave;
-pub mod maintenance;
 pub(crate) mod members;
-mod metrics;
-mod overview;
-mod pin_requests;
 mod pins;
-mod problems;
 mod providers;
-mod replicas;
-mod repo;
-mod request_lists;
 pub mod rpc;
-mod rules;
-pub mod selection;
-pub mod sites;
-mod stalls;
-mod status;
 mod tokens;
 pub mod tracker_reports;
 mod verification;
@@ -63,12 +44,19 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
 
-use self::{forward::Forwarder, leader::Leader};
+use self::{
+    forward::Forwarder,
+    health::{overview, replicas, stalls},
+    leader::Leader,
+    members::balance,
+};
 use crate::{
-    denylists::Subscriptions,
-    https::Https,
+    features::{
+        denylists::Subscriptions,
+        https::Https,
+        names::{NameParts, Names, Resolver},
+    },
     monitor::Monitor,
-    names::{NameParts, Names, Resolver},
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
     verify::{CopyLedger, Verifier},
@@ -76,12 +64,16 @@ use crate::{
 
 pub use self::{
     add::{UploadRoot, UploadSession},
-    backup::Backup,
-    bulk::{BulkOptions, BulkOutcome, ChangeEffect, PinChange},
-    leave::LeaveError,
-    overview::HealthCheck,
-    pins::{Commit, ReadConsistency},
+    health::overview::HealthCheck,
+    members::{leave::LeaveError, maintenance},
+    pins::{
+        Commit, ReadConsistency,
+        backup::Backup,
+        bulk::{BulkOptions, BulkOutcome, ChangeEffect, PinChange},
+        selection,
+    },
 };
+pub use crate::compat::sites;
 
 /// Items of a response. The stream ends after an error.
 pub type ItemStream<T> = BoxStream<'static, Result<T, ClusterError>>;
@@ -230,6 +222,14 @@ impl Cluster {
 
     pub(crate) fn subscriptions(&self) -> &Subscriptions {
         &self.0.subscriptions
+    }
+
+    pub(crate) fn site_status(&self) -> &sites::SiteStatus {
+        &self.0.site_status
+    }
+
+    pub(crate) fn settings(&self) -> &ClusterSettings {
+        &self.0.settings
     }
 
     pub(crate) fn consensus(&self) -> &Consensus {

@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{env::wall_clock, metrics::Metric};
 use tokio::time::timeout;
 
-use super::{Cluster, ClusterError, hints::name_of, rpc::call_error};
+use super::{Cluster, ClusterError, health::hints::name_of, rpc::call_error};
 
 /// Maximum number of members that receive a request concurrently.
 const CONCURRENT_REQUESTS: usize = 32;

@@ -212,8 +212,8 @@ mod tests {
     use super::*;
     use crate::{
         cluster::{ClusterParts, ClusterSettings, leader::Leader},
+        features::names::{NameParts, Resolver},
         monitor::Monitor,
-        names::{NameParts, Resolver},
         status::StatusTables,
         tracker::Tracker,
     };
@@ -284,7 +284,7 @@ mod tests {
             tables,
             monitor,
             tracker: Tracker::new().0,
-            https: crate::https::Https::disabled(&env),
+            https: crate::features::https::Https::disabled(&env),
             repair: watch::Sender::default().subscribe(),
             leader,
         })

@@ -23,7 +23,7 @@ use super::{
     error::ConfigError,
     values::{ConfigValue, PreSharedKey, Secret},
 };
-use crate::denylists::ListSource;
+use crate::features::denylists::ListSource;
 
 /// Key of a section.
 #[derive(Debug)]

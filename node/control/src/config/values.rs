@@ -19,7 +19,7 @@ use ipfs_cluster_runtime::{command_line::parse_go_bool, env::Addr, http::url::Ht
 use multiaddr::{Multiaddr, Protocol};
 use serde_json::Value;
 
-use crate::denylists::ListSource;
+use crate::features::denylists::ListSource;
 
 /// A value that is printed as `<hidden>`.
 #[derive(Clone, PartialEq, Eq)]

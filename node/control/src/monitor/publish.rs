@@ -46,7 +46,7 @@ use super::{Monitor, PING, REPO_SIZE, ipfs_peering};
 use crate::{
     cluster::Cluster,
     config::{DiskInformer, DiskMetric, PinQueueInformer, TagsInformer},
-    https::{CertificateProblem, Https},
+    features::https::{CertificateProblem, Https},
     status::StatusTables,
     verify::LastVerified,
 };

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{Repairer, Round, execute::execute};
-use crate::cluster::{ClusterError, balance::difference_percent, hints::name_of};
+use crate::cluster::{ClusterError, health::hints::name_of, members::balance::difference_percent};
 
 /// Maximum number of pages per round, so that a count of all pins does not delay a repair.
 const PAGES_PER_ROUND: usize = 128;

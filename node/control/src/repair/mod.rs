@@ -49,7 +49,7 @@ use self::{
     shared_pins::SharedPins,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, maintenance::PAUSED_BY_OPERATOR},
+    cluster::{Cluster, ClusterError, members::maintenance::PAUSED_BY_OPERATOR},
     config,
 };
 

@@ -5,7 +5,7 @@
 //! block) at once. A block is counted again only after a change of its pins, of their status, or of
 //! the members.
 //!
-//! `cluster::replicas` keeps the index up to date. The results are therefore a few seconds old.
+//! `cluster::health::replicas` keeps the index up to date. The results are therefore a few seconds old.
 
 mod classify;
 #[cfg(test)]

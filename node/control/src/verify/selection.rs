@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, ClusterError, selection::PinList};
+use crate::cluster::{Cluster, ClusterError, pins::selection::PinList};
 
 /// Number of pins per read of the state.
 const PAGE_PINS: usize = 64;

@@ -33,7 +33,10 @@ use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},
 };
-use super::{Cluster, ClusterError, pins::Commit, rules::UploadSize};
+use super::{
+    Cluster, ClusterError,
+    pins::{Commit, rules::UploadSize},
+};
 
 /// Maximum number of attempts to replace the unreachable peers at the start of an upload.
 const SELECTIONS_MAX: usize = 3;

@@ -33,7 +33,7 @@ use super::{
     CopyCheck, OnError, ReplicatedUpload, SingleCopy, UploadRoot, UploadSession, Uploaded,
     run_in_order,
 };
-use crate::cluster::{Cluster, ClusterError, Commit, rules::UploadSize};
+use crate::cluster::{Cluster, ClusterError, Commit, pins::rules::UploadSize};
 
 /// Default size of a shard in bytes, as in Go IPFS Cluster.
 const SHARD_BYTES: u64 = 100 * 1024 * 1024;

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::cluster::hints::{limit_hint, placement_hint, rule_hint};
+use crate::cluster::health::hints::{limit_hint, placement_hint, rule_hint};
 
 /// Lifetime of a reservation. By then, the metrics of the peer include the pin even if its size is
 /// unknown.

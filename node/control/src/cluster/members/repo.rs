@@ -1,0 +1,99 @@
+//! Garbage collection and size of the members' IPFS repositories.
+
+use futures::StreamExt;
+use ipfs_cluster_ipfs::{GcEvent, RepoStat};
+use ipfs_cluster_protocol::{
+    api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
+    codec,
+    limits::FRAME_BYTES_MAX,
+    rpc::{RpcRequest, RpcResponse},
+};
+
+use crate::cluster::{Cluster, ClusterError, rpc::call_error};
+
+/// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
+/// removes further blocks without naming them, so that the response fits into a frame.
+const GC_KEYS_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+
+impl Cluster {
+    /// Collects the garbage of this peer's IPFS node, or of all IPFS nodes one after the other.
+    pub async fn repo_gc(&self, local: bool) -> Result<RepoGc, ClusterError> {
+        let mut all = RepoGc::default();
+        if local {
+            let own = self.local_repo_gc().await?;
+            all.peer_map.insert(own.peer.clone(), own);
+            return Ok(all);
+        }
+        for member in self.members().await? {
+            let collected = match self.call(&member.peer, RpcRequest::RepoGc).await {
+                Ok(RpcResponse::RepoGc(collected)) => *collected,
+                failed => RepoGcPeer {
+                    peer: member.peer.clone(),
+                    peername: member.name,
+                    keys: Vec::new(),
+                    error: call_error(failed),
+                    spared: SparedBlocks::default(),
+                },
+            };
+            all.peer_map.insert(member.peer, collected);
+        }
+        Ok(all)
+    }
+
+    /// Collects the garbage of this peer's IPFS node.
+    pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
+        let mut collected = self.0.ipfs.repo_gc().await?;
+        let mut own = RepoGcPeer {
+            peer: self.0.local_peer.clone(),
+            peername: self.0.settings.peer_name.clone(),
+            keys: Vec::new(),
+            error: String::new(),
+            spared: SparedBlocks::default(),
+        };
+        let mut bytes = 0;
+        while let Some(next) = collected.next().await {
+            let key = match next {
+                Ok(GcEvent::Removed(cid)) => RepoGcKey {
+                    key: Some(cid),
+                    error: String::new(),
+                },
+                Ok(GcEvent::Failed(error)) => RepoGcKey { key: None, error },
+                // The stream ends, but the removed blocks are known.
+                Err(error) => {
+                    own.error = error.to_string();
+                    break;
+                }
+            };
+            if bytes < GC_KEYS_BYTES_MAX {
+                bytes += codec::encoded_len(&key);
+                own.keys.push(key);
+            }
+        }
+        own.spared = self.0.ipfs.spared_blocks();
+        Ok(own)
+    }
+
+    /// Returns the total size of the IPFS repositories of all members that respond.
+    pub async fn repo_stat(&self) -> Result<RepoStat, ClusterError> {
+        let mut sum = RepoStat {
+            repo_size: 0,
+            storage_max: 0,
+        };
+        for member in self.members().await? {
+            match self.call(&member.peer, RpcRequest::RepoStat).await {
+                Ok(RpcResponse::RepoStat {
+                    repo_size,
+                    storage_max,
+                }) => {
+                    sum.repo_size = sum.repo_size.saturating_add(repo_size);
+                    sum.storage_max = sum.storage_max.saturating_add(storage_max);
+                }
+                failed => {
+                    let error = call_error(failed);
+                    tracing::info!(peer = %member.peer, error, "failed to query repository size");
+                }
+            }
+        }
+        Ok(sum)
+    }
+}

@@ -1,0 +1,437 @@
+//! Selects pins for the lists of the REST API, page by page.
+//!
+//! An index of the state yields candidates in the order of the list: the names, the metadata, or
+//! the numbers of all pins. Without a name or metadata, bitmaps select the candidates, also for a part
+//! of the names. Each candidate is then compared with all conditions.
+//!
+//! A page ends after `EXAMINED_PINS_MAX` candidates. It can therefore be empty although another
+//! page follows.
+
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        selection::{ListedPin, PinConditions, PinDetails, SelectionError},
+        status::{PinTypeFilter, StatusFilter, TrackerStatus},
+    },
+    id::{MemberNo, PinSeq},
+    limits::LIST_PAGE_PINS_MAX,
+    pin::{Pin, PinPhase},
+    state::{
+        PinSet, StateRead, StoreError,
+        query::{self, PinIndex, PinOrder},
+        search::WantedTerms,
+    },
+    status::PhaseSet,
+};
+use roaring::RoaringBitmap;
+
+use super::status::{PinSelection, StatusView, apply_filter};
+use crate::{
+    cluster::{Cluster, ClusterError, ItemStream},
+    status::{ReplicaIndex, StatusTables, TablesView},
+};
+
+/// Maximum number of candidates that a page examines.
+const EXAMINED_PINS_MAX: usize = 10_000;
+/// Number of pins per page of a list without a limit. One read of the state returns the page and
+/// one more pin.
+const STREAM_PAGE_PINS: usize = LIST_PAGE_PINS_MAX - 1;
+
+/// List of pins: its conditions and its order.
+#[derive(Debug, Clone)]
+pub struct PinList {
+    pub conditions: PinConditions,
+    /// Types of the pins.
+    pub types: PinTypeFilter,
+    /// Statuses of the pins. Each pin has such a status on at least one peer.
+    pub statuses: StatusFilter,
+    /// Whether only the status on this peer counts.
+    pub local: bool,
+    /// Order of the list. A list with a name prefix has the order of the names.
+    pub order: PinOrder,
+}
+
+/// Position in a list at which a page starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListPosition {
+    /// Number of the next pin.
+    Pin(PinSeq),
+    /// Key in the index of the names. `None` at the start.
+    Name(Option<Vec<u8>>),
+}
+
+/// Page of a list.
+#[derive(Debug)]
+pub struct ListPage<T> {
+    pub items: Vec<T>,
+    /// Start of the next page, or `None` after the last page.
+    pub next: Option<ListPosition>,
+}
+
+impl ListPosition {
+    /// Returns the bytes for a cursor.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Self::Pin(seq) => seq.0.to_be_bytes().to_vec(),
+            Self::Name(key) => key.clone().unwrap_or_default(),
+        }
+    }
+}
+
+impl PinList {
+    fn is_in_name_order(&self) -> bool {
+        self.conditions.name.is_none() && self.conditions.name_prefix.is_some()
+    }
+
+    /// Returns the start of the list, or the position in a cursor.
+    pub fn position(&self, cursor: Option<&[u8]>) -> Result<ListPosition, SelectionError> {
+        if self.is_in_name_order() {
+            return Ok(ListPosition::Name(cursor.map(<[u8]>::to_vec)));
+        }
+        let seq = match cursor {
+            None => self.order.first_position(),
+            Some(bytes) => {
+                let bytes = bytes.try_into().map_err(|_| SelectionError::Cursor)?;
+                PinSeq(u64::from_be_bytes(bytes))
+            }
+        };
+        Ok(ListPosition::Pin(seq))
+    }
+
+    pub(crate) fn position_after(&self, pin: &Pin) -> Option<ListPosition> {
+        if self.is_in_name_order() {
+            let key = query::position_after_name(&pin.spec.name, pin.seq);
+            return Some(ListPosition::Name(Some(key)));
+        }
+        self.order.position_after(pin.seq).map(ListPosition::Pin)
+    }
+
+    /// Returns the index of the most selective condition.
+    fn index(&self) -> PinIndex<'_> {
+        let conditions = &self.conditions;
+        match (&conditions.name, conditions.metadata.first_key_value()) {
+            (Some(name), _) => PinIndex::Name(name),
+            (None, Some((key, value))) => PinIndex::Metadata(key, value),
+            (None, None) => PinIndex::Number,
+        }
+    }
+}
+
+/// Search for the pins of a page.
+struct Search {
+    list: Arc<PinList>,
+    tables: StatusTables,
+    replicas: ReplicaIndex,
+    /// Peers whose status counts.
+    status_view: Arc<StatusView>,
+    /// Member that should hold the pins.
+    holder: Option<MemberNo>,
+    /// Selection by the statuses of the list.
+    by_status: PinSelection,
+    /// Terms in the search index. `None` if the list needs no index, or if none exists.
+    terms: Option<WantedTerms>,
+    /// Pins that the bitmaps select, by segment. Each segment is read once.
+    selected: RefCell<BTreeMap<u64, RoaringBitmap>>,
+}
+
+/// Candidates that match all conditions except the statuses.
+struct Candidates {
+    pins: Vec<Pin>,
+    next: Option<ListPosition>,
+}
+
+impl Search {
+    /// Returns whether bitmaps exclude pins.
+    fn has_bitmaps(&self) -> bool {
+        self.holder.is_some()
+            || self.list.conditions.replicas.is_some()
+            || self.list.conditions.failing
+            || matches!(self.by_status, PinSelection::Indexed { .. })
+            || self.terms.is_some()
+    }
+
+    /// Examines up to `limit` pins.
+    fn candidates(
+        &self,
+        state: &dyn StateRead,
+        from: &ListPosition,
+        limit: usize,
+    ) -> Result<Candidates, StoreError> {
+        let (pins, next) = match from {
+            ListPosition::Name(key) => {
+                let prefix = self.list.conditions.name_prefix.as_deref();
+                let (prefix, key) = (prefix.unwrap_or_default(), key.as_deref());
+                let (pins, next) = query::pins_by_name_prefix(state, prefix, key, limit)?;
+                (pins, next.map(|key| ListPosition::Name(Some(key))))
+            }
+            ListPosition::Pin(from) => {
+                let (index, order) = (self.list.index(), self.list.order);
+                let page = if index == PinIndex::Number && self.has_bitmaps() {
+                    let select = |segment| self.selected(state, segment);
+                    let page = query::seqs_in_segments(state, &select, *from, order, limit)?;
+                    query::Page {
+                        items: query::live_pins(state, &page.items)?,
+                        next: page.next,
+                    }
+                } else {
+                    query::pins_in_index(state, index, *from, order, limit)?
+                };
+                (page.items, page.next.map(ListPosition::Pin))
+            }
+        };
+        let mut matching = Vec::with_capacity(pins.len());
+        for pin in pins {
+            if self.matches(state, &pin)? {
+                matching.push(pin);
+            }
+        }
+        Ok(Candidates {
+            pins: matching,
+            next,
+        })
+    }
+
+    fn matches(&self, state: &dyn StateRead, pin: &Pin) -> Result<bool, StoreError> {
+        let conditions = &self.list.conditions;
+        let is_named = self.list.types.contains(pin.spec.pin_type)
+            && conditions.matches_name(&pin.spec.name)
+            && conditions.matches_metadata(&pin.spec.metadata);
+        if !is_named || !self.has_bitmaps() {
+            return Ok(is_named);
+        }
+        let (segment, low) = pin.seq.segment_and_offset();
+        // Avoids a copy of the bitmap for each pin.
+        if let Some(known) = self.selected.borrow().get(&segment) {
+            return Ok(known.contains(low));
+        }
+        Ok(self.selected(state, segment)?.contains(low))
+    }
+
+    /// Returns the pins of a segment that the bitmaps select.
+    fn selected(&self, state: &dyn StateRead, segment: u64) -> Result<RoaringBitmap, StoreError> {
+        if let Some(known) = self.selected.borrow().get(&segment) {
+            return Ok(known.clone());
+        }
+        let everywhere = state.set_segment(PinSet::Everywhere, segment)?;
+        let held_by = |member| -> Result<RoaringBitmap, StoreError> {
+            Ok(state.set_segment(PinSet::Allocated(member), segment)? | &everywhere)
+        };
+        let mut sets = Vec::new();
+        if let Some(member) = self.holder {
+            sets.push(held_by(member)?);
+        }
+        if let Some(class) = self.list.conditions.replicas {
+            sets.push(self.replicas.class_in_segment(class, segment));
+        }
+        if self.list.conditions.failing {
+            let mut failing = RoaringBitmap::new();
+            for column in self.status_view.peers.iter().filter(|c| !c.ping_expired) {
+                let pins = |tables: &TablesView<'_>| {
+                    let pinned = PhaseSet::from([PinPhase::Pinned]);
+                    tables.failing_pins(&column.peer, segment)
+                        - tables.phases_in_segment(&column.peer, &pinned, segment)
+                };
+                let pins = self.tables.read(pins);
+                if !pins.is_empty() {
+                    failing |= pins & held_by(column.member_no)?;
+                }
+            }
+            sets.push(failing);
+        }
+        if let PinSelection::Indexed {
+            phases,
+            of_silent_peers,
+        } = &self.by_status
+        {
+            let queued = phases.contains(&PinPhase::PinQueued);
+            let mut found = RoaringBitmap::new();
+            for column in &self.status_view.peers {
+                let peer = &column.peer;
+                if column.ping_expired {
+                    if *of_silent_peers {
+                        found |= held_by(column.member_no)?;
+                    }
+                    continue;
+                }
+                found |= self
+                    .tables
+                    .read(|tables| tables.phases_in_segment(peer, phases, segment));
+                if queued {
+                    let known = self.tables.read(|tables| tables.known_pins(peer, segment));
+                    found |= held_by(column.member_no)? - known;
+                }
+            }
+            sets.push(found);
+        }
+        if let Some(terms) = &self.terms {
+            sets.push(terms.pins(state, segment)?);
+        }
+        let selected = sets.into_iter().reduce(|a, b| a & b).unwrap_or_default();
+        let mut known = self.selected.borrow_mut();
+        known.insert(segment, selected.clone());
+        Ok(selected)
+    }
+}
+
+impl Cluster {
+    /// Returns a page of a list, with the pins as they are in the state.
+    pub async fn allocations_page(
+        &self,
+        list: &Arc<PinList>,
+        from: ListPosition,
+        limit: usize,
+    ) -> Result<ListPage<Pin>, ClusterError> {
+        let status_view = Arc::new(self.status_view(false).await?);
+        self.list_page(list, status_view, from, limit, Some).await
+    }
+
+    /// Returns a page of a list, with the status of the pins. With `details`, each pin also has its
+    /// class and its size, and only the peers that should hold it.
+    pub async fn status_list_page(
+        &self,
+        list: &Arc<PinList>,
+        details: bool,
+        from: ListPosition,
+        limit: usize,
+    ) -> Result<ListPage<ListedPin>, ClusterError> {
+        let status_view = Arc::new(StatusView {
+            shows_sharded: true,
+            shows_last_error: list.conditions.failing,
+            ..self.status_view(list.local).await?
+        });
+        let (tables, replicas) = (&self.0.tables, &self.0.replicas);
+        let view = status_view.clone();
+        let show = |pin: Pin| {
+            let info = tables.read(|tables| view.pin_status(&pin, tables));
+            let mut info = apply_filter(list.statuses, info)?;
+            if details {
+                info.peer_map
+                    .retain(|_, peer| peer.status != TrackerStatus::Remote);
+            }
+            let details = details.then(|| PinDetails {
+                class: replicas.class_of(pin.seq),
+                size: pin.spec.size,
+            });
+            Some(ListedPin { info, details })
+        };
+        self.list_page(list, status_view, from, limit, show).await
+    }
+
+    /// Returns a page of a list. `show` converts a pin to an item, or excludes it.
+    async fn list_page<T>(
+        &self,
+        list: &Arc<PinList>,
+        status_view: Arc<StatusView>,
+        from: ListPosition,
+        limit: usize,
+        show: impl Fn(Pin) -> Option<T>,
+    ) -> Result<ListPage<T>, ClusterError> {
+        let mut items = Vec::new();
+        let holder = match &list.conditions.peer {
+            None => None,
+            Some(peer) => {
+                let peer = peer.clone();
+                let member = self.read_state(move |state| query::member(state, &peer));
+                let Some(member) = member.await? else {
+                    return Ok(ListPage { items, next: None });
+                };
+                Some(member.number)
+            }
+        };
+        let terms = match &list.conditions.name_contains {
+            Some(part) if self.update_search_index().await? => {
+                Some(WantedTerms::new(part, &BTreeMap::new()))
+            }
+            _ => None,
+        };
+        let mut search = Search {
+            list: list.clone(),
+            tables: self.0.tables.clone(),
+            replicas: self.0.replicas.clone(),
+            status_view,
+            holder,
+            by_status: PinSelection::for_filter(list.statuses),
+            terms,
+            selected: RefCell::default(),
+        };
+        let mut next = Some(from);
+        let mut positions = Vec::new();
+        let mut examined = 0;
+        // One more pin shows whether another page follows.
+        let mut step = (limit + 1).min(LIST_PAGE_PINS_MAX);
+        while items.len() <= limit && examined < EXAMINED_PINS_MAX {
+            let Some(from) = next else { break };
+            let read = self.read_state(move |state| {
+                let found = search.candidates(state, &from, step)?;
+                Ok((search, found))
+            });
+            let (returned, found) = read.await?;
+            search = returned;
+            for pin in found.pins {
+                let after = list.position_after(&pin);
+                if let Some(item) = show(pin) {
+                    items.push(item);
+                    positions.push(after);
+                }
+            }
+            next = found.next;
+            examined += step;
+            step = LIST_PAGE_PINS_MAX;
+        }
+        if items.len() > limit {
+            items.truncate(limit);
+            next = positions.into_iter().nth(limit.saturating_sub(1)).flatten();
+        }
+        Ok(ListPage { items, next })
+    }
+
+    /// Returns all pins of a list, as they are in the state.
+    pub fn selected_allocations(&self, list: Arc<PinList>) -> ItemStream<Pin> {
+        let cluster = self.clone();
+        all_pages(&list.clone(), move |from| {
+            let (cluster, list) = (cluster.clone(), list.clone());
+            async move {
+                let page = cluster.allocations_page(&list, from, STREAM_PAGE_PINS);
+                page.await
+            }
+        })
+    }
+
+    /// Returns the status of all pins of a list.
+    pub fn selected_statuses(&self, list: Arc<PinList>, details: bool) -> ItemStream<ListedPin> {
+        let cluster = self.clone();
+        all_pages(&list.clone(), move |from| {
+            let (cluster, list) = (cluster.clone(), list.clone());
+            async move {
+                let page = cluster.status_list_page(&list, details, from, STREAM_PAGE_PINS);
+                page.await
+            }
+        })
+    }
+}
+
+/// Returns the items of all pages of a list.
+fn all_pages<T, P>(
+    list: &PinList,
+    page: impl Fn(ListPosition) -> P + Send + 'static,
+) -> ItemStream<T>
+where
+    T: Send + 'static,
+    P: Future<Output = Result<ListPage<T>, ClusterError>> + Send + 'static,
+{
+    // Without a cursor, the position is always valid.
+    let first = list.position(None).ok();
+    let pages = stream::try_unfold(first, move |from| {
+        let page = from.map(&page);
+        async move {
+            let Some(page) = page else {
+                return Ok::<_, ClusterError>(None);
+            };
+            let ListPage { items, next } = page.await?;
+            Ok(Some((stream::iter(items.into_iter().map(Ok)), next)))
+        }
+    });
+    pages.try_flatten().boxed()
+}

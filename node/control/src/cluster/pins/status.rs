@@ -1,0 +1,442 @@
+//! Returns the status of pins on all members, and retries failed pins.
+//!
+//! This peer reads its copies of all status tables and sends no request to other peers.
+//! [`StatusView`] contains the peers whose status is shown.
+//!
+//! Lists are read page by page. If a filter selects few pins, bitmaps find them. The status tables
+//! have bitmaps for phases. The state has bitmaps for the pins of unreachable peers and for recent
+//! changes that a table does not contain yet. Only the selected pins are read from the state.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        status::{GlobalPinInfo, PinInfoShort, StatusFilter, TrackerStatus},
+        time::Time,
+    },
+    id::{Cid, MemberNo, PeerId, PinSeq},
+    limits::LIST_PAGE_PINS_MAX,
+    pin::{Holders, Pin, PinPhase, Tombstone},
+    rpc::{RpcRequest, RpcResponse},
+    state::{
+        Member, PinSet, StateHeader, StateRead, StoreError,
+        query::{self, Page, StoredPin},
+    },
+    status::{AttemptInfo, PhaseSet},
+    time::Timestamp,
+};
+use ipfs_cluster_runtime::env::wall_clock;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+use super::pages;
+use crate::{
+    cluster::{Cluster, ClusterError, ItemStream, rpc::call_error},
+    monitor::Monitor,
+    status::{StatusTables, TablesView},
+};
+
+/// Time for which `recover` waits until the status shows a damaged copy. The copy may also be whole
+/// again by then.
+const RECOVERED_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Returns the status of one CID on all peers, or only on this peer.
+    pub async fn status(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
+        let status_view = self.status_view(local).await?;
+        let stored = self
+            .read_state(move |state| query::pin_or_tombstone_by_cid(state, &cid))
+            .await?;
+        let now = wall_clock();
+        Ok(self.0.tables.read(|tables| match stored {
+            Some(StoredPin::Live(pin)) => status_view.pin_status(&pin, tables),
+            Some(StoredPin::Tombstone(tombstone)) => {
+                status_view.unpinned_status(cid, Some(&tombstone), tables, now)
+            }
+            None => status_view.unpinned_status(cid, None, tables, now),
+        }))
+    }
+
+    /// Retries a pin on the peers where it failed, lets the other holders hash their copies, and
+    /// returns its status. A copy that is not hashed in time has the cause as its error.
+    pub async fn recover(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
+        if local {
+            self.allocation(cid).await?;
+        }
+        let members = self.members().await?.into_iter().map(|member| member.peer);
+        let peers = members.filter(|peer| !local || *peer == self.0.local_peer);
+        let responses = join_all(peers.map(|peer| async move {
+            let response = self.call(&peer, RpcRequest::Recover { cid }).await;
+            (peer, response)
+        }));
+        let responses = responses.await;
+        let deadline = Instant::now() + RECOVERED_STATUS_TIMEOUT;
+        loop {
+            let (mut status, mut is_outdated) = (self.status(cid, local).await?, false);
+            for (peer, response) in &responses {
+                let shown = status.peer_map.get_mut(peer);
+                let Some(shown) = shown.filter(|shown| shown.status == TrackerStatus::Pinned)
+                else {
+                    continue;
+                };
+                match response {
+                    Ok(RpcResponse::Recovered(retried)) => is_outdated |= !retried.is_empty(),
+                    failed => shown.error = call_error(failed.clone()),
+                }
+            }
+            if !is_outdated || Instant::now() >= deadline {
+                return Ok(status);
+            }
+            sleep(RECOVERED_STATUS_TIMEOUT / 20).await;
+        }
+    }
+
+    /// Retries all failed pins, and returns their status.
+    pub fn recover_all(&self, local: bool) -> ItemStream<GlobalPinInfo> {
+        let cluster = self.clone();
+        let retried = async move {
+            let members = cluster.members().await?.into_iter().map(|m| m.peer);
+            let is_included = |peer: &PeerId| !local || *peer == cluster.0.local_peer;
+            let peers: Vec<PeerId> = members.filter(is_included).collect();
+            let mut cids = BTreeSet::new();
+            for peer in peers {
+                match cluster.call(&peer, RpcRequest::RecoverAll).await {
+                    Ok(RpcResponse::Recovered(retried)) => cids.extend(retried),
+                    failed => {
+                        let error = call_error(failed);
+                        tracing::info!(%peer, error, "failed to retry pins");
+                    }
+                }
+            }
+            Ok::<_, ClusterError>(stream::iter(cids).then(move |cid| {
+                let cluster = cluster.clone();
+                async move { cluster.status(cid, local).await }
+            }))
+        };
+        stream::once(retried).try_flatten().boxed()
+    }
+
+    /// Returns the peers whose status is shown.
+    pub(crate) async fn status_view(&self, local: bool) -> Result<StatusView, ClusterError> {
+        let members = self.members().await?;
+        let local = local.then_some(&self.0.local_peer);
+        Ok(StatusView::new(members, &self.0.monitor, local))
+    }
+}
+
+/// Peers whose status is shown. Each page of a list has its own view.
+#[derive(Debug, Clone)]
+pub(crate) struct StatusView {
+    pub(crate) peers: Vec<PeerColumn>,
+    /// Whether the request is only about this peer.
+    pub(crate) local_only: bool,
+    /// Whether the root of a sharded DAG has the status `sharded` instead of `remote`. Like in Go
+    /// IPFS Cluster, it is `remote` in the status of one CID on all peers.
+    pub(crate) shows_sharded: bool,
+    /// Whether the last error is shown while the pin is retried. Like in Go IPFS Cluster, other
+    /// lists show errors in error states only.
+    pub(crate) shows_last_error: bool,
+}
+
+/// Peer in a [`StatusView`].
+#[derive(Debug, Clone)]
+pub(crate) struct PeerColumn {
+    pub(crate) member_no: MemberNo,
+    pub(crate) peer: PeerId,
+    pub(crate) name: String,
+    /// ID of the peer's IPFS node, if known.
+    pub(crate) ipfs_id: Option<PeerId>,
+    /// Whether the peer is silent, so that its status table is outdated.
+    pub(crate) ping_expired: bool,
+}
+
+/// Status of one pin on one peer.
+type PeerStatus<'a> = (TrackerStatus, Option<&'a AttemptInfo>);
+
+impl StatusView {
+    /// Returns a view of all members, or only of `local`.
+    pub(crate) fn new(members: Vec<Member>, monitor: &Monitor, local: Option<&PeerId>) -> Self {
+        let silent = monitor.expired_pings();
+        let members = members
+            .into_iter()
+            .filter(|m| local.is_none_or(|local| *local == m.peer));
+        let peers = members.map(|member| PeerColumn {
+            member_no: member.number,
+            ipfs_id: monitor
+                .last_ping(&member.peer)
+                .and_then(|ping| ping.ipfs_id),
+            ping_expired: silent.contains(&member.peer),
+            name: member.name,
+            peer: member.peer,
+        });
+        Self {
+            peers: peers.collect(),
+            local_only: local.is_some(),
+            shows_sharded: local.is_some(),
+            shows_last_error: false,
+        }
+    }
+
+    /// Returns the status of a pin.
+    pub(crate) fn pin_status(&self, pin: &Pin, tables: &TablesView<'_>) -> GlobalPinInfo {
+        let holders = pin.spec.holders();
+        let show = |column: &PeerColumn| match holders {
+            Holders::NoPeer if self.shows_sharded => (TrackerStatus::Sharded, None),
+            Holders::NoPeer => (TrackerStatus::Remote, None),
+            Holders::Allocated { .. } if !pin.allocations.contains(&column.peer) => {
+                (TrackerStatus::Remote, None)
+            }
+            _ if column.ping_expired => (TrackerStatus::ClusterError, None),
+            _ => match tables.status(&column.peer, pin.seq, pin.rev) {
+                Some((phase, attempt)) => (phase.into(), attempt),
+                None => (TrackerStatus::PinQueued, None),
+            },
+        };
+        GlobalPinInfo {
+            cid: pin.spec.cid,
+            name: pin.spec.name.clone(),
+            allocations: Some(pin.allocations.clone()),
+            origins: Some(pin.spec.origins.clone()),
+            created: Time::from(pin.submitted_at).whole_seconds(),
+            metadata: Some(pin.spec.metadata.clone()).filter(|m| !m.is_empty()),
+            peer_map: self.peer_map(pin.submitted_at, show),
+        }
+    }
+
+    /// Returns the status of a CID that is not pinned. Some peers may still have to unpin it.
+    pub(crate) fn unpinned_status(
+        &self,
+        cid: Cid,
+        tombstone: Option<&Tombstone>,
+        tables: &TablesView<'_>,
+        now: Timestamp,
+    ) -> GlobalPinInfo {
+        let show = |column: &PeerColumn| {
+            let tombstone = tombstone.filter(|t| t.holders.contains(&column.peer));
+            let status = tombstone.and_then(|t| tables.status(&column.peer, t.seq, t.rev));
+            match status {
+                Some(_) if column.ping_expired => (TrackerStatus::ClusterError, None),
+                Some((phase, attempt)) => (phase.into(), attempt),
+                None => (TrackerStatus::Unpinned, None),
+            }
+        };
+        let created = if self.local_only {
+            Time::default()
+        } else {
+            Time::from(now)
+        };
+        GlobalPinInfo {
+            cid,
+            name: String::new(),
+            allocations: (!self.local_only).then(Vec::new),
+            origins: None,
+            created,
+            metadata: None,
+            peer_map: self.peer_map(now, show),
+        }
+    }
+
+    /// Returns whether the status contains the last error. A queued pin without failed attempts
+    /// waits for the IPFS node, and the error contains the reason.
+    fn shows_error(&self, status: TrackerStatus, attempt: &AttemptInfo) -> bool {
+        use TrackerStatus::{ClusterError, PinError, UnpinError};
+        self.shows_last_error
+            || attempt.attempts == 0
+            || matches!(status, ClusterError | PinError | UnpinError)
+    }
+
+    fn peer_map<'a>(
+        &self,
+        since: Timestamp,
+        show: impl Fn(&PeerColumn) -> PeerStatus<'a>,
+    ) -> BTreeMap<PeerId, PinInfoShort> {
+        let short = |column: &PeerColumn| {
+            let (status, attempt) = show(column);
+            let error = match attempt {
+                Some(attempt) if self.shows_error(status, attempt) => attempt.error.clone(),
+                Some(_) => String::new(),
+                None if status == TrackerStatus::ClusterError => {
+                    "no metrics from this peer; it may be down or disconnected".into()
+                }
+                None => String::new(),
+            };
+            PinInfoShort {
+                peername: column.name.clone(),
+                ipfs_peer_id: column.ipfs_id.clone(),
+                ipfs_peer_addresses: Vec::new(),
+                status,
+                timestamp: Time::from(attempt.map_or(since, |a| a.phase_since)).whole_seconds(),
+                error,
+                // The first attempt counts even if the IPFS node did not respond.
+                attempt_count: attempt.map_or(0, |a| {
+                    u64::from(a.attempts.max(u32::from(!a.error.is_empty())))
+                }),
+                priority_pin: false,
+            }
+        };
+        let columns = self.peers.iter();
+        columns
+            .map(|column| (column.peer.clone(), short(column)))
+            .collect()
+    }
+}
+
+/// Phases that contain few pins in a healthy cluster.
+const RARE_PHASES: [PinPhase; 7] = [
+    PinPhase::PinQueued,
+    PinPhase::Pinning,
+    PinPhase::PinError,
+    PinPhase::UnpinQueued,
+    PinPhase::Unpinning,
+    PinPhase::UnpinError,
+    PinPhase::UnexpectedlyUnpinned,
+];
+
+/// Pins that can match a filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PinSelection {
+    /// All pins, because most of them match.
+    All,
+    /// Pins that the bitmaps select.
+    Indexed {
+        /// Selects the pins that are in one of these phases on some peer.
+        phases: PhaseSet,
+        /// Whether to select the pins of silent peers.
+        of_silent_peers: bool,
+    },
+}
+
+impl PinSelection {
+    pub(crate) fn for_filter(filter: StatusFilter) -> Self {
+        let common = [
+            TrackerStatus::Pinned,
+            TrackerStatus::Remote,
+            TrackerStatus::Sharded,
+        ];
+        if filter.is_all() || common.into_iter().any(|status| filter.contains(status)) {
+            return Self::All;
+        }
+        let phases = RARE_PHASES
+            .into_iter()
+            .filter(|p| filter.contains((*p).into()));
+        Self::Indexed {
+            phases: phases.collect(),
+            of_silent_peers: filter.contains(TrackerStatus::ClusterError),
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns the status of all pins. A filter selects peers, and the pins with such a peer.
+    pub fn status_all(&self, filter: StatusFilter, local: bool) -> ItemStream<GlobalPinInfo> {
+        let cluster = self.clone();
+        pages(move |from| cluster.clone().status_page(filter, local, from))
+    }
+
+    async fn status_page(
+        self,
+        filter: StatusFilter,
+        local: bool,
+        from: PinSeq,
+    ) -> Result<Page<GlobalPinInfo>, ClusterError> {
+        let status_view = StatusView {
+            shows_sharded: true,
+            ..self.status_view(local).await?
+        };
+        let tables = self.0.tables.clone();
+        let read = self.read_state(move |state| {
+            let selection = PinSelection::for_filter(filter);
+            let range = (from, LIST_PAGE_PINS_MAX);
+            let pins = select_pins(state, &tables, &selection, &status_view, range)?;
+            Ok((status_view, pins))
+        });
+        let (status_view, pins) = read.await?;
+        let infos: Vec<GlobalPinInfo> = self.0.tables.read(|tables| {
+            let pins = pins.items.iter();
+            pins.map(|pin| status_view.pin_status(pin, tables))
+                .collect()
+        });
+        let items = infos
+            .into_iter()
+            .filter_map(|info| apply_filter(filter, info));
+        Ok(Page {
+            items: items.collect(),
+            next: pins.next,
+        })
+    }
+}
+
+/// Removes the peers that do not match the filter. Returns `None` if no peer is left.
+pub(crate) fn apply_filter(filter: StatusFilter, mut info: GlobalPinInfo) -> Option<GlobalPinInfo> {
+    if !filter.is_all() {
+        info.peer_map
+            .retain(|_, short| filter.contains(short.status));
+    }
+    (!info.peer_map.is_empty()).then_some(info)
+}
+
+/// Returns at most `limit` pins that can match a filter, starting with the pin `from`.
+fn select_pins(
+    state: &dyn StateRead,
+    tables: &StatusTables,
+    selection: &PinSelection,
+    status_view: &StatusView,
+    (from, limit): (PinSeq, usize),
+) -> Result<Page<Pin>, StoreError> {
+    let all = || query::pins(state, from, limit, &|_| true);
+    let PinSelection::Indexed {
+        phases,
+        of_silent_peers,
+    } = selection
+    else {
+        return all();
+    };
+    let queued = phases.contains(&PinPhase::PinQueued);
+    if queued && !are_tables_current(state, tables, status_view)? {
+        // Pins that changed after the `as_of` of a table are queued there, but are in no bitmap.
+        return all();
+    }
+    let peers = || status_view.peers.iter().map(|column| &column.peer);
+    let in_phase = tables.read(|tables| tables.pins_in_phases(peers(), phases, from, limit));
+    let mut seqs: BTreeSet<PinSeq> = in_phase.into_iter().collect();
+    for column in &status_view.peers {
+        let sets = [PinSet::Allocated(column.member_no), PinSet::Everywhere];
+        let page = if column.ping_expired && *of_silent_peers {
+            query::seqs_in_union(state, &sets, from, limit)?
+        } else if queued {
+            let not_in_table = |segment, pins| {
+                let known = tables.read(|tables| tables.known_pins(&column.peer, segment));
+                Ok(pins - known)
+            };
+            query::filtered_seqs(state, &sets, &not_in_table, from, limit)?
+        } else {
+            continue;
+        };
+        seqs.extend(page.items);
+    }
+    // Each source returned its first pins, so the union contains the first pins of all sources.
+    let seqs: Vec<PinSeq> = seqs.into_iter().take(limit).collect();
+    let next = seqs.last().filter(|_| seqs.len() == limit);
+    let next = next.map(|last| last.next());
+    let pins = query::pins_or_tombstones(state, &seqs)?.into_iter();
+    Ok(Page {
+        items: pins.filter_map(StoredPin::live).collect(),
+        next,
+    })
+}
+
+/// Returns whether all status tables include the latest change of the state.
+fn are_tables_current(
+    state: &dyn StateRead,
+    tables: &StatusTables,
+    status_view: &StatusView,
+) -> Result<bool, StoreError> {
+    let rev = StateHeader::load(state)?.rev;
+    let behind = |peer: &PeerId| tables.read(|tables| tables.as_of(peer)) < rev;
+    Ok(!status_view.peers.iter().any(|column| behind(&column.peer)))
+}

@@ -1,0 +1,293 @@
+//! Websites of the cluster.
+//!
+//! Gateways read the table from memory, so websites need neither a quorum nor a read of the state.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use ipfs_cluster_ipfs::read;
+use ipfs_cluster_protocol::{
+    api::{
+        hint::Reason,
+        site::{SetSiteRequest, SiteInfo, parse_host, parse_target, split_name},
+    },
+    id::Rev,
+    pin::PinMode,
+    rpc::WriteRequest,
+    site::{Site, target_root},
+    state::{StateRead, StoreError, query},
+};
+use ipfs_cluster_runtime::env::wall_clock;
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::timeout};
+
+use crate::cluster::{Cluster, ClusterError, ReadConsistency, RequestError};
+
+/// Maximum number of names that lead to the content of a website.
+pub const NAME_CHAIN_MAX: usize = 32;
+/// Time within which the IPFS node has to find the first block of a new target.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Result of [`Cluster::check_site`].
+#[derive(Debug)]
+pub struct SiteChange {
+    host: String,
+    /// Path of the new content.
+    pub target: String,
+    /// Whether no website has the host yet.
+    pub is_new: bool,
+    unpinned: bool,
+}
+
+/// Scheme and port at which browsers reach a gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GatewayPort {
+    pub is_https: bool,
+    pub port: u16,
+}
+
+impl GatewayPort {
+    fn of_url(url: &str) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://")?;
+        let is_https = scheme == "https";
+        let port = rest.split('/').next()?.rsplit_once(':');
+        let port = port.and_then(|(_, port)| port.parse().ok());
+        let port = port.unwrap_or(if is_https { 443 } else { 80 });
+        Some(Self { is_https, port })
+    }
+
+    fn url(self, host: &str) -> String {
+        match (self.is_https, self.port) {
+            (true, 443) => format!("https://{host}/"),
+            (true, port) => format!("https://{host}:{port}/"),
+            (false, 80) => format!("http://{host}/"),
+            (false, port) => format!("http://{host}:{port}/"),
+        }
+    }
+}
+
+/// Facts about the websites that only this peer knows.
+#[derive(Debug, Default)]
+pub(crate) struct SiteStatus {
+    listeners: OnceLock<Vec<GatewayPort>>,
+    /// Hosts whose content has no pin, with the examined revision of the state.
+    unpinned: Mutex<(Rev, Arc<BTreeSet<String>>)>,
+}
+
+/// Finds a website in the result of [`Cluster::sites`].
+#[must_use]
+pub fn find_site<'a>(sites: &'a [Site], host: &str) -> Option<&'a Site> {
+    let position = sites.binary_search_by(|site| site.host.as_str().cmp(host));
+    sites.get(position.ok()?)
+}
+
+impl Cluster {
+    /// Returns the websites in the order of their hosts, also without a quorum.
+    #[must_use]
+    pub fn sites(&self) -> Arc<[Site]> {
+        self.watch_sites().borrow().clone()
+    }
+
+    /// Returns the websites and their later changes.
+    #[must_use]
+    pub fn watch_sites(&self) -> watch::Receiver<Arc<[Site]>> {
+        self.consensus().sites()
+    }
+
+    /// Records the listeners of the gateway, which determine the URLs of the websites.
+    pub fn set_gateway_ports(&self, listeners: Vec<GatewayPort>) {
+        self.site_status().listeners.get_or_init(|| listeners);
+    }
+
+    /// Describes all websites.
+    pub async fn list_sites(&self) -> Result<Vec<SiteInfo>, ClusterError> {
+        let unpinned = self.unpinned_sites().await?;
+        let describe = |site: &Site| self.site_info(site.clone(), unpinned.contains(&site.host));
+        Ok(self.sites().iter().map(describe).collect())
+    }
+
+    /// Checks the host and the target of a website.
+    pub async fn check_site(
+        &self,
+        host: &str,
+        request: &SetSiteRequest,
+    ) -> Result<SiteChange, RequestError> {
+        let host = parse_host(host).map_err(RequestError::invalid)?;
+        let target = parse_target(&request.target).map_err(RequestError::invalid)?;
+        self.wait_for_latest_writes().await?;
+        if leads_to(&self.sites(), &target, &host) {
+            let text = format!("invalid target {target}: the name leads back to {host}");
+            return Err(RequestError::invalid(text));
+        }
+        let unpinned = self.check_pin(&target, request.force).await?;
+        if !request.force {
+            self.check_target(&target).await?;
+        }
+        let is_new = find_site(&self.sites(), &host).is_none();
+        Ok(SiteChange {
+            host,
+            target,
+            is_new,
+            unpinned,
+        })
+    }
+
+    /// Creates a website or changes its target.
+    pub async fn set_site(&self, change: SiteChange) -> Result<SiteInfo, ClusterError> {
+        let SiteChange { host, target, .. } = change;
+        self.write_site(host.clone(), Some(target.clone())).await?;
+        let applied = find_site(&self.sites(), &host).cloned();
+        // This peer can be slow, or another client has already changed the site again.
+        let site = applied.filter(|site| site.target == target);
+        let site = site.unwrap_or_else(|| Site {
+            host,
+            target,
+            previous: None,
+            updated_at: wall_clock(),
+        });
+        Ok(self.site_info(site, change.unpinned))
+    }
+
+    /// Removes a website. Its content stays pinned.
+    pub async fn remove_site(&self, host: &str) -> Result<(), RequestError> {
+        let host = parse_host(host).map_err(RequestError::invalid)?;
+        self.wait_for_latest_writes().await?;
+        if find_site(&self.sites(), &host).is_none() {
+            let text = format!("site {host} does not exist");
+            let hint = "list the sites: `ipfs-cluster-ctl site ls`";
+            return Err(RequestError::NotFound(Reason::new(text, hint)));
+        }
+        Ok(self.write_site(host, None).await?)
+    }
+
+    /// Returns the hosts whose content has no pin. Reads the state only after a change.
+    pub(crate) async fn unpinned_sites(&self) -> Result<Arc<BTreeSet<String>>, ClusterError> {
+        if self.sites().is_empty() {
+            return Ok(Arc::default());
+        }
+        let store = self.consensus().state();
+        let rev = store.position().rev;
+        let (examined, known) = self.site_status().unpinned.lock().clone();
+        if examined == rev {
+            return Ok(known);
+        }
+        let read = store.read(|state: &dyn StateRead| {
+            let mut hosts = BTreeSet::new();
+            for site in query::sites(state)? {
+                if is_unpinned(state, &site.target)? {
+                    hosts.insert(site.host);
+                }
+            }
+            Ok(Arc::new(hosts))
+        });
+        let hosts = read.await?;
+        *self.site_status().unpinned.lock() = (rev, hosts.clone());
+        Ok(hosts)
+    }
+
+    /// Waits for the changes that the client has written through other peers.
+    pub(crate) async fn wait_for_latest_writes(&self) -> Result<(), ClusterError> {
+        let limit = self.settings().write_timeout;
+        let read = self.wait_for_read(ReadConsistency::Linearizable, limit);
+        self.wait_for_events(read.await?.index).await;
+        Ok(())
+    }
+
+    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
+    /// an error.
+    pub(crate) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
+        let path = target.to_owned();
+        let unpinned = self
+            .read_state(move |state| is_unpinned(state, &path))
+            .await?;
+        match target_root(target) {
+            Some(root) if unpinned && !force => {
+                let hint =
+                    format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
+                Err(refused(target, "the content is not pinned", &hint))
+            }
+            _ => Ok(unpinned),
+        }
+    }
+
+    async fn check_target(&self, target: &str) -> Result<(), RequestError> {
+        let Some(root) = target_root(target) else {
+            return Ok(());
+        };
+        let refused = |cause: &str, hint: &str| Err(refused(target, cause, hint));
+        let source = self.ipfs().block_source();
+        match timeout(TARGET_TIMEOUT, read::stat(&source, target)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(e)) => {
+                let hint = format!("list the content: `ipfs-cluster-ctl ls {root}`");
+                refused(&e.to_string(), &hint)
+            }
+            Err(_) => {
+                let hint = format!("find the cause: `ipfs-cluster-ctl pin explain {root}`");
+                refused("no peer has the content yet", &hint)
+            }
+        }
+    }
+
+    async fn write_site(&self, host: String, target: Option<String>) -> Result<(), ClusterError> {
+        let written = self.write(WriteRequest::SetSite { host, target }).await?;
+        self.wait_for_events(written.index).await;
+        Ok(())
+    }
+
+    fn site_info(&self, site: Site, unpinned: bool) -> SiteInfo {
+        // Behind a reverse proxy, only the configured URL has the public port.
+        let public = self.settings().gateway.as_deref();
+        let public = public.and_then(GatewayPort::of_url);
+        let listeners = self.site_status().listeners.get().into_iter().flatten();
+        let best = public.iter().chain(listeners).min_by_key(|at| !at.is_https);
+        SiteInfo {
+            url: best.map(|at| at.url(&site.host)),
+            host: site.host,
+            target: site.target,
+            previous: site.previous,
+            updated_at: site.updated_at.into(),
+            unpinned,
+        }
+    }
+}
+
+fn refused(target: &str, cause: &str, hint: &str) -> RequestError {
+    RequestError::Conflict(Reason::new(format!("cannot serve {target}: {cause}"), hint))
+}
+
+fn is_unpinned(state: &dyn StateRead, target: &str) -> Result<bool, StoreError> {
+    let Some(root) = target_root(target) else {
+        return Ok(false);
+    };
+    let pin = query::pin_by_cid(state, &root)?;
+    Ok(pin.is_none_or(|pin| pin.spec.mode != PinMode::Recursive))
+}
+
+/// Returns whether a target names a host, directly or through other websites.
+fn leads_to(sites: &[Site], target: &str, host: &str) -> bool {
+    let names = std::iter::successors(split_name(target), |(name, _)| {
+        split_name(&find_site(sites, name)?.target)
+    });
+    names.take(NAME_CHAIN_MAX).any(|(name, _)| name == host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn site_url_has_scheme_and_port_of_gateway() {
+        for (gateway, site) in [
+            ("https://gw.test", "https://a.test/"),
+            ("https://gw.test:8443/x", "https://a.test:8443/"),
+            ("http://[::1]", "http://a.test/"),
+            ("http://[::1]:8080", "http://a.test:8080/"),
+        ] {
+            assert_eq!(GatewayPort::of_url(gateway).unwrap().url("a.test"), site);
+        }
+    }
+}
