@@ -32,7 +32,11 @@ const ALLOWED: &[(&[&str], &[&str])] = &[
     (&["openraft::", "openraft_rt::"], &["node/consensus/"]),
     (
         &["opentelemetry"],
-        &["node/runtime/src/spans.rs", "node/src/cli/traces/"],
+        &[
+            "node/runtime/src/spans.rs",
+            "node/src/cli/traces/",
+            "node/src/traces/",
+        ],
     ),
     (
         &["redb::"],
@@ -155,6 +159,67 @@ fn crates_are_used_only_in_their_layer() {
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     assert!(!used.contains(&false), "rules without a use: {used:?}");
+}
+
+/// Paths that lead to a feature, and methods of `Cluster` that forward to one.
+const FEATURE_USES: &[&str] = &[
+    "compat::",
+    "features::",
+    "denylists::",
+    "https::",
+    "names::",
+    "sites::",
+    "self.https(",
+    "cluster.https(",
+    "self.names(",
+    "cluster.names(",
+    "self.sites(",
+    "cluster.sites(",
+    "resolver(",
+    "watch_sites(",
+    "list_sites(",
+    "check_site(",
+    "set_site(",
+    "remove_site(",
+    "set_gateway_ports(",
+];
+/// Line that keeps two public paths of version 0.3.0 in `cluster`.
+const FORMER_PATHS: &str = "pub use crate::compat::{ClusterParts, sites};";
+
+#[test]
+fn cluster_does_not_use_features() {
+    let mut violations = Vec::new();
+    for file in rust_files(&repository().join("node/control/src")) {
+        let name = file.trim_start_matches("node/control/src/");
+        if ["lib.rs", "compat.rs"].contains(&name)
+            || name.ends_with("tests.rs")
+            || name.contains("/tests/")
+        {
+            continue;
+        }
+        let text = fs::read_to_string(repository().join(&file)).unwrap();
+        for (number, line) in product_code(&text) {
+            let is_wrong = match name.starts_with("features/") {
+                true => line.starts_with("impl Cluster "),
+                false => {
+                    line != FORMER_PATHS && FEATURE_USES.iter().any(|path| starts_word(line, path))
+                }
+            };
+            if is_wrong {
+                violations.push(format!("{file}:{}: {line}", number + 1));
+            }
+        }
+    }
+    let rule =
+        "features attach through cluster/extension.rs, and their forwarders are in compat.rs";
+    assert!(violations.is_empty(), "{rule}:\n{}", violations.join("\n"));
+}
+
+/// Returns whether a word of a line starts with a text.
+fn starts_word(line: &str, text: &str) -> bool {
+    let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+    line.match_indices(text)
+        .any(|(at, _)| !line[..at].ends_with(is_in_word))
 }
 
 /// Packages that this project is built on, and a crate that uses the given path of each package.

@@ -6,16 +6,17 @@
 //!                  └─ status, health, repo ─▶ status tables, monitor, IPFS nodes
 //! ```
 //!
-//! **Architecture invariant:** only `leader` decides about writes, and only the state machine
-//! applies them.
+//! **Architecture invariants:** only `leader` decides about writes, and only the state machine
+//! applies them. Nothing here imports a feature: features attach through `extension`.
 
 pub mod add;
 mod announcements;
+pub(crate) mod extension;
 pub mod forward;
 pub(crate) mod health;
 pub mod leader;
 pub(crate) mod members;
-mod pins;
+pub(crate) mod pins;
 mod providers;
 pub mod rpc;
 mod tokens;
@@ -45,17 +46,13 @@ use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
 
 use self::{
+    extension::{Extension, ProblemBoard},
     forward::Forwarder,
     health::{overview, replicas, stalls},
     leader::Leader,
     members::balance,
 };
 use crate::{
-    features::{
-        denylists::Subscriptions,
-        https::Https,
-        names::{NameParts, Names, Resolver},
-    },
     monitor::Monitor,
     status::{ReplicaIndex, StatusTables},
     tracker::Tracker,
@@ -73,7 +70,7 @@ pub use self::{
         selection,
     },
 };
-pub use crate::compat::sites;
+pub use crate::compat::{ClusterParts, sites};
 
 /// Items of a response. The stream ends after an error.
 pub type ItemStream<T> = BoxStream<'static, Result<T, ClusterError>>;
@@ -101,20 +98,18 @@ pub struct ClusterSettings {
 
 /// Components that the operations use.
 #[derive(Debug)]
-pub struct ClusterParts {
-    pub local_peer: PeerId,
-    pub settings: Arc<ClusterSettings>,
-    pub net: Net,
-    pub consensus: Consensus,
-    pub ipfs: SharedIpfs,
-    pub tables: StatusTables,
-    pub monitor: Monitor,
-    pub tracker: Tracker,
-    pub repair: watch::Receiver<RepairReport>,
-    pub leader: Leader,
-    pub https: Https,
-    pub names: NameParts,
-    pub subscriptions: Subscriptions,
+pub(crate) struct CoreParts {
+    pub(crate) local_peer: PeerId,
+    pub(crate) settings: Arc<ClusterSettings>,
+    pub(crate) net: Net,
+    pub(crate) consensus: Consensus,
+    pub(crate) ipfs: SharedIpfs,
+    pub(crate) tables: StatusTables,
+    pub(crate) monitor: Monitor,
+    pub(crate) tracker: Tracker,
+    pub(crate) repair: watch::Receiver<RepairReport>,
+    pub(crate) leader: Leader,
+    pub(crate) extension: Box<dyn Extension>,
 }
 
 /// Operations on the cluster. Cheap to clone.
@@ -123,7 +118,7 @@ pub struct Cluster(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    parts: ClusterParts,
+    parts: CoreParts,
     forwarder: Forwarder,
     balance: balance::BalanceState,
     /// Number of pins in the state. A task updates it periodically.
@@ -136,20 +131,20 @@ struct Inner {
     replica_counter: replicas::ReplicaCounter,
     observer: overview::Observer,
     stalls: stalls::StallDetector,
-    site_status: sites::SiteStatus,
+    problems: ProblemBoard,
     verifier: Verifier,
 }
 
 impl Deref for Inner {
-    type Target = ClusterParts;
+    type Target = CoreParts;
 
-    fn deref(&self) -> &ClusterParts {
+    fn deref(&self) -> &CoreParts {
         &self.parts
     }
 }
 
 impl Cluster {
-    pub fn new(parts: ClusterParts) -> Self {
+    pub(crate) fn from_parts(parts: CoreParts) -> Self {
         let replicas = ReplicaIndex::default();
         let cluster = Self(Arc::new(Inner {
             forwarder: Forwarder::new(parts.net.clone()),
@@ -162,7 +157,7 @@ impl Cluster {
             replicas,
             observer: overview::Observer::default(),
             stalls: stalls::StallDetector::default(),
-            site_status: sites::SiteStatus::default(),
+            problems: ProblemBoard::default(),
             verifier: Verifier::default(),
             parts,
         }));
@@ -182,12 +177,6 @@ impl Cluster {
         &self.0.tables
     }
 
-    /// Returns the certificates of this peer.
-    #[must_use]
-    pub fn https(&self) -> &Https {
-        &self.0.https
-    }
-
     /// Returns the classes of the pins. The index is at most a few seconds old.
     #[must_use]
     pub fn replicas(&self) -> &ReplicaIndex {
@@ -204,28 +193,12 @@ impl Cluster {
         self.0.stalls.run(&self.0.consensus, &self.0.tracker).await;
     }
 
-    /// Returns the operations on IPNS names.
-    #[must_use]
-    pub fn names(&self) -> Names {
-        Names(self.clone())
+    pub(crate) fn extension(&self) -> &dyn Extension {
+        &*self.0.extension
     }
 
-    /// Returns the resolver of IPNS names, websites and DNSLinks.
-    #[must_use]
-    pub fn resolver(&self) -> &Resolver {
-        &self.0.names.resolver
-    }
-
-    pub(crate) fn name_parts(&self) -> &NameParts {
-        &self.0.names
-    }
-
-    pub(crate) fn subscriptions(&self) -> &Subscriptions {
-        &self.0.subscriptions
-    }
-
-    pub(crate) fn site_status(&self) -> &sites::SiteStatus {
-        &self.0.site_status
+    pub(crate) fn problems(&self) -> &ProblemBoard {
+        &self.0.problems
     }
 
     pub(crate) fn settings(&self) -> &ClusterSettings {

@@ -98,11 +98,9 @@ impl Cluster {
             RpcRequest::Balance => {
                 RpcResponse::Balance(Box::new(self.0.balance.report.lock().clone()))
             }
-            RpcRequest::NameSecrets(secrets) => {
-                let merged = self.0.names.keyring.merge(secrets).await;
-                merged.map_or_else(RpcResponse::Error, RpcResponse::NameSecrets)
+            RpcRequest::NameSecrets(_) | RpcRequest::Acme(_) => {
+                self.0.extension.respond(request).await
             }
-            RpcRequest::Acme(request) => self.0.https.respond(request),
             RpcRequest::Announcement { cid } => {
                 RpcResponse::Announcement(Box::new(self.0.ipfs.announcement(&cid).await))
             }

@@ -16,7 +16,7 @@ use ipfs_cluster_runtime::spans::TARGET;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::{Cluster, ClusterError};
+use super::{Cluster, ClusterError, ReadConsistency};
 
 /// Pause after the first failed attempt. The pause doubles with each further attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -24,6 +24,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(160);
 
 impl Cluster {
+    /// Waits for the changes that the client has written through other peers.
+    pub(crate) async fn wait_for_latest_writes(&self) -> Result<(), ClusterError> {
+        let limit = self.0.settings.write_timeout;
+        let read = self.wait_for_read(ReadConsistency::Linearizable, limit);
+        self.wait_for_events(read.await?.index).await;
+        Ok(())
+    }
+
     /// Commits a write of a client. Waits for a leader and retries until the write timeout.
     ///
     /// # Errors

@@ -42,7 +42,7 @@ pub use self::{
         EmbeddedIpfs, KuboConnector, Metrics, Monitor, PinQueueInformer, Proxy, Raft, Repair,
         TagsInformer, Tls, TraceExport, Tracker,
     },
-    values::{PreSharedKey, Secret, SecretBytes},
+    values::{ListSource, PreSharedKey, Secret, SecretBytes},
 };
 
 /// Configuration of a peer.

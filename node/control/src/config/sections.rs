@@ -18,12 +18,11 @@ use multiaddr::Multiaddr;
 use serde_json::{Value, json};
 
 use super::{
-    checks,
+    ListSource, checks,
     document::SectionReader,
     error::ConfigError,
     values::{ConfigValue, PreSharedKey, Secret},
 };
-use crate::features::denylists::ListSource;
 
 /// Key of a section.
 #[derive(Debug)]

@@ -19,8 +19,6 @@ use ipfs_cluster_runtime::{command_line::parse_go_bool, env::Addr, http::url::Ht
 use multiaddr::{Multiaddr, Protocol};
 use serde_json::Value;
 
-use crate::features::denylists::ListSource;
-
 /// A value that is printed as `<hidden>`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret<T>(T);
@@ -136,6 +134,28 @@ impl ConfigValue for PathBuf {
 
     fn from_json(value: &Value, dir: &Path) -> Option<Self> {
         value.as_str().map(|path| dir.join(path))
+    }
+}
+
+/// Item of `cluster.denylists`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListSource {
+    /// File, or directory with files that end in `.deny`.
+    Path(PathBuf),
+    /// List on a web server.
+    Url(HttpUrl),
+}
+
+impl fmt::Display for ListSource {
+    /// Omits the query of a URL, which can contain a token.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Path(path) => path.display().fmt(f),
+            Self::Url(url) => {
+                let path = url.path().split('?').next().unwrap_or_default();
+                write!(f, "{}{path}", url.authority())
+            }
+        }
     }
 }
 

@@ -47,7 +47,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-pub use self::publish::{Ping, Settings};
+pub(crate) use self::publish::gateway_url;
+pub use self::publish::{CertificateProblem, Ping, Settings};
 pub use self::publish::{Sampler, pin_sizes, start_publishing};
 pub(crate) use self::storage::Storage;
 

@@ -19,7 +19,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::{Capacity, Reach, SharedIpfs};
+use ipfs_cluster_ipfs::{Capacity, Reach, SharedIpfs, embedded::server_url};
 use ipfs_cluster_protocol::{
     gossip::{Metric, MetricVersion, MetricsMessage},
     id::{PeerId, PinSeq},
@@ -32,6 +32,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{
     env::wall_clock,
+    http::url::HttpUrl,
     net::{Net, Topic},
     worker::Tasks,
 };
@@ -46,7 +47,6 @@ use super::{Monitor, PING, REPO_SIZE, ipfs_peering};
 use crate::{
     cluster::Cluster,
     config::{DiskInformer, DiskMetric, PinQueueInformer, TagsInformer},
-    features::https::{CertificateProblem, Https},
     status::StatusTables,
     verify::LastVerified,
 };
@@ -233,7 +233,7 @@ pub struct Sampler {
     /// Capacity of the IPFS repository in bytes, or 0 if unknown.
     storage_max: AtomicU64,
     storage_limit_key: Mutex<Option<&'static str>>,
-    https: Option<Https>,
+    certificate_problem: Box<dyn Fn() -> Option<CertificateProblem> + Send + Sync>,
     verified: watch::Receiver<Option<LastVerified>>,
 }
 
@@ -262,15 +262,17 @@ impl Sampler {
             last_number: AtomicU64::new(0),
             storage_max: AtomicU64::new(0),
             storage_limit_key: Mutex::default(),
-            https: None,
+            certificate_problem: Box::new(|| None),
             verified: watch::channel(None).1,
         }
     }
 
-    /// Adds the problems with these certificates to the pings.
-    #[must_use]
-    pub fn with_certificates(mut self, https: Https) -> Self {
-        self.https = Some(https);
+    /// Adds the result of a check of the certificates to the pings.
+    pub(crate) fn with_certificate_check(
+        mut self,
+        check: impl Fn() -> Option<CertificateProblem> + Send + Sync + 'static,
+    ) -> Self {
+        self.certificate_problem = Box::new(check);
         self
     }
 
@@ -315,7 +317,7 @@ impl Sampler {
         let mut ping = Ping {
             peer_name: self.settings.peer_name.clone(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            certificate_problem: self.https.as_ref().and_then(Https::problem),
+            certificate_problem: (self.certificate_problem)(),
             announces: self
                 .ipfs
                 .announcement_totals()
@@ -460,6 +462,23 @@ pub struct Ping {
     /// Age of the last pass over all copies of the peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<LastVerified>,
+}
+
+/// Problem with a certificate of a peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateProblem {
+    /// Description, without the name of the peer.
+    pub message: String,
+    /// Next step.
+    pub hint: String,
+}
+
+/// Returns the first HTTPS address of an IPFS node. Clients in browsers use no other one.
+pub(crate) fn gateway_url(addresses: &[String]) -> Option<HttpUrl> {
+    addresses
+        .iter()
+        .filter_map(|address| server_url(address))
+        .find(HttpUrl::is_https)
 }
 
 impl Ping {

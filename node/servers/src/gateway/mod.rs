@@ -15,7 +15,6 @@ mod content_type;
 mod directory;
 mod names;
 mod pages;
-pub(crate) mod redirects;
 mod request;
 mod service;
 mod subdomain;
@@ -30,7 +29,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use ipfs_cluster_control::{cluster::Cluster, config::EmbeddedIpfs, names::SearchScope};
+use ipfs_cluster_control::{
+    cluster::Cluster,
+    config::EmbeddedIpfs,
+    features::{names::SearchScope, sites::redirects},
+};
 use ipfs_cluster_ipfs::{
     BlockSource, IpfsError, IpfsNode, IpfsStream, denylist::Subject, embedded::Embedded, export,
     read,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Request, StatusCode};
-use ipfs_cluster_control::names::Resolver;
+use ipfs_cluster_control::features::{names::Resolver, sites::redirects::RuleCache};
 use ipfs_cluster_ipfs::{BlockSource, IpfsNode, embedded::Embedded};
 use ipfs_cluster_protocol::api::{
     name::parse_name,
@@ -14,7 +14,6 @@ use super::{
     Endpoint, handle,
     names::Names,
     pages::{PageCache, page_key},
-    redirects::RuleCache,
     request::{self, Format, GatewayRequest},
     subdomain::{self, HostRoute},
     website::Website,

@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
+use ipfs_cluster_control::features::sites::redirects::{self, on_same_host};
 use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
 
 use super::{
-    handle, redirects,
+    handle,
     request::{Format, GatewayRequest},
     service::GatewayService,
 };
@@ -78,11 +79,6 @@ impl Website {
         }
         response
     }
-}
-
-/// Removes further slashes from the start of a path, because browsers would read a host name there.
-pub(super) fn on_same_host(path: &str) -> String {
-    format!("/{}", path.trim_start_matches(['/', '\\']))
 }
 
 /// Returns whether a page requests one of its scripts, styles or images.

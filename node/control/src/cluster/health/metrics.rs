@@ -29,13 +29,7 @@ impl Cluster {
         metrics.extend(self.health_metrics());
         metrics.extend(self.announcement_metrics());
         metrics.extend(self.verification_metrics());
-        metrics.extend(self.0.https.first_expiry().map(|expiry| {
-            Metric::gauge(
-                "ipfscluster_certificate_expiry_timestamp_seconds",
-                "Earliest expiry of the TLS certificates of this peer, as Unix time",
-                expiry.0 / 1000,
-            )
-        }));
+        metrics.extend(self.0.extension.metrics());
         metrics
     }
 

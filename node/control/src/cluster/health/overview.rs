@@ -37,7 +37,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::problems::{MemberSituation, ProblemLog, Situation};
 use crate::{
-    causes::Cause,
     cluster::{Cluster, ClusterError, entries_left},
     status::replicas::{MemberPins, ReplicaCounts},
 };
@@ -273,11 +272,11 @@ impl Cluster {
         let started = Instant::now();
         let consensus = &self.0.consensus;
         let raft = consensus.status().borrow().clone();
-        let (is_confirmed, repair, stored, unpinned) = tokio::join!(
+        let (is_confirmed, repair, stored, _) = tokio::join!(
             consensus.has_quorum(Instant::now() + LEADER_TIMEOUT),
             self.leader_report(raft.leader.clone()),
             self.stored_members(),
-            timeout(LEADER_TIMEOUT, self.unpinned_sites()),
+            timeout(LEADER_TIMEOUT, self.0.extension.report_problems(self)),
         );
         if is_confirmed {
             observer.quorum_at = Instant::now();
@@ -322,8 +321,7 @@ impl Cluster {
             counts,
             repair,
             paused_until: stored.paused_until,
-            unpinned_sites: unpinned.ok().and_then(Result::ok).unwrap_or_default(),
-            reported: self.reported_problems(now),
+            reported: self.0.problems.list(),
         };
         let problems = observer.problems.update(&situation, consensus.events());
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -356,14 +354,6 @@ impl Cluster {
             None => (peer.to_string(), quorum || self.is_reachable(peer)),
         };
         raft.voters.iter().map(voter).collect()
-    }
-
-    fn reported_problems(&self, now: Timestamp) -> Vec<(ProblemCode, Cause)> {
-        let names = self.0.names.problem.lock().clone();
-        let lists = self.0.subscriptions.problem(now);
-        let names = names.map(|cause| (ProblemCode::Names, cause));
-        let lists = lists.map(|cause| (ProblemCode::Denylist, cause));
-        names.into_iter().chain(lists).collect()
     }
 
     pub(crate) fn is_reachable(&self, peer: &PeerId) -> bool {

@@ -8,12 +8,7 @@ mod pins;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::events::{EventLog, ProblemEvent};
 use ipfs_cluster_protocol::{
@@ -30,8 +25,7 @@ use ipfs_cluster_protocol::{
 use crate::{
     causes::{self, Cause},
     cluster::ClusterError,
-    features::https::CertificateProblem,
-    monitor::{CLOCK_OFFSET_MAX_MS, Storage},
+    monitor::{CLOCK_OFFSET_MAX_MS, CertificateProblem, Storage},
     status::replicas::ReplicaCounts,
     verify::LastVerified,
 };
@@ -64,9 +58,7 @@ pub(super) struct Situation {
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.
     pub(super) paused_until: Option<Timestamp>,
-    /// Hosts of the websites whose content has no pin.
-    pub(super) unpinned_sites: Arc<BTreeSet<String>>,
-    /// Problems that the names and the denylists of this peer report.
+    /// Problems that the features of this peer report.
     pub(super) reported: Vec<(ProblemCode, Cause)>,
 }
 
@@ -189,7 +181,6 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     }
     detector.check_knowledge();
     detector.check_pins();
-    detector.check_sites();
     detector.check_repair();
     for (code, cause) in &situation.reported {
         detector.add_general(*code, Severity::Warning, cause.clone());
@@ -296,21 +287,6 @@ impl Detector<'_> {
             };
             self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
-    }
-
-    fn check_sites(&mut self) {
-        let hosts = &self.situation.unpinned_sites;
-        let Some(first) = hosts.first() else {
-            return;
-        };
-        let sites = match hosts.len() {
-            1 => format!("site {first}"),
-            n => format!("{n} sites, such as {first},"),
-        };
-        let message = format!("the content of {sites} is not pinned, so peers may delete it");
-        let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
-        let cause = Cause::new(message, hint);
-        self.add_general(ProblemCode::SiteUnpinned, Severity::Warning, cause);
     }
 
     fn check_quorum(&mut self) {

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{ClusterError, ClusterParts, leader::Leader},
+    cluster::{ClusterError, CoreParts, leader::Leader},
     monitor::Monitor,
     status::{
         ReplicaIndex, StatusTables,
@@ -61,7 +61,7 @@ pub(crate) struct ReplicaCounter {
 }
 
 impl ReplicaCounter {
-    pub(crate) fn new(parts: &ClusterParts, index: ReplicaIndex) -> Self {
+    pub(crate) fn new(parts: &CoreParts, index: ReplicaIndex) -> Self {
         Self {
             state: parts.consensus.state().clone(),
             members: parts.consensus.members(),

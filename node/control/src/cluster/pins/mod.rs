@@ -135,7 +135,7 @@ impl Cluster {
 
     /// Resolves a path. Only a path with more than a CID needs the IPFS node.
     pub async fn resolve(&self, path: String) -> Result<Cid, ClusterError> {
-        let path = self.resolver().content_path(path).await?;
+        let path = self.0.extension.content_path(path).await?;
         let namespaces = ["/ipfs/", "/ipld/"];
         let rest = namespaces.iter().find_map(|n| path.strip_prefix(n));
         match rest.and_then(|root| parse_cid(root.trim_end_matches('/')).ok()) {

@@ -6,20 +6,19 @@ mod download;
 mod files;
 pub mod rules;
 
-use std::{fmt, future::pending, path::PathBuf, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ipfs_cluster_ipfs::denylist::{Denylist, RuleList};
 use ipfs_cluster_protocol::{api::deny::SubscribedList, time::Timestamp};
-use ipfs_cluster_runtime::{
-    env::{Disk, Env, SerialExecutor, wall_clock},
-    http::url::HttpUrl,
-};
+use ipfs_cluster_runtime::env::{Disk, Env, SerialExecutor, wall_clock};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use self::{download::Download, files::Files};
 use crate::causes::Cause;
+
+pub use crate::config::ListSource;
 
 /// Maximum size of a list in bytes.
 const LIST_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -31,28 +30,6 @@ const OUTDATED_MS: u64 = 3 * REFRESH_MS;
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the peer checks whether a download is due.
 const DOWNLOAD_INTERVAL: Duration = Duration::from_secs(5 * 60);
-
-/// Item of `cluster.denylists`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ListSource {
-    /// File, or directory with files that end in `.deny`.
-    Path(PathBuf),
-    /// List on a web server.
-    Url(HttpUrl),
-}
-
-impl fmt::Display for ListSource {
-    /// Omits the query of a URL, which can contain a token.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Path(path) => path.display().fmt(f),
-            Self::Url(url) => {
-                let path = url.path().split('?').next().unwrap_or_default();
-                write!(f, "{}{path}", url.authority())
-            }
-        }
-    }
-}
 
 /// Failure of an update.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,7 +13,10 @@ use ipfs_cluster_protocol::{
     state::query,
 };
 
-use crate::cluster::{Cluster, ClusterError, RequestError};
+use crate::{
+    cluster::{Cluster, ClusterError, RequestError},
+    features::Features,
+};
 
 /// Returns the rules of the cluster and the lists of this peer.
 pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
@@ -26,7 +29,7 @@ pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
     });
     Ok(DenylistInfo {
         rules: rules.collect(),
-        lists: cluster.subscriptions().list(),
+        lists: Features::of(cluster).subscriptions.list(),
     })
 }
 

@@ -42,7 +42,6 @@ use ipfs_cluster_runtime::{
 };
 use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Notify, OnceCell},
     time::timeout,
@@ -52,9 +51,11 @@ use self::{challenges::Challenges, renewal::Renewals};
 use crate::{
     cluster::Cluster,
     config::{Config, IpfsConnector},
+    monitor::gateway_url,
 };
 
 pub use self::challenges::CHALLENGE_PATH;
+pub use crate::monitor::CertificateProblem;
 
 /// Interval between two checks whether the files of a certificate have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -66,15 +67,6 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// Empty block, with which clients test a trustless gateway.
 const PROBE_PATH: &str = "/ipfs/bafkqaaa?format=raw";
-
-/// Problem with a certificate of a peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CertificateProblem {
-    /// Description, without the name of the peer.
-    pub message: String,
-    /// Next step.
-    pub hint: String,
-}
 
 impl CertificateProblem {
     fn new(mut message: String, hint: impl Into<String>) -> Self {
@@ -361,14 +353,6 @@ impl Https {
             .await
             .map(drop)
     }
-}
-
-/// Returns the first HTTPS address of an IPFS node. Clients in browsers use no other one.
-pub(crate) fn gateway_url(addresses: &[String]) -> Option<HttpUrl> {
-    addresses
-        .iter()
-        .filter_map(|address| server_url(address))
-        .find(HttpUrl::is_https)
 }
 
 async fn connect_with_system_roots(env: &Env) -> Result<Arc<dyn Connect>, String> {

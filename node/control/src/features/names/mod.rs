@@ -36,11 +36,10 @@ use ipfs_cluster_runtime::{
     env::{Env, wall_clock},
     worker::Tasks,
 };
-use parking_lot::Mutex;
 
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
+use super::{Features, sites::Sites};
 use crate::{
-    causes::Cause,
     cluster::{Cluster, ClusterError, RequestError},
     config::{Config, IpfsConnector},
 };
@@ -62,8 +61,6 @@ pub struct NameParts {
     pub(crate) keyring: Keyring,
     pub(crate) resolver: Resolver,
     publications: Publications,
-    /// Result of the last check of keys and records.
-    pub(crate) problem: Mutex<Option<Cause>>,
 }
 
 impl NameParts {
@@ -83,14 +80,13 @@ impl NameParts {
             keyring: Keyring::new(dir, env),
             resolver,
             publications: Publications::default(),
-            problem: Mutex::default(),
         }
     }
 }
 
 /// Operations on names and their keys. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Names(pub(crate) Cluster);
+pub struct Names(Cluster);
 
 fn parse_duration(
     field: &str,
@@ -109,6 +105,12 @@ fn stale_record(current: &NameRecord) -> RequestError {
 }
 
 impl Names {
+    /// Returns the operations on the names of a cluster.
+    #[must_use]
+    pub fn of(cluster: &Cluster) -> Self {
+        Self(cluster.clone())
+    }
+
     /// Starts the tasks that keep the names alive.
     pub fn start(&self, workers: &mut Tasks) {
         workers.spawn("name publisher", self.clone().run_publisher());
@@ -116,7 +118,7 @@ impl Names {
     }
 
     fn parts(&self) -> &NameParts {
-        self.0.name_parts()
+        &Features::of(&self.0).names
     }
 
     fn table(&self) -> Arc<NameTable> {
@@ -262,7 +264,7 @@ impl Names {
         denylist.check_name(&name.id)?;
         denylist.check_path(&target)?;
         if !request.force {
-            self.0.check_pin(&target, false).await?;
+            Sites::of(&self.0).check_pin(&target, false).await?;
         }
         let signer = self.open_key(&name.id, &key).await?.0;
         if key.is_imported {

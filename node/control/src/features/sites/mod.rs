@@ -2,6 +2,8 @@
 //!
 //! Gateways read the table from memory, so websites need neither a quorum nor a read of the state.
 
+pub mod redirects;
+
 use std::{
     collections::BTreeSet,
     sync::{Arc, OnceLock},
@@ -24,14 +26,18 @@ use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
-use crate::cluster::{Cluster, ClusterError, ReadConsistency, RequestError};
+use super::Features;
+use crate::{
+    causes::Cause,
+    cluster::{Cluster, ClusterError, RequestError},
+};
 
 /// Maximum number of names that lead to the content of a website.
 pub const NAME_CHAIN_MAX: usize = 32;
-/// Time within which the IPFS node has to find the first block of a new target.
+/// Time within which the IPFS node has to find a new target, and to read its `_redirects`.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Result of [`Cluster::check_site`].
+/// Result of [`Sites::check`].
 #[derive(Debug)]
 pub struct SiteChange {
     host: String,
@@ -40,6 +46,7 @@ pub struct SiteChange {
     /// Whether no website has the host yet.
     pub is_new: bool,
     unpinned: bool,
+    force: bool,
 }
 
 /// Scheme and port at which browsers reach a gateway.
@@ -71,54 +78,68 @@ impl GatewayPort {
 
 /// Facts about the websites that only this peer knows.
 #[derive(Debug, Default)]
-pub(crate) struct SiteStatus {
+pub(super) struct SiteStatus {
     listeners: OnceLock<Vec<GatewayPort>>,
     /// Hosts whose content has no pin, with the examined revision of the state.
     unpinned: Mutex<(Rev, Arc<BTreeSet<String>>)>,
 }
 
-/// Finds a website in the result of [`Cluster::sites`].
+/// Finds a website in the result of [`Sites::all`].
 #[must_use]
 pub fn find_site<'a>(sites: &'a [Site], host: &str) -> Option<&'a Site> {
     let position = sites.binary_search_by(|site| site.host.as_str().cmp(host));
     sites.get(position.ok()?)
 }
 
-impl Cluster {
+/// Operations on websites. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Sites(Cluster);
+
+impl Sites {
+    /// Returns the operations on the websites of a cluster.
+    #[must_use]
+    pub fn of(cluster: &Cluster) -> Self {
+        Self(cluster.clone())
+    }
+
+    fn status(&self) -> &SiteStatus {
+        &Features::of(&self.0).sites
+    }
+
     /// Returns the websites in the order of their hosts, also without a quorum.
     #[must_use]
-    pub fn sites(&self) -> Arc<[Site]> {
-        self.watch_sites().borrow().clone()
+    pub fn all(&self) -> Arc<[Site]> {
+        self.watch().borrow().clone()
     }
 
     /// Returns the websites and their later changes.
     #[must_use]
-    pub fn watch_sites(&self) -> watch::Receiver<Arc<[Site]>> {
-        self.consensus().sites()
+    pub fn watch(&self) -> watch::Receiver<Arc<[Site]>> {
+        self.0.consensus().sites()
     }
 
     /// Records the listeners of the gateway, which determine the URLs of the websites.
     pub fn set_gateway_ports(&self, listeners: Vec<GatewayPort>) {
-        self.site_status().listeners.get_or_init(|| listeners);
+        self.status().listeners.get_or_init(|| listeners);
     }
 
     /// Describes all websites.
-    pub async fn list_sites(&self) -> Result<Vec<SiteInfo>, ClusterError> {
-        let unpinned = self.unpinned_sites().await?;
-        let describe = |site: &Site| self.site_info(site.clone(), unpinned.contains(&site.host));
-        Ok(self.sites().iter().map(describe).collect())
+    pub async fn list(&self) -> Result<Vec<SiteInfo>, ClusterError> {
+        let unpinned = self.unpinned().await?;
+        let describe = |site: &Site| self.describe(site.clone(), unpinned.contains(&site.host));
+        Ok(self.all().iter().map(describe).collect())
     }
 
     /// Checks the host and the target of a website.
-    pub async fn check_site(
+    pub async fn check(
         &self,
         host: &str,
         request: &SetSiteRequest,
     ) -> Result<SiteChange, RequestError> {
         let host = parse_host(host).map_err(RequestError::invalid)?;
         let target = parse_target(&request.target).map_err(RequestError::invalid)?;
-        self.wait_for_latest_writes().await?;
-        if leads_to(&self.sites(), &target, &host) {
+        self.0.wait_for_latest_writes().await?;
+        if leads_to(&self.all(), &target, &host) {
             let text = format!("invalid target {target}: the name leads back to {host}");
             return Err(RequestError::invalid(text));
         }
@@ -126,20 +147,24 @@ impl Cluster {
         if !request.force {
             self.check_target(&target).await?;
         }
-        let is_new = find_site(&self.sites(), &host).is_none();
+        let is_new = find_site(&self.all(), &host).is_none();
         Ok(SiteChange {
             host,
             target,
             is_new,
             unpinned,
+            force: request.force,
         })
     }
 
-    /// Creates a website or changes its target.
-    pub async fn set_site(&self, change: SiteChange) -> Result<SiteInfo, ClusterError> {
+    /// Creates a website or changes its target. Without `force`, an invalid `_redirects` is an error.
+    pub async fn set(&self, change: SiteChange) -> Result<SiteInfo, RequestError> {
         let SiteChange { host, target, .. } = change;
-        self.write_site(host.clone(), Some(target.clone())).await?;
-        let applied = find_site(&self.sites(), &host).cloned();
+        if !change.force && target_root(&target).is_some() {
+            self.check_redirects(&target).await?;
+        }
+        self.write(host.clone(), Some(target.clone())).await?;
+        let applied = find_site(&self.all(), &host).cloned();
         // This peer can be slow, or another client has already changed the site again.
         let site = applied.filter(|site| site.target == target);
         let site = site.unwrap_or_else(|| Site {
@@ -148,29 +173,42 @@ impl Cluster {
             previous: None,
             updated_at: wall_clock(),
         });
-        Ok(self.site_info(site, change.unpinned))
+        Ok(self.describe(site, change.unpinned))
     }
 
     /// Removes a website. Its content stays pinned.
-    pub async fn remove_site(&self, host: &str) -> Result<(), RequestError> {
+    pub async fn remove(&self, host: &str) -> Result<(), RequestError> {
         let host = parse_host(host).map_err(RequestError::invalid)?;
-        self.wait_for_latest_writes().await?;
-        if find_site(&self.sites(), &host).is_none() {
+        self.0.wait_for_latest_writes().await?;
+        if find_site(&self.all(), &host).is_none() {
             let text = format!("site {host} does not exist");
             let hint = "list the sites: `ipfs-cluster-ctl site ls`";
             return Err(RequestError::NotFound(Reason::new(text, hint)));
         }
-        Ok(self.write_site(host, None).await?)
+        Ok(self.write(host, None).await?)
+    }
+
+    /// Describes the websites whose content has no pin.
+    pub(super) async fn problem(&self) -> Option<Cause> {
+        let hosts = self.unpinned().await.ok()?;
+        let first = hosts.first()?;
+        let sites = match hosts.len() {
+            1 => format!("site {first}"),
+            n => format!("{n} sites, such as {first},"),
+        };
+        let message = format!("the content of {sites} is not pinned, so peers may delete it");
+        let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
+        Some(Cause::new(message, hint))
     }
 
     /// Returns the hosts whose content has no pin. Reads the state only after a change.
-    pub(crate) async fn unpinned_sites(&self) -> Result<Arc<BTreeSet<String>>, ClusterError> {
-        if self.sites().is_empty() {
+    async fn unpinned(&self) -> Result<Arc<BTreeSet<String>>, ClusterError> {
+        if self.all().is_empty() {
             return Ok(Arc::default());
         }
-        let store = self.consensus().state();
+        let store = self.0.consensus().state();
         let rev = store.position().rev;
-        let (examined, known) = self.site_status().unpinned.lock().clone();
+        let (examined, known) = self.status().unpinned.lock().clone();
         if examined == rev {
             return Ok(known);
         }
@@ -184,23 +222,16 @@ impl Cluster {
             Ok(Arc::new(hosts))
         });
         let hosts = read.await?;
-        *self.site_status().unpinned.lock() = (rev, hosts.clone());
+        *self.status().unpinned.lock() = (rev, hosts.clone());
         Ok(hosts)
-    }
-
-    /// Waits for the changes that the client has written through other peers.
-    pub(crate) async fn wait_for_latest_writes(&self) -> Result<(), ClusterError> {
-        let limit = self.settings().write_timeout;
-        let read = self.wait_for_read(ReadConsistency::Linearizable, limit);
-        self.wait_for_events(read.await?.index).await;
-        Ok(())
     }
 
     /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
     /// an error.
-    pub(crate) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
+    pub(super) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
         let path = target.to_owned();
         let unpinned = self
+            .0
             .read_state(move |state| is_unpinned(state, &path))
             .await?;
         match target_root(target) {
@@ -218,7 +249,7 @@ impl Cluster {
             return Ok(());
         };
         let refused = |cause: &str, hint: &str| Err(refused(target, cause, hint));
-        let source = self.ipfs().block_source();
+        let source = self.0.ipfs().block_source();
         match timeout(TARGET_TIMEOUT, read::stat(&source, target)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => {
@@ -232,17 +263,25 @@ impl Cluster {
         }
     }
 
-    async fn write_site(&self, host: String, target: Option<String>) -> Result<(), ClusterError> {
-        let written = self.write(WriteRequest::SetSite { host, target }).await?;
-        self.wait_for_events(written.index).await;
+    async fn check_redirects(&self, target: &str) -> Result<(), RequestError> {
+        let source = self.0.ipfs().block_source();
+        let checked = timeout(TARGET_TIMEOUT, redirects::check(&source, target)).await;
+        let checked = checked.unwrap_or_else(|_| Err("no peer has _redirects yet".to_owned()));
+        let hint = "correct the file and deploy again; the site is unchanged";
+        checked.map_err(|cause| RequestError::Conflict(Reason::new(cause, hint)))
+    }
+
+    async fn write(&self, host: String, target: Option<String>) -> Result<(), ClusterError> {
+        let written = self.0.write(WriteRequest::SetSite { host, target }).await?;
+        self.0.wait_for_events(written.index).await;
         Ok(())
     }
 
-    fn site_info(&self, site: Site, unpinned: bool) -> SiteInfo {
+    fn describe(&self, site: Site, unpinned: bool) -> SiteInfo {
         // Behind a reverse proxy, only the configured URL has the public port.
-        let public = self.settings().gateway.as_deref();
+        let public = self.0.settings().gateway.as_deref();
         let public = public.and_then(GatewayPort::of_url);
-        let listeners = self.site_status().listeners.get().into_iter().flatten();
+        let listeners = self.status().listeners.get().into_iter().flatten();
         let best = public.iter().chain(listeners).min_by_key(|at| !at.is_https);
         SiteInfo {
             url: best.map(|at| at.url(&site.host)),

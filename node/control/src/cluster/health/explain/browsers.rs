@@ -1,6 +1,6 @@
 //! Explains whether IPFS clients in web pages can load a pin. They need a provider with HTTPS.
 
-use std::{mem::discriminant, time::Duration};
+use std::mem::discriminant;
 
 use ipfs_cluster_protocol::{
     api::explain::{BrowserAccess, DiscoveryStatus},
@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use crate::{causes::list, cluster::Cluster, features::https::gateway_url};
+use crate::{causes::list, cluster::Cluster, monitor::gateway_url};
 
 /// Access of browsers to a peer with the content, best first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ impl Cluster {
         let Some(url) = ping.and_then(|ping| gateway_url(&ping.ipfs_addresses)) else {
             return Access::NoGateway;
         };
-        match timeout_at(deadline, Box::pin(self.0.https.probe(&url, Duration::MAX))).await {
+        match timeout_at(deadline, self.0.extension.probe_gateway(&url)).await {
             Ok(Ok(())) if status == DiscoveryStatus::Announced => Access::Provider,
             Ok(Ok(())) => Access::NotAnnounced,
             Ok(Err(error)) => Access::Failed(error),

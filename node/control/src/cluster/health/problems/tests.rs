@@ -304,12 +304,11 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
             counts.classes.failing = 1;
             s.pin_error = Some("/ipfs/x is denied by the cluster".to_owned());
         }
-        ProblemCode::SiteUnpinned => s.unpinned_sites = Arc::new(["a.org".to_owned()].into()),
         ProblemCode::Certificate => {
             let (message, hint) = (String::new(), "replace the file".to_owned());
             s.members[0].certificate = Some(CertificateProblem { message, hint });
         }
-        ProblemCode::Names | ProblemCode::Denylist => {
+        ProblemCode::Names | ProblemCode::Denylist | ProblemCode::SiteUnpinned => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
             s.reported = vec![(code, Cause::new("", hint))];
         }

@@ -16,8 +16,6 @@ use ipfs_cluster_protocol::api::{
 };
 use parking_lot::Mutex;
 
-use super::website::on_same_host;
-
 /// Number of files in memory.
 const CACHED_FILES_MAX: usize = 256;
 /// Maximum size of the file in bytes.
@@ -33,7 +31,8 @@ struct Rule<'a> {
 }
 
 /// Recently used files by the paths of their websites.
-pub(super) struct RuleCache(Mutex<LruCache<String, Arc<str>>>);
+#[derive(Debug)]
+pub struct RuleCache(Mutex<LruCache<String, Arc<str>>>);
 
 impl Default for RuleCache {
     fn default() -> Self {
@@ -44,7 +43,7 @@ impl Default for RuleCache {
 impl RuleCache {
     /// Returns the target for a path and its status, or `None` without a matching rule. `base` and
     /// `path` contain escapes.
-    pub(super) async fn find(
+    pub async fn find(
         &self,
         source: &Arc<dyn BlockSource>,
         base: &str,
@@ -64,7 +63,7 @@ impl RuleCache {
 }
 
 /// Returns an error if a directory has an invalid file.
-pub(crate) async fn check(source: &Arc<dyn BlockSource>, directory: &str) -> Result<(), String> {
+pub(super) async fn check(source: &Arc<dyn BlockSource>, directory: &str) -> Result<(), String> {
     let rules = read_rules(source, directory).await?;
     target(&rules.unwrap_or_default(), "/").map(drop)
 }
@@ -95,7 +94,8 @@ async fn read_rules(
 
 /// Adds the query of a request to the target of a redirect. Parameters of the request replace those
 /// of the rule.
-pub(super) fn with_query(to: &str, query: &str) -> String {
+#[must_use]
+pub fn with_query(to: &str, query: &str) -> String {
     fn name(parameter: &str) -> Option<&str> {
         parameter.split('=').next()
     }
@@ -110,6 +110,12 @@ pub(super) fn with_query(to: &str, query: &str) -> String {
         .filter(|own| !own.is_empty() && !given.contains(&name(own)));
     let all: Vec<&str> = kept.chain([query]).collect();
     format!("{path}?{}{fragment}", all.join("&"))
+}
+
+/// Removes further slashes from the start of a path, because browsers would read a host name there.
+#[must_use]
+pub fn on_same_host(path: &str) -> String {
+    format!("/{}", path.trim_start_matches(['/', '\\']))
 }
 
 /// Escapes the characters that people write in rules but URLs cannot contain.
