@@ -1,8 +1,8 @@
-//! Checks the command lines in the documentation.
+//! Checks the command lines and the links in the documentation.
 
 use std::{
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -36,12 +36,50 @@ fn commands<'a>(line: &'a str, program: &str) -> Vec<&'a str> {
     found.collect()
 }
 
+/// Returns the Markdown files in a directory of the repository.
+fn pages_in(dir: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(repository().join(dir)).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.collect()
+}
+
+/// Returns whether a page has a heading with this anchor, by the rules of GitHub.
+fn has_anchor(page: &Path, anchor: &str) -> bool {
+    let text = fs::read_to_string(page).unwrap();
+    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| {
+        let mut title = heading.trim_start_matches(['#', ' ']).to_lowercase();
+        title.retain(|c| c.is_alphanumeric() || " -_".contains(c));
+        title.replace(' ', "-") == anchor
+    })
+}
+
+#[test]
+fn links_lead_to_existing_files_and_headings() {
+    let mut checked = 0;
+    for page in [".", "docs", "docs/internals"].map(pages_in).concat() {
+        let text = fs::read_to_string(&page).unwrap();
+        let links = text.split("](").skip(1);
+        let links = links.filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => page.clone(),
+                _ => page.with_file_name(file),
+            };
+            let exists = target.exists() && (anchor.is_empty() || has_anchor(&target, anchor));
+            assert!(exists, "{}: {link}", page.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "{checked}");
+}
+
 #[test]
 fn documented_commands_have_valid_arguments() {
-    let pages = fs::read_dir(repository().join("docs")).unwrap();
-    let pages = pages.map(|entry| entry.unwrap().path());
-    let pages = pages.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let pages: Vec<PathBuf> = pages.chain([repository().join("README.md")]).collect();
+    let mut pages = pages_in("docs");
+    pages.push(repository().join("README.md"));
     let mut checked = 0;
     for program in [binary::service(), binary::ctl(), binary::simulator()] {
         let name = program.file_name().unwrap().to_str().unwrap();
