@@ -58,6 +58,11 @@ pub fn run_test(test: impl Future<Output = ()>) {
     runtime.unwrap().block_on(test);
 }
 
+/// Returns the number of cores that the tests can use.
+pub fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Returns the memory of a process in bytes. `kind` is `VmRSS` for the current memory, or `VmHWM`
 /// for the peak.
 pub fn process_memory(pid: u32, kind: &str) -> u64 {

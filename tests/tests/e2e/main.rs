@@ -5,6 +5,7 @@
 mod bulk;
 mod capacity;
 mod client;
+mod conformance;
 mod content;
 mod crash_content;
 mod dag_import;

@@ -39,7 +39,10 @@ use ipfs_cluster_ipfs::{
 };
 use ipfs_cluster_protocol::{content::options::ImportOptions, id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::env::real;
-use ipfs_cluster_tests::{import_file, run_test, util::repository};
+use ipfs_cluster_tests::{
+    import_file, run_test,
+    util::{cores, repository},
+};
 use libtest_mimic::{Arguments, Trial};
 
 const BROWSER: &str = "tests/peers/browser/node_modules";
@@ -223,7 +226,10 @@ fn main() -> ExitCode {
             .with_ignored_flag(!installed && (!required || [KUBO, names::FAKETIME].contains(&file)))
     };
     let trials = TESTS.iter().copied().map(trial).collect();
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    let mut arguments = Arguments::from_args();
+    // Most tests wait for timers, but browsers and Node.js need much of a core to start.
+    arguments.test_threads.get_or_insert(2 * cores());
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 /// Returns a file in `tests/peers`.

@@ -1,12 +1,8 @@
 //! Tests of HTTPS with trusted and untrusted certificates, and with a plain HTTP server.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests")]
-
-mod common;
-
 use std::{net::TcpListener, sync::Arc};
 
-use common::{Routes, StubServer, response, run};
+use crate::common::{Routes, StubServer, response, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{
     TlsAcceptor,
@@ -170,6 +166,6 @@ fn https_to_plain_http_server_is_reported() {
     assert!(run.err.contains(&next), "{run:?}");
     // A scheme takes precedence over flags.
     let host = format!("http://localhost:{}", server.port);
-    let run = common::run(&["--host", &host, "--https", "version"], &[]);
+    let run = crate::common::run(&["--host", &host, "--https", "version"], &[]);
     assert_eq!((run.code, run.out.as_str()), (0, "1.1.6\n"), "{run:?}");
 }

@@ -7,7 +7,7 @@ use std::{
 
 use ipfs_cluster_tests::{Cluster, Peer, Response, http};
 
-use crate::{
+use super::{
     bodies,
     compare::{Comparison, Depth},
     differences::{self, Expectation},

@@ -8,7 +8,7 @@ use ipfs_cluster_tests::{
 };
 use parking_lot::Mutex;
 
-use crate::{
+use super::{
     bodies,
     differences::FORWARDED_TO_KUBO,
     player::{Api, Replay},

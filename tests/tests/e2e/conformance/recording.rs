@@ -71,7 +71,7 @@ fn recorded_names_are_unique_and_groups_listed() {
         })
         .collect();
     found.sort();
-    assert_eq!(found, crate::setups::GROUPS);
+    assert_eq!(found, super::setups::GROUPS);
     for name in found {
         let mut names: Vec<String> = group(&name).into_iter().map(|r| r.name).collect();
         let all = names.len();

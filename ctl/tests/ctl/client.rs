@@ -1,7 +1,5 @@
 //! Tests of the client against servers with scripted responses.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests")]
-
 use std::{
     collections::VecDeque,
     io,

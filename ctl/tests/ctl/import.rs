@@ -1,11 +1,13 @@
 //! Errors and logins of the sources of `import`.
 
-mod common;
-
-use common::{Routes, StubServer, run};
+use crate::common::{Routes, StubServer, run};
 
 /// Runs `import` with a source that responds to all requests with one status.
-fn import(status: &'static str, body: &str, token: &str) -> (common::CommandOutput, Vec<String>) {
+fn import(
+    status: &'static str,
+    body: &str,
+    token: &str,
+) -> (crate::common::CommandOutput, Vec<String>) {
     let routes: Routes = vec![("GET /psa/pins?", status, body.to_owned())];
     let server = StubServer::start(routes);
     let url = format!("http://127.0.0.1:{}/psa", server.port);

@@ -1,7 +1,5 @@
 //! Tests that a seed produces the same trace in each process, and tests the command line.
 
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
-
 use std::process::Command;
 
 /// Runs a seed in its own process with its own environment. Returns the hash of the trace.

@@ -1,7 +1,5 @@
 //! Rows in a file survive a restart, and a disk failure.
 
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
-
 use std::io::{self, ErrorKind};
 
 use ipfs_cluster_runtime::{

@@ -1,7 +1,5 @@
 //! Tests of the client with a scripted server.
 
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
-
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;

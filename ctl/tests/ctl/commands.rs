@@ -1,8 +1,6 @@
 //! Tests of all commands: request, output and exit code.
 
-mod common;
-
-use common::{Routes, StubServer, run, run_with_stdout};
+use crate::common::{Routes, StubServer, run, run_with_stdout};
 
 const CID: &str = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
 const OTHER: &str = "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";

@@ -3,7 +3,7 @@
 use cid::{Cid, multihash::Multihash};
 use sha2::{Digest, Sha256};
 
-use crate::recording::Body;
+use super::recording::Body;
 
 const BOUNDARY: &str = "xxBOUNDARYxx";
 

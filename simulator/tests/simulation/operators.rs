@@ -1,8 +1,6 @@
 //! Tests the commands for operators: `run --state` with the export of simulated peers, and
 //! `run --report`.
 
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
-
 use std::{
     path::Path,
     process::Command,

@@ -16,7 +16,7 @@ use tokio_rustls::{
     },
 };
 
-use crate::player::{Api, Replay};
+use super::player::{Api, Replay};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Client {

@@ -155,7 +155,7 @@ const SKIPPED: &[Skipped] = &[
     ("proxy-plain", &["add-nocopy"], "nocopy is not supported"),
 ];
 
-/// Exchanges that the proxy forwards. [`crate::kubo`] plays them with recorded responses of Kubo.
+/// Exchanges that the proxy forwards. [`super::kubo`] plays them with recorded responses of Kubo.
 pub(crate) const FORWARDED_TO_KUBO: &[&str] = &[
     "version-passthrough",
     "version-passthrough-get",
@@ -201,7 +201,7 @@ pub(crate) fn of(group: &str, name: &str) -> Expectation {
 #[test]
 fn listed_exchanges_exist_in_recordings() {
     let recorded = |group: &str, name: &str| {
-        let found = crate::recording::group(group)
+        let found = crate::conformance::recording::group(group)
             .iter()
             .any(|r| r.name == name);
         assert!(found, "{group} has no {name}");

@@ -1,9 +1,4 @@
 //! Runs the program against a server with fixed responses.
-#![allow(
-    clippy::unwrap_used,
-    dead_code,
-    reason = "helpers of tests, which play a machine of their own"
-)]
 
 use std::{
     io::{Read, Write},

@@ -1,5 +1,4 @@
 //! Tests the production state store on the simulated disk: which commits survive a crash.
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 use std::{
     path::PathBuf,

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde_json::{Map, Value};
 
-use crate::id_map::ALICE_PASSWORD;
+use super::id_map::ALICE_PASSWORD;
 
 /// Time of the recording in Unix seconds (2026-11-22T13:54:40Z).
 const RECORDED_AT: u64 = 1_795_355_680;
@@ -42,7 +42,7 @@ fn now() -> u64 {
 
 #[test]
 fn only_valid_expiring_tokens_are_renewed() {
-    let records = crate::recording::group("rest-auth");
+    let records = super::recording::group("rest-auth");
     let value = |name: &str| {
         let found = records.iter().find(|r| r.name == name);
         found.unwrap().headers["Authorization"].clone()

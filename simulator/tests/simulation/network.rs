@@ -1,5 +1,4 @@
 //! Tests the cluster swarm on the simulated network: discovery, gossip, partitions and crashes.
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 use std::{
     collections::BTreeMap,

@@ -4,8 +4,6 @@
 //! a cluster for each group and repeats the manual steps between exchanges. [`player`] sends the
 //! requests, and [`compare`] compares the responses. [`differences`] lists intended differences.
 
-#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
-
 mod bodies;
 mod compare;
 mod differences;

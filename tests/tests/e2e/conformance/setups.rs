@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use ipfs_cluster_tests::{Cluster, Setup, cluster::free_port, http, run_test, wait_until};
 use serde_json::{Value, json};
 
-use crate::{
+use super::{
     id_map::{ALICE, ALICE_PASSWORD},
     player::{Api, Replay},
 };

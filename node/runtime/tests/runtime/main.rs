@@ -1,0 +1,6 @@
+//! Tests of the public interface of the runtime.
+
+#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
+
+mod http_client;
+mod row_file;

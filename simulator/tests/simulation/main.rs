@@ -1,0 +1,8 @@
+//! Tests of the simulator: its network, its disk and its commands.
+
+#![allow(clippy::unwrap_used, reason = "a failing test should panic")]
+
+mod network;
+mod operators;
+mod replay;
+mod store;
