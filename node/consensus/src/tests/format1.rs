@@ -1,7 +1,8 @@
 //! Tests with the data of version 0.1.0.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, iter::successors, path::Path, sync::atomic::Ordering};
 
+use futures::{FutureExt, StreamExt, stream};
 use ipfs_cluster_protocol::{
     id::{PeerId, PinSeq},
     state::{check_invariants, query},
@@ -49,23 +50,50 @@ async fn data_of_version_0_1_0_opens_whole() {
     }
 }
 
+fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_dir(&from, &to);
+        } else {
+            std::fs::copy(from, to).unwrap();
+        }
+    }
+}
+
+/// Converts a copy of a peer on a disk that stops after a number of changes, and opens the copy
+/// again. Returns the pins, and whether the conversion had ended before the stop.
+async fn convert_copy(peer_dir: &Path, changes: u64) -> (BTreeMap<String, String>, bool) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().join("copy");
+    copy_dir(peer_dir, &dir);
+    let (env, left) = env_with_stopping_disk(changes);
+    let first = read_pins(&env, &dir).await;
+    let pins = read_pins(&real::env(), &dir).await.unwrap();
+    let has_ended = left.load(Ordering::SeqCst) > 0;
+    if has_ended {
+        assert_eq!(first.unwrap(), pins);
+    }
+    (pins, has_ended)
+}
+
 #[tokio::test]
 async fn interrupted_conversion_resumes() {
-    let mut changes = 0;
-    let mut expected = None;
-    loop {
-        let dir = tempfile::tempdir().unwrap();
-        extract_stored_peers("d65216c", dir.path());
-        let dir = dir.path().join("c0");
-        let (env, left) = env_with_stopping_disk(changes);
-        let first = read_pins(&env, &dir).await;
-        let pins = read_pins(&real::env(), &dir).await.unwrap();
-        assert_eq!(expected.get_or_insert(pins.clone()), &pins, "{changes}");
-        if left.load(std::sync::atomic::Ordering::SeqCst) > 0 {
-            assert_eq!(first.unwrap(), pins);
+    let stored = tempfile::tempdir().unwrap();
+    extract_stored_peers("d65216c", stored.path());
+    let dir = stored.path().join("c0");
+    let (expected, _) = convert_copy(&dir, u64::MAX).await;
+    let points = successors(Some(0), |changes| Some(changes + 1 + changes / 32));
+    let convert = |changes| convert_copy(&dir, changes).map(move |run| (changes, run));
+    // Each conversion mostly waits for the disk.
+    let mut runs = stream::iter(points).map(convert).buffered(8);
+    while let Some((changes, (pins, has_ended))) = runs.next().await {
+        assert_eq!(pins, expected, "{changes}");
+        if has_ended {
+            assert!(changes > 20, "{changes}");
             break;
         }
-        changes += 1 + changes / 32;
     }
-    assert!(changes > 20, "{changes}");
 }

@@ -1,6 +1,6 @@
 //! Tests of members that are removed while they are unreachable, and of peers that are not members.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use ipfs_cluster_protocol::{id::Incarnation, rpc::WriteError};
 use ipfs_cluster_runtime::{member_watch::ClusterIdentity, net::Protocol};
@@ -187,8 +187,23 @@ async fn removal_right_after_crashes_keeps_quorum() {
 }
 
 #[tokio::test]
-async fn leader_can_be_removed_at_every_size() {
-    for size in 2..=8 {
+async fn leader_of_up_to_five_can_be_removed() {
+    remove_leaders(2..=5).await;
+}
+
+#[tokio::test]
+async fn leader_of_six_or_seven_can_be_removed() {
+    remove_leaders(6..=7).await;
+}
+
+#[tokio::test]
+async fn leader_of_eight_can_be_removed() {
+    remove_leaders(8..=8).await;
+}
+
+/// Removes the leader from a cluster of each size.
+async fn remove_leaders(sizes: RangeInclusive<u64>) {
+    for size in sizes {
         let cluster = TestCluster::new();
         let peers = cluster.start(size).await;
         remove_leader(&cluster, peers).await;
