@@ -254,6 +254,31 @@ fn foundations_are_direct_dependencies_in_use() {
     }
 }
 
+/// Crates without examples turn their doctests off, which saves a run of rustdoc each.
+#[test]
+fn examples_in_documentation_are_tested() {
+    for dir in CRATES.iter().chain(&["tests"]) {
+        let manifest = fs::read_to_string(repository().join(dir).join("Cargo.toml")).unwrap();
+        if !manifest.contains("doctest = false") {
+            continue;
+        }
+        for file in rust_files(&repository().join(dir).join("src")) {
+            let text = fs::read_to_string(repository().join(&file)).unwrap();
+            let fences = text.lines().filter_map(|line| {
+                let line = line.trim_start();
+                let comment = line.strip_prefix("///").or(line.strip_prefix("//!"))?;
+                comment.trim_start().strip_prefix("```")
+            });
+            for language in fences.step_by(2) {
+                assert!(
+                    ["text", "sh", "json", "toml"].contains(&language),
+                    "{file} has an example; remove `doctest = false` from {dir}/Cargo.toml"
+                );
+            }
+        }
+    }
+}
+
 /// Crates of this workspace that replace crates of the registry.
 #[test]
 fn patched_crates_are_the_only_versions() {
