@@ -13,10 +13,9 @@ use ipfs_cluster_protocol::{
         add::AddParams,
         pin::PinOptions,
         site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
-        status::TrackerStatus,
+        copies::CopiesGoal,
     },
     id::Cid,
-    pin::PinType,
     site::target_root,
     units::format_size,
 };
@@ -27,7 +26,7 @@ use super::{
     add::print_warning,
     flags::optional_duration,
     ignore::IgnoreRules,
-    status::{WaitGoal, progress_bar},
+    status::progress_bar,
     tree::{UploadTree, WalkOptions},
 };
 use crate::{
@@ -229,7 +228,7 @@ impl CommandContext {
     ) -> Result<(), CommandError> {
         let force = flags.force;
         if let Some(root) = target_root(&target).filter(|_| !force) {
-            let waited = self.wait_for_copies(root, flags.timeout()?).await;
+            let waited = self.wait_for_content(root, flags.timeout()?).await;
             waited.inspect_err(|_| {
                 eprintln!("{host} is unchanged; see `ipfs-cluster-ctl pin explain {root}`")
             })?;
@@ -250,32 +249,15 @@ impl CommandContext {
         self.encoding.print(&site)
     }
 
-    /// Waits for the minimum number of copies. A pin for all peers needs those that are up.
-    async fn wait_for_copies(
-        &self,
-        cid: Cid,
-        timeout: Option<Duration>,
-    ) -> Result<(), CommandError> {
-        let pin = match self
-            .client
-            .allocation_with(cid, Consistency::Linearizable)
-            .await
-        {
+    /// Waits until the content of a site has its minimum number of copies.
+    async fn wait_for_content(&self, cid: Cid, timeout: Option<Duration>) -> Result<(), CommandError> {
+        match self.client.allocation_with(cid, Consistency::Linearizable).await {
             // The peer refuses the site and names the next step.
             Err(Error::Api { code: 404, .. }) => return Ok(()),
-            pin => pin?,
-        };
-        // Only the shards of a sharded upload have copies.
-        if pin.pin_type == PinType::Meta {
-            return Ok(());
+            pin => drop(pin?),
         }
-        let status = TrackerStatus::Pinned;
-        let limit = usize::try_from(pin.replication_factor_min).unwrap_or(0);
-        let info = self
-            .wait_for(WaitGoal { cid, status, limit }, timeout)
-            .await?;
-        let copies = info.peer_map.values().filter(|peer| peer.status == status);
-        match copies.count() {
+        match self.wait_for_copies(cid, CopiesGoal::Minimum, timeout).await?.copies {
+            0 => {}
             1 => eprintln!("stored on 1 peer"),
             copies => eprintln!("stored on {copies} peers"),
         }

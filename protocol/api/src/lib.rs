@@ -8,6 +8,7 @@ pub mod announcements;
 pub mod balance;
 pub mod bulk;
 pub mod content;
+pub mod copies;
 pub mod deny;
 pub mod error;
 pub mod event;

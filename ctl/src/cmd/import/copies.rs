@@ -1,19 +1,10 @@
 //! Checks which of the imported pins have their copies.
 
-use std::{
-    collections::HashSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{
-        pinning_service::RequestStatus,
-        query::Query,
-        selection::{PAGE_LIMIT_MAX, PinConditions},
-        status::{GlobalPinInfo, TrackerStatus},
-    },
+    api::copies::{CopiesGoal, CopiesState, PinCopies},
     id::Cid,
 };
 use serde::Serialize;
@@ -55,38 +46,6 @@ pub(super) struct MissingPin {
     pub(super) error: String,
 }
 
-/// State of the copies of a pin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CopyState {
-    Safe,
-    Fetching,
-    /// All peers have tried in vain. The current attempt of a peer can still succeed.
-    Failed,
-    /// Another client has removed the pin.
-    Removed,
-}
-
-impl CopyState {
-    fn of(info: &GlobalPinInfo) -> Self {
-        let statuses = || info.peer_map.values().map(|peer| peer.status);
-        match RequestStatus::from_peers(statuses()) {
-            Some(RequestStatus::Pinned) => return Self::Safe,
-            None if statuses().any(|status| status == TrackerStatus::Sharded) => return Self::Safe,
-            None => return Self::Removed,
-            Some(_) => {}
-        }
-        let has_failed = info.peer_map.values().all(|peer| match peer.status {
-            TrackerStatus::Remote | TrackerStatus::PinError => true,
-            TrackerStatus::Pinning | TrackerStatus::PinQueued => peer.attempt_count > 0,
-            _ => false,
-        });
-        match has_failed {
-            true => Self::Failed,
-            false => Self::Fetching,
-        }
-    }
-}
-
 impl CommandContext {
     /// Checks the copies of pins until no pin is being fetched, or until a time. Binary CIDs need less
     /// memory.
@@ -118,76 +77,35 @@ impl CommandContext {
         &self,
         cids: &[Box<[u8]>],
     ) -> Result<(Copies, Vec<Box<[u8]>>), CommandError> {
-        let failing = self.failing_pins().await?;
-        let queries = stream::iter(chunks_of_cids(cids)).map(async |cids| {
-            let found = self.client.statuses_after_write(&cids).await?;
-            found.try_collect::<Vec<GlobalPinInfo>>().await
-        });
+        let queries = stream::iter(chunks_of_cids(cids))
+            .map(async |cids| self.client.copies(&cids, CopiesGoal::All).await);
         let mut queries = std::pin::pin!(queries.buffer_unordered(CONCURRENT_QUERIES));
         let (mut copies, mut open) = (Copies::default(), Vec::new());
-        while let Some(infos) = queries.try_next().await? {
-            for info in infos {
-                let state = match CopyState::of(&info) {
-                    CopyState::Failed if !failing.contains(&info.cid) => CopyState::Fetching,
-                    state => state,
-                };
-                if state != CopyState::Safe {
-                    open.push(info.cid.0.to_bytes().into_boxed_slice());
+        while let Some(pins) = queries.try_next().await? {
+            for pin in pins {
+                if pin.state != CopiesState::Enough {
+                    open.push(pin.cid.0.to_bytes().into_boxed_slice());
                 }
-                copies.add(state, info);
+                copies.add(pin);
             }
         }
         Ok((copies, open))
     }
-
-    /// Returns the pins whose last attempt failed on a peer.
-    async fn failing_pins(&self) -> Result<HashSet<Cid>, Error> {
-        let conditions = PinConditions {
-            failing: true,
-            ..PinConditions::default()
-        };
-        let mut query = Query::default();
-        conditions.add_to(&mut query);
-        query.set("limit", PAGE_LIMIT_MAX);
-        let mut failing = HashSet::new();
-        loop {
-            let page = self.client.select_pins(&query).await?;
-            let mut pins = page.pins;
-            while let Some(pin) = pins.try_next().await? {
-                failing.insert(pin.cid);
-            }
-            match page.cursor {
-                Some(cursor) => query.set("cursor", cursor),
-                None => return Ok(failing),
-            }
-        }
-    }
 }
 
 impl Copies {
-    fn add(&mut self, state: CopyState, info: GlobalPinInfo) {
-        let error = match state {
-            CopyState::Safe => {
-                self.safe += 1;
-                return;
-            }
-            CopyState::Fetching => {
-                self.fetching += 1;
-                return;
-            }
-            CopyState::Removed => "another client has removed the pin".to_owned(),
-            CopyState::Failed => {
-                let errors = info.peer_map.into_values().map(|peer| peer.error);
-                { errors }.find(|e| !e.is_empty()).unwrap_or_default()
-            }
-        };
+    fn add(&mut self, pin: PinCopies) {
+        match pin.state {
+            CopiesState::Enough => self.safe += 1,
+            CopiesState::Fetching | CopiesState::Failing => self.fetching += 1,
+            _ => self.add_missing(pin),
+        }
+    }
+
+    fn add_missing(&mut self, PinCopies { cid, name, error, .. }: PinCopies) {
         self.missing += 1;
         if self.not_found.len() < LISTED_PINS_MAX {
-            self.not_found.push(MissingPin {
-                cid: info.cid,
-                name: info.name,
-                error,
-            });
+            self.not_found.push(MissingPin { cid, name, error });
         }
     }
 }
@@ -212,38 +130,6 @@ mod tests {
     use super::*;
 
     const CID: &str = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
-    const PEERS: [&str; 2] = [
-        "12D3KooWJUSc6kjcpkjZ9AkCkQZfiCQgSR65uVY6UaHRWBAvqTyA",
-        "12D3KooWMeLtjJkrx2SsM5wmWPkJ9acpT6VeG6rti56XnQDrSgdp",
-    ];
-
-    fn state(peers: [(&str, u64); 2]) -> CopyState {
-        let peers = PEERS.iter().zip(peers).map(|(id, (status, attempts))| {
-            format!(r#""{id}":{{"status":"{status}","attempt_count":{attempts}}}"#)
-        });
-        let peers: Vec<String> = peers.collect();
-        let json = format!(r#"{{"cid":"{CID}","peer_map":{{{}}}}}"#, peers.join(","));
-        CopyState::of(&serde_json::from_str(&json).unwrap())
-    }
-
-    #[test]
-    fn content_is_missing_only_after_all_peers_failed() {
-        for (peers, expected) in [
-            ([("pinned", 0), ("remote", 0)], CopyState::Safe),
-            ([("pinned", 0), ("pinning", 0)], CopyState::Fetching),
-            ([("pinned", 0), ("pin_error", 3)], CopyState::Fetching),
-            ([("pin_error", 1), ("pin_queued", 0)], CopyState::Fetching),
-            (
-                [("pin_error", 1), ("cluster_error", 0)],
-                CopyState::Fetching,
-            ),
-            ([("pin_error", 1), ("pinning", 1)], CopyState::Failed),
-            ([("pin_error", 1), ("remote", 0)], CopyState::Failed),
-            ([("unpinned", 0), ("unpinned", 0)], CopyState::Removed),
-        ] {
-            assert_eq!(state(peers), expected, "{peers:?}");
-        }
-    }
 
     #[test]
     fn chunks_contain_all_cids() {

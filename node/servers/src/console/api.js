@@ -98,6 +98,8 @@
       return { pins, cursor };
     },
     explain,
+    /** Returns the copies of a pin when they suffice, or after 5 seconds. */
+    waitForCopies: (cids) => object('GET', '/copies', { ...written, cids, wait: '5s' }),
     /** Pins CIDs, or with `restore` pins that `unpin` returned. The result counts the lines, and names those that failed. */
     async add(pins, options = {}) {
       const sum = { applied: 0, unchanged: 0, failed: [] }, size = 5000; // a request has at most 10,000 lines and 16 MiB

@@ -37,14 +37,12 @@ function siteUpload(roots) {
   return { files, size: files.reduce((sum, { file }) => sum + file.size, 0) };
 }
 
-/** Waits for the minimum number of copies. A pin for all peers needs those that are up. */
+/** Waits until the peer reports that a pin has its minimum number of copies. */
 async function waitForCopies(cid) {
   for (const end = Date.now() + COPIES_TIMEOUT; ;) {
-    const { pin, peers, message } = await api.explain(cid), min = pin?.replication_factor_min;
-    const needed = min > 0 ? min : peers.filter((p) => !['down', 'ipfs_unreachable'].includes(p.status)).length;
-    if (peers.filter((p) => p.status === 'pinned').length >= Math.max(needed, 1)) return;
-    if (Date.now() > end) throw new Error(`the site is unchanged: ${message}`);
-    await new Promise((resolve) => setTimeout(resolve, 500));
+    const { state } = await api.waitForCopies(cid);
+    if (state === 'enough') return;
+    if (!['fetching', 'failing'].includes(state) || Date.now() > end) throw new Error(`the site is unchanged: ${(await api.explain(cid)).message}`);
   }
 }
 

@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         content::ContentEntry,
+        copies::PinCopies,
         deny::{DenyCheck, DenyRequest, DenyResult, DenylistInfo},
         event::Event,
         explain::PinExplanation,
@@ -51,7 +52,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CONTENT, CORDON, DETAILS, DRAIN, EVENTS, LOCAL, PAUSE, PIN, READ, READY,
+    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DETAILS, DRAIN, EVENTS, LOCAL, PAUSE, PIN, READ, READY,
     RESUME, SELECTION, STATUS, UPLOAD, VERIFY,
 };
 use super::{
@@ -198,6 +199,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     DELETE "/pins/{namespace}/{path}" => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result",
         json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
+    GET "/copies" => pins::copies(r).await;
+        "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),
+        lines::<PinCopies>(), position(), errors(&[400, 404, 409, 500, 503]);
     POST "/ipfs/gc" => pins::collect_garbage(r).await;
         "repoGc", "Collect garbage on the IPFS nodes",
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);

@@ -35,6 +35,12 @@ parameters! {
         "filter", Text, "Statuses, separated by commas.";
         "cids", Text, "CIDs, separated by commas. Default: all pins.";
     }
+    COPIES {
+        "cids", RequiredText, "CIDs, separated by commas.";
+        "goal", Text, "Required copies: `minimum` for the minimum replication factor, `all` for all \
+            peers of the pin that are up, or a number. Default: minimum.";
+        "wait", Text, "Maximum time to wait for the copies, at most 30s. Default: 0s.";
+    }
     ALLOCATIONS {
         "filter", Text, "Pin types, separated by commas, or `all`.";
         "requests", Text, "`true`: include the requests of the Pinning Service API, as in a state \

@@ -2,18 +2,24 @@
 //!
 //! `/pins` returns the status of the pins on the peers, `/allocations` the pins in the state.
 
+use std::time::Duration;
+
 use futures::{StreamExt, stream};
-use ipfs_cluster_control::cluster::Commit;
+use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
+        copies::{CopiesGoal, WAIT_MAX},
+        time::parse_go_duration,
         pin::{Pin, PinOptions},
         selection::is_selection,
         status::{PinTypeFilter, StatusFilter},
     },
     export::ExportedPin,
+    id::Cid,
     limits::PINS_CIDS_MAX,
 };
 use ipfs_cluster_runtime::env::wall_clock;
+use tokio::time::Instant;
 
 use super::lists;
 use crate::{
@@ -36,11 +42,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     let statuses = match request.query.get("cids") {
         "" => cluster.status_all(status_filter(&request)?, local),
         cids => {
-            if cids.split(',').count() > PINS_CIDS_MAX {
-                let message = format!("more than {PINS_CIDS_MAX} cids");
-                return Err(ApiError::bad_request(message));
-            }
-            let cids = resolve_cids(&cluster, cids).await?;
+            let cids = listed_cids(&cluster, cids).await?;
             let statuses = stream::iter(cids).map(move |cid| {
                 let cluster = cluster.clone();
                 async move { cluster.status(cid, local).await }
@@ -52,6 +54,36 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
         response::json_lines(statuses).await,
         position,
     ))
+}
+
+async fn listed_cids(cluster: &Cluster, cids: &str) -> Result<Vec<Cid>, ApiError> {
+    if cids.split(',').count() > PINS_CIDS_MAX {
+        let message = format!("more than {PINS_CIDS_MAX} cids");
+        return Err(ApiError::bad_request(message));
+    }
+    resolve_cids(cluster, cids).await
+}
+
+pub(super) async fn copies(request: ApiRequest) -> Result<Response, ApiError> {
+    let (cluster, query) = (request.cluster.clone(), &request.query);
+    let goal: CopiesGoal = query.get("goal").parse().map_err(ApiError::bad_request)?;
+    let wait = match query.get("wait") {
+        "" => Some(Duration::ZERO),
+        text => parse_go_duration(text).ok().filter(|wait| *wait <= WAIT_MAX),
+    };
+    let invalid = || ApiError::bad_request("parameter wait invalid: use a duration of at most 30s");
+    let deadline = Instant::now() + wait.ok_or_else(invalid)?;
+    let cids = match query.get("cids") {
+        "" => return Err(ApiError::bad_request("parameter cids is required")),
+        cids => listed_cids(&cluster, cids).await?,
+    };
+    let position = request.wait_for_consistency().await?;
+    let copies = stream::iter(cids).map(move |cid| {
+        let cluster = cluster.clone();
+        async move { cluster.wait_for_copies(cid, goal, deadline).await }
+    });
+    let copies = copies.buffered(CONCURRENT_STATUS_QUERIES).boxed();
+    Ok(with_position(response::json_lines(copies).await, position))
 }
 
 fn status_filter(request: &ApiRequest) -> Result<StatusFilter, ApiError> {
