@@ -12,7 +12,7 @@ use ipfs_cluster_runtime::{
     member_watch::ClusterIdentity,
     worker::Tasks,
 };
-use ipfs_cluster_servers::{Server, console_url};
+use ipfs_cluster_servers::{IncomingConnections, Server, console_url};
 use multiaddr::Multiaddr;
 use tokio::{
     sync::mpsc,
@@ -104,6 +104,13 @@ impl RunningPeer {
             gateway: of(&self.servers.gateway),
             ipfs_rpc: of(&self.servers.ipfs_rpc),
             swarm: self.components.net.listen_addresses(),
+        }
+    }
+
+    /// Lets the REST API serve further connections. Without this API, the connections are closed.
+    pub(crate) fn serve_rest(&mut self, connections: IncomingConnections) {
+        if let Some(rest) = &mut self.servers.rest {
+            rest.add_connections(connections);
         }
     }
 

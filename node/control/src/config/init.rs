@@ -14,6 +14,7 @@ use super::{
     error::ConfigError,
     identity::Identity,
     sections::SECTIONS,
+    settings::Settings,
     source,
 };
 
@@ -78,6 +79,16 @@ pub fn init(
     vars: &EnvVars,
     options: &InitOptions,
 ) -> Result<InitResult, ConfigError> {
+    init_with(dir, disk, vars, options, &Settings::default())
+}
+
+pub(super) fn init_with(
+    dir: &Path,
+    disk: &dyn Disk,
+    vars: &EnvVars,
+    options: &InitOptions,
+    settings: &Settings,
+) -> Result<InitResult, ConfigError> {
     disk.create_dir_all(dir)
         .map_err(|source| ConfigError::Write {
             path: dir.to_owned(),
@@ -97,6 +108,7 @@ pub fn init(
         None => {
             let host = host_name(disk, vars);
             let mut document = new_document(options, host.clone());
+            settings.apply(&mut document)?;
             document.apply_variables(vars);
             LoadedConfig::read(&document, dir, identity.clone(), host)?;
             document.into_json()

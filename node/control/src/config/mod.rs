@@ -3,6 +3,7 @@
 //! `sections` defines the keys of `service.json`. `document` reads them from the file and from
 //! environment variables. [`Config`] combines the sections and checks values that depend on each
 //! other. `init` writes a new directory, and `source` fetches `service.json` from a URL.
+//! `settings` contains the values of a program that embeds a peer.
 //!
 //! Errors name the key and valid values. Unknown keys only cause warnings.
 
@@ -13,6 +14,7 @@ mod go_keys;
 pub mod identity;
 pub mod init;
 mod sections;
+pub mod settings;
 pub mod source;
 #[cfg(test)]
 mod tests;
@@ -164,6 +166,10 @@ pub struct LoadedConfig {
 
 /// Reads a configuration directory. Blocks the thread.
 pub fn load(dir: &Path, disk: &dyn Disk, vars: &EnvVars) -> Result<LoadedConfig, ConfigError> {
+    with_variables(read_file(dir, disk)?, dir, disk, vars)
+}
+
+fn read_file(dir: &Path, disk: &dyn Disk) -> Result<Document, ConfigError> {
     let path = dir.join(init::CONFIG_FILE);
     let bytes = disk
         .read(&path, limits::CONFIG_BYTES_MAX)
@@ -178,7 +184,7 @@ pub fn load(dir: &Path, disk: &dyn Disk, vars: &EnvVars) -> Result<LoadedConfig,
             problem: "the daemon fetches the configuration from a URL when it starts",
         });
     }
-    with_variables(document, dir, disk, vars)
+    Ok(document)
 }
 
 /// Reads a configuration directory whose `service.json` was fetched from a URL.
@@ -188,6 +194,10 @@ pub fn load_fetched(
     vars: &EnvVars,
     (url, bytes): (&str, &[u8]),
 ) -> Result<LoadedConfig, ConfigError> {
+    with_variables(parse_fetched(url, bytes)?, dir, disk, vars)
+}
+
+fn parse_fetched(url: &str, bytes: &[u8]) -> Result<Document, ConfigError> {
     let document = Document::parse(Path::new(url), bytes)?;
     if document.get(source::SOURCE_KEY).is_some() {
         return Err(ConfigError::Source {
@@ -195,7 +205,7 @@ pub fn load_fetched(
             why: "a sourced configuration cannot point to another source".to_owned(),
         });
     }
-    with_variables(document, dir, disk, vars)
+    Ok(document)
 }
 
 fn with_variables(

@@ -9,45 +9,45 @@ use std::{
     sync::Arc,
 };
 
-use ipfs_cluster_control::config::values;
+use ipfs_cluster_control::config::{Config, values};
 use ipfs_cluster_runtime::env::{Addr, Disk};
 use serde::{Deserialize, Serialize};
 
-use ipfs_cluster_node::peer::RunningPeer;
+use crate::peer::RunningPeer;
 
 /// Maximum size of the file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Content of the file. The addresses are multiaddrs with the actual ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Addresses {
+pub struct Addresses {
     /// Process ID.
-    pub(super) pid: u32,
+    pub pid: u32,
     /// Peer ID.
-    pub(super) id: String,
+    pub id: String,
     /// Name of the peer.
-    pub(super) peername: String,
+    pub peername: String,
     /// REST API.
-    pub(super) rest: Vec<String>,
+    pub rest: Vec<String>,
     /// URL of the web console for a browser on this machine.
     #[serde(default)]
-    pub(super) console: Option<String>,
+    pub console: Option<String>,
     /// IPFS proxy.
-    pub(super) proxy: Vec<String>,
+    pub proxy: Vec<String>,
     /// Separate server for metrics.
     #[serde(default)]
-    pub(super) metrics: Vec<String>,
+    pub metrics: Vec<String>,
     /// Pinning Service API.
     #[serde(default)]
-    pub(super) pinning: Vec<String>,
+    pub pinning: Vec<String>,
     /// Gateway of the embedded IPFS node.
     #[serde(default)]
-    pub(super) gateway: Vec<String>,
+    pub gateway: Vec<String>,
     /// RPC API of the embedded IPFS node.
     #[serde(default)]
-    pub(super) ipfs_rpc: Vec<String>,
+    pub ipfs_rpc: Vec<String>,
     /// Connections between peers. The addresses end in `/p2p/PEER`.
-    pub(super) swarm: Vec<String>,
+    pub swarm: Vec<String>,
 }
 
 fn path(dir: &Path) -> PathBuf {
@@ -56,14 +56,14 @@ fn path(dir: &Path) -> PathBuf {
 
 impl Addresses {
     /// Returns the addresses of a running peer.
-    pub(super) fn of(running: &RunningPeer, id: String, peername: String) -> Self {
+    pub(crate) fn of(running: &RunningPeer, config: &Config) -> Self {
         let found = running.addresses();
         let texts =
             |addrs: &[Addr]| -> Vec<String> { addrs.iter().map(values::to_multiaddr).collect() };
         Self {
             pid: std::process::id(),
-            id,
-            peername,
+            id: config.identity.peer_id.to_string(),
+            peername: config.cluster.peername.clone(),
             rest: texts(&found.rest),
             console: found.console,
             proxy: texts(&found.proxy),
@@ -76,20 +76,20 @@ impl Addresses {
     }
 
     /// Reads the file in a configuration directory.
-    pub(super) fn read(dir: &Path, disk: &dyn Disk) -> io::Result<Self> {
+    pub fn read(dir: &Path, disk: &dyn Disk) -> io::Result<Self> {
         let bytes = disk.read(&path(dir), FILE_BYTES_MAX)?;
         serde_json::from_slice(&bytes).map_err(io::Error::other)
     }
 
     /// Returns an address of the REST API for local commands, which do not use TLS.
-    pub(super) fn plain_rest(&self) -> Option<&String> {
+    pub fn plain_rest(&self) -> Option<&String> {
         let is_plain =
             |text: &&String| values::parse_address(text).is_some_and(|addr| !addr.is_tls());
         self.rest.iter().find(is_plain)
     }
 
     /// Logs that the peer is ready.
-    pub(super) fn log_ready(&self) {
+    pub(crate) fn log_ready(&self) {
         tracing::info!(
             id = self.id,
             peername = self.peername,
@@ -103,7 +103,7 @@ impl Addresses {
     }
 
     /// Writes the file. Dropping the result removes the file.
-    pub(super) fn publish(
+    pub(crate) fn publish(
         &self,
         dir: &Path,
         disk: &Arc<dyn Disk>,
@@ -120,7 +120,7 @@ impl Addresses {
 }
 
 /// Removes the file of a process that was killed.
-pub(super) fn remove_stale(dir: &Path, disk: &dyn Disk) {
+pub(crate) fn remove_stale(dir: &Path, disk: &dyn Disk) {
     let path = path(dir);
     if disk.exists(&path)
         && let Err(e) = disk.remove_file(&path)
@@ -130,7 +130,7 @@ pub(super) fn remove_stale(dir: &Path, disk: &dyn Disk) {
 }
 
 /// Written file, removed on drop.
-pub(super) struct PublishedAddresses {
+pub(crate) struct PublishedAddresses {
     path: PathBuf,
     disk: Arc<dyn Disk>,
 }

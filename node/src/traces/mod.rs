@@ -39,21 +39,21 @@ const TRACES_PATH: &str = "/v1/traces";
 /// Error of the configured endpoint.
 #[derive(Debug, thiserror::Error)]
 #[error("observations.tracing.otlp_endpoint: {url:?}: {reason}")]
-pub(super) struct ExportError {
+pub struct ExportError {
     url: String,
     reason: String,
 }
 
 /// Exporter of the spans with the target [`TARGET`]. [`Exporter::shutdown`] sends the last ones.
 #[derive(Debug)]
-pub(super) struct Exporter {
+pub struct Exporter {
     provider: SdkTracerProvider,
     sender: SpanSender,
 }
 
 impl Exporter {
     /// Starts the exporter, or returns `None` if tracing is disabled. Requires a Tokio runtime.
-    pub(super) fn start(
+    pub fn start(
         config: &TraceExport,
         vars: &EnvVars,
         peer: &PeerId,
@@ -89,7 +89,7 @@ impl Exporter {
     }
 
     /// Returns the tracing layer that records spans, and the warnings within them.
-    pub(super) fn layer<S>(&self) -> Box<dyn Layer<S> + Send + Sync>
+    pub fn layer<S>(&self) -> Box<dyn Layer<S> + Send + Sync>
     where
         S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
     {
@@ -106,7 +106,7 @@ impl Exporter {
     }
 
     /// Sends the remaining spans, for at most two seconds.
-    pub(super) async fn shutdown(self) {
+    pub async fn shutdown(self) {
         self.sender.finish().await;
     }
 }

@@ -13,20 +13,20 @@ use ipfs_cluster_protocol::{api::time::Time, id::ClusterId};
 use ipfs_cluster_runtime::env::{Disk, wall_clock};
 use serde::{Deserialize, Serialize};
 
-use super::CommandError;
+use crate::{PeerError, peer::StartOptions};
 
 /// Maximum size of the file in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Content of the file, which operators can read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Removal {
+pub struct Removal {
     /// Former cluster of the peer.
-    pub(super) cluster: ClusterId,
+    pub cluster: ClusterId,
     /// Whether the peer removed itself when it stopped.
-    pub(super) has_left: bool,
+    pub has_left: bool,
     /// Time of the removal.
-    pub(super) at: Time,
+    pub at: Time,
 }
 
 fn path(config_dir: &Path) -> PathBuf {
@@ -35,7 +35,7 @@ fn path(config_dir: &Path) -> PathBuf {
 
 impl Removal {
     /// Returns a removal at the current time.
-    pub(super) fn now(cluster: ClusterId, has_left: bool) -> Self {
+    pub fn now(cluster: ClusterId, has_left: bool) -> Self {
         Self {
             cluster,
             has_left,
@@ -44,7 +44,7 @@ impl Removal {
     }
 
     /// Reads the file. Returns `None` if the peer was not removed.
-    pub(super) fn read(config_dir: &Path, disk: &dyn Disk) -> io::Result<Option<Self>> {
+    pub fn read(config_dir: &Path, disk: &dyn Disk) -> io::Result<Option<Self>> {
         let path = path(config_dir);
         if !disk.exists(&path) {
             return Ok(None);
@@ -56,12 +56,12 @@ impl Removal {
     }
 
     /// Writes the file.
-    pub(super) fn write(&self, config_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
+    pub fn write(&self, config_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
         disk.write_atomic(&path(config_dir), &serde_json::to_vec_pretty(self)?)
     }
 
     /// Deletes the file, if it exists.
-    pub(super) fn delete(config_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
+    pub fn delete(config_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
         let path = path(config_dir);
         if disk.exists(&path) {
             disk.remove_file(&path)?;
@@ -73,7 +73,7 @@ impl Removal {
 
 /// Decision of the operator about the next start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextStart {
+pub(crate) enum NextStart {
     /// `--bootstrap`: the peer joins a cluster.
     Join,
     /// `--start-empty`: the peer forms a new cluster.
@@ -82,16 +82,26 @@ pub(super) enum NextStart {
     Undecided,
 }
 
+impl NextStart {
+    pub(crate) fn of(options: &StartOptions) -> Self {
+        match (options.bootstrap.is_empty(), options.start_empty) {
+            (false, _) => Self::Join,
+            (true, true) => Self::Form,
+            (true, false) => Self::Undecided,
+        }
+    }
+}
+
 /// Checks whether a peer may start after its removal.
 ///
 /// Before the peer forms a new cluster, the function deletes the ID of the former one. The data
 /// directory contains nothing else then.
-pub(super) fn check_start(
+pub(crate) fn check_start(
     config_dir: &Path,
     disk: &dyn Disk,
     next: NextStart,
-) -> Result<(), CommandError> {
-    let failed = |e: io::Error| CommandError::new("reading removed.json", e);
+) -> Result<(), PeerError> {
+    let failed = PeerError::of_file(path(config_dir));
     let Some(removal) = Removal::read(config_dir, disk).map_err(failed)? else {
         return Ok(());
     };
@@ -104,23 +114,13 @@ pub(super) fn check_start(
         NextStart::Join => Ok(()),
         NextStart::Form if disk.exists(&data_dir) => disk
             .remove_dir_all(&data_dir)
-            .map_err(|e| CommandError::new("deleting the former cluster ID", e)),
+            .map_err(PeerError::of_file(data_dir)),
         NextStart::Form => Ok(()),
-        NextStart::Undecided => {
-            let action = if removal.has_left {
-                "has left"
-            } else {
-                "was removed from"
-            };
-            let at = removal.at.to_string();
-            let date = at.split('T').next().unwrap_or_default();
-            let text = format!(
-                "this peer {action} cluster {} on {date}; join again with `--bootstrap ADDRESS`, or form \
-                 a new cluster with `--start-empty`",
-                removal.cluster
-            );
-            Err(CommandError::new("starting cluster", text))
-        }
+        NextStart::Undecided => Err(PeerError::FormerMember {
+            cluster: removal.cluster,
+            has_left: removal.has_left,
+            at: removal.at,
+        }),
     }
 }
 
