@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use ipfs_cluster_consensus::Consensus;
 use ipfs_cluster_control::config::{Config, LoadedConfig};
 use ipfs_cluster_runtime::env::Env;
 use ipfs_cluster_servers::IncomingConnections;
-use tokio::{sync::watch, time::sleep};
+use tokio::{runtime::Handle, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
         addresses::{self, Addresses as AddressesFile},
         removal::{self, Removal},
     },
-    peer::{self, Addresses, ExitReason, RunningPeer, StartOptions},
+    peer::{self, Addresses, ExitReason, RunningPeer, StartError, StartOptions},
 };
 
 /// Time for which a removed peer still responds, so that waiting clients learn of the removal.
@@ -55,7 +56,7 @@ impl Supervisor {
         removal::check_start(dir, disk, removal::NextStart::of(&options))?;
         addresses::remove_stale(dir, disk);
         let was_member = directory::is_member(dir, disk);
-        let mut running = Box::pin(peer::start(config.clone(), env.clone(), options)).await?;
+        let mut running = start_peer(config.clone(), env.clone(), options).await?;
         if let Some(connections) = connections {
             running.serve_rest(connections);
         }
@@ -108,6 +109,27 @@ impl Supervisor {
 impl Drop for Supervisor {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+/// Starts a peer. A failed or canceled start leaves no task behind, so that the process can try again.
+async fn start_peer(config: Config, env: Env, options: StartOptions) -> Result<RunningPeer, StartError> {
+    let mut unfinished = UnfinishedStart(None);
+    let started = Box::pin(peer::start_and_report(config, env, options, &mut unfinished.0)).await;
+    if let Some(consensus) = unfinished.0.take().filter(|_| started.is_err()) {
+        consensus.shutdown().await;
+    }
+    started
+}
+
+/// Stops the consensus of a canceled start.
+struct UnfinishedStart(Option<Consensus>);
+
+impl Drop for UnfinishedStart {
+    fn drop(&mut self) {
+        if let (Some(consensus), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn(async move { consensus.shutdown().await });
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::id::ClusterId;
 use ipfs_cluster_runtime::net::{DialError, NetError};
 use ipfs_cluster_servers::ListenError;
 
+pub(crate) use self::start::start_and_report;
 pub use self::{
     data_disk::DataDisk,
     running::{Addresses, ExitReason, RunningPeer},

@@ -73,6 +73,17 @@ pub async fn start(
     env: Env,
     options: StartOptions,
 ) -> Result<RunningPeer, StartError> {
+    start_and_report(config, env, options, &mut None).await
+}
+
+/// Starts a peer, and sets `opened` as soon as the consensus is open. After an error, its tasks keep
+/// the files open until its shutdown.
+pub(crate) async fn start_and_report(
+    config: Config,
+    env: Env,
+    options: StartOptions,
+    opened: &mut Option<Consensus>,
+) -> Result<RunningPeer, StartError> {
     let env = env.with_reserves(data_directories(&config));
     let data_disk = DataDisk::of(&config);
     if let Some(disk) = &data_disk {
@@ -92,6 +103,7 @@ pub async fn start(
         log_bytes_min: config.log_bytes_min,
     };
     let consensus = Consensus::open(consensus, env.clone(), Arc::new(net.clone())).await?;
+    *opened = Some(consensus.clone());
     let wanted = AllocatedPins {
         consensus: consensus.clone(),
         local_peer: net.local_peer().clone(),

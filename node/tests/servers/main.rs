@@ -6,6 +6,7 @@ mod add;
 mod bulk;
 mod events;
 mod health;
+mod library;
 mod lists;
 mod proxy;
 mod rest;

@@ -26,6 +26,18 @@ fn documented_example_succeeds() {
 }
 
 #[test]
+fn embedding_example_starts_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let mut example = Command::new(binary::example("embed"));
+        let output = example.arg(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let out = String::from_utf8_lossy(&output.stdout);
+        assert!(out.ends_with(" has 3 of 3 copies\nhello cluster\n"), "{out}");
+    }
+}
+
+#[test]
 fn program_for_version_0_1_0_succeeds() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

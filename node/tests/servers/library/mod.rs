@@ -219,12 +219,12 @@ async fn streams_pass_the_pipe() {
     let peer = start(dir.path()).await;
     let client = peer.client();
     let query = Query::parse("type=pin&follow=true");
-    let mut events = client.events(&query).await.unwrap();
+    let mut events = client.events(&query).await.unwrap().events;
     let content = distinct_bytes(2 * 1024 * 1024);
     let cid = add(&client, &content).await;
     assert!(cat(&client, cid).await == content);
     let event = timeout(LIMIT, events.try_next()).await.unwrap().unwrap();
-    assert_eq!(json!(event.unwrap())["cid"], cid.to_string());
+    assert_eq!(event.unwrap().cid, Some(cid));
 
     let params = AddParams {
         chunker: "none".to_owned(),
