@@ -101,7 +101,11 @@ impl Supervisor {
     pub async fn wait(&self) -> Exit {
         let mut exit = self.exit.clone();
         let exit = exit.wait_for(Option::is_some).await.ok();
-        let aborted = || Err(ExitReason::Failed("the task of the peer was aborted".to_owned()));
+        let aborted = || {
+            Err(ExitReason::Failed(
+                "the task of the peer was aborted".to_owned(),
+            ))
+        };
         exit.and_then(|exit| exit.clone()).unwrap_or_else(aborted)
     }
 }
@@ -113,9 +117,19 @@ impl Drop for Supervisor {
 }
 
 /// Starts a peer. A failed or canceled start leaves no task behind, so that the process can try again.
-async fn start_peer(config: Config, env: Env, options: StartOptions) -> Result<RunningPeer, StartError> {
+async fn start_peer(
+    config: Config,
+    env: Env,
+    options: StartOptions,
+) -> Result<RunningPeer, StartError> {
     let mut unfinished = UnfinishedStart(None);
-    let started = Box::pin(peer::start_and_report(config, env, options, &mut unfinished.0)).await;
+    let started = Box::pin(peer::start_and_report(
+        config,
+        env,
+        options,
+        &mut unfinished.0,
+    ))
+    .await;
     if let Some(consensus) = unfinished.0.take().filter(|_| started.is_err()) {
         consensus.shutdown().await;
     }
@@ -179,7 +193,8 @@ async fn stop_peer(
             false => tracing::info!("removed from the cluster"),
         }
         let backup = directory::retire_state(config, env, has_left).await;
-        let backup = backup.map_err(|e| ExitReason::Failed(format!("failed to move the state: {e}")))?;
+        let backup =
+            backup.map_err(|e| ExitReason::Failed(format!("failed to move the state: {e}")))?;
         tracing::info!(path = %backup.display(), "moved state to backup");
     }
     reason.map_or(Ok(()), Err)

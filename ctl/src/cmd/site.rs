@@ -11,9 +11,9 @@ use ipfs_cluster_ctl::client::{Consistency, EntryContent, Error};
 use ipfs_cluster_protocol::{
     api::{
         add::AddParams,
+        copies::CopiesGoal,
         pin::PinOptions,
         site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
-        copies::CopiesGoal,
     },
     id::Cid,
     site::target_root,
@@ -250,13 +250,25 @@ impl CommandContext {
     }
 
     /// Waits until the content of a site has its minimum number of copies.
-    async fn wait_for_content(&self, cid: Cid, timeout: Option<Duration>) -> Result<(), CommandError> {
-        match self.client.allocation_with(cid, Consistency::Linearizable).await {
+    async fn wait_for_content(
+        &self,
+        cid: Cid,
+        timeout: Option<Duration>,
+    ) -> Result<(), CommandError> {
+        match self
+            .client
+            .allocation_with(cid, Consistency::Linearizable)
+            .await
+        {
             // The peer refuses the site and names the next step.
             Err(Error::Api { code: 404, .. }) => return Ok(()),
             pin => drop(pin?),
         }
-        match self.wait_for_copies(cid, CopiesGoal::Minimum, timeout).await?.copies {
+        match self
+            .wait_for_copies(cid, CopiesGoal::Minimum, timeout)
+            .await?
+            .copies
+        {
             0 => {}
             1 => eprintln!("stored on 1 peer"),
             copies => eprintln!("stored on {copies} peers"),

@@ -96,7 +96,11 @@ pub fn archive_state(config: &Config, disk: &dyn Disk) -> io::Result<PathBuf> {
 
 /// Moves the state aside, but keeps the cluster ID, and records the removal. A start without
 /// bootstrap addresses then fails instead of forming a new cluster.
-pub(crate) async fn retire_state(config: &Config, env: &Env, has_left: bool) -> io::Result<PathBuf> {
+pub(crate) async fn retire_state(
+    config: &Config,
+    env: &Env,
+    has_left: bool,
+) -> io::Result<PathBuf> {
     let open = || DataDir::open(env, &config.dir);
     let identity = async { open().await?.identity(env).await };
     let identity = identity.await.map_err(io::Error::other)?;

@@ -158,7 +158,9 @@ impl PeerBuilder {
         drop(lock);
         let peer = started?;
         if peer.supervisor.has_quorum {
-            timeout(READY_TIMEOUT, peer.ready()).await.unwrap_or(Ok(()))?;
+            timeout(READY_TIMEOUT, peer.ready())
+                .await
+                .unwrap_or(Ok(()))?;
         }
         Ok(peer)
     }
@@ -177,7 +179,8 @@ impl PeerBuilder {
             created.map_err(PeerError::of_file(dir.clone()))?;
             let lock = directory::lock(&dir, &*disk)?;
             // A member that lost its configuration must not get another secret.
-            let is_new = !disk.exists(&dir.join(CONFIG_FILE)) && !directory::is_member(&dir, &*disk);
+            let is_new =
+                !disk.exists(&dir.join(CONFIG_FILE)) && !directory::is_member(&dir, &*disk);
             if is_new {
                 initial.init(&dir, &*disk, kind)?;
             }
@@ -214,7 +217,11 @@ impl PeerBuilder {
             settings.set(KUBO, rpc.to_string());
         }
         if let Some(address) = self.listen {
-            let at = |port| Multiaddr::from(address.ip()).with(Protocol::Tcp(port)).to_string();
+            let at = |port| {
+                Multiaddr::from(address.ip())
+                    .with(Protocol::Tcp(port))
+                    .to_string()
+            };
             settings.set(LISTEN, at(address.port()));
             if self.kubo.is_none() {
                 settings.set(IPFS_LISTEN, at(0));

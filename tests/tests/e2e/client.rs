@@ -33,7 +33,10 @@ fn embedding_example_starts_and_restarts() {
         let output = example.arg(dir.path()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let out = String::from_utf8_lossy(&output.stdout);
-        assert!(out.ends_with(" has 3 of 3 copies\nhello cluster\n"), "{out}");
+        assert!(
+            out.ends_with(" has 3 of 3 copies\nhello cluster\n"),
+            "{out}"
+        );
     }
 }
 

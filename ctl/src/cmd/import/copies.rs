@@ -102,7 +102,12 @@ impl Copies {
         }
     }
 
-    fn add_missing(&mut self, PinCopies { cid, name, error, .. }: PinCopies) {
+    fn add_missing(
+        &mut self,
+        PinCopies {
+            cid, name, error, ..
+        }: PinCopies,
+    ) {
         self.missing += 1;
         if self.not_found.len() < LISTED_PINS_MAX {
             self.not_found.push(MissingPin { cid, name, error });

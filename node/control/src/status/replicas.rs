@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ipfs_cluster_protocol::{
     api::{
+        copies::EVERYWHERE_MIN,
         overview::{PinClasses, ReplicaClass},
         time::Time,
     },
@@ -31,9 +32,6 @@ use super::StatusTables;
 
 /// Key of the pins that all members store, instead of a minimum.
 const EVERYWHERE: u32 = u32::MAX;
-/// Minimum number of replicas of these pins in a cluster with several members. The number of
-/// members is unsuitable, because a new member has no replicas yet.
-const EVERYWHERE_MIN: u32 = 2;
 
 /// Returns the number of live replicas that a pin needs in a cluster with this number of members.
 pub(crate) fn minimum_replicas(holders: Holders, members: usize) -> u32 {

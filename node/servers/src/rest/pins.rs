@@ -9,10 +9,10 @@ use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, WAIT_MAX},
-        time::parse_go_duration,
         pin::{Pin, PinOptions},
         selection::is_selection,
         status::{PinTypeFilter, StatusFilter},
+        time::parse_go_duration,
     },
     export::ExportedPin,
     id::Cid,
@@ -69,7 +69,9 @@ pub(super) async fn copies(request: ApiRequest) -> Result<Response, ApiError> {
     let goal: CopiesGoal = query.get("goal").parse().map_err(ApiError::bad_request)?;
     let wait = match query.get("wait") {
         "" => Some(Duration::ZERO),
-        text => parse_go_duration(text).ok().filter(|wait| *wait <= WAIT_MAX),
+        text => parse_go_duration(text)
+            .ok()
+            .filter(|wait| *wait <= WAIT_MAX),
     };
     let invalid = || ApiError::bad_request("parameter wait invalid: use a duration of at most 30s");
     let deadline = Instant::now() + wait.ok_or_else(invalid)?;

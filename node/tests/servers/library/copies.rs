@@ -30,7 +30,10 @@ async fn unavailable_content_is_fetching_until_the_timeout() {
     let found = client.wait_for_copies(absent, GOAL, Duration::from_millis(20));
     assert_eq!(found.await.unwrap().copies, 0);
     let found = client.copies(&[absent, stored], GOAL).await.unwrap();
-    let found: Vec<_> = found.iter().map(|pin| (pin.cid, pin.copies, pin.required)).collect();
+    let found: Vec<_> = found
+        .iter()
+        .map(|pin| (pin.cid, pin.copies, pin.required))
+        .collect();
     assert_eq!(found, [(absent, 0, 1), (stored, 1, 1)]);
 }
 
@@ -58,7 +61,10 @@ async fn sharded_content_counts_the_copies_of_its_parts() {
     let client = peer.client();
     let cid = add_with(&client, &distinct_bytes(400_000), &params).await;
     let found = client.wait_for_copies(cid, GOAL, LIMIT).await.unwrap();
-    assert_eq!((found.cid, found.state, found.copies), (cid, CopiesState::Enough, 1));
+    assert_eq!(
+        (found.cid, found.state, found.copies),
+        (cid, CopiesState::Enough, 1)
+    );
 }
 
 #[tokio::test]

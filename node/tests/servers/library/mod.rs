@@ -106,7 +106,14 @@ async fn http_ports_open_only_on_request() {
 
     let peer = start(dir.path()).await;
     let all = peer.addresses();
-    let servers = [&all.rest, &all.proxy, &all.pinning, &all.metrics, &all.gateway, &all.ipfs_rpc];
+    let servers = [
+        &all.rest,
+        &all.proxy,
+        &all.pinning,
+        &all.metrics,
+        &all.gateway,
+        &all.ipfs_rpc,
+    ];
     assert!(servers.iter().all(|ports| ports.is_empty()), "{all:?}");
     assert_eq!(&peer.client().id().await.unwrap().id, peer.id());
 }
@@ -158,12 +165,18 @@ async fn failed_start_can_be_repeated() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = format!("/ip4/127.0.0.1/tcp/{}", taken.local_addr().unwrap().port());
     let error = start_error(Peer::builder(dir.path()).set(REST_LISTEN, taken)).await;
-    assert!(matches!(error, PeerError::Start(StartError::Listen(_))), "{error}");
+    assert!(
+        matches!(error, PeerError::Start(StartError::Listen(_))),
+        "{error}"
+    );
     let first = start(dir.path()).await;
 
     let without_secret = Peer::builder(other_dir.path()).bootstrap(first.multiaddrs().to_vec());
     let error = start_error(without_secret).await;
-    assert!(matches!(error, PeerError::Start(StartError::Bootstrap(_))), "{error}");
+    assert!(
+        matches!(error, PeerError::Start(StartError::Bootstrap(_))),
+        "{error}"
+    );
     let second = Peer::builder(other_dir.path()).join(&first).start().await;
     second.unwrap().shutdown().await.unwrap();
     assert_eq!(start(other_dir.path()).await.secret(), first.secret());
@@ -175,7 +188,10 @@ async fn member_without_configuration_gets_no_new_secret() {
     start(dir.path()).await.shutdown().await.unwrap();
     fs::remove_file(dir.path().join("service.json")).unwrap();
     let error = start_error(Peer::builder(dir.path())).await;
-    assert!(matches!(error, PeerError::Config(ConfigError::Open { .. })), "{error}");
+    assert!(
+        matches!(error, PeerError::Config(ConfigError::Open { .. })),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -209,7 +225,10 @@ async fn only_the_own_client_needs_no_login() {
             credentials,
             ..Options::default()
         });
-        assert_eq!(client.id().await.map_or_else(|e| e.status(), |_| 200), status);
+        assert_eq!(
+            client.id().await.map_or_else(|e| e.status(), |_| 200),
+            status
+        );
     }
 }
 
@@ -273,7 +292,13 @@ async fn programs_for_earlier_versions_run() {
     variables.insert("CLUSTER_MDNSINTERVAL".into(), "0s".into());
     let dir = tempdir().unwrap();
     let dirs = ["1", "2", "3"].map(|name| dir.path().join(name));
-    Box::pin(version_0_1_0::run(&dirs[0], &variables)).await.unwrap();
-    Box::pin(version_0_2_0::run(&dirs[1], &variables)).await.unwrap();
-    Box::pin(version_0_3_0::run(&dirs[2], &variables)).await.unwrap();
+    Box::pin(version_0_1_0::run(&dirs[0], &variables))
+        .await
+        .unwrap();
+    Box::pin(version_0_2_0::run(&dirs[1], &variables))
+        .await
+        .unwrap();
+    Box::pin(version_0_3_0::run(&dirs[2], &variables))
+        .await
+        .unwrap();
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod bulk;
+mod copies;
 mod pin_requests;
 mod request_lists;
 pub(super) mod rules;

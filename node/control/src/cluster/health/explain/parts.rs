@@ -75,7 +75,7 @@ impl Cluster {
         })
     }
 
-    async fn read_shards(&self, list: Cid) -> Option<Vec<Cid>> {
+    pub(crate) async fn read_shards(&self, list: Cid) -> Option<Vec<Cid>> {
         let source = self.0.ipfs.block_source();
         let block = timeout(PEERS_TIMEOUT, source.get(&list)).await.ok()?.ok()?;
         links(&list, &block).ok()
