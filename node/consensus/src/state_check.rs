@@ -1,7 +1,8 @@
 //! Compares the state of this peer with the states of the other members.
 //!
 //! The state machine records a hash for each applied entry of commands. Gossip exchanges the hashes
-//! (`status`), and `protocol::state_hashes` detects members whose state differs from the majority.
+//! (in `ipfs_cluster_control`). `ipfs_cluster_core::state_hashes` detects members whose state differs
+//! from the majority.
 
 use std::{collections::BTreeSet, sync::Arc};
 

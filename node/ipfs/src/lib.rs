@@ -1,7 +1,7 @@
 //! IPFS node of a peer: the trait [`IpfsNode`], and its implementations [`embedded`] and [`kubo`].
 //!
 //! `read`, `links` and `export` read files, directories and DAGs through the [`BlockSource`] of either
-//! implementation.
+//! implementation. `integrity` hashes them, and `denylist` decides which content the node refuses.
 
 mod capacity;
 pub mod denylist;

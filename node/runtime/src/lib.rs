@@ -3,7 +3,8 @@
 //!
 //! The programs pass the real [`env::Env`], and the simulator passes a simulated one.
 //!
-//! **Architecture invariant:** only `env` uses threads, files and sockets.
+//! **Architecture invariant:** only `env` uses threads, files and sockets. The exception is
+//! `http::tls`, which reads the root certificates of the machine.
 
 pub mod command_line;
 pub mod database;

@@ -16,7 +16,7 @@
 //! The REST API also serves the commands of the proxy, at `/api/v0`.
 //! `console` contains the files of the web console, which the REST API serves.
 //!
-//! This module converts the configuration of the servers.
+//! The root of this crate converts the configuration of the servers.
 
 mod add;
 mod console;

@@ -3,7 +3,7 @@
 //!
 //! The importer differs from Kubo in rabin chunks, sharded subdirectories, and permissions and
 //! times of files with several leaves or trickle layout. It has no buzhash and no inlined blocks.
-//! `protocol/src/content/vectors.rs` has results of Kubo for these cases.
+//! `protocol/content/src/vectors.rs` has results of Kubo for these cases.
 
 use std::{
     collections::BTreeMap,

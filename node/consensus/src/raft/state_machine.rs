@@ -1,4 +1,4 @@
-//! Implements openraft's state machine with [`StateStore`] and `protocol::state::apply`.
+//! Implements openraft's state machine with [`StateStore`] and `ipfs_cluster_core::state::apply`.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 

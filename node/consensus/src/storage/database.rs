@@ -1,4 +1,4 @@
-//! Opens redb databases on an `env::Disk`. Their rows have the checksums of
+//! Opens redb databases on a `Disk`. Their rows have the checksums of
 //! [`ipfs_cluster_runtime::database`].
 
 use std::path::{Path, PathBuf};

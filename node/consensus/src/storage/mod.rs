@@ -5,15 +5,15 @@
 //!                 lock        held while the peer runs                     data_dir.rs
 //!                 log/        log, vote, committed ID; every commit synced raft_log.rs
 //!                 state.redb  state, also read for snapshots               state_store.rs
-//!                 owned-pins  owned pins on the IPFS node                  tracker/owned_pins.rs
+//!                 owned-pins  owned pins on the IPFS node                  ipfs_cluster_control
 //! ```
 //!
 //! Each file has its own serial executors, so blocking work never runs on the async threads. Every
 //! row, and every commit of the log, has a checksum. A flipped bit causes an error that names the
 //! file, never a wrong pin.
 //!
-//! **Architecture invariant:** only this module uses redb's types, and it does not use openraft's
-//! types.
+//! **Architecture invariant:** in this crate, only this module uses redb's types. It does not use
+//! openraft's types.
 
 mod backup;
 mod changes;

@@ -107,7 +107,7 @@ enum LogChange {
     Set(MetadataKey, Bytes),
 }
 
-/// Returns the index of an encoded log ID; see `consensus::raft::wire::encode_log_id`.
+/// Returns the index of an encoded log ID; see `raft::wire::encode_log_id`.
 fn purged_index(id: Option<&[u8]>) -> Option<u64> {
     let head = id?.get(..8)?;
     Some(u64::from_be_bytes(head.try_into().ok()?))

@@ -49,7 +49,7 @@ pub(super) struct SharedPins {
     unsafe_pins: BTreeMap<MemberNo, u64>,
 }
 
-/// Function that reads the pins in a phase, as `protocol::repair` needs it.
+/// Function that reads the pins in a phase, as the repair planner needs it.
 type PinsInPhase = Box<dyn Fn(MemberNo, PinPhase, u64) -> RoaringBitmap + Send>;
 
 impl SharedPins {

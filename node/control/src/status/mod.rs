@@ -5,7 +5,7 @@
 //! other members, pull missed changes, and serve the pulls of other peers.
 //!
 //! [`TablesView`] reads all tables at one moment. A status request never causes a request to
-//! another peer. `protocol::status` explains the format.
+//! another peer. `ipfs_cluster_core::status` explains the format.
 
 mod gossip;
 mod pull;

@@ -1,7 +1,7 @@
 //! Makes the local IPFS node hold the pins that the state assigns to this peer.
 //!
 //! ```text
-//!  storage::ChangeFeed ─▶ scan: desired pins ─▶ status table: queued ─▶ queue
+//!  changes of state    ─▶ scan: desired pins ─▶ status table: queued ─▶ queue
 //!                                                                         │
 //!  status table ◀─ phase ── job: next_action(desired, observed) ◀─────────┘
 //!                            │ owned_pins: does the cluster own the pin?

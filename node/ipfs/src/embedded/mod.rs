@@ -11,7 +11,7 @@
 //!
 //! The node has its own swarm, because IPFS is open to everyone and the secret closes the swarm of
 //! the cluster. Members announce the addresses of their IPFS nodes to each other, and
-//! `monitor::ipfs_peering` connects the nodes.
+//! the monitor in `ipfs_cluster_control` connects the nodes.
 
 mod bitswap;
 mod block_filter;

@@ -3,8 +3,8 @@
 //! [`Env`] contains six interfaces. [`real`] implements them with the operating system, and the
 //! simulator has its own implementation.
 //!
-//! **Architecture invariant:** the node uses threads, files and sockets only in this module. Time
-//! and randomness have no interface. The code calls the clocks of tokio and std and the usual
+//! **Architecture invariant:** a running peer uses threads, files and sockets only through this
+//! module. Time and randomness have no interface. The code calls the clocks of tokio and std and the usual
 //! random sources, and the simulator replaces them.
 
 use std::{

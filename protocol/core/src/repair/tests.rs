@@ -1,4 +1,4 @@
-//! Tests of the planner by example. `protocol/tests/model` runs the planner in a closed loop.
+//! Tests of the planner by example. The test `model` runs the planner in a closed loop.
 
 use std::collections::BTreeSet;
 

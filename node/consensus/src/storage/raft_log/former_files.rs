@@ -248,7 +248,7 @@ fn decode(expected: Format, index: u64, stored: &[u8]) -> Result<LogRecord, Stri
     })
 }
 
-/// Encodes a log ID like `consensus::raft::wire::encode_log_id`.
+/// Encodes a log ID like `raft::wire::encode_log_id`.
 fn encode_log_id(id: LogPos) -> Bytes {
     [id.index.to_be_bytes(), id.term.to_be_bytes()]
         .concat()
