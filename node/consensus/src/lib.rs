@@ -30,8 +30,8 @@ pub mod events;
 mod fence;
 mod files;
 mod membership;
+mod mirrors;
 mod peer_streams;
-mod published;
 mod raft;
 mod recovery;
 mod running;
@@ -50,10 +50,12 @@ use std::{
 
 use ipfs_cluster_protocol::{
     command::{Command, Session, SessionCommand},
-    deny::DeniedHashes,
+    deny::{DeniedHashes, DenyRule},
+    records::Record,
+    token::AccessToken,
     id::{Epoch, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
-    name::NameTable,
+    name::{Name, NameTable},
     rpc::WriteError,
     site::Site,
 };
@@ -83,7 +85,7 @@ use self::{
 };
 use crate::{
     events::EventLog,
-    published::PublishedTables,
+    mirrors::Mirrors,
     storage::{DataDir, RaftLog, StateStore, StorageError},
     tokens::TokenList,
 };
@@ -149,7 +151,7 @@ struct Shared {
     clock_check: OnceLock<ClockCheck>,
     state_check: StateCheck,
     events: EventLog,
-    published: PublishedTables,
+    mirrors: Mirrors,
     /// Highest epoch of the cluster that this peer knows.
     highest_known_epoch: watch::Sender<Epoch>,
     /// Later epoch that a member claims although this peer has a quorum.
@@ -248,24 +250,29 @@ impl Consensus {
         &self.0.events
     }
 
+    /// Returns the records of a kind in the applied state, and their later changes.
+    pub fn records<R: Record>(&self) -> watch::Receiver<R::Mirror> {
+        self.0.mirrors.subscribe::<R>()
+    }
+
     /// Returns the tokens of the cluster.
     pub fn tokens(&self) -> Arc<TokenList> {
-        self.0.published.tokens.borrow().clone()
+        Arc::new(TokenList(self.records::<AccessToken>().borrow().clone()))
     }
 
     /// Returns the websites in the applied state, in the order of their hosts.
     pub fn sites(&self) -> watch::Receiver<Arc<[Site]>> {
-        self.0.published.sites.subscribe()
+        self.records::<Site>()
     }
 
     /// Returns the IPNS names in the applied state.
     pub fn names(&self) -> watch::Receiver<Arc<NameTable>> {
-        self.0.published.names.subscribe()
+        self.records::<Name>()
     }
 
     /// Returns the denylist in the applied state.
     pub fn denied(&self) -> watch::Receiver<DeniedHashes> {
-        self.0.published.denied.subscribe()
+        self.records::<DenyRule>()
     }
 
     /// Returns a watch of the cluster and its members.
@@ -387,7 +394,7 @@ impl Consensus {
                 failure: watch::Sender::new(None),
                 state_check: StateCheck::new(members.subscribe()),
                 events: EventLog::new(applied.index, applied.log_time),
-                published: PublishedTables::default(),
+                mirrors: Mirrors::default(),
                 members,
                 clock_check: OnceLock::new(),
                 highest_known_epoch: watch::Sender::new(files.highest_known_epoch),

@@ -241,11 +241,11 @@ impl Consensus {
             members: shared.members.clone(),
             state_check: shared.state_check.clone(),
             events: shared.events.clone(),
-            published: shared.published.clone(),
+            mirrors: shared.mirrors.clone(),
         };
         // The server must know the members before it accepts the first stream.
         machine.publish_members().await?;
-        machine.publish_tables().await?;
+        machine.load_records().await?;
         let log = shared.log_store.clone();
         let raft = Raft::new(node_id.clone(), config, factory.clone(), log, machine).await;
         let raft = raft.map_err(io::Error::other)?;

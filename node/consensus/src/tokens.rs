@@ -1,32 +1,29 @@
 //! Tokens of the cluster, as the APIs check them.
-//!
-//! The consensus publishes a new [`TokenList`] whenever the tokens in the state change.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use ipfs_cluster_protocol::token::AccessToken;
 use sha2::{Digest, Sha256};
 
-/// Tokens by their hashes.
+/// Tokens by their names.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct TokenList(BTreeMap<[u8; 32], AccessToken>);
+pub struct TokenList(pub(crate) Arc<BTreeMap<String, AccessToken>>);
 
 impl TokenList {
     pub fn new(tokens: Vec<AccessToken>) -> Self {
         let tokens = tokens.into_iter();
-        Self(tokens.map(|token| (token.digest, token)).collect())
+        Self(Arc::new(tokens.map(|t| (t.name.clone(), t)).collect()))
     }
 
     /// Returns the entry of a token. The entry can have expired.
     pub fn find(&self, token: &[u8]) -> Option<&AccessToken> {
-        self.0.get(&digest(token))
+        let digest = digest(token);
+        self.0.values().find(|known| known.digest == digest)
     }
 
     /// Returns the tokens in the order of their names.
     pub fn by_name(&self) -> Vec<&AccessToken> {
-        let mut tokens: Vec<&AccessToken> = self.0.values().collect();
-        tokens.sort_by(|a, b| a.name.cmp(&b.name));
-        tokens
+        self.0.values().collect()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     id::{Boot, Cid, ClusterId, Epoch, Incarnation, MemberNo, PeerId, PinSeq, Rev},
     name::NameChange,
     pin::PinSpec,
+    records::{Kind, RecordChange},
     request::{PinRequest, PinRequestId, PinRequestKey},
     time::Timestamp,
     token::AccessToken,
@@ -38,8 +39,10 @@ pub const LEVEL_SITES: u32 = 7;
 pub const LEVEL_NAMES: u32 = 8;
 /// Feature level from which the state records which pins had a copy.
 pub const LEVEL_COPIES: u32 = 9;
-/// Highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = LEVEL_COPIES;
+/// Feature level from which one command changes records of any kind.
+pub const LEVEL_RECORDS: u32 = 10;
+/// Highest feature level that this version supports. A new kind of records raises it.
+pub const FEATURE_LEVEL_MAX: u32 = Kind::LEVEL_MAX;
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -401,6 +404,8 @@ pub enum Command {
         #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
         note: Option<String>,
     },
+    /// Changes records of any kind.
+    ChangeRecord(RecordChange),
 }
 
 /// Maintenance of a member.
@@ -478,6 +483,7 @@ impl Command {
             Self::SetBalance { .. } => LEVEL_PLACEMENT,
             Self::SetSite { .. } => LEVEL_SITES,
             Self::ChangeName { .. } | Self::SetDenied { .. } => LEVEL_NAMES,
+            Self::ChangeRecord(change) => change.feature_level(),
         }
     }
 
@@ -625,4 +631,10 @@ pub enum Rejection {
         /// Sequence of the current record.
         current: u64,
     },
+    /// A record does not exist. The text names it.
+    #[error("{0}")]
+    UnknownRecord(String),
+    /// The records do not permit the change. The text names the cause.
+    #[error("{0}")]
+    RecordConflict(String),
 }

@@ -1,4 +1,4 @@
-//! Events for operators: changes of pins, peers and the repair.
+//! Events for operators: changes of pins, peers, records and the repair.
 //!
 //! The state machine produces the events when it applies a command, so all peers have the same
 //! events at the same log index. Only [`EventCategory::Problem`] contains observations of one peer.
@@ -67,6 +67,15 @@ pub enum EventType {
     /// A damaged copy or block is whole again.
     #[serde(rename = "problem.damage_repaired")]
     DamageRepaired,
+    /// A token, a website, a name or a rule was added.
+    #[serde(rename = "record.added")]
+    RecordAdded,
+    /// A website or a name has another target.
+    #[serde(rename = "record.changed")]
+    RecordChanged,
+    /// A token, a website, a name or a rule was removed.
+    #[serde(rename = "record.removed")]
+    RecordRemoved,
     /// Event that only a newer version knows.
     #[serde(rename = "unknown", other)]
     Unknown,
@@ -74,7 +83,7 @@ pub enum EventType {
 
 impl EventType {
     /// All events that this version produces.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 21] = [
         Self::PinAdded,
         Self::PinChanged,
         Self::PinMoved,
@@ -93,6 +102,9 @@ impl EventType {
         Self::ProblemCleared,
         Self::DamageFound,
         Self::DamageRepaired,
+        Self::RecordAdded,
+        Self::RecordChanged,
+        Self::RecordRemoved,
     ];
 
     /// Returns the name in the API.
@@ -117,6 +129,9 @@ impl EventType {
             Self::ProblemCleared => "problem.cleared",
             Self::DamageFound => "problem.damage_found",
             Self::DamageRepaired => "problem.damage_repaired",
+            Self::RecordAdded => "record.added",
+            Self::RecordChanged => "record.changed",
+            Self::RecordRemoved => "record.removed",
             Self::Unknown => "unknown",
         }
     }
@@ -146,11 +161,13 @@ pub enum EventCategory {
     Repair,
     /// Problems that the contacted peer found, and damage that the members reported to it.
     Problem,
+    /// Changes of tokens, websites, names and rules.
+    Record,
 }
 
 /// Error for an unknown category of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unknown type of events; use pin, peer, repair or problem")]
+#[error("unknown type of events; use pin, peer, repair, record or problem")]
 pub struct EventCategoryError;
 
 impl FromStr for EventCategory {
@@ -162,6 +179,7 @@ impl FromStr for EventCategory {
             "peer" => Ok(Self::Peer),
             "repair" => Ok(Self::Repair),
             "problem" => Ok(Self::Problem),
+            "record" => Ok(Self::Record),
             _ => Err(EventCategoryError),
         }
     }
@@ -176,7 +194,7 @@ pub struct StateEvent {
     pub peer: Option<PeerId>,
     /// Affected pin.
     pub cid: Option<Cid>,
-    /// Name of the pin or the peer, the new holders of a pin, or the end of a pause.
+    /// Name of the pin or the peer, the new holders of a pin, the end of a pause, or a record.
     pub detail: String,
 }
 

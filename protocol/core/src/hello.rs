@@ -7,10 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{
-        LEVEL_LONG_NAMES, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS,
-        LEVEL_SITES, LEVEL_SIZES,
-    },
+    command::FEATURE_LEVEL_MAX,
     id::{ClusterId, Epoch, Incarnation},
 };
 
@@ -55,13 +52,7 @@ impl Default for Hello {
             incarnation: None,
             wire_min: WIRE_VERSION_MIN,
             wire_max: WIRE_VERSION_MAX,
-            features: feature_bit(LEVEL_REQUESTS)
-                | feature_bit(LEVEL_SIZES)
-                | feature_bit(LEVEL_OPERATIONS)
-                | feature_bit(LEVEL_LONG_NAMES)
-                | feature_bit(LEVEL_PLACEMENT)
-                | feature_bit(LEVEL_SITES)
-                | feature_bit(LEVEL_NAMES),
+            features: (1..=FEATURE_LEVEL_MAX).map(feature_bit).sum(),
         }
     }
 }
@@ -196,6 +187,12 @@ mod tests {
             epoch: Epoch(epoch),
             ..Hello::default()
         }
+    }
+
+    #[test]
+    fn peer_announces_each_level_that_it_supports() {
+        let features = Hello::default().features;
+        assert_eq!(features + 1, feature_bit(FEATURE_LEVEL_MAX + 1));
     }
 
     #[test]

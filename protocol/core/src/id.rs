@@ -46,6 +46,12 @@ struct PeerIdData {
     text: OnceLock<String>,
 }
 
+impl AsRef<[u8]> for PeerId {
+    fn as_ref(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
 /// Multicodec `libp2p-key`.
 pub const LIBP2P_KEY: u64 = 0x72;
 

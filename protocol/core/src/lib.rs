@@ -7,7 +7,6 @@
 
 pub mod codec;
 pub mod command;
-pub mod deny;
 pub mod event;
 pub mod gossip;
 pub mod hello;
@@ -15,19 +14,19 @@ pub mod id;
 pub mod join;
 pub mod limits;
 pub mod mutation;
-pub mod name;
 pub mod pin;
 pub mod placement;
 pub mod reconcile;
+pub mod records;
 pub mod repair;
 pub mod request;
 mod schema;
-pub mod site;
 pub mod stable_hash;
 pub mod state;
 pub mod state_hashes;
 pub mod status;
 pub mod time;
 pub mod time_text;
-pub mod token;
 pub mod units;
+
+pub use records::{deny, name, site, token};

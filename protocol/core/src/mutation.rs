@@ -48,6 +48,12 @@ pub enum Mutation {
     PinWithoutLinks,
     /// A peer unpins all content that the cluster state does not contain.
     UnpinOnAbsence,
+    /// A peer uses changed records before it syncs them.
+    RecordsNotSynced,
+    /// A peer keeps its records in memory when it installs a snapshot.
+    RecordsStaleAfterSnapshot,
+    /// A backup does not wait for the committed entries.
+    BackupWithoutBarrier,
 }
 
 thread_local! {

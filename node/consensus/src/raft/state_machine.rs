@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
     command::{CommandBatch, ENTRY_FORMAT},
     id::{LogIndex, PeerId, PinSeq, Rev},
     limits,
+    records::ChangedRow,
     mutation::{Mutation, is_injected},
     state::{
         self, StateHeader, query,
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::{
     events::{EntryEvents, EventLog},
-    published::PublishedTables,
+    mirrors::Mirrors,
     state_check::StateCheck,
     storage::{
         AppliedPosition, ApplyTransaction, Position, ReadError, ReceivedSnapshot, SnapshotSource,
@@ -45,7 +46,7 @@ pub(crate) struct StateMachine {
     pub(crate) members: MemberPublisher,
     pub(crate) state_check: StateCheck,
     pub(crate) events: EventLog,
-    pub(crate) published: PublishedTables,
+    pub(crate) mirrors: Mirrors,
 }
 
 /// Content of a snapshot.
@@ -78,10 +79,9 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Publishes the small tables of the applied state.
-    pub(crate) async fn publish_tables(&self) -> io::Result<()> {
-        let published = self.published.publish_all(&self.store).await;
-        published.map_err(io_error)
+    /// Publishes the records of the applied state.
+    pub(crate) async fn load_records(&self) -> io::Result<()> {
+        self.mirrors.load(&self.store).await.map_err(io_error)
     }
 
     fn snapshot(&self) -> io::Result<LocalSnapshot> {
@@ -134,12 +134,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (outcomes, changes) = apply_batch(&self.store, entries).await.map_err(io_error)?;
             self.store.changes().add(changes.seqs, changes.rev);
             self.state_check.record(changes.hashes);
-            let published = self.published.publish_changes(&self.store, &changes.tables);
+            let published = self.mirrors.update(&self.store, changes.records);
             published.await.map_err(io_error)?;
             if changes.members_changed {
                 self.publish_members().await?;
             }
-            // Requests wait for this index before they use the published tokens and members.
+            // Requests wait for this index before they use the published records and members.
             if let Some(applied) = applied {
                 self.events.record(changes.events, applied);
             }
@@ -178,7 +178,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let position = self.store.position();
         self.store.changes().add_everything(position.rev);
         let applied = AppliedPosition::from(&position);
-        self.publish_tables().await?;
+        if !is_injected(Mutation::RecordsStaleAfterSnapshot) {
+            self.load_records().await?;
+        }
         self.events.reset(applied.index, applied.log_time);
         self.publish_members().await
     }
@@ -214,7 +216,7 @@ pub(crate) struct AppliedChanges {
     hashes: Vec<StateHash>,
     /// Events of the entries that have some.
     events: Vec<EntryEvents>,
-    tables: BTreeSet<Table>,
+    records: Vec<ChangedRow>,
 }
 
 /// Applies consecutive entries to the state.
@@ -265,7 +267,7 @@ fn apply_entry(
                 position.rev = applied.rev;
                 position.log_time = applied.log_time;
                 changes.members_changed |= applied.members_changed;
-                changes.tables.extend(applied.changed_tables);
+                changes.records.extend(applied.changed_records);
                 if !applied.events.is_empty() {
                     changes.events.push(EntryEvents {
                         index: applied.index,

@@ -23,7 +23,7 @@ use ipfs_cluster_protocol::{
     },
 };
 use ipfs_cluster_runtime::database::check_checksum;
-use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable};
+use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, ReadableTableMetadata};
 use roaring::RoaringBitmap;
 
 use super::{
@@ -450,6 +450,13 @@ impl<O: Deref<Target = Overlay>> StateRead for StateView<'_, O> {
 
     fn set_segments(&self, set: PinSet, from: u64, limit: usize) -> Result<Vec<u64>, StoreError> {
         self.overlay.set_segments(self.base, set, from, limit)
+    }
+
+    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
+        let stored = self.base.table(table)?.map_or(Ok(0), StateTable::len);
+        let stored = stored.map_err(redb_error(&self.base.path))?;
+        let layers = self.overlay.layers().map(|layer| layer.rows(table).len());
+        Ok(layers.fold(usize::try_from(stored).unwrap_or(usize::MAX), usize::saturating_add))
     }
 
     fn search_index(&self) -> Result<Option<&dyn SearchIndex>, StoreError> {

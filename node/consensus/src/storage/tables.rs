@@ -28,23 +28,16 @@ use super::{
 pub(super) type RawTable = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 /// Tables of the state, in the order of [`Table`].
-pub(super) const TABLES: [(Table, RawTable); 15] = [
-    (Table::System, TableDefinition::new("system")),
-    (Table::Pin, TableDefinition::new("pin")),
-    (Table::Cid, TableDefinition::new("cid")),
-    (Table::Member, TableDefinition::new("member")),
-    (Table::Peer, TableDefinition::new("peer")),
-    (Table::Session, TableDefinition::new("session")),
-    (Table::Name, TableDefinition::new("name")),
-    (Table::Meta, TableDefinition::new("meta")),
-    (Table::Expiry, TableDefinition::new("expiry")),
-    (Table::Request, TableDefinition::new("request")),
-    (Table::Requested, TableDefinition::new("requested")),
-    (Table::Token, TableDefinition::new("token")),
-    (Table::Site, TableDefinition::new("site")),
-    (Table::Ipns, TableDefinition::new("ipns")),
-    (Table::Denied, TableDefinition::new("denied")),
-];
+pub(super) const TABLES: [(Table, RawTable); Table::ALL.len()] = {
+    let mut tables = [(Table::System, PIN_SETS_TABLE); Table::ALL.len()];
+    let mut number = 0;
+    while number < tables.len() {
+        let table = Table::ALL[number];
+        tables[number] = (table, TableDefinition::new(table.name()));
+        number += 1;
+    }
+    tables
+};
 
 /// Segments of the pin sets, see [`set_key`].
 pub(super) const PIN_SETS_TABLE: RawTable = TableDefinition::new("sets");

@@ -165,6 +165,5 @@ pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
 /// Returns a rule of the cluster as a line of a denylist.
 #[must_use]
 pub fn format_rule(hash: &RuleHash) -> String {
-    let multihash = [&SHA256_PREFIX[..], &hash.0].concat();
-    format!("//{}", Base::Base58Btc.encode(multihash))
+    hash.to_string()
 }

@@ -3,16 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::{
-    deny,
     events::{ClusterView, changes_view, ends_between},
     hash::{HashingTx, outcome_digest},
     header::StateHeader,
     members::{MemberInfo, MemberTable},
-    names,
     pin_commands::CommandContext,
     query,
     sessions::Sessions,
-    sites, tokens,
     tx::{StateTx, StoreError, Table},
 };
 use crate::{
@@ -21,6 +18,7 @@ use crate::{
     id::{LogIndex, PinSeq, Rev},
     mutation::{Mutation, is_injected},
     pin::Pin,
+    records::{ChangedRow, Changes},
     time::Timestamp,
 };
 
@@ -42,8 +40,10 @@ pub struct EntryResult {
     pub changes: Vec<PinChange>,
     /// Whether the entry changed the members, the cluster ID or the epoch.
     pub members_changed: bool,
-    /// Changed tables among those of tokens, websites, names and denied content.
+    /// Changed tables of records.
     pub changed_tables: BTreeSet<Table>,
+    /// Changed records, in the order of the changes.
+    pub changed_records: Vec<ChangedRow>,
     /// Events for operators, in the order of the changes.
     pub events: Vec<StateEvent>,
     /// Rolling hash of all writes and outcomes up to this entry. It is the same on every peer. 0 if
@@ -62,7 +62,8 @@ pub struct PinChange {
 
 /// Reason why a command has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CommandError {
+#[non_exhaustive]
+pub enum CommandError {
     /// The store failed. The peer must stop.
     Store(StoreError),
     /// The pin has changed since the decision. Contains its current revision, or `None` without a
@@ -116,7 +117,7 @@ pub fn apply(
         written: None,
         changes: Vec::new(),
         members_changed: false,
-        changed_tables: BTreeSet::new(),
+        records: Changes::default(),
         events: Vec::new(),
     };
     run.record_ended_pauses(earlier);
@@ -126,6 +127,7 @@ pub fn apply(
         outcomes.push(run.apply_command(command)?);
         pins.push(run.written.take());
     }
+    run.events.extend(run.records.events());
     let members = &run.members;
     run.sessions
         .save(&mut run.tx, |peer| members.number(peer).is_some())?;
@@ -141,7 +143,8 @@ pub fn apply(
         pins,
         changes: run.changes,
         members_changed: run.members_changed,
-        changed_tables: run.changed_tables,
+        changed_tables: run.records.rows.iter().map(|row| row.table).collect(),
+        changed_records: run.records.rows,
         events: run.events,
         hash,
     })
@@ -156,7 +159,7 @@ struct EntryRun<'a> {
     written: Option<Pin>,
     changes: Vec<PinChange>,
     members_changed: bool,
-    changed_tables: BTreeSet<Table>,
+    records: Changes,
     events: Vec<StateEvent>,
 }
 
@@ -307,38 +310,20 @@ impl EntryRun<'_> {
                 context.log_time = log_time.min(*submitted_at);
                 return context.replace_pin(spec, allocations, *if_rev, requests);
             }
-            Command::CreateToken { token } => {
-                tokens::create(&mut self.tx, token)?;
-                self.changed_tables.insert(Table::Token);
-                return Ok(Vec::new());
-            }
-            Command::RevokeToken { name } => {
-                tokens::revoke(&mut self.tx, name)?;
-                self.changed_tables.insert(Table::Token);
-                return Ok(Vec::new());
-            }
             Command::SetBalance { on } => {
                 let since = self.header.balance_since.unwrap_or(log_time);
                 self.header.balance_since = on.then_some(since);
                 return Ok(Vec::new());
             }
-            Command::SetSite { host, target } => {
-                if sites::set(&mut self.tx, host, target.as_deref(), log_time)? {
-                    self.changed_tables.insert(Table::Site);
+            Command::ChangeRecord(_)
+            | Command::CreateToken { .. }
+            | Command::RevokeToken { .. }
+            | Command::SetSite { .. }
+            | Command::ChangeName { .. }
+            | Command::SetDenied { .. } => {
+                if let Some(change) = command.record_change() {
+                    change.apply(&mut self.records, &mut self.tx, log_time)?;
                 }
-                return Ok(Vec::new());
-            }
-            Command::ChangeName { id, change } => {
-                names::change(&mut self.tx, id, change)?;
-                self.changed_tables.insert(Table::Ipns);
-                return Ok(Vec::new());
-            }
-            Command::SetDenied { hashes, note } => {
-                match note {
-                    Some(note) => deny::add(&mut self.tx, hashes, note, log_time)?,
-                    None => deny::remove(&mut self.tx, hashes)?,
-                }
-                self.changed_tables.insert(Table::Denied);
                 return Ok(Vec::new());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,

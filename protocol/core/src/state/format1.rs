@@ -125,17 +125,8 @@ impl Converter {
                 }))
             }
             Table::Pin | Table::Request => replace_format(value, ROW_FORMAT),
-            // The values contain numbers or are empty.
-            Table::Cid
-            | Table::Peer
-            | Table::Name
-            | Table::Meta
-            | Table::Expiry
-            | Table::Requested
-            | Table::Token
-            | Table::Site
-            | Table::Ipns
-            | Table::Denied => Ok(value.to_vec()),
+            // The values contain numbers or are empty, or the table is newer.
+            _ => Ok(value.to_vec()),
         }
     }
 

@@ -54,6 +54,8 @@ fn rejection_code(rejection: &Rejection) -> u8 {
         Rejection::UnknownName => 36,
         Rejection::KeyExists(_) => 37,
         Rejection::StaleRecord { .. } => 38,
+        Rejection::UnknownRecord(_) => 39,
+        Rejection::RecordConflict(_) => 40,
     }
 }
 
@@ -104,6 +106,10 @@ impl StateRead for HashingTx<'_> {
         limit: usize,
     ) -> Result<Vec<Row>, StoreError> {
         self.tx.range_back(table, from, below, limit)
+    }
+
+    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
+        self.tx.rows_at_most(table)
     }
 
     fn set_segment(&self, set: PinSet, segment: u64) -> Result<RoaringBitmap, StoreError> {

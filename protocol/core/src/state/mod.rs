@@ -6,6 +6,7 @@
 //!                  ├─ members    members of the cluster
 //!                  ├─ pins       pins and allocations ── index: name, metadata, expiry
 //!                  ├─ requests   requests of the Pinning Service API
+//!                  ├─ records    tokens, websites, names and rules
 //!                  └─ header     revision, log time, epoch, feature level, hash
 //!                        │ rows (format of the stored data)
 //!                        ▼
@@ -17,7 +18,6 @@
 //! current state. So the same entries lead to the same bytes on every peer.
 
 pub(crate) mod apply;
-pub(crate) mod deny;
 mod events;
 pub mod format1;
 pub(crate) mod hash;
@@ -26,7 +26,6 @@ pub(crate) mod index;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod model;
-pub(crate) mod names;
 mod pin_commands;
 pub mod query;
 pub(crate) mod request_commands;
@@ -34,8 +33,6 @@ pub mod restore;
 pub(crate) mod rows;
 pub mod search;
 pub(crate) mod sessions;
-pub(crate) mod sites;
-pub(crate) mod tokens;
 pub mod tx;
 
 pub use apply::{EntryResult, PinChange, apply};

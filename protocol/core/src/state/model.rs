@@ -70,6 +70,10 @@ impl StateRead for MemoryState {
             .collect())
     }
 
+    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
+        Ok(self.tables.get(&table).map_or(0, BTreeMap::len))
+    }
+
     fn set_segment(&self, set: PinSet, segment: u64) -> Result<RoaringBitmap, StoreError> {
         Ok(self.sets.get(&(set, segment)).cloned().unwrap_or_default())
     }

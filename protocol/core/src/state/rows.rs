@@ -279,18 +279,6 @@ pub(crate) fn load<T: DeserializeOwned>(
     }
 }
 
-/// Loads the first rows of a table.
-pub(crate) fn load_all<T: DeserializeOwned>(
-    read: &dyn StateRead,
-    table: Table,
-    limit: usize,
-) -> Result<Vec<T>, StoreError> {
-    let rows = read.range(table, &[], None, limit)?;
-    rows.iter()
-        .map(|(key, value)| decode(table, key, value))
-        .collect()
-}
-
 /// Decodes the value of a row.
 pub(crate) fn decode<T: DeserializeOwned>(
     table: Table,

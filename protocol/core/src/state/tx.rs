@@ -1,69 +1,67 @@
 //! Interface between the state machine and its storage.
 //!
-//! `node::storage` implements the traits with the state file, and
+//! `ipfs_cluster_consensus::storage` implements the traits with the state file, and
 //! [`MemoryState`](super::MemoryState) in memory.
 
 use roaring::RoaringBitmap;
 
 use super::search::SearchIndex;
-use crate::id::{MemberNo, PinSeq};
+use crate::{id::{MemberNo, PinSeq}, records::with_kinds};
 
-/// Table of the state. The ordinals are stored on disk and never change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Table {
-    /// `core` → [`StateHeader`](super::StateHeader).
-    System = 0,
-    /// Pin number (u64 big-endian) → live pin or tombstone.
-    Pin = 1,
-    /// CID bytes → pin number.
-    Cid = 2,
-    /// Member number (u32 big-endian) → member. Contains removed members until their cleanup.
-    Member = 3,
-    /// Peer ID bytes → member number.
-    Peer = 4,
-    /// Peer ID bytes → session of the member.
-    Session = 5,
-    /// Escaped name, pin number → empty value.
-    Name = 6,
-    /// Escaped prefixes of metadata key and value, pin number → empty value.
-    Meta = 7,
-    /// Expiry time in milliseconds (u64 big-endian), pin number → empty value.
-    Expiry = 8,
-    /// Request ID (u64 big-endian) → request of the Pinning Service API.
-    Request = 9,
-    /// Pin number, request ID → empty value.
-    Requested = 10,
-    /// Name of a token → token.
-    Token = 11,
-    /// Host name → website.
-    Site = 12,
-    /// Hash of a public key → IPNS name.
-    Ipns = 13,
-    /// Hash of a path → rule of the denylist.
-    Denied = 14,
+macro_rules! define_tables {
+    ($($(#[$doc:meta])* $table:ident = $number:literal, $name:literal $(: $record:ty)?;)*) => {
+        /// Table of the state. The ordinals are stored on disk and never change.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u8)]
+        pub enum Table {
+            $($(#[$doc])* $(#[doc = concat!("Key → record `", stringify!($record), "`.")])? $table = $number,)*
+        }
+
+        impl Table {
+            /// All tables, in the order of their ordinals.
+            pub const ALL: [Self; [$($number),*].len()] = [$(Self::$table),*];
+
+            /// Returns the name in the state file.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$table => $name,)*
+                }
+            }
+        }
+    };
 }
 
-impl Table {
-    /// All tables, in the order of their ordinals.
-    pub const ALL: [Self; 15] = [
-        Self::System,
-        Self::Pin,
-        Self::Cid,
-        Self::Member,
-        Self::Peer,
-        Self::Session,
-        Self::Name,
-        Self::Meta,
-        Self::Expiry,
-        Self::Request,
-        Self::Requested,
-        Self::Token,
-        Self::Site,
-        Self::Ipns,
-        Self::Denied,
-    ];
+macro_rules! define_all_tables {
+    ($($records:tt)*) => {
+        define_tables! {
+            /// `core` → [`StateHeader`](super::StateHeader).
+            System = 0, "system";
+            /// Pin number (u64 big-endian) → live pin or tombstone.
+            Pin = 1, "pin";
+            /// CID bytes → pin number.
+            Cid = 2, "cid";
+            /// Member number (u32 big-endian) → member. Contains removed members until their cleanup.
+            Member = 3, "member";
+            /// Peer ID bytes → member number.
+            Peer = 4, "peer";
+            /// Peer ID bytes → session of the member.
+            Session = 5, "session";
+            /// Escaped name, pin number → empty value.
+            Name = 6, "name";
+            /// Escaped prefixes of metadata key and value, pin number → empty value.
+            Meta = 7, "meta";
+            /// Expiry time in milliseconds (u64 big-endian), pin number → empty value.
+            Expiry = 8, "expiry";
+            /// Request ID (u64 big-endian) → request of the Pinning Service API.
+            Request = 9, "request";
+            /// Pin number, request ID → empty value.
+            Requested = 10, "requested";
+            $($records)*
+        }
+    };
 }
+with_kinds!(define_all_tables);
 
 /// Set of pin numbers, stored as bitmaps. Each segment covers 65 536 numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -138,6 +136,11 @@ pub trait StateRead {
     /// Returns the indices of up to `limit` non-empty segments at or after `from` in ascending
     /// order.
     fn set_segments(&self, set: PinSet, from: u64, limit: usize) -> Result<Vec<u64>, StoreError>;
+
+    /// Returns an upper bound for the number of rows in a table, without reading them.
+    fn rows_at_most(&self, _table: Table) -> Result<usize, StoreError> {
+        Ok(usize::MAX)
+    }
 
     /// Returns the search index, or `None` while it is incomplete. States in memory have none.
     fn search_index(&self) -> Result<Option<&dyn SearchIndex>, StoreError> {

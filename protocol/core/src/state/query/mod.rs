@@ -7,6 +7,7 @@ pub(crate) mod holders;
 pub(crate) mod members;
 pub(crate) mod ordered;
 pub(crate) mod pins;
+mod records;
 pub(crate) mod requests;
 pub(crate) mod sets;
 
@@ -21,16 +22,11 @@ pub use pins::{
     StoredPin, desired_state, expired, pin_by_cid, pin_or_tombstone_by_cid, pin_or_tombstone_page,
     pins, pins_by_cid, pins_in_set, pins_or_tombstones, seqs_by_meta, seqs_by_name, stored,
 };
+pub use records::{denied_hashes, deny_rules, names, records, sites, tokens};
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 
-pub use super::{
-    deny::{denied_hashes, deny_rules},
-    names::names,
-    sessions::applied_rev,
-    sites::sites,
-    tokens::tokens,
-};
+pub use super::sessions::applied_rev;
 
 use crate::{id::PinSeq, limits::PAGE_MAX};
 
