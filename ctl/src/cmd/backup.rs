@@ -1,9 +1,8 @@
-//! `backup` and `restore`: write all pins of a running cluster to a file, and read them again.
+//! `backup` and `restore`: write the pins and records of a running cluster to files, and read them again.
 
 mod companion;
-mod names;
-mod rules;
-mod sites;
+mod former;
+mod records;
 
 use std::{
     ffi::OsString,
@@ -12,15 +11,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::BulkMode;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::pin::PinOptions,
     units::{format_count, format_size},
 };
 use serde::Serialize;
 
-use self::companion::or_default;
+use self::former::{FormerFiles, Lists};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
@@ -35,13 +35,16 @@ use crate::{
 pub(crate) struct BackupArgs {
     /// Write the pins to this file or pipe, or to standard output (-)
     file: PathBuf,
-    /// Write the websites to this file [default: FILE.sites]
+    /// Write the tokens, websites, names and rules to this file [default: FILE.records]
+    #[arg(long)]
+    records: Option<PathBuf>,
+    /// Write only the websites to this file [default: FILE.sites]
     #[arg(long)]
     sites: Option<PathBuf>,
-    /// Write the IPNS names and their encrypted keys to this file [default: FILE.names]
+    /// Write only the IPNS names and their encrypted keys to this file [default: FILE.names]
     #[arg(long)]
     names: Option<PathBuf>,
-    /// Write the denylist of the cluster to this file [default: FILE.deny]
+    /// Write only the denylist of the cluster to this file [default: FILE.deny]
     #[arg(long)]
     deny: Option<PathBuf>,
 }
@@ -51,21 +54,35 @@ pub(crate) struct BackupArgs {
 pub(crate) struct RestoreArgs {
     /// Read the pins from this file, or from standard input (-)
     file: PathBuf,
-    /// Read the websites from this file [default: FILE.sites]
+    /// Read the tokens, websites, names and rules from this file [default: FILE.records]
+    #[arg(long)]
+    records: Option<PathBuf>,
+    /// Read the websites from this file instead [default: FILE.sites]
     #[arg(long)]
     sites: Option<PathBuf>,
-    /// Read the IPNS names from this file [default: FILE.names]
+    /// Read the IPNS names from this file instead [default: FILE.names]
     #[arg(long)]
     names: Option<PathBuf>,
-    /// Read the denylist of the cluster from this file [default: FILE.deny]
+    /// Read the denylist of the cluster from this file instead [default: FILE.deny]
     #[arg(long)]
     deny: Option<PathBuf>,
     /// Reset pins and websites that differ from those in the file, too
     #[arg(long)]
     overwrite: bool,
+    /// Restore the tokens that this cluster has revoked since the backup, too
+    #[arg(long)]
+    revoked_tokens: bool,
     /// Show the number of changes without making them
     #[arg(long)]
     dry_run: bool,
+}
+
+/// Pins that a peer sends.
+struct Pins {
+    chunks: BoxStream<'static, Result<Bytes, Error>>,
+    index: u64,
+    /// Number of the pins, if the peer has announced it.
+    count: Option<u64>,
 }
 
 /// Result of a backup.
@@ -102,33 +119,42 @@ fn is_stream(path: &Path) -> bool {
 
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
-        // A site or a name follows its pin, so this order includes the pins of all of them.
-        let sites = self.site_targets().await?;
-        let names = or_default(self.client.backup_names().await)?;
-        let rules = or_default(self.client.denylist().await)?.rules;
-        self.backup_pins(&args).await?;
-        sites::write_backup(&sites, &args)?;
-        rules::write_backup(&rules, &args)?;
-        names::write_backup(&names, &args)
+        match self.client.full_backup().await {
+            Ok((records, chunks)) => {
+                let (index, count) = (records.summary.index, Some(records.summary.pins));
+                self.backup_pins(Pins { chunks, index, count }, &args).await?;
+                records::write_backup(&records, &args)
+            }
+            Err(Error::Api { code: 404 | 405, .. }) => {
+                // A site or a name follows its pin, so this order includes the pins of all of them.
+                let lists = Lists::fetch(&self.client).await?;
+                let chunks = self.client.backup().await?.boxed();
+                let (index, count) = (self.client.last_index(), None);
+                self.backup_pins(Pins { chunks, index, count }, &args).await?;
+                eprintln!("warning: the peer has an older version, so the backup lacks the tokens");
+                lists.write(&args, false)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Writes the pins. A regular file with the final name is always complete.
-    async fn backup_pins(&self, args: &BackupArgs) -> Result<(), CommandError> {
+    async fn backup_pins(&self, pins: Pins, args: &BackupArgs) -> Result<(), CommandError> {
         if args.file == Path::new("-") {
             let output = BufWriter::new(io::stdout());
-            let (report, _) = self.write_backup(output, args.file.clone()).await?;
+            let (report, _) = write_pins(pins, output, args.file.clone()).await?;
             eprint!("{}", report.text());
             return Ok(());
         }
         if is_stream(&args.file) {
-            return self.backup_into(args.file.clone()).await;
+            return backup_into(pins, args.file.clone()).await;
         }
         let partial = with_suffix(&args.file, ".partial");
         let failed = |e: io::Error| {
             CommandError::local("writing the backup", format!("{}: {e}", partial.display()))
         };
         let file = File::create(&partial).map_err(failed)?;
-        let written = self.write_backup(file, args.file.clone()).await;
+        let written = write_pins(pins, file, args.file.clone()).await;
         let finished = written.and_then(|(report, file)| {
             let renamed = file.sync_all();
             let renamed = renamed.and_then(|()| std::fs::rename(&partial, &args.file));
@@ -145,13 +171,15 @@ impl CommandContext {
         }
     }
 
+}
+
     /// Writes a backup into a pipe, a device or the target of a link.
-    async fn backup_into(&self, path: PathBuf) -> Result<(), CommandError> {
+    async fn backup_into(pins: Pins, path: PathBuf) -> Result<(), CommandError> {
         let name = path.display().to_string();
         let failed =
             |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
         let file = File::create(&path).map_err(failed)?;
-        let (report, file) = self.write_backup(file, path).await?;
+        let (report, file) = write_pins(pins, file, path).await?;
         if file.metadata().is_ok_and(|target| target.is_file()) {
             file.sync_all().map_err(failed)?;
         }
@@ -160,8 +188,8 @@ impl CommandContext {
         Ok(())
     }
 
-    async fn write_backup<W: Write>(
-        &self,
+    async fn write_pins<W: Write>(
+        Pins { mut chunks, index, count }: Pins,
         mut output: W,
         file: PathBuf,
     ) -> Result<(BackupReport, W), CommandError> {
@@ -169,10 +197,7 @@ impl CommandContext {
             io::ErrorKind::BrokenPipe => CommandError::OutputClosed,
             _ => CommandError::local("writing the backup", e),
         };
-        let chunks = self.client.backup().await?;
-        let index = self.client.last_index();
         let (mut pins, mut bytes) = (0, 0);
-        let mut chunks = Box::pin(chunks);
         while let Some(chunk) = chunks.try_next().await? {
             output.write_all(&chunk).map_err(failed)?;
             let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
@@ -180,6 +205,10 @@ impl CommandContext {
             bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
         }
         output.flush().map_err(failed)?;
+        if let Some(count) = count.filter(|count| *count != pins) {
+            let cause = format!("the peer has sent {pins} of {count} pins");
+            return Err(Error::Decode(cause).into());
+        }
         let report = BackupReport {
             pins,
             index,
@@ -189,9 +218,10 @@ impl CommandContext {
         Ok((report, output))
     }
 
+impl CommandContext {
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
-        let sites = sites::read_backup(&args)?;
-        let (names, rules) = (names::read_backup(&args)?, rules::read_backup(&args)?);
+        let mut records = records::read_backup(&args)?;
+        let mut former = FormerFiles::read(&args, records.as_mut())?;
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),
@@ -206,12 +236,22 @@ impl CommandContext {
             columns: None,
         };
         let exit = self.change_pins(job, input.into()).await?;
-        if exit != ExitReason::Cancelled {
-            // Earlier rules would reject the pins that the cluster had in spite of them.
-            self.restore_rules(&rules, args.dry_run).await?;
-            self.restore_sites(sites, &args).await?;
-            self.restore_names(&names, args.dry_run).await?;
+        if exit == ExitReason::Cancelled {
+            return Ok(exit);
         }
+        // Earlier rules would reject the pins that the cluster had in spite of them.
+        let mut restored = Ok(());
+        if let Some(records) = &records {
+            match self.restore_records(records, &args).await {
+                Err(Error::Api { code: 404 | 405, .. }) => {
+                    eprintln!("warning: the peer has an older version, and restores no tokens");
+                    former.extend(records);
+                }
+                result => restored = result,
+            }
+        }
+        self.restore_former(former, &args).await?;
+        restored?;
         Ok(exit)
     }
 }

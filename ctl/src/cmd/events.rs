@@ -22,7 +22,9 @@ use crate::{
 };
 
 /// Types without `--type` and `--cid`.
-const DEFAULT_TYPES: &str = "peer,repair,problem";
+const DEFAULT_TYPES: &str = "peer,repair,record,problem";
+/// Default types for peers before version 0.4.0.
+const FORMER_TYPES: &str = "peer,repair,problem";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EventsArgs {
@@ -32,7 +34,7 @@ pub(crate) struct EventsArgs {
     /// Wait for new events
     #[arg(long)]
     follow: bool,
-    /// Only show these types, separated by commas: pin, peer, repair, problem
+    /// Only show these types, separated by commas: pin, peer, repair, record, problem
     /// [default: all except pin]
     #[arg(
         long = "type",
@@ -59,8 +61,14 @@ enum Start {
 impl CommandContext {
     pub(super) async fn events(&self, args: &EventsArgs) -> Result<(), CommandError> {
         let start = parse_start(&args.since, units::now())?;
-        let query = self.event_query(args, start).await?;
-        let mut stream = self.client.events(&query).await?;
+        let query = self.event_query(args, start, DEFAULT_TYPES).await?;
+        let mut stream = match self.client.events(&query).await {
+            Err(error) if error.status() == 400 && args.types.is_empty() => {
+                let query = self.event_query(args, start, FORMER_TYPES).await?;
+                self.client.events(&query).await?
+            }
+            stream => stream?,
+        };
         if let Start::Time(time) = start
             && stream.complete_from > time
         {
@@ -92,14 +100,14 @@ impl CommandContext {
         }
     }
 
-    async fn event_query(&self, args: &EventsArgs, start: Start) -> Result<Query, CommandError> {
+    async fn event_query(&self, args: &EventsArgs, start: Start, default_types: &str) -> Result<Query, CommandError> {
         let mut query = Query::default();
         match start {
             Start::Index(index) => query.push("since", index),
             Start::Time(time) => query.push("since", time),
         }
         let types = match (args.types.as_str(), &args.cid) {
-            ("", None) => DEFAULT_TYPES,
+            ("", None) => default_types,
             ("", Some(_)) => "pin,problem",
             (types, _) => types,
         };

@@ -1,5 +1,6 @@
 //! Rules for content that the cluster refuses to serve, fetch and pin.
 
+use ipfs_cluster_core::deny::DenyRule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,16 @@ pub struct DenyRuleInfo {
     pub note: String,
     /// Time of the creation.
     pub added_at: Time,
+}
+
+impl From<DenyRule> for DenyRuleInfo {
+    fn from(rule: DenyRule) -> Self {
+        Self {
+            rule: rule.hash.to_string(),
+            note: rule.note,
+            added_at: rule.added_at.into(),
+        }
+    }
 }
 
 impl DenyRuleInfo {

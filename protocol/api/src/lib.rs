@@ -5,6 +5,7 @@
 
 pub mod add;
 pub mod announcements;
+pub mod backup;
 pub mod balance;
 pub mod bulk;
 pub mod content;

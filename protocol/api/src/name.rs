@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use ipfs_cluster_core::id::PeerId;
+use ipfs_cluster_content::ipns::format_name;
+use ipfs_cluster_core::{id::PeerId, name::Name};
+use multibase::Base;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +90,19 @@ pub struct ExportedName {
     /// Newest record in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<String>,
+}
+
+impl From<&Name> for ExportedName {
+    fn from(name: &Name) -> Self {
+        Self {
+            name: format_name(&name.id),
+            key: name.key.as_ref().map(|key| ExportedKey {
+                label: key.label.clone(),
+                sealed: Base::Base64Pad.encode(&key.sealed),
+            }),
+            record: name.record.as_ref().map(|r| Base::Base64Pad.encode(&r.bytes)),
+        }
+    }
 }
 
 /// Key in a backup.

@@ -19,7 +19,7 @@ use crate::{
     pin::{PinPhase, Replication},
     state_hashes::StateHash,
     status::{AttemptInfo, OwnTable, PullRequest, PullScope, TableId},
-    token::TokenScope,
+    token::{TokenChange, TokenScope},
 };
 
 /// Generators for the values in messages.
@@ -320,6 +320,7 @@ impl Sample {
                 hashes: vec![RuleHash([7; 32])],
                 note: self.maybe(self.text.clone()),
             },
+            WriteRequest::ChangeRecord(RecordChange::new::<AccessToken>(&TokenChange::Revoke(self.text.clone()))),
             WriteRequest::SetSite {
                 host: self.text.clone(),
                 target: self.maybe(self.text.clone()),
@@ -350,6 +351,7 @@ impl Sample {
             Err(WriteError::Unknown(text())),
             Err(WriteError::Unavailable(text())),
             Err(WriteError::Fenced(text())),
+            Err(Rejection::TokenExists(text()).into()),
         ]
     }
 }
@@ -384,8 +386,16 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         WriteRequest::PinIfAbsent { .. } | WriteRequest::RestorePin { .. } => {}
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}
         WriteRequest::SetSite { .. } | WriteRequest::ChangeName { .. } => {}
-        WriteRequest::SetDenied { .. } => {}
+        WriteRequest::SetDenied { .. } | WriteRequest::ChangeRecord(_) => {}
     }
+}
+
+#[test]
+fn older_leader_gets_request_of_its_level() {
+    let name = "ci".to_owned();
+    let change = RecordChange::new::<AccessToken>(&TokenChange::Revoke(name.clone()));
+    let request = WriteRequest::ChangeRecord(change).for_older_leader();
+    assert_eq!(request, WriteRequest::RevokeToken { name });
 }
 
 fn check<T>(message: &T) -> Result<(), TestCaseError>

@@ -34,9 +34,8 @@ pub(super) fn or_default<T: Default>(response: Result<T, Error>) -> Result<T, Er
     }
 }
 
-pub(super) fn json(value: &impl Serialize) -> Result<String, CommandError> {
-    let text = serde_json::to_string_pretty(value);
-    Ok(text.map_err(|e| CommandError::local("writing the backup", e))? + "\n")
+pub(super) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string_pretty(value).unwrap_or_default() + "\n"
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
@@ -51,14 +50,14 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
 }
 
 impl Companion {
-    fn default_path(&self, pins: &Path) -> PathBuf {
-        with_suffix(pins, &format!(".{}", self.name))
+    /// Returns the path in the flag, or the one next to the pins.
+    pub(super) fn path(&self, flag: Option<&Path>, pins: &Path) -> PathBuf {
+        flag.map_or_else(|| with_suffix(pins, &format!(".{}", self.name)), Path::to_owned)
     }
 
     /// Returns the file to restore. The backup of a cluster without such items has none.
     pub(super) fn existing(&self, flag: Option<&Path>, pins: &Path) -> Option<PathBuf> {
-        let default = Some(self.default_path(pins)).filter(|path| path.exists());
-        flag.map(Path::to_owned).or(default)
+        Some(self.path(flag, pins)).filter(|path| flag.is_some() || path.exists())
     }
 
     pub(super) fn invalid(&self, path: &Path, cause: impl std::fmt::Display) -> CommandError {
@@ -78,18 +77,20 @@ impl Companion {
         count: usize,
         text: &str,
     ) -> Result<(), CommandError> {
-        let (items, default) = (self.items, self.default_path(pins));
-        let path = match flag {
-            Some(path) => path,
-            None if count == 0 && !default.exists() => return Ok(()),
+        let (items, path) = (self.items, self.path(flag, pins));
+        match flag {
+            None if count == 0 && !path.exists() => Ok(()),
             None if is_stream(pins) => {
                 let flag = self.name;
                 eprintln!("warning: the backup lacks {count} {items}; add --{flag} FILE");
-                return Ok(());
+                Ok(())
             }
-            None => &default,
-        };
-        let name = path.display();
+            _ => self.write_to(&path, count, text),
+        }
+    }
+
+    pub(super) fn write_to(&self, path: &Path, count: usize, text: &str) -> Result<(), CommandError> {
+        let (items, name) = (self.items, path.display());
         let failed = |e| CommandError::local(self.actions[1], format!("{name}: {e}"));
         write(path, text).map_err(failed)?;
         eprintln!("{count} {items} written to {name}.");

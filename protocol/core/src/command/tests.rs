@@ -12,6 +12,8 @@ use crate::{
     request::{PinRequest, PinRequestId, PinRequestKey},
     state::tests::{cid, name_key, name_record, peer, peers, spec},
     time::Timestamp,
+    name::Name,
+    records::RecordChange,
     token::{AccessToken, TokenScope},
 };
 
@@ -157,6 +159,7 @@ fn on_operations() -> Vec<Command> {
             hashes: vec![RuleHash([1; 32])],
             note: Some("n".into()),
         },
+        RecordChange::new::<Name>(&(peer(1), NameChange::ReplaceKey(name_key("n")))).into(),
     ]
 }
 
@@ -253,6 +256,7 @@ const FORMS: &[&str] = &[
     "02a16b6368616e67655f6e616d65a2616958221220<1>6163a16172a66162410161746176617103616302616600617504",
     "02a16b6368616e67655f6e616d65a2616958221220<1>61636178",
     "02a16a7365745f64656e696564a26168815820<1>616e616e",
+    "02a16d6368616e67655f7265636f7264a261740d61635835028258221220<1>a16165a3616c616e61734101616df5",
 ];
 
 #[test]

@@ -1,0 +1,120 @@
+//! Records in a backup: tokens, websites, names and rules.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{BufRead, BufReader},
+};
+
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{
+        backup::{RecordBackup, RestoreOptions, SavedRecord},
+        input::decode_file,
+    },
+    units::format_count,
+};
+
+use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream};
+use crate::{
+    cmd::{CommandContext, read_input},
+    exit::CommandError,
+    output::table::printable,
+};
+
+const FILE: Companion = Companion {
+    items: "records",
+    name: "records",
+    actions: ["reading the records", "writing the records"],
+};
+/// Maximum size of the file in bytes.
+const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Maximum number of printed errors.
+const ERRORS_MAX: usize = 10;
+
+fn count_kinds<'a>(records: impl Iterator<Item = &'a SavedRecord>) -> BTreeMap<&'a str, u64> {
+    let mut counts = BTreeMap::new();
+    for record in records {
+        *counts.entry(record.kind.as_str()).or_default() += 1;
+    }
+    counts
+}
+
+pub(super) fn write_backup(backup: &RecordBackup, args: &BackupArgs) -> Result<(), CommandError> {
+    let is_piped = is_stream(&args.file);
+    if args.records.is_some() || !is_piped {
+        let path = FILE.path(args.records.as_deref(), &args.file);
+        FILE.write_to(&path, backup.records.len(), &backup.to_lines())?;
+    } else {
+        let flags = [("site", &args.sites), ("name", &args.names), ("rule", &args.deny)];
+        let has_file = |kind: &str| flags.iter().any(|(k, path)| *k == kind && path.is_some());
+        let lacking = count_kinds(backup.records.iter().filter(|r| !has_file(&r.kind)));
+        let lacking: Vec<_> = lacking.iter().map(|(kind, n)| format!("{n} {kind}s")).collect();
+        if !lacking.is_empty() {
+            eprintln!(
+                "warning: the backup lacks {}; add --records FILE, or --sites, --names and --deny \
+                 for older versions",
+                lacking.join(", ")
+            );
+        }
+    }
+    Lists::of(backup).write(args, is_piped)
+}
+
+/// Reads the records, and warns if the file of the pins is shorter than it was.
+pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<RecordBackup>, CommandError> {
+    let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
+        return Ok(None);
+    };
+    let text = read_input(FILE.actions[0], &path, FILE_BYTES_MAX)?;
+    let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(&path, e))?;
+    if args.file.is_file()
+        && let Ok(pins) = File::open(&args.file)
+    {
+        let lines = BufReader::new(pins).split(b'\n').map_while(Result::ok).count() as u64;
+        if lines < backup.summary.pins {
+            eprintln!(
+                "warning: {} has only {} of the {} pins of the backup; it was cut off or edited",
+                args.file.display(),
+                format_count(lines),
+                format_count(backup.summary.pins)
+            );
+        }
+    }
+    Ok(Some(backup))
+}
+
+impl CommandContext {
+    pub(super) async fn restore_records(
+        &self,
+        backup: &RecordBackup,
+        args: &RestoreArgs,
+    ) -> Result<(), Error> {
+        let mut options = RestoreOptions::default();
+        (options.overwrite, options.dry_run) = (args.overwrite, args.dry_run);
+        options.revoked_tokens = args.revoked_tokens;
+        let result = self.client.restore_records(backup, options).await?;
+        let verb = if args.dry_run { "would be " } else { "" };
+        for (kind, all) in count_kinds(backup.records.iter()) {
+            let count = result.restored.get(kind).unwrap_or(&0);
+            eprintln!("{count} of {all} {}s {verb}restored.", printable(kind));
+        }
+        if !result.revoked_tokens.is_empty() {
+            eprintln!(
+                "These tokens were revoked after the backup, and return only with --revoked-tokens: {}",
+                printable(&result.revoked_tokens.join(", "))
+            );
+        }
+        for error in result.errors.iter().take(ERRORS_MAX) {
+            eprintln!("{}", printable(error));
+        }
+        match result.errors.len() {
+            0 => Ok(()),
+            failed => Err(Error::Api {
+                code: 409,
+                message: format!("{failed} of {} records rejected", backup.records.len()),
+                hint: Some("remove the causes above, and repeat the restore".to_owned()),
+            }),
+        }
+    }
+}
