@@ -78,13 +78,15 @@ pub struct BackupSummary {
     pub index: u64,
     /// Number of the pins.
     pub pins: u64,
+    /// Whether a quorum has confirmed that the backup contains all acknowledged writes.
+    pub is_latest: bool,
 }
 
 impl BackupSummary {
     /// Creates a summary.
     #[must_use]
-    pub fn new(cluster: String, index: u64, pins: u64) -> Self {
-        Self { cluster, index, pins }
+    pub fn new(cluster: String, index: u64, pins: u64, is_latest: bool) -> Self {
+        Self { cluster, index, pins, is_latest }
     }
 }
 
@@ -201,7 +203,7 @@ mod tests {
         let kind = Kind::named("site").unwrap();
         RecordBackup {
             records: vec![SavedRecord::new(kind, &ROW_FORMAT.encode(&site)).unwrap()],
-            summary: BackupSummary::new("c1".to_owned(), 7, 2),
+            summary: BackupSummary::new("c1".to_owned(), 7, 2, true),
         }
     }
 

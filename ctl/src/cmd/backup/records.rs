@@ -41,6 +41,9 @@ fn count_kinds<'a>(records: impl Iterator<Item = &'a SavedRecord>) -> BTreeMap<&
 }
 
 pub(super) fn write_backup(backup: &RecordBackup, args: &BackupArgs) -> Result<(), CommandError> {
+    if !backup.summary.is_latest {
+        eprintln!("warning: the peer has no quorum, so the backup may lack the latest writes");
+    }
     let is_piped = is_stream(&args.file);
     if args.records.is_some() || !is_piped {
         let path = FILE.path(args.records.as_deref(), &args.file);
