@@ -25,7 +25,13 @@ impl Client {
     /// [`Client::backup`]. Peers before version 0.4.0 respond with status 404.
     pub async fn full_backup(
         &self,
-    ) -> Result<(RecordBackup, Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>), Error> {
+    ) -> Result<
+        (
+            RecordBackup,
+            Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>,
+        ),
+        Error,
+    > {
         let response = self.send(Method::GET, "/backup/all", empty_body()).await?;
         let mut chunks = response.into_chunks().boxed();
         let (mut text, mut line_start) = (Vec::new(), 0);
@@ -42,7 +48,9 @@ impl Client {
             }
             text.extend(chunk);
         }
-        Err(Error::Decode("the records of the backup have no end".into()))
+        Err(Error::Decode(
+            "the records of the backup have no end".into(),
+        ))
     }
 
     /// Adds the missing records of a backup. Restore the pins first, because rules reject new pins.

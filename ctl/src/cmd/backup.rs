@@ -122,15 +122,33 @@ impl CommandContext {
         match self.client.full_backup().await {
             Ok((records, chunks)) => {
                 let (index, count) = (records.summary.index, Some(records.summary.pins));
-                self.backup_pins(Pins { chunks, index, count }, &args).await?;
+                self.backup_pins(
+                    Pins {
+                        chunks,
+                        index,
+                        count,
+                    },
+                    &args,
+                )
+                .await?;
                 records::write_backup(&records, &args)
             }
-            Err(Error::Api { code: 404 | 405, .. }) => {
+            Err(Error::Api {
+                code: 404 | 405, ..
+            }) => {
                 // A site or a name follows its pin, so this order includes the pins of all of them.
                 let lists = Lists::fetch(&self.client).await?;
                 let chunks = self.client.backup().await?.boxed();
                 let (index, count) = (self.client.last_index(), None);
-                self.backup_pins(Pins { chunks, index, count }, &args).await?;
+                self.backup_pins(
+                    Pins {
+                        chunks,
+                        index,
+                        count,
+                    },
+                    &args,
+                )
+                .await?;
                 eprintln!("warning: the peer has an older version, so the backup lacks the tokens");
                 lists.write(&args, false)
             }
@@ -170,53 +188,55 @@ impl CommandContext {
             }
         }
     }
-
 }
 
-    /// Writes a backup into a pipe, a device or the target of a link.
-    async fn backup_into(pins: Pins, path: PathBuf) -> Result<(), CommandError> {
-        let name = path.display().to_string();
-        let failed =
-            |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
-        let file = File::create(&path).map_err(failed)?;
-        let (report, file) = write_pins(pins, file, path).await?;
-        if file.metadata().is_ok_and(|target| target.is_file()) {
-            file.sync_all().map_err(failed)?;
-        }
-        // The target can be standard output.
-        eprint!("{}", report.text());
-        Ok(())
+/// Writes a backup into a pipe, a device or the target of a link.
+async fn backup_into(pins: Pins, path: PathBuf) -> Result<(), CommandError> {
+    let name = path.display().to_string();
+    let failed = |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
+    let file = File::create(&path).map_err(failed)?;
+    let (report, file) = write_pins(pins, file, path).await?;
+    if file.metadata().is_ok_and(|target| target.is_file()) {
+        file.sync_all().map_err(failed)?;
     }
+    // The target can be standard output.
+    eprint!("{}", report.text());
+    Ok(())
+}
 
-    async fn write_pins<W: Write>(
-        Pins { mut chunks, index, count }: Pins,
-        mut output: W,
-        file: PathBuf,
-    ) -> Result<(BackupReport, W), CommandError> {
-        let failed = |e: io::Error| match e.kind() {
-            io::ErrorKind::BrokenPipe => CommandError::OutputClosed,
-            _ => CommandError::local("writing the backup", e),
-        };
-        let (mut pins, mut bytes) = (0, 0);
-        while let Some(chunk) = chunks.try_next().await? {
-            output.write_all(&chunk).map_err(failed)?;
-            let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
-            pins += u64::try_from(lines).unwrap_or(u64::MAX);
-            bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-        }
-        output.flush().map_err(failed)?;
-        if let Some(count) = count.filter(|count| *count != pins) {
-            let cause = format!("the peer has sent {pins} of {count} pins");
-            return Err(Error::Decode(cause).into());
-        }
-        let report = BackupReport {
-            pins,
-            index,
-            bytes,
-            file,
-        };
-        Ok((report, output))
+async fn write_pins<W: Write>(
+    Pins {
+        mut chunks,
+        index,
+        count,
+    }: Pins,
+    mut output: W,
+    file: PathBuf,
+) -> Result<(BackupReport, W), CommandError> {
+    let failed = |e: io::Error| match e.kind() {
+        io::ErrorKind::BrokenPipe => CommandError::OutputClosed,
+        _ => CommandError::local("writing the backup", e),
+    };
+    let (mut pins, mut bytes) = (0, 0);
+    while let Some(chunk) = chunks.try_next().await? {
+        output.write_all(&chunk).map_err(failed)?;
+        let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
+        pins += u64::try_from(lines).unwrap_or(u64::MAX);
+        bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
     }
+    output.flush().map_err(failed)?;
+    if let Some(count) = count.filter(|count| *count != pins) {
+        let cause = format!("the peer has sent {pins} of {count} pins");
+        return Err(Error::Decode(cause).into());
+    }
+    let report = BackupReport {
+        pins,
+        index,
+        bytes,
+        file,
+    };
+    Ok((report, output))
+}
 
 impl CommandContext {
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
@@ -243,7 +263,9 @@ impl CommandContext {
         let mut restored = Ok(());
         if let Some(records) = &records {
             match self.restore_records(records, &args).await {
-                Err(Error::Api { code: 404 | 405, .. }) => {
+                Err(Error::Api {
+                    code: 404 | 405, ..
+                }) => {
                     eprintln!("warning: the peer has an older version, and restores no tokens");
                     former.extend(records);
                 }

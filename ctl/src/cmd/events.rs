@@ -100,7 +100,12 @@ impl CommandContext {
         }
     }
 
-    async fn event_query(&self, args: &EventsArgs, start: Start, default_types: &str) -> Result<Query, CommandError> {
+    async fn event_query(
+        &self,
+        args: &EventsArgs,
+        start: Start,
+        default_types: &str,
+    ) -> Result<Query, CommandError> {
         let mut query = Query::default();
         match start {
             Start::Index(index) => query.push("since", index),

@@ -51,13 +51,13 @@ use std::{
 use ipfs_cluster_protocol::{
     command::{Command, Session, SessionCommand},
     deny::{DeniedHashes, DenyRule},
-    records::Record,
-    token::AccessToken,
     id::{Epoch, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
     name::{Name, NameTable},
+    records::Record,
     rpc::WriteError,
     site::Site,
+    token::AccessToken,
 };
 use ipfs_cluster_runtime::{
     env::Env,

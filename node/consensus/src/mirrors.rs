@@ -73,7 +73,10 @@ impl Mirrors {
     pub(crate) fn subscribe<R: Record>(&self) -> watch::Receiver<R::Mirror> {
         let mut mirrors = self.0.iter().map(|(_, mirror)| &*mirror.0 as &dyn Any);
         let typed = mirrors.find_map(<dyn Any>::downcast_ref::<Typed<R>>);
-        typed.map_or_else(|| watch::Sender::default().subscribe(), |typed| typed.0.subscribe())
+        typed.map_or_else(
+            || watch::Sender::default().subscribe(),
+            |typed| typed.0.subscribe(),
+        )
     }
 
     /// Reads all records of the applied state.

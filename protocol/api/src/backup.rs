@@ -86,7 +86,12 @@ impl BackupSummary {
     /// Creates a summary.
     #[must_use]
     pub fn new(cluster: String, index: u64, pins: u64, is_latest: bool) -> Self {
-        Self { cluster, index, pins, is_latest }
+        Self {
+            cluster,
+            index,
+            pins,
+            is_latest,
+        }
     }
 }
 
@@ -127,7 +132,9 @@ impl RecordBackup {
                 Err(_) => {
                     let line = String::from_utf8_lossy(line);
                     let line = truncate_for_error(line.trim());
-                    return Err(format!("line {number} is not a record of a backup: {line:?}"));
+                    return Err(format!(
+                        "line {number} is not a record of a backup: {line:?}"
+                    ));
                 }
             }
         }
@@ -146,7 +153,10 @@ impl RecordBackup {
     /// Returns the records of a kind.
     #[must_use]
     pub fn of_kind<R: Record>(&self) -> Vec<R> {
-        self.records.iter().filter_map(SavedRecord::decode).collect()
+        self.records
+            .iter()
+            .filter_map(SavedRecord::decode)
+            .collect()
     }
 }
 
@@ -211,7 +221,11 @@ mod tests {
     fn lines_survive_other_line_ends_and_order() {
         let text = backup().to_lines();
         let reversed: Vec<&str> = text.lines().rev().collect();
-        for text in [text.clone(), text.replace('\n', "\r\n\r\n"), reversed.join("\n")] {
+        for text in [
+            text.clone(),
+            text.replace('\n', "\r\n\r\n"),
+            reversed.join("\n"),
+        ] {
             assert_eq!(RecordBackup::parse(text.as_bytes()), Ok(backup()));
         }
         assert_eq!(backup().of_kind::<Site>()[0].target, "/ipns/b.test");

@@ -100,7 +100,10 @@ impl From<&Name> for ExportedName {
                 label: key.label.clone(),
                 sealed: Base::Base64Pad.encode(&key.sealed),
             }),
-            record: name.record.as_ref().map(|r| Base::Base64Pad.encode(&r.bytes)),
+            record: name
+                .record
+                .as_ref()
+                .map(|r| Base::Base64Pad.encode(&r.bytes)),
         }
     }
 }

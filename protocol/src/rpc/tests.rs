@@ -320,7 +320,9 @@ impl Sample {
                 hashes: vec![RuleHash([7; 32])],
                 note: self.maybe(self.text.clone()),
             },
-            WriteRequest::ChangeRecord(RecordChange::new::<AccessToken>(&TokenChange::Revoke(self.text.clone()))),
+            WriteRequest::ChangeRecord(RecordChange::new::<AccessToken>(&TokenChange::Revoke(
+                self.text.clone(),
+            ))),
             WriteRequest::SetSite {
                 host: self.text.clone(),
                 target: self.maybe(self.text.clone()),

@@ -2,10 +2,10 @@
 
 use std::{fs, path::Path};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, http, run_test, wait_until};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, http, wait_until};
 use serde_json::{Value, json};
 
-use crate::sites::LIMIT;
+use crate::{run_test, sites::LIMIT};
 
 const ADMIN: &str = "Authorization: Basic YTpi\r\n";
 

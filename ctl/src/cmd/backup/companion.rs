@@ -52,7 +52,10 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
 impl Companion {
     /// Returns the path in the flag, or the one next to the pins.
     pub(super) fn path(&self, flag: Option<&Path>, pins: &Path) -> PathBuf {
-        flag.map_or_else(|| with_suffix(pins, &format!(".{}", self.name)), Path::to_owned)
+        flag.map_or_else(
+            || with_suffix(pins, &format!(".{}", self.name)),
+            Path::to_owned,
+        )
     }
 
     /// Returns the file to restore. The backup of a cluster without such items has none.
@@ -89,7 +92,12 @@ impl Companion {
         }
     }
 
-    pub(super) fn write_to(&self, path: &Path, count: usize, text: &str) -> Result<(), CommandError> {
+    pub(super) fn write_to(
+        &self,
+        path: &Path,
+        count: usize,
+        text: &str,
+    ) -> Result<(), CommandError> {
         let (items, name) = (self.items, path.display());
         let failed = |e| CommandError::local(self.actions[1], format!("{name}: {e}"));
         write(path, text).map_err(failed)?;

@@ -131,7 +131,10 @@ impl FormerFiles {
                     if fs::read(&path).is_ok_and(|text| text == texts[number].2.as_bytes()) {
                         return None;
                     }
-                    eprintln!("{} differs from the records and takes precedence.", path.display());
+                    eprintln!(
+                        "{} differs from the records and takes precedence.",
+                        path.display()
+                    );
                 }
                 records.records.retain(|record| record.kind != kind);
             }
@@ -140,7 +143,8 @@ impl FormerFiles {
         let mut files = Self::default();
         if let Some(path) = select(0, SITES, args.sites.as_deref(), "site") {
             let targets: Targets = SITES.read_json(&path)?;
-            let clean = |(host, target): (&String, &String)| Ok((parse_host(host)?, parse_target(target)?));
+            let clean =
+                |(host, target): (&String, &String)| Ok((parse_host(host)?, parse_target(target)?));
             let clean = targets.iter().map(clean).collect::<Result<_, String>>();
             files.sites = clean.map_err(|cause| SITES.invalid(&path, cause))?;
         }

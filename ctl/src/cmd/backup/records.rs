@@ -49,10 +49,17 @@ pub(super) fn write_backup(backup: &RecordBackup, args: &BackupArgs) -> Result<(
         let path = FILE.path(args.records.as_deref(), &args.file);
         FILE.write_to(&path, backup.records.len(), &backup.to_lines())?;
     } else {
-        let flags = [("site", &args.sites), ("name", &args.names), ("rule", &args.deny)];
+        let flags = [
+            ("site", &args.sites),
+            ("name", &args.names),
+            ("rule", &args.deny),
+        ];
         let has_file = |kind: &str| flags.iter().any(|(k, path)| *k == kind && path.is_some());
         let lacking = count_kinds(backup.records.iter().filter(|r| !has_file(&r.kind)));
-        let lacking: Vec<_> = lacking.iter().map(|(kind, n)| format!("{n} {kind}s")).collect();
+        let lacking: Vec<_> = lacking
+            .iter()
+            .map(|(kind, n)| format!("{n} {kind}s"))
+            .collect();
         if !lacking.is_empty() {
             eprintln!(
                 "warning: the backup lacks {}; add --records FILE, or --sites, --names and --deny \
@@ -74,7 +81,10 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<RecordBackup>, Co
     if args.file.is_file()
         && let Ok(pins) = File::open(&args.file)
     {
-        let lines = BufReader::new(pins).split(b'\n').map_while(Result::ok).count() as u64;
+        let lines = BufReader::new(pins)
+            .split(b'\n')
+            .map_while(Result::ok)
+            .count() as u64;
         if lines < backup.summary.pins {
             eprintln!(
                 "warning: {} has only {} of the {} pins of the backup; it was cut off or edited",

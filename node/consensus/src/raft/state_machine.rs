@@ -7,8 +7,8 @@ use ipfs_cluster_protocol::{
     command::{CommandBatch, ENTRY_FORMAT},
     id::{LogIndex, PeerId, PinSeq, Rev},
     limits,
-    records::ChangedRow,
     mutation::{Mutation, is_injected},
+    records::ChangedRow,
     state::{
         self, StateHeader, query,
         tx::{StoreError, Table},

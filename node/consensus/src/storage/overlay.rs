@@ -23,7 +23,10 @@ use ipfs_cluster_protocol::{
     },
 };
 use ipfs_cluster_runtime::database::check_checksum;
-use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, ReadableTableMetadata};
+use redb::{
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
+    ReadableTableMetadata,
+};
 use roaring::RoaringBitmap;
 
 use super::{
@@ -456,7 +459,10 @@ impl<O: Deref<Target = Overlay>> StateRead for StateView<'_, O> {
         let stored = self.base.table(table)?.map_or(Ok(0), StateTable::len);
         let stored = stored.map_err(redb_error(&self.base.path))?;
         let layers = self.overlay.layers().map(|layer| layer.rows(table).len());
-        Ok(layers.fold(usize::try_from(stored).unwrap_or(usize::MAX), usize::saturating_add))
+        Ok(layers.fold(
+            usize::try_from(stored).unwrap_or(usize::MAX),
+            usize::saturating_add,
+        ))
     }
 
     fn search_index(&self) -> Result<Option<&dyn SearchIndex>, StoreError> {

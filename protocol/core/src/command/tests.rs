@@ -7,13 +7,13 @@ use crate::{
     deny::RuleHash,
     id::{Boot, ClusterId, Epoch, Incarnation, MemberNo, PinSeq, Rev},
     limits::ENTRY_BYTES_MAX,
+    name::Name,
     name::NameChange,
     pin::{PinMode, PinType},
+    records::RecordChange,
     request::{PinRequest, PinRequestId, PinRequestKey},
     state::tests::{cid, name_key, name_record, peer, peers, spec},
     time::Timestamp,
-    name::Name,
-    records::RecordChange,
     token::{AccessToken, TokenScope},
 };
 

@@ -98,7 +98,11 @@ impl Record for DenyRule {
         for hash in BTreeSet::from_iter(change.hashes) {
             if rows.get(&hash)?.is_none() {
                 let (note, added_at) = (note.clone(), rows.now());
-                rows.put(Self { hash, note, added_at });
+                rows.put(Self {
+                    hash,
+                    note,
+                    added_at,
+                });
             }
         }
         Ok(())
@@ -125,7 +129,9 @@ impl Mirror<DenyRule> for DeniedHashes {
             }
         }
         let new = stored.iter().map(|rule| rule.hash);
-        let new: Vec<_> = new.filter(|hash| hashes.binary_search(hash).is_err()).collect();
+        let new: Vec<_> = new
+            .filter(|hash| hashes.binary_search(hash).is_err())
+            .collect();
         // Merges from the end, so that each hash moves at most once.
         let mut end = hashes.len();
         hashes.extend(&new);

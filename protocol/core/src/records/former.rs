@@ -22,7 +22,9 @@ impl Command {
             Self::RevokeToken { name } => {
                 RecordChange::new::<AccessToken>(&TokenChange::Revoke(name))
             }
-            Self::SetSite { host, target } => RecordChange::new::<Site>(&SiteTarget { host, target }),
+            Self::SetSite { host, target } => {
+                RecordChange::new::<Site>(&SiteTarget { host, target })
+            }
             Self::ChangeName { id, change } => RecordChange::new::<Name>(&(id, change)),
             Self::SetDenied { hashes, note } => {
                 RecordChange::new::<DenyRule>(&DenyChange { hashes, note })

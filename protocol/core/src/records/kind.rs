@@ -153,7 +153,8 @@ impl RecordChange {
     /// Returns whether this version can apply the change. Any other change would stop all peers.
     #[must_use]
     pub fn is_known(&self) -> bool {
-        self.kind().is_some_and(|kind| (kind.check)(&self.change).is_ok())
+        self.kind()
+            .is_some_and(|kind| (kind.check)(&self.change).is_ok())
     }
 
     /// Returns the feature level from which peers understand the change in this form.

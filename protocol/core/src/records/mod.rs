@@ -23,8 +23,8 @@ pub use self::{
     kind::{Kind, PerKind, RecordChange, per_kind},
     rows::{ChangedRow, Rows},
 };
-pub use crate::state::apply::CommandError;
 use crate::state::Table;
+pub use crate::state::apply::CommandError;
 
 /// Passes the list of the kinds to a macro. Each row has the variant of [`Table`], its number, its name
 /// on disk, and the type. New rows go to the end, and no row ever changes.

@@ -184,7 +184,9 @@ impl Record for Name {
     }
 
     fn describe(&self) -> String {
-        let name = self.label().map_or_else(|| self.id.to_string(), str::to_owned);
+        let name = self
+            .label()
+            .map_or_else(|| self.id.to_string(), str::to_owned);
         match &self.record {
             Some(record) => format!("{name}: {}", record.target),
             None => name,
@@ -198,9 +200,13 @@ impl Record for Name {
         let is_imported = true;
         let key = self.key.filter(|_| key.is_none());
         let key = key.map(|key| NameChange::SetKey(NameKey { is_imported, ..key }));
-        let newer = self.record.filter(|new| record.is_none_or(|old| new.replaces(&old)));
+        let newer = self
+            .record
+            .filter(|new| record.is_none_or(|old| new.replaces(&old)));
         // The label may belong to another key now. The record then survives without its key.
-        let changes = [keep, newer.map(NameChange::SetRecord), key].into_iter().flatten();
+        let changes = [keep, newer.map(NameChange::SetRecord), key]
+            .into_iter()
+            .flatten();
         changes.map(|change| (self.id.clone(), change)).collect()
     }
 }

@@ -101,7 +101,9 @@ impl Changes {
             let old: Option<R> = rows::load(state, R::TABLE, &key)?;
             writes.push((key, old, new));
         }
-        let added = writes.iter().filter(|(_, old, new)| old.is_none() && new.is_some());
+        let added = writes
+            .iter()
+            .filter(|(_, old, new)| old.is_none() && new.is_some());
         table.check_room(added.count())?;
         for (key, old, new) in writes {
             match &new {
@@ -138,14 +140,16 @@ impl Changes {
 
     /// Returns the events. A list of rules is one event.
     pub(crate) fn events(&self) -> impl Iterator<Item = StateEvent> {
-        self.events.iter().map(|(event_type, detail, times)| StateEvent {
-            event_type: *event_type,
-            peer: None,
-            cid: None,
-            detail: match times {
-                1 => detail.clone(),
-                _ => format!("{detail} ({times} times)"),
-            },
-        })
+        self.events
+            .iter()
+            .map(|(event_type, detail, times)| StateEvent {
+                event_type: *event_type,
+                peer: None,
+                cid: None,
+                detail: match times {
+                    1 => detail.clone(),
+                    _ => format!("{detail} ({times} times)"),
+                },
+            })
     }
 }

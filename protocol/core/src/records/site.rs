@@ -106,7 +106,10 @@ impl Record for Site {
 /// Websites in the order of their hosts.
 impl Mirror<Site> for Arc<[Site]> {
     fn update(&mut self, stored: Vec<Site>, removed: Vec<Site>) {
-        let mut sites: Vec<Site> = Self::make_mut(self).iter_mut().map(std::mem::take).collect();
+        let mut sites: Vec<Site> = Self::make_mut(self)
+            .iter_mut()
+            .map(std::mem::take)
+            .collect();
         let changes = stored.into_iter().map(|site| (site, true));
         for (site, exists) in changes.chain(removed.into_iter().map(|site| (site, false))) {
             let found = sites.binary_search_by(|other| other.host.cmp(&site.host));

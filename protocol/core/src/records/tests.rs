@@ -144,7 +144,11 @@ fn only_newer_records_of_known_names_are_stored() {
         let rejection = Rejection::StaleRecord { current: 5 };
         assert_eq!(apply(stale), Err(rejection.into()));
     }
-    assert_eq!(apply(record(5, "a", 10)), Ok(vec![]), "a renewal is no event");
+    assert_eq!(
+        apply(record(5, "a", 10)),
+        Ok(vec![]),
+        "a renewal is no event"
+    );
     for next in [record(6, "b", 1), NameChange::Keep] {
         apply(next).unwrap();
     }
@@ -208,10 +212,22 @@ impl StateRead for Counting {
         self.1.set(self.1.get() + 1);
         self.0.get(table, key)
     }
-    fn range(&self, t: Table, a: &[u8], b: Option<&[u8]>, n: usize) -> Result<Vec<Row>, StoreError> {
+    fn range(
+        &self,
+        t: Table,
+        a: &[u8],
+        b: Option<&[u8]>,
+        n: usize,
+    ) -> Result<Vec<Row>, StoreError> {
         Ok(self.count(self.0.range(t, a, b, n)?))
     }
-    fn range_back(&self, t: Table, a: &[u8], b: Option<&[u8]>, n: usize) -> Result<Vec<Row>, StoreError> {
+    fn range_back(
+        &self,
+        t: Table,
+        a: &[u8],
+        b: Option<&[u8]>,
+        n: usize,
+    ) -> Result<Vec<Row>, StoreError> {
         Ok(self.count(self.0.range_back(t, a, b, n)?))
     }
     fn set_segment(&self, set: PinSet, segment: u64) -> Result<RoaringBitmap, StoreError> {
@@ -249,7 +265,10 @@ fn last_rule_reads_as_much_as_first() {
 
 #[test]
 fn restore_keeps_newer_tokens_sites_and_records() {
-    assert_eq!(token(1).restore(None, false), [TokenChange::Create(token(1))]);
+    assert_eq!(
+        token(1).restore(None, false),
+        [TokenChange::Create(token(1))]
+    );
     assert_eq!(token(1).restore(Some(token(2)), true), []);
     let with = |target: &str| Site {
         target: target.to_owned(),
@@ -257,7 +276,10 @@ fn restore_keeps_newer_tokens_sites_and_records() {
     };
     assert_eq!(with("1").restore(Some(with("2")), false), []);
     assert_eq!(with("1").restore(Some(with("1")), true), []);
-    assert_eq!(with("1").restore(Some(with("2")), true), [site("", Some("1"))]);
+    assert_eq!(
+        with("1").restore(Some(with("2")), true),
+        [site("", Some("1"))]
+    );
     let name = |label: Option<&str>, sequence| Name {
         id: peer(1),
         key: label.map(name_key),

@@ -6,7 +6,10 @@
 use roaring::RoaringBitmap;
 
 use super::search::SearchIndex;
-use crate::{id::{MemberNo, PinSeq}, records::with_kinds};
+use crate::{
+    id::{MemberNo, PinSeq},
+    records::with_kinds,
+};
 
 macro_rules! define_tables {
     ($($(#[$doc:meta])* $table:ident = $number:literal, $name:literal $(: $record:ty)?;)*) => {

@@ -12,7 +12,9 @@ use crate::{
 /// Returns all records of a kind in the order of their keys.
 pub fn records<R: Record>(read: &dyn StateRead) -> Result<Vec<R>, StoreError> {
     let all = read.range(R::TABLE, &[], None, R::ROWS_MAX)?;
-    let decoded = all.iter().map(|(key, value)| rows::decode(R::TABLE, key, value));
+    let decoded = all
+        .iter()
+        .map(|(key, value)| rows::decode(R::TABLE, key, value));
     decoded.collect()
 }
 
