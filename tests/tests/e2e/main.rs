@@ -43,6 +43,7 @@ mod pin_files;
 mod pins;
 mod placement;
 mod public_network;
+mod records;
 mod recover;
 mod repair;
 mod restart;

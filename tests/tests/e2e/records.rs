@@ -16,8 +16,19 @@ async fn with_login(peers: usize) -> Cluster {
     let setup = Setup::with_peers(peers).with_closed_api();
     let cluster = Cluster::start(setup.edit_config(login)).await;
     for peer in &cluster.peers {
-        let ready = || http::send(peer.rest_port(), "GET", "/health/ready?for=write", ADMIN, b"");
-        wait_until("the peer accepts writes", LIMIT, || async { http::ok(ready().await) }).await;
+        let ready = || {
+            http::send(
+                peer.rest_port(),
+                "GET",
+                "/health/ready?for=write",
+                ADMIN,
+                b"",
+            )
+        };
+        wait_until("the peer accepts writes", LIMIT, || async {
+            http::ok(ready().await)
+        })
+        .await;
     }
     cluster
 }
@@ -45,7 +56,10 @@ async fn fill_and_back_up(peer: &Peer, file: &str) -> String {
     succeed(peer, "key gen blog");
     succeed(peer, "deny add /ipns/bad.test /ipns/worse.test");
     assert!(succeed(peer, &format!("backup {file}")).contains("5 records written"));
-    format!("Authorization: Bearer {}\r\n", created["token"].as_str().unwrap())
+    format!(
+        "Authorization: Bearer {}\r\n",
+        created["token"].as_str().unwrap()
+    )
 }
 
 async fn status_with(peer: &Peer, login: &str) -> u16 {
@@ -76,7 +90,12 @@ fn new_cluster_gets_all_records_of_backup() {
         assert!(succeed(new, "site ls").contains("/ipns/b.test"));
         assert!(succeed(new, "key ls").contains("blog"));
         let again = succeed(new, &format!("restore --overwrite {file}"));
-        for unchanged in ["0 of 1 tokens", "0 of 1 sites", "0 of 1 names", "0 of 2 rules"] {
+        for unchanged in [
+            "0 of 1 tokens",
+            "0 of 1 sites",
+            "0 of 1 names",
+            "0 of 2 rules",
+        ] {
             assert!(again.contains(unchanged), "{again}");
         }
     });
@@ -109,7 +128,10 @@ fn edited_and_cut_files_are_noticed() {
         fs::write(format!("{file}.sites"), r#"{"c.test": "/ipns/b.test"}"#).unwrap();
         succeed(peer, &format!("restore {file}"));
         let sites = succeed(peer, "site ls");
-        assert!(sites.contains("c.test") && !sites.contains("a.test"), "{sites}");
+        assert!(
+            sites.contains("c.test") && !sites.contains("a.test"),
+            "{sites}"
+        );
 
         fs::write(&file, "").unwrap();
         let (_, text) = admin(peer, &format!("restore --dry-run {file}"));
@@ -131,7 +153,13 @@ fn changes_of_records_are_events() {
         succeed(peer, "token revoke ci");
         let text = succeed(peer, "events");
         let events = text.lines().filter_map(|line| line.split_once("record."));
-        let words = |event: &str| event.split_whitespace().filter(|w| *w != "-").collect::<Vec<_>>().join(" ");
+        let words = |event: &str| {
+            event
+                .split_whitespace()
+                .filter(|w| *w != "-")
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         assert_eq!(
             events.map(|(_, event)| words(event)).collect::<Vec<_>>(),
             [

@@ -1,6 +1,6 @@
 //! Implements openraft's state machine with [`StateStore`] and `ipfs_cluster_core::state::apply`.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{io, sync::Arc};
 
 use futures::{Stream, StreamExt};
 use ipfs_cluster_protocol::{
@@ -9,10 +9,7 @@ use ipfs_cluster_protocol::{
     limits,
     mutation::{Mutation, is_injected},
     records::ChangedRow,
-    state::{
-        self, StateHeader, query,
-        tx::{StoreError, Table},
-    },
+    state::{self, StateHeader, query, tx::StoreError},
     state_hashes::StateHash,
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberPublisher};

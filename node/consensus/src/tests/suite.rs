@@ -36,7 +36,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Files {
             members: watch::Sender::default(),
             state_check,
             events: EventLog::new(LogIndex(0), Timestamp(0)),
-            published: Default::default(),
+            mirrors: Default::default(),
         };
         Ok((dir, store, machine))
     }

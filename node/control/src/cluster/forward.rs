@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use ipfs_cluster_protocol::{
     api::hint::Reason,
     codec,
-    command::Session,
+    command::{LEVEL_RECORDS, Session},
     hello::feature_bit,
     id::PeerId,
     limits::FRAME_BYTES_MAX,
@@ -207,9 +207,12 @@ async fn exchange_messages(queue: &mut mpsc::Receiver<QueuedWrite>, stream: Peer
                 Err(e) => return e.to_string(),
             },
             write = queue.recv(), if pending.len() < FORWARD_IN_FLIGHT_MAX => {
-                let Some(write) = write else {
+                let Some(mut write) = write else {
                     return "another peer leads".into();
                 };
+                if features & feature_bit(LEVEL_RECORDS) == 0 {
+                    write.request = write.request.for_older_leader();
+                }
                 let level = write.request.feature_level();
                 if features & feature_bit(level) != feature_bit(level) {
                     let _ = write.response.send(Err(unsupported_by_leader(level)));
@@ -308,12 +311,18 @@ async fn handle_request(leader: &Leader, request: ForwardRequest) -> ForwardResp
     );
     let trace = request.trace.as_deref();
     spans::set_parent(&span, trace.filter(|t| t.len() <= TRACEPARENT_BYTES_MAX));
+    let knows_rejections = matches!(request.request, WriteRequest::ChangeRecord(_));
     let write = Box::pin(leader.execute(request.session, request.request, deadline));
     let result = tokio::time::timeout_at(deadline, write.instrument(span)).await;
-    ForwardResponse {
-        id: request.id,
-        result: result.unwrap_or_else(|_| Err(WriteError::Unknown("timeout at leader".into()))),
-    }
+    let result = match result {
+        Ok(Err(WriteError::Rejected(rejection))) if !knows_rejections => {
+            Err(WriteError::invalid(rejection))
+        }
+        Ok(result) => result,
+        Err(_) => Err(WriteError::Unknown("timeout at leader".into())),
+    };
+    let id = request.id;
+    ForwardResponse { id, result }
 }
 
 async fn send_responses(

@@ -18,6 +18,7 @@ pub mod leader;
 pub(crate) mod members;
 pub(crate) mod pins;
 mod providers;
+mod records;
 pub mod rpc;
 mod tokens;
 pub mod tracker_reports;
@@ -436,6 +437,7 @@ impl From<WriteError> for ClusterError {
             WriteError::NotLeader { .. } => Self::NoLeader,
             WriteError::NotPinned => Self::NotPinned,
             WriteError::Invalid(text) => Self::Invalid(text),
+            WriteError::Rejected(rejection) => Self::invalid(rejection),
             WriteError::Unknown(text) => Self::Unknown(text),
             WriteError::Fenced(text) => Self::Fenced(text),
             WriteError::Unavailable(_) | WriteError::Conflict => Self::unavailable(error),

@@ -1,27 +1,17 @@
 //! Tokens of the cluster for the APIs.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ipfs_cluster_consensus::tokens::{TokenList, digest};
 use ipfs_cluster_protocol::{
-    api::{
-        hint::Reason,
-        token::{CreateTokenRequest, CreatedToken, TOKEN_PREFIX, TokenInfo},
-    },
-    command::Rejection,
-    id::LogIndex,
+    api::token::{CreateTokenRequest, CreatedToken, TOKEN_PREFIX, TokenInfo},
     limits::TOKEN_NAME_BYTES_MAX,
-    rpc::WriteRequest,
-    token::AccessToken,
+    token::{AccessToken, TokenChange},
 };
 use ipfs_cluster_runtime::env::wall_clock;
-use tokio::time::timeout;
 
-use super::{Cluster, ClusterError, RequestError};
-
-/// Maximum time for which a response waits until this peer has applied its change.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+use super::{Cluster, RequestError};
 
 impl Cluster {
     /// Returns the tokens that the APIs accept.
@@ -51,10 +41,8 @@ impl Cluster {
             digest: digest(secret.as_bytes()),
         };
         let info = TokenInfo::from(&token);
-        let write = WriteRequest::CreateToken {
-            token: Box::new(token),
-        };
-        self.change_tokens(write, &info.name).await?;
+        self.change::<AccessToken>(TokenChange::Create(token))
+            .await?;
         Ok(CreatedToken {
             info,
             token: secret,
@@ -63,26 +51,8 @@ impl Cluster {
 
     /// Deletes a token.
     pub async fn revoke_token(&self, name: &str) -> Result<(), RequestError> {
-        let write = WriteRequest::RevokeToken {
-            name: name.to_owned(),
-        };
-        self.change_tokens(write, name).await
-    }
-
-    /// Commits a change and waits until this peer has applied it, so that the next request of the
-    /// client finds the change.
-    async fn change_tokens(&self, write: WriteRequest, name: &str) -> Result<(), RequestError> {
-        let written = self.write(write).await;
-        let written = written.map_err(|error| token_error(error, name))?;
-        self.wait_for_events(written.index).await;
-        Ok(())
-    }
-
-    /// Waits until this peer has published the changes of a log entry, but not for long.
-    pub async fn wait_for_events(&self, index: LogIndex) {
-        let published = self.events().wait_for_index(index);
-        // A slow peer responds nevertheless, because the change is committed.
-        let _ = timeout(APPLY_TIMEOUT, published).await;
+        self.change::<AccessToken>(TokenChange::Revoke(name.to_owned()))
+            .await
     }
 }
 
@@ -100,36 +70,9 @@ fn check_name(name: &str) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Recognizes the rejections of the state machine, which other peers send as text.
-fn token_error(error: ClusterError, name: &str) -> RequestError {
-    let text = error.to_string();
-    let name = name.to_owned();
-    if text == Rejection::TokenExists(name.clone()).to_string() {
-        let hint =
-            "use another name, or revoke the token first: `ipfs-cluster-ctl token revoke NAME`";
-        return RequestError::Conflict(Reason::new(text, hint));
-    }
-    if text == Rejection::UnknownToken(name).to_string() {
-        let hint = "list the tokens: `ipfs-cluster-ctl token ls`";
-        return RequestError::NotFound(Reason::new(text, hint));
-    }
-    RequestError::Cluster(error)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rejections_are_recognized() {
-        let error = |rejection: Rejection| token_error(ClusterError::invalid(rejection), "ci");
-        let exists = error(Rejection::TokenExists("ci".to_owned()));
-        assert!(matches!(exists, RequestError::Conflict(_)));
-        let unknown = error(Rejection::UnknownToken("ci".to_owned()));
-        assert!(matches!(unknown, RequestError::NotFound(_)));
-        let other = error(Rejection::NotPinned);
-        assert!(matches!(other, RequestError::Cluster(_)));
-    }
 
     #[test]
     fn invalid_names_are_rejected() {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use ipfs_cluster_consensus::CommandNumber;
 use ipfs_cluster_protocol::{
-    id::{Cid, PeerId},
+    command::Rejection,
+    id::{Cid, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
     rpc::{WriteError, WriteRequest, Written},
     state::query,
@@ -18,6 +19,8 @@ use tracing::Instrument;
 
 use super::{Cluster, ClusterError, ReadConsistency};
 
+/// Maximum time for which a response waits until this peer has applied its change.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the first failed attempt. The pause doubles with each further attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum pause between two attempts.
@@ -53,6 +56,13 @@ impl Cluster {
         Box::pin(self.write_until(request, deadline)).await
     }
 
+    /// Waits until this peer has published the changes of a log entry, but not for long.
+    pub async fn wait_for_events(&self, index: LogIndex) {
+        let published = self.events().wait_for_index(index);
+        // A slow peer responds nevertheless, because the change is committed.
+        let _ = tokio::time::timeout(APPLY_TIMEOUT, published).await;
+    }
+
     /// Returns an error in follower mode.
     pub(super) fn check_writes_enabled(&self) -> Result<(), ClusterError> {
         if self.0.settings.follower_mode {
@@ -64,12 +74,22 @@ impl Cluster {
     }
 
     /// Commits a write like [`Cluster::write`], also in follower mode.
-    #[tracing::instrument(target = TARGET, name = "write", skip_all, fields(op = request.name()))]
     pub(super) async fn write_until(
         &self,
         request: WriteRequest,
         deadline: Instant,
     ) -> Result<Written, ClusterError> {
+        let outcome = self.commit(request, deadline).await?;
+        outcome.map_err(ClusterError::invalid)
+    }
+
+    /// Returns the result of a write, or its rejection because of a record or a limit.
+    #[tracing::instrument(target = TARGET, name = "write", skip_all, fields(op = request.name()))]
+    pub(super) async fn commit(
+        &self,
+        request: WriteRequest,
+        deadline: Instant,
+    ) -> Result<Result<Written, Rejection>, ClusterError> {
         let number = self.0.consensus.sessions().next();
         let pinned = request.pinned_cid();
         let mut attempts = Attempts::default();
@@ -91,14 +111,18 @@ impl Cluster {
                 );
                 forwarded.instrument(span).await
             };
+            if let (Err(WriteError::Rejected(rejection)), None) = (&result, &attempts.unknown) {
+                return Ok(Err(rejection.clone()));
+            }
             if let Some(result) = attempts.finish(result) {
-                return match result {
+                let result = match result {
                     Err(ClusterError::Unknown(_)) => {
                         let earlier = self.earlier_result(&number, pinned, deadline).await;
                         earlier.map_or(result, Ok)
                     }
                     result => result,
                 };
+                return result.map(Ok);
             }
             if Instant::now() + pause >= deadline {
                 return Err(attempts.time_out());

@@ -5,6 +5,7 @@
 pub mod denylists;
 pub mod https;
 pub mod names;
+mod restore;
 pub mod sites;
 
 use std::{any::Any, time::Duration};
@@ -23,6 +24,8 @@ use self::{
     sites::{SiteStatus, Sites},
 };
 use crate::cluster::{Cluster, ClusterError, extension::Extension};
+
+pub use self::restore::restore;
 
 /// Data of the features on this peer.
 #[derive(Debug)]

@@ -126,6 +126,7 @@ const EVENT = {
 function eventText({ type, peer, cid, detail, name, times }, isPinPage) {
   const [kind] = type.split('.'), what = EVENT[type] ?? type;
   if (type.startsWith('problem.damage_')) return html`${peerLink(peer)}${cid && !isPinPage && html`, ${pinLink({ cid, name: short(cid) })}`}: ${detail}.`;
+  if (kind === 'record') return sentence(`${type.slice('record.'.length)} ${detail}`);
   if (kind === 'problem') return `${type === 'problem.cleared' ? 'Solved: ' : ''}${sentence(detail)}`;
   if (kind !== 'pin') return peer ? html`${peerOf(peer).role ? peerLink(peer) : name || short(peer)} ${what}.` : sentence(what);
   if (times > 1) return `${count(times, 'pin')} ${what}.`;
@@ -306,7 +307,7 @@ const views = {
 
   async events(_, query) {
     const events = await api.events(query);
-    const types = [['', 'Cluster events'], ['peer', 'Peers'], ['repair', 'Repair'], ['problem', 'Problems'], ['pin', 'Pins']];
+    const types = [['', 'Cluster events'], ['peer', 'Peers'], ['repair', 'Repair'], ['record', 'Sites, names, tokens, rules'], ['problem', 'Problems'], ['pin', 'Pins']];
     return ['Events', html`<h1 class="unseen">Events</h1>
       <form class="filters"><select name="type" aria-label="Type">${options(query.type, types)}</select>
         <select name="peer" aria-label="Peer">${peerOptions(query.peer)}</select></form>

@@ -71,7 +71,9 @@ impl Kind {
         level
     };
 
-    const fn of<R: Record>() -> Self {
+    /// Returns the kind of a type.
+    #[must_use]
+    pub const fn of<R: Record>() -> Self {
         Self {
             table: R::TABLE,
             noun: R::NOUN,

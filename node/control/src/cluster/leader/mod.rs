@@ -24,11 +24,11 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    command::{
-        Command, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_SITES, LEVEL_SIZES, Session,
-    },
+    command::{Command, Session},
     hello,
     id::LogIndex,
+    name::Name,
+    records::RecordChange,
     rpc::{WriteError, WriteRequest, Written},
     state::{StateHeader, StateRead, StoreError, query},
 };
@@ -170,45 +170,33 @@ impl Leader {
                 let resumed = self.set_repair_pause(session, None, force, deadline);
                 return resumed.await;
             }
-            WriteRequest::SetBalance { on } => {
-                self.ensure_feature_level(LEVEL_PLACEMENT, deadline).await?;
-                Command::SetBalance { on }
-            }
+            WriteRequest::SetBalance { on } => Command::SetBalance { on },
             WriteRequest::RemoveRequest { id } => Command::RemoveRequest { id },
-            WriteRequest::CreateToken { token } => {
-                self.ensure_feature_level(LEVEL_OPERATIONS, deadline)
-                    .await?;
-                Command::CreateToken { token: *token }
+            WriteRequest::ChangeRecord(change) if change.is_known() => change.into(),
+            WriteRequest::ChangeRecord(_) => {
+                let message = "unknown change of a record: the leader has an older version";
+                return Err(WriteError::Invalid(Reason::new(
+                    message,
+                    "upgrade the leader",
+                )));
             }
-            WriteRequest::RevokeToken { name } => {
-                // Older members cannot decode the command and would stop.
-                self.ensure_feature_level(LEVEL_OPERATIONS, deadline)
-                    .await?;
-                Command::RevokeToken { name }
-            }
-            WriteRequest::SetSite { host, target } => {
-                self.ensure_feature_level(LEVEL_SITES, deadline).await?;
-                Command::SetSite { host, target }
-            }
+            WriteRequest::CreateToken { token } => Command::CreateToken { token: *token },
+            WriteRequest::RevokeToken { name } => Command::RevokeToken { name },
+            WriteRequest::SetSite { host, target } => Command::SetSite { host, target },
             WriteRequest::ChangeName { id, change } => {
-                self.ensure_feature_level(LEVEL_NAMES, deadline).await?;
-                let change = *change;
-                Command::ChangeName { id, change }
+                RecordChange::new::<Name>(&(id, *change)).into()
             }
-            WriteRequest::SetDenied { hashes, note } => {
-                self.ensure_feature_level(LEVEL_NAMES, deadline).await?;
-                Command::SetDenied { hashes, note }
-            }
+            WriteRequest::SetDenied { hashes, note } => Command::SetDenied { hashes, note },
             WriteRequest::ReportRemoved { as_of, seqs } => Command::ReportRemoved {
                 peer: session.origin.clone(),
                 as_of,
                 seqs,
             },
-            WriteRequest::ReportSizes { sizes } => {
-                self.ensure_feature_level(LEVEL_SIZES, deadline).await?;
-                Command::RecordSizes { sizes }
-            }
+            WriteRequest::ReportSizes { sizes } => Command::RecordSizes { sizes },
         };
+        // Older members cannot decode the command and would stop.
+        self.ensure_feature_level(command.feature_level(), deadline)
+            .await?;
         let committed = self.0.consensus.propose(session, command, deadline);
         Ok(committed.await?.into())
     }

@@ -55,7 +55,7 @@ impl Cluster {
     /// Starts or ends the balance. A running balance continues after another start.
     pub async fn set_balance(&self, on: bool) -> Result<BalanceReport, ClusterError> {
         let written = self.write(WriteRequest::SetBalance { on }).await?;
-        self.wait_until_applied(written).await;
+        self.wait_for_events(written.index).await;
         self.balance_status().await
     }
 

@@ -31,8 +31,6 @@ const EXAMINED_PINS_MAX: u64 = 10_000;
 const EXAMINED_PAGE_PINS: usize = 1000;
 /// Timeout for a response of the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that this peer has to apply a change before it responds.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Returns a member, or `None` if the peer is not a member.
@@ -61,7 +59,7 @@ impl Cluster {
             peer: peer.clone(),
             change,
         };
-        self.wait_until_applied(self.write(request).await?).await;
+        self.wait_for_events(self.write(request).await?.index).await;
         Ok(self.member_overview(peer).await)
     }
 
@@ -69,7 +67,7 @@ impl Cluster {
     pub async fn pause_repair(&self, duration: Duration) -> Result<RepairReport, ClusterError> {
         let for_ms = millis(duration);
         let written = self.write(WriteRequest::PauseRepair { for_ms }).await?;
-        self.wait_until_applied(written).await;
+        self.wait_for_events(written.index).await;
         self.repair_status().await
     }
 
@@ -77,7 +75,7 @@ impl Cluster {
     /// members are down.
     pub async fn resume_repair(&self, force: bool) -> Result<RepairReport, ClusterError> {
         let written = self.write(WriteRequest::ResumeRepair { force }).await?;
-        self.wait_until_applied(written).await;
+        self.wait_for_events(written.index).await;
         let mut report = self.repair_status().await?;
         if force {
             report.paused.clear();
@@ -98,18 +96,6 @@ impl Cluster {
             report.paused.clear();
         }
         Ok(report)
-    }
-
-    /// Waits until this peer has applied a write, so that the response includes it. The write is
-    /// already committed, so a timeout is not an error.
-    pub(crate) async fn wait_until_applied(&self, written: Written) {
-        if written.index > LogIndex(0) {
-            let deadline = Instant::now() + APPLY_TIMEOUT;
-            let applied = self.0.consensus.wait_applied(written.index, deadline);
-            if applied.await.is_err() {
-                tracing::debug!(index = %written.index, "response without own write");
-            }
-        }
     }
 
     /// Returns the effects of a stop and of a drain of a member, or `None` if the peer is not a

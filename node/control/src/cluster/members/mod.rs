@@ -130,7 +130,7 @@ impl Cluster {
         let written = self.write(request).await?;
         // This peer may stop before it applies its own removal.
         if peer != self.0.local_peer {
-            self.wait_until_applied(written).await;
+            self.wait_for_events(written.index).await;
             // The next overview includes the change.
             self.member_overview(&peer).await;
         }

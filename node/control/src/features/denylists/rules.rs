@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use ipfs_cluster_ipfs::denylist::{Subject, format_rule, parse_rule};
+use ipfs_cluster_ipfs::denylist::{Subject, parse_rule};
 use ipfs_cluster_protocol::{
     api::deny::{
         DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
     },
-    deny::RuleHash,
+    deny::{DenyChange, DenyRule, RuleHash},
     limits::DENY_NOTE_BYTES_MAX,
-    rpc::WriteRequest,
     state::query,
 };
 
@@ -22,11 +21,7 @@ use crate::{
 pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
     let mut rules = cluster.read_state(|state| query::deny_rules(state)).await?;
     rules.sort_by_key(|rule| rule.added_at);
-    let rules = rules.into_iter().map(|rule| DenyRuleInfo {
-        rule: format_rule(&rule.hash),
-        note: rule.note,
-        added_at: rule.added_at.into(),
-    });
+    let rules = rules.into_iter().map(DenyRuleInfo::from);
     Ok(DenylistInfo {
         rules: rules.collect(),
         lists: Features::of(cluster).subscriptions.list(),
@@ -60,11 +55,12 @@ pub async fn set(
     let hashes = hashes.collect::<Result<BTreeSet<RuleHash>, _>>();
     let hashes: Vec<_> = hashes.map_err(RequestError::invalid)?.into_iter().collect();
     cluster.wait_for_latest_writes().await?;
-    let current = cluster.consensus().denied();
+    let current = cluster.records::<DenyRule>();
     let is_listed = |hash: &&RuleHash| current.borrow().hashes.binary_search(hash).is_ok();
     let changed = hashes.iter().filter(|h| is_listed(h) != denied).count() as u64;
     let note = denied.then_some(request.note);
-    let written = cluster.write(WriteRequest::SetDenied { hashes, note });
-    cluster.wait_for_events(written.await?.index).await;
+    cluster
+        .change::<DenyRule>(DenyChange::new(hashes, note))
+        .await?;
     Ok(DenyResult { changed })
 }

@@ -3,25 +3,15 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ipfs_cluster_ipfs::ipns;
 use ipfs_cluster_protocol::{
-    api::name::{ExportedKey, ExportedName, parse_name},
-    content::ipns::format_name,
-    name::{Name, NameChange, NameKey},
+    api::name::{ExportedName, parse_name},
+    name::{Name, NameKey, NameRecord},
+    records::Kind,
+    state::ROW_FORMAT,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
-use super::Names;
+use super::{Names, keys::check_label};
 use crate::cluster::{ClusterError, RequestError};
-
-fn export(name: &Name) -> ExportedName {
-    ExportedName {
-        name: format_name(&name.id),
-        key: name.key.as_ref().map(|key| ExportedKey {
-            label: key.label.clone(),
-            sealed: STANDARD.encode(&key.sealed),
-        }),
-        record: name.record.as_ref().map(|r| STANDARD.encode(&r.bytes)),
-    }
-}
 
 fn decode(field: &str, text: &str) -> Result<Vec<u8>, RequestError> {
     let decoded = STANDARD.decode(text);
@@ -32,7 +22,7 @@ impl Names {
     /// Returns all names for a backup.
     pub fn export(&self) -> Result<Vec<ExportedName>, ClusterError> {
         self.0.check_recovered()?;
-        Ok(self.table().values().map(export).collect())
+        Ok(self.table().values().map(ExportedName::from).collect())
     }
 
     /// Adds a name of a backup. An existing key and a newer record stay.
@@ -44,28 +34,63 @@ impl Names {
         let record = exported.record.as_ref().map(|text| {
             ipns::verify(&id, decode("record", text)?, wall_clock()).map_err(RequestError::invalid)
         });
-        let record = record.transpose()?;
-        self.write(&id, NameChange::Keep).await?;
-        let has_key = self.table().get(&id).is_some_and(|name| name.key.is_some());
-        let key_result = async {
-            let Some(ExportedKey { label, sealed }) = exported.key.as_ref().filter(|_| !has_key)
-            else {
-                return Ok(());
-            };
-            let key = NameKey {
-                label: label.clone(),
-                sealed: decode("key", sealed)?,
+        let key = exported.key.as_ref().map(|key| {
+            decode("key", &key.sealed).map(|sealed| NameKey {
+                label: key.label.clone(),
+                sealed,
                 is_imported: true,
-            };
-            let private_key = self.open_key(&id, &key).await?.1;
-            let stored = self.store_key(&id, label, &private_key, true).await;
-            stored.map(drop)
-        };
-        let key_result = key_result.await;
-        let current = self.record(&id);
-        if let Some(record) = record.filter(|new| current.is_none_or(|old| new.replaces(&old))) {
-            self.store_record(&id, record).await?;
+            })
+        });
+        let (key, record) = (key.transpose()?, record.transpose()?);
+        self.0.wait_for_latest_writes().await?;
+        self.restore_name(Name { id, key, record }, false)
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Names::restore`]. Returns whether the name changes.
+    pub(crate) async fn restore_name(
+        &self,
+        mut name: Name,
+        dry_run: bool,
+    ) -> Result<bool, RequestError> {
+        if let Some(NameRecord {
+            bytes, valid_from, ..
+        }) = name.record.take()
+        {
+            let verified =
+                ipns::verify(&name.id, bytes, wall_clock()).map_err(RequestError::invalid)?;
+            // Renewals repeat the whole validity, not its rest.
+            let valid_from = valid_from.min(verified.valid_from);
+            name.record = Some(NameRecord {
+                valid_from,
+                ..verified
+            });
         }
-        key_result
+        let has_key = self
+            .table()
+            .get(&name.id)
+            .is_some_and(|name| name.key.is_some());
+        let saved_key = name.key.take().filter(|_| !has_key);
+        let key_result = async {
+            if let Some(mut key) = saved_key {
+                check_label(&key.label)?;
+                let private_key = self.open_key(&name.id, &key).await?.1;
+                if !dry_run {
+                    key.sealed = self.seal(&name.id, &private_key).await?;
+                }
+                name.key = Some(key);
+            }
+            Ok(())
+        };
+        let key_result: Result<(), RequestError> = key_result.await;
+        let changed = self.0.restore_record(
+            const { &Kind::of::<Name>() },
+            ROW_FORMAT.encode(&name),
+            false,
+            dry_run,
+        );
+        let changed = changed.await?;
+        key_result.map(|()| changed)
     }
 }

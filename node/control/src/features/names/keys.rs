@@ -6,18 +6,19 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         name::{NameInfo, parse_name},
     },
-    command::Rejection,
+    command::{LEVEL_RECORDS, Rejection},
     id::PeerId,
     limits::KEY_LABEL_BYTES_MAX,
     name::{Name, NameChange, NameKey, SealingSecret},
     rpc::{RpcRequest, RpcResponse},
+    state::StateHeader,
 };
 use ipfs_cluster_runtime::net::{KeyPair, private_key_from_file};
 
 use super::{Names, keyring::RESTORE_FILE};
 use crate::cluster::{ClusterError, RequestError};
 
-fn check_label(label: &str) -> Result<(), RequestError> {
+pub(super) fn check_label(label: &str) -> Result<(), RequestError> {
     let is_valid = (1..=KEY_LABEL_BYTES_MAX).contains(&label.len())
         && !label.starts_with('.')
         && !label.contains(|c: char| c.is_control() || c == '/')
@@ -59,7 +60,7 @@ impl Names {
         Ok(())
     }
 
-    pub(super) async fn store_key(
+    async fn store_key(
         &self,
         id: &PeerId,
         label: &str,
@@ -68,27 +69,42 @@ impl Names {
     ) -> Result<NameInfo, RequestError> {
         self.0.wait_for_latest_writes().await?;
         self.check_unused(label, id)?;
-        let secret = self.durable_secret().await?;
-        let sealed = super::keyring::seal(&secret, id, private_key);
         let key = NameKey {
             label: label.to_owned(),
-            sealed: sealed.ok_or_else(|| RequestError::invalid("failed to encrypt key"))?,
+            sealed: self.seal(id, private_key).await?,
             is_imported,
         };
-        self.set_key(id, key).await
+        self.write(id, NameChange::SetKey(key.clone())).await?;
+        Ok(self.describe_key(id, key))
     }
 
-    async fn set_key(&self, id: &PeerId, key: NameKey) -> Result<NameInfo, RequestError> {
-        self.write(id, NameChange::SetKey(key.clone())).await?;
+    /// Encrypts a key with a secret that a quorum has on disk.
+    pub(super) async fn seal(
+        &self,
+        id: &PeerId,
+        private_key: &[u8],
+    ) -> Result<Vec<u8>, RequestError> {
+        let sealed = super::keyring::seal(&self.durable_secret().await?, id, private_key);
+        sealed.ok_or_else(|| RequestError::invalid("failed to encrypt key"))
+    }
+
+    /// Changes the key of an existing name. With older members, this can undo a concurrent removal.
+    pub(super) async fn replace_key(&self, id: &PeerId, key: NameKey) -> Result<(), RequestError> {
+        let change = match self.0.read_state(StateHeader::load).await?.feature_level {
+            LEVEL_RECORDS.. => NameChange::ReplaceKey(key),
+            _ => NameChange::SetKey(key),
+        };
+        self.write(id, change).await
+    }
+
+    fn describe_key(&self, id: &PeerId, key: NameKey) -> NameInfo {
         let (id, key, record) = (id.clone(), Some(key), self.record(id));
-        Ok(self.describe(&Name { id, key, record }))
+        self.describe(&Name { id, key, record })
     }
 
     fn check_unused(&self, label: &str, id: &PeerId) -> Result<(), RequestError> {
         if self.find(label).is_some_and(|other| other.id != *id) {
-            let hint = "use another label, or rename the key: `ipfs-cluster-ctl key rename`";
-            let reason = Reason::new(Rejection::KeyExists(label.to_owned()), hint);
-            return Err(RequestError::Conflict(reason));
+            return Err(Rejection::KeyExists(label.to_owned()).into());
         }
         Ok(())
     }
@@ -109,8 +125,9 @@ impl Names {
             _ => self.check_unused(label, &name.id)?,
         }
         let label = label.to_owned();
-        let renamed = self.set_key(&name.id, NameKey { label, ..key }).await?;
-        Ok((renamed, other.is_some()))
+        let key = NameKey { label, ..key };
+        self.replace_key(&name.id, key.clone()).await?;
+        Ok((self.describe_key(&name.id, key), other.is_some()))
     }
 
     /// Deletes a key with its name.

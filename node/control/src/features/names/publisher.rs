@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::Names;
+use super::{Names, rest_after_pass};
 
 /// Length of a turn in milliseconds.
 const TURN_MS: u64 = 4 * 3600 * 1000;
@@ -140,7 +140,7 @@ impl Publications {
 impl Names {
     /// Sends the due records until the peer stops.
     pub(super) async fn run_publisher(self) {
-        let mut changes = self.0.consensus().names();
+        let mut changes = self.0.records::<Name>();
         loop {
             let names = changes.borrow_and_update().clone();
             let members = self.0.member_watch().borrow().clone();
@@ -158,7 +158,9 @@ impl Names {
             stream::iter(due)
                 .for_each_concurrent(CONCURRENT_NAMES_MAX, refresh)
                 .await;
-            if names.is_empty() {
+            let is_empty = names.is_empty();
+            rest_after_pass(names).await;
+            if is_empty {
                 let _ = changes.changed().await;
             } else if is_complete {
                 let _ = timeout(CHECK_INTERVAL, changes.changed()).await;

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{env::wall_clock, net::KeyPair};
 use tokio::time::timeout;
 
-use super::{LIFETIME_MIN, Names, keyring::RESTORE_FILE};
+use super::{LIFETIME, LIFETIME_MIN, Names, keyring::RESTORE_FILE, rest_after_pass};
 use crate::causes::Cause;
 
 /// Maximum interval between two checks.
@@ -75,7 +75,7 @@ fn expiry_problem(names: &NameTable, now: Timestamp) -> Option<Cause> {
 impl Names {
     /// Renews and checks the names until the peer stops.
     pub(super) async fn run_renewal(self) {
-        let mut changes = self.0.consensus().names();
+        let mut changes = self.0.records::<Name>();
         loop {
             let names = changes.borrow_and_update().clone();
             let key_problem = self.check_keys(&names).await;
@@ -91,6 +91,7 @@ impl Names {
             let next = signed_records(&names).map(|(_, r)| renewal_time(r).ms_since(now));
             let pause = next.min().map_or(CHECK_INTERVAL, Duration::from_millis);
             let pause = pause.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);
+            rest_after_pass(names).await;
             let _ = timeout(pause, changes.changed()).await;
         }
     }
@@ -125,7 +126,10 @@ impl Names {
             return;
         };
         let now = wall_clock();
-        let lifetime = record.lifetime_ms().max(millis(LIFETIME_MIN));
+        // Of a record from before the import of its key, the cluster may know only the rest of the validity.
+        let is_imported = name.key.as_ref().is_some_and(|key| key.is_imported);
+        let shortest = if is_imported { LIFETIME } else { LIFETIME_MIN };
+        let lifetime = record.lifetime_ms().max(millis(shortest));
         let data = RecordData {
             target: record.target.clone(),
             sequence: record.sequence,

@@ -18,8 +18,7 @@ use ipfs_cluster_protocol::{
     },
     id::Rev,
     pin::PinMode,
-    rpc::WriteRequest,
-    site::{Site, target_root},
+    site::{Site, SiteTarget, target_root},
     state::{StateRead, StoreError, query},
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -115,7 +114,7 @@ impl Sites {
     /// Returns the websites and their later changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<[Site]>> {
-        self.0.consensus().sites()
+        self.0.records::<Site>()
     }
 
     /// Records the listeners of the gateway, which determine the URLs of the websites.
@@ -163,7 +162,8 @@ impl Sites {
         if !change.force && target_root(&target).is_some() {
             self.check_redirects(&target).await?;
         }
-        self.write(host.clone(), Some(target.clone())).await?;
+        let set = SiteTarget::new(host.clone(), Some(target.clone()));
+        self.0.change::<Site>(set).await?;
         let applied = find_site(&self.all(), &host).cloned();
         // This peer can be slow, or another client has already changed the site again.
         let site = applied.filter(|site| site.target == target);
@@ -185,7 +185,7 @@ impl Sites {
             let hint = "list the sites: `ipfs-cluster-ctl site ls`";
             return Err(RequestError::NotFound(Reason::new(text, hint)));
         }
-        Ok(self.write(host, None).await?)
+        self.0.change::<Site>(SiteTarget::new(host, None)).await
     }
 
     /// Describes the websites whose content has no pin.
@@ -269,12 +269,6 @@ impl Sites {
         let checked = checked.unwrap_or_else(|_| Err("no peer has _redirects yet".to_owned()));
         let hint = "correct the file and deploy again; the site is unchanged";
         checked.map_err(|cause| RequestError::Conflict(Reason::new(cause, hint)))
-    }
-
-    async fn write(&self, host: String, target: Option<String>) -> Result<(), ClusterError> {
-        let written = self.0.write(WriteRequest::SetSite { host, target }).await?;
-        self.0.wait_for_events(written.index).await;
-        Ok(())
     }
 
     fn describe(&self, site: Site, unpinned: bool) -> SiteInfo {

@@ -1,0 +1,102 @@
+//! Restores the records of a backup.
+//!
+//! Each kind decides what a record changes. This module adds the checks that need more than the state.
+
+use futures::{StreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        backup::{RECORDS_PER_REQUEST_MAX, RestoreRequest, RestoreResult, SavedRecord},
+        error::truncate_for_error,
+        hint::Reason,
+        site::{parse_host, parse_target},
+    },
+    name::Name,
+    records::Kind,
+    site::Site,
+    state::StateHeader,
+    token::AccessToken,
+};
+
+use super::names::Names;
+use crate::cluster::{Cluster, RequestError};
+
+/// Number of records whose changes can share an entry of the log.
+const CONCURRENT_RECORDS_MAX: usize = 256;
+
+/// Restores the records of a request. The rejection of one record does not affect the others.
+pub async fn restore(
+    cluster: &Cluster,
+    request: &RestoreRequest,
+) -> Result<RestoreResult, RequestError> {
+    if request.records.len() > RECORDS_PER_REQUEST_MAX {
+        let text = format!("too many records: the limit is {RECORDS_PER_REQUEST_MAX} in a request");
+        return Err(RequestError::invalid(text));
+    }
+    cluster.wait_for_latest_writes().await?;
+    let own = cluster.read_state(StateHeader::load).await?.cluster;
+    // In the cluster of the backup, a token is missing because somebody has revoked it.
+    let keeps_revoked =
+        !request.options.revoked_tokens && own.is_some_and(|id| id.to_string() == request.cluster);
+    let tokens = cluster.records::<AccessToken>().borrow().clone();
+    let (mut result, mut restores) = (RestoreResult::default(), Vec::new());
+    for record in &request.records {
+        match record.decode::<AccessToken>().filter(|_| keeps_revoked) {
+            Some(token) if tokens.contains_key(&token.name) => {}
+            Some(token) => result.revoked_tokens.push(token.name),
+            None => {
+                restores.push(async move { (record, restore_one(cluster, record, request).await) })
+            }
+        }
+    }
+    let mut restores = stream::iter(restores).buffer_unordered(CONCURRENT_RECORDS_MAX);
+    while let Some((record, restored)) = restores.next().await {
+        match restored {
+            Ok(changed) => {
+                *result.restored.entry(record.kind.clone()).or_default() += u64::from(changed)
+            }
+            Err(error @ RequestError::Cluster(_)) => return Err(error),
+            Err(
+                RequestError::Invalid(reason)
+                | RequestError::Conflict(reason)
+                | RequestError::NotFound(reason),
+            ) => {
+                let (kind, about) = (
+                    truncate_for_error(&record.kind),
+                    truncate_for_error(&record.about),
+                );
+                let hint = reason
+                    .hint
+                    .map(|hint| format!("; {hint}"))
+                    .unwrap_or_default();
+                result
+                    .errors
+                    .push(format!("{kind} {about}: {}{hint}", reason.message));
+            }
+        }
+    }
+    Ok(result)
+}
+
+async fn restore_one(
+    cluster: &Cluster,
+    record: &SavedRecord,
+    request: &RestoreRequest,
+) -> Result<bool, RequestError> {
+    let (overwrite, dry_run) = (request.options.overwrite, request.options.dry_run);
+    let unknown =
+        || RequestError::Invalid(Reason::new("unknown kind of records", "upgrade the peers"));
+    let kind = Kind::named(&record.kind).ok_or_else(unknown)?;
+    if let Some(name) = record.decode::<Name>() {
+        return Box::pin(Names::of(cluster).restore_name(name, dry_run)).await;
+    }
+    // Hosts become the names of files and of certificates.
+    if let Some(Site { host, target, .. }) = record.decode()
+        && (parse_host(&host), parse_target(&target).is_ok()) != (Ok(host), true)
+    {
+        return Err(RequestError::invalid("invalid host or target"));
+    }
+    let bytes = record.bytes().map_err(RequestError::invalid)?;
+    cluster
+        .restore_record(kind, bytes, overwrite, dry_run)
+        .await
+}
