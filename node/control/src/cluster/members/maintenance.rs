@@ -8,11 +8,11 @@ use ipfs_cluster_protocol::{
         maintenance::{DrainImpact, PeerImpact, StopImpact},
         overview::OverviewPeer,
     },
-    id::{LogIndex, PeerId, PinSeq},
+    id::{PeerId, PinSeq},
     limits::PAGE_MAX,
     placement::{Candidates, FREE_SPACE},
     repair::{DrainEstimate, remaining_peers},
-    rpc::{MaintenanceChange, WriteRequest, Written},
+    rpc::{MaintenanceChange, WriteRequest},
     state::{Member, PinSet, StateHeader, StateRead, query},
     time::millis,
 };
