@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
     time::millis,
 };
 use ipfs_cluster_runtime::env::wall_clock;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ClusterError};
 
