@@ -128,7 +128,7 @@
     remove: (id) => object('DELETE', `/peers/${id}`),
 
     /** Returns the newest events, the newest first. */
-    events: async ({ type = 'peer,repair,problem', ...query }) =>
+    events: async ({ type = 'peer,repair,record,problem', ...query }) =>
       (await request('GET', '/events', { ...written, last: 100, type, ...query })).values.reverse(),
 
     /** Uploads the files of one pin. `fetch` reports no progress of an upload, so this is an XMLHttpRequest. */

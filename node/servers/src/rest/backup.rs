@@ -37,9 +37,16 @@ fn busy() -> ApiError {
 }
 
 async fn respond(records: ItemStream<RecordLine>, backup: Backup) -> Response {
-    let pins = backup.pins.map_ok(|(pin, requests)| ExportedPin::new(&pin, requests).into());
-    let lines = records.map_ok(BackupLine::Record).chain(pins.map_ok(BackupLine::Pin));
-    with_position(response::json_lines(lines.boxed()).await, Some(backup.position))
+    let pins = backup
+        .pins
+        .map_ok(|(pin, requests)| ExportedPin::new(&pin, requests).into());
+    let lines = records
+        .map_ok(BackupLine::Record)
+        .chain(pins.map_ok(BackupLine::Pin));
+    with_position(
+        response::json_lines(lines.boxed()).await,
+        Some(backup.position),
+    )
 }
 
 pub(super) async fn pins(request: ApiRequest) -> Result<Response, ApiError> {

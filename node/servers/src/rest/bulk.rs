@@ -1,4 +1,4 @@
-//! Handlers of `POST /pins` and `GET /backup`.
+//! Handler of `POST /pins`.
 
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -11,7 +11,6 @@ use ipfs_cluster_protocol::{
         link::ContentLink,
         pin::PinOptions,
     },
-    export::ExportedPin,
     id::Cid,
     token::TokenScope,
 };
@@ -21,7 +20,7 @@ use crate::{
     content_argument::{CONCURRENT_PATHS_MAX, parse_content, resolve},
     error::ApiError,
     request::ApiRequest,
-    response::{self, Response, ok, with_position},
+    response::{Response, ok, with_position},
 };
 
 /// Number of lines after which the parser lets other tasks run.
@@ -220,17 +219,4 @@ fn to_change(
     }
     let pin = line.into_pin(cid, &defaults.options);
     Ok(cluster.pin_change(pin, defaults.restore)?)
-}
-
-pub(super) async fn backup(request: ApiRequest) -> Result<Response, ApiError> {
-    request.wait_for_consistency().await?;
-    let Some(backup) = request.cluster.backup().await? else {
-        let message = "failed to start backup: another backup runs on this peer";
-        let message = Reason::new(message, "retry later, or use another peer");
-        return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, message));
-    };
-    let pins = backup.pins;
-    let pins = pins.map(|pin| pin.map(|(pin, requests)| ExportedPin::new(&pin, requests)));
-    let response = response::json_lines(pins.boxed()).await;
-    Ok(with_position(response, Some(backup.position)))
 }

@@ -3,6 +3,7 @@
 //! A row of [`ROUTES`] contains the method and path of an endpoint, its handler, and its description
 //! for the OpenAPI document: name, summary, parameters and types.
 
+mod backup;
 mod bulk;
 mod content;
 mod denylist;
@@ -23,6 +24,7 @@ use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
         announcements::Announcements,
+        backup::{RestoreRequest, RestoreResult},
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         content::ContentEntry,
@@ -139,6 +141,12 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<RenameKeyRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
     DELETE "/keys/{label}" => names::remove_key(r).await;
         "keyRemove", "Delete a key with its name", json::<NameInfo>(), errors(&[404, 500, 503]);
+    GET "/backup/all" => backup::all(r).await;
+        "backupAll", "Return all records, a summary and all pins as of one log index",
+        lines::<backup::BackupLine>(), position(), errors(&[429, 500, 503]);
+    POST "/backup/records" => backup::restore(r).await;
+        "restoreRecords", "Add the missing records of a backup",
+        body::<RestoreRequest>(), json::<RestoreResult>(), errors(&[400, 500, 503]);
     GET "/backup/names" => names::backup(&r);
         "backupNames", "Return all names with their encrypted keys",
         json::<Vec<ExportedName>>(), errors(&[503]);
@@ -173,7 +181,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/pins" => bulk::change_pins(r).await;
         "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, PIN]),
         body_lines::<BulkLine>(), json::<BulkResult>(), position(), errors(&[400, 500, 503]);
-    GET "/backup" => bulk::backup(r).await;
+    GET "/backup" => backup::pins(r).await;
         "backup", "Return all pins as of one log index", parameters(&[READ]),
         lines::<ExportedPin>(), position(), errors(&[400, 409, 429, 500, 503]);
     POST "/pins/{hash}/recover" => pins::recover(r).await;

@@ -107,7 +107,7 @@ parameters! {
         "before", Integer, "Only events with a lower log index.";
         "follow", Boolean, "Keep the response open for new events, with an empty line every 15 \
             seconds.";
-        "type", Text, "`pin`, `peer`, `repair` or `problem`, separated by commas. Default: all.";
+        "type", Text, "`pin`, `peer`, `repair`, `record` or `problem`, separated by commas. Default: all.";
         "peer", Text, "ID of the affected peer.";
         "cid", Text, "Affected CID.";
     }

@@ -29,7 +29,6 @@ use ipfs_cluster_protocol::{
     content::ipns::{RecordData, format_name},
     id::PeerId,
     name::{Name, NameChange, NameKey, NameRecord, NameTable},
-    rpc::WriteRequest,
     time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::{
@@ -40,7 +39,7 @@ use ipfs_cluster_runtime::{
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
 use super::{Features, sites::Sites};
 use crate::{
-    cluster::{Cluster, ClusterError, RequestError},
+    cluster::{Cluster, RequestError},
     config::{Config, IpfsConnector},
 };
 
@@ -97,6 +96,16 @@ fn parse_duration(
     parsed.map_err(|e| RequestError::invalid(format!("invalid {field}: {e}")))
 }
 
+/// Releases the table, which a change would otherwise copy, and lets changes accumulate. A task that
+/// reads all names after each change then takes a constant share of the time.
+async fn rest_after_pass(names: Arc<NameTable>) {
+    let pause = Duration::from_millis(names.len() as u64 / 10);
+    drop(names);
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
+    }
+}
+
 /// Returns the error for a record that does not replace the current one.
 fn stale_record(current: &NameRecord) -> RequestError {
     let current = current.sequence;
@@ -122,7 +131,7 @@ impl Names {
     }
 
     fn table(&self) -> Arc<NameTable> {
-        self.0.consensus().names().borrow().clone()
+        self.0.records::<Name>().borrow().clone()
     }
 
     /// Describes all names, also without a quorum. Those with keys come first, by their labels.
@@ -175,12 +184,8 @@ impl Names {
         })
     }
 
-    /// Commits a change, and waits until this peer has applied it.
-    async fn write(&self, id: &PeerId, change: NameChange) -> Result<(), ClusterError> {
-        let (id, change) = (id.clone(), Box::new(change));
-        let written = self.0.write(WriteRequest::ChangeName { id, change });
-        self.0.wait_for_events(written.await?.index).await;
-        Ok(())
+    async fn write(&self, id: &PeerId, change: NameChange) -> Result<(), RequestError> {
+        self.0.change::<Name>((id.clone(), change)).await
     }
 
     /// Keeps the records of a name alive, starting with the newest one in the network.
@@ -206,7 +211,7 @@ impl Names {
             let reason = Reason::new("cannot remove name: the cluster has its key", hint);
             return Err(RequestError::Conflict(reason));
         }
-        Ok(self.write(&name.id, NameChange::Remove).await?)
+        self.write(&name.id, NameChange::Remove).await
     }
 
     /// Returns whether the cluster keeps a name.
@@ -240,7 +245,7 @@ impl Names {
         match name.and_then(|name| name.record) {
             Some(current) if current.bytes == record.bytes => Ok(()),
             Some(current) if !record.replaces(&current) => Err(stale_record(&current)),
-            _ => Ok(self.write(id, NameChange::SetRecord(record)).await?),
+            _ => self.write(id, NameChange::SetRecord(record)).await,
         }
     }
 
@@ -271,8 +276,10 @@ impl Names {
             // The network ignores a sequence below that of the earlier owner.
             self.adopt_newer_record(&name.id).await;
             let is_imported = false;
-            let key = NameChange::SetKey(NameKey { is_imported, ..key });
-            self.write(&name.id, key).await?;
+            // The search takes long, and another client may have renamed the key.
+            let key = self.require_key(&format_name(&name.id)).await?.1;
+            self.replace_key(&name.id, NameKey { is_imported, ..key })
+                .await?;
         }
         let mut attempts = 1;
         let record = loop {
@@ -291,12 +298,12 @@ impl Names {
             let change = NameChange::SetRecord(record.clone());
             let error = match self.write(&name.id, change).await {
                 Ok(()) => break record,
-                Err(error @ ClusterError::Invalid(_)) => error,
-                Err(error) => return Err(error.into()),
+                Err(error @ RequestError::Conflict(_)) => error,
+                Err(error) => return Err(error),
             };
             self.0.wait_for_latest_writes().await?;
             if self.record(&name.id) == current || attempts == PUBLISH_ATTEMPTS_MAX {
-                return Err(error.into());
+                return Err(error);
             }
             attempts += 1;
         };
