@@ -2,7 +2,7 @@
 //! interface.
 //!
 //! A task owns the peer and the lock. The task stops the peer on request, after a failure and after
-//! its removal, also while nobody waits for it.
+//! its removal, also if the program never calls `wait`.
 
 use std::time::Duration;
 

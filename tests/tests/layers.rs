@@ -32,11 +32,7 @@ const ALLOWED: &[(&[&str], &[&str])] = &[
     (&["openraft::", "openraft_rt::"], &["node/consensus/"]),
     (
         &["opentelemetry"],
-        &[
-            "node/runtime/src/spans.rs",
-            "node/src/cli/traces/",
-            "node/src/traces/",
-        ],
+        &["node/runtime/src/spans.rs", "node/src/traces/"],
     ),
     (
         &["redb::"],

@@ -21,7 +21,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Client {
     /// Waits until a pin has enough copies, until no peer can fetch the content, or until the
-    /// timeout. Check the `state` of the result: a timeout is no error.
+    /// timeout. The result is also `Ok` after a timeout, so check its `state`.
     pub async fn wait_for_copies(
         &self,
         cid: Cid,

@@ -4,7 +4,7 @@
 //! log never contains them. Requests to other programs and peers contain the context as
 //! `traceparent` (<https://www.w3.org/TR/trace-context/>).
 //!
-//! **Architecture invariant:** only this module and `cli/traces` of the peer use the types of OpenTelemetry.
+//! **Architecture invariant:** only this module and `traces` of the peer use the types of OpenTelemetry.
 
 use std::collections::HashMap;
 
