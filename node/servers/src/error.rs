@@ -69,6 +69,19 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
     }
 
+    /// Gives a mistake of the client a status of 4xx, for which Go IPFS Cluster would use 500.
+    pub(crate) fn with_client_status(self) -> Self {
+        match self {
+            Self::Cluster(ClusterError::Invalid(reason)) => {
+                Self::new(StatusCode::BAD_REQUEST, reason)
+            }
+            Self::Cluster(ClusterError::Ipfs(IpfsError::NotFound(text))) => {
+                Self::new(StatusCode::NOT_FOUND, text)
+            }
+            error => error,
+        }
+    }
+
     /// Returns the status in the REST API and the Pinning Service API.
     ///
     /// Clients of Go IPFS Cluster expect status 500 for most errors. Only errors that Go IPFS
@@ -158,6 +171,7 @@ impl ApiError {
                 IpfsError::Denied { .. } => StatusCode::GONE,
                 IpfsError::Rejected(_) | IpfsError::NotPinned => StatusCode::INTERNAL_SERVER_ERROR,
             },
+            Self::Cluster(ClusterError::Invalid(_)) => StatusCode::BAD_REQUEST,
             Self::Cluster(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let mut response = response::text(status, format!("{self}\n"));

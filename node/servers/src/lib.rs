@@ -206,6 +206,7 @@ async fn serve_api(
         routes: api.routes,
         error_format: api.error_format,
         users: config.users,
+        login: login.clone(),
         hosts: access.known_hosts(&config.listen, &config.allowed_hosts),
         cors: config.cors,
         headers: config.headers,

@@ -1,11 +1,12 @@
 //! Login of all servers with users.
 //!
-//! `middleware` checks the credentials and the rights of a request before the server sees the
-//! request. The server finds the [`Caller`](super::users::Caller) in the extensions of the request.
+//! `middleware` checks the credentials of a request, and the scope of a command of the IPFS API,
+//! before the server sees the request. The server finds the [`Caller`](super::users::Caller) in the
+//! extensions of the request. `service` checks the scope of a route.
 
 use std::{fmt::Display, sync::Arc};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_protocol::{api::hint::Reason, token::TokenScope};
 use ipfs_cluster_runtime::{
@@ -18,7 +19,7 @@ use super::{
     guard::KnownHosts,
     refusal_log::RefusalLog,
     response::Response,
-    users::{COMMANDS_PATH, Unauthorized, Users, required_scope},
+    users::{COMMANDS_PATH, Unauthorized, Users, command_scope},
 };
 
 /// Login and certificate of a server for IPFS clients. By default, each client that reaches the
@@ -103,11 +104,7 @@ impl Login {
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         let tokens = self.cluster.access_tokens();
         let now = wall_clock().0 / 1000;
-        let log = |reason: &dyn Display| {
-            let client = request.extensions().get::<ClientName>();
-            self.refusals
-                .log(client.map_or("", |client| &client.0), reason);
-        };
+        let log = |reason: &dyn Display| self.log_refusal(request.extensions().get(), reason);
         // Kubo could serve these paths, too.
         let open_path = match self.kind {
             ServerKind::Cluster { .. } => path,
@@ -122,7 +119,7 @@ impl Login {
             }
             self.unauthorized(&rejected, path)
         })?;
-        if let Err(error) = caller.check_access(path, self.required_scope(method, path)) {
+        if let Err(error) = caller.check_access(path, self.required_scope(path)) {
             log(&error);
             let mut response = self.refusal(&error, path);
             if let Some(name) = caller.name {
@@ -139,11 +136,17 @@ impl Login {
         Ok(user)
     }
 
-    fn required_scope(&self, method: &Method, path: &str) -> TokenScope {
+    /// Logs why a request of a client was refused.
+    pub(crate) fn log_refusal(&self, client: Option<&ClientName>, reason: &dyn Display) {
+        self.refusals
+            .log(client.map_or("", |client| &client.0), reason);
+    }
+
+    fn required_scope(&self, path: &str) -> TokenScope {
         match self.kind {
-            // Further paths of Kubo include its debug information.
-            ServerKind::Ipfs if !path.starts_with(COMMANDS_PATH) => TokenScope::Admin,
-            _ => required_scope(method, path),
+            // Each route has its own scope.
+            ServerKind::Cluster { .. } if !path.starts_with(COMMANDS_PATH) => TokenScope::Read,
+            _ => command_scope(path),
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_protocol::{
     api::{error::ErrorBody, hint::HINT_HEADER, peers::API_VERSION},
     id::{Cid, PeerId},
+    token::TokenScope,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
@@ -123,7 +124,12 @@ impl Parameter {
 
 impl Route {
     /// Creates a route without parameters and content.
-    pub(crate) const fn new(method: &'static str, path: &'static str, handler: Handler) -> Self {
+    pub(crate) const fn new(
+        method: &'static str,
+        path: &'static str,
+        scope: TokenScope,
+        handler: Handler,
+    ) -> Self {
         let operation = Operation {
             id: "",
             summary: "",
@@ -137,9 +143,17 @@ impl Route {
         Self {
             method,
             path,
+            scope,
+            is_like_go: false,
             handler,
             operation,
         }
+    }
+
+    /// Keeps status 500 for mistakes of clients, as clients of Go IPFS Cluster expect.
+    pub(crate) const fn like_go(mut self) -> Self {
+        self.is_like_go = true;
+        self
     }
 
     /// Sets the operation ID and the summary.
@@ -249,9 +263,6 @@ impl Operation {
         if let Some(content) = content {
             operation["requestBody"] = json!({"required": true, "content": content});
         }
-        if is_open_path(path) {
-            operation["security"] = json!([]);
-        }
         operation
     }
 
@@ -334,7 +345,11 @@ pub(crate) fn document(routes: &[Route]) -> Value {
     let error = schemas.subschema_for::<ErrorBody>();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for route in routes {
-        let operation = route.operation.to_json(route.path, &mut schemas);
+        let mut operation = route.operation.to_json(route.path, &mut schemas);
+        match is_open_path(route.path) {
+            true => operation["security"] = json!([]),
+            false => operation["x-scope"] = route.scope.as_str().into(),
+        }
         let methods = paths.entry(route.path).or_default();
         methods.insert(route.method.to_lowercase(), operation);
     }
@@ -345,6 +360,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             "version": API_VERSION,
             "description": "REST API of Go IPFS Cluster 1.1.6 with extensions: consistent reads, \
                             repair, content and metrics. The API ignores unknown parameters. \
+                            `x-scope` is the scope that a token needs for an operation. \
                             The trailer X-Stream-Error reports an error during a streamed response. \
                             Behind a proxy that drops trailers, request frames with `X-Cluster-Stream: frames`.",
             "license": {"name": "MIT", "identifier": "MIT"},
@@ -400,6 +416,47 @@ mod tests {
             );
             assert_ne!(operation["summary"], "", "{}", route.path);
         }
+    }
+
+    #[test]
+    fn routes_keep_their_scopes() {
+        for (scope, ids) in [
+            (
+                TokenScope::Read,
+                "copies id version peers peerImpact verification sites names nameResolve denylist \
+                 denyCheck allocations allocation statusAll status explain contentStat \
+                 contentList contentRead overview healthLive healthReady healthCluster graph \
+                 alerts bandwidth metrics metricNames repair announcements balance balancePlan \
+                 events prometheus console consoleFile openapi health",
+            ),
+            (
+                TokenScope::Pin,
+                "siteSet namePublish add pinBulk recover recoverAll pin pinPath unpin unpinPath",
+            ),
+            (
+                TokenScope::Admin,
+                "backupAll restoreRecords \
+                 peerAdd peerRemove peerCordon peerUncordon peerDrain tokens tokenCreate \
+                 tokenRevoke verifyStart verifyCancel siteRemove nameKeep nameRemove keyAdd \
+                 keyExport keyRename keyRemove backupNames restoreName denyAdd denyRemove \
+                 backup repoGc token repairPause repairResume balanceStart balanceCancel",
+            ),
+        ] {
+            for id in ids.split(' ') {
+                let route = ROUTES.iter().find(|route| route.operation.id == id);
+                assert_eq!(route.map(|route| route.scope), Some(scope), "{id}");
+            }
+        }
+        for route in crate::pinning_service::ROUTES {
+            let scope = match (route.method, route.path) {
+                ("GET", _) => TokenScope::Read,
+                (_, "/token") => TokenScope::Admin,
+                _ => TokenScope::Pin,
+            };
+            assert_eq!(route.scope, scope, "{} {}", route.method, route.path);
+        }
+        let document = document(ROUTES);
+        assert_eq!(document["paths"]["/add"]["post"]["x-scope"], "pin");
     }
 
     #[test]

@@ -19,13 +19,13 @@ use super::{
 };
 
 pub(super) const ROUTES: &[Route] = routes! { |r|
-    GET "/pins" => list(r).await;
-    POST "/pins" => add(r).await;
-    GET "/pins/{id}" => get(r).await;
-    POST "/pins/{id}" => replace(r).await;
-    DELETE "/pins/{id}" => remove(r).await;
-    POST "/token" => issue_token(&r);
-    GET "/health" => Ok(response::empty(StatusCode::NO_CONTENT));
+    GET "/pins" Read, like_go => list(r).await;
+    POST "/pins" Pin, like_go => add(r).await;
+    GET "/pins/{id}" Read, like_go => get(r).await;
+    POST "/pins/{id}" Pin, like_go => replace(r).await;
+    DELETE "/pins/{id}" Pin, like_go => remove(r).await;
+    POST "/token" Admin, like_go => issue_token(&r);
+    GET "/health" Read, like_go => Ok(response::empty(StatusCode::NO_CONTENT));
 };
 
 async fn list(mut request: ApiRequest) -> Result<Response, ApiError> {

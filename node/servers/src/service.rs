@@ -1,15 +1,15 @@
 //! Filter of the REST API and the Pinning Service API, made from a table of [`Route`]s.
 //!
-//! A request passes the checks for web pages, then CORS and redirects, and then its handler. `login`
-//! has checked the user before.
+//! A request passes the checks for web pages, then CORS and redirects, the scope of its route, and
+//! then its handler. `login` has checked the user before.
 
 use std::{borrow::Cow, future::ready, sync::Arc};
 
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_protocol::api::query::Query;
-use ipfs_cluster_runtime::metrics::Metrics;
+use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
+use ipfs_cluster_runtime::{http::server::ClientName, metrics::Metrics};
 use warp::{
     Filter,
     filters::BoxedFilter,
@@ -20,11 +20,11 @@ use super::{
     error::{ApiError, ErrorFormat, add_hint},
     filters::{Matched, RequestBody, by_path, recovered, request},
     guard::{Cors, KnownHosts},
-    login,
+    login::{self, Login},
     openapi::Operation,
     request::ApiRequest,
     response::{self, JSON, Response, empty_body, escape_html},
-    users::{Caller, Users},
+    users::{Caller, Users, check_scope},
 };
 
 /// Function that responds to a request.
@@ -35,6 +35,10 @@ pub(crate) struct Route {
     pub(crate) method: &'static str,
     /// Path with the parameters of [`by_path`].
     pub(crate) path: &'static str,
+    /// Scope that a token needs. A handler can require more for some parameters.
+    pub(crate) scope: TokenScope,
+    /// Whether the statuses of errors are those of Go IPFS Cluster.
+    pub(crate) is_like_go: bool,
     pub(crate) handler: Handler,
     /// Description for the OpenAPI document.
     pub(crate) operation: Operation,
@@ -42,19 +46,24 @@ pub(crate) struct Route {
 
 /// Defines a table of [`Route`]s.
 ///
-/// A row contains the method, the path and the handler. A second part describes the operation for
-/// the OpenAPI document: ID, summary, and further methods of `Route` with their arguments.
+/// A row contains the method, the path, the scope and the handler. `like_go` marks the endpoints of
+/// Go IPFS Cluster. A second part describes the operation for the OpenAPI document: ID, summary, and
+/// further methods of `Route` with their arguments.
 macro_rules! routes {
     (|$request:ident| $(
-        $method:ident $path:literal => $handler:expr;
+        $method:ident $path:literal $scope:ident $(, $origin:ident)? => $handler:expr;
         $($id:literal, $summary:literal $(, $option:ident $(::<$type:ty>)? ($($value:expr)?))*;)?
     )*) => {
-        &[$($crate::service::Route::new(stringify!($method), $path, |$request| {
-            futures::FutureExt::boxed(async move {
+        &[$($crate::service::Route::new(
+            stringify!($method),
+            $path,
+            ipfs_cluster_protocol::token::TokenScope::$scope,
+            |$request| futures::FutureExt::boxed(async move {
                 let _ = &$request; // not all handlers need it
                 $handler
-            })
-        })
+            }),
+        )
+        $(.$origin())?
         $(.describe($id, $summary)$(.$option$(::<$type>)?($($value)?))*)?),*]
     };
 }
@@ -96,6 +105,7 @@ pub(crate) struct ApiService {
     pub(crate) routes: &'static [Route],
     pub(crate) error_format: ErrorFormat,
     pub(crate) users: Users,
+    pub(crate) login: Login,
     pub(crate) hosts: KnownHosts,
     pub(crate) cors: Cors,
     /// Further headers of the responses. A name may occur several times.
@@ -116,8 +126,11 @@ impl ApiService {
         });
         request()
             .and(warp::ext::get())
+            .and(warp::ext::optional())
             .and(route)
-            .then(move |request, caller, route| service.clone().respond(request, caller, route))
+            .then(move |request, caller, client, route| {
+                service.clone().respond(request, caller, client, route)
+            })
             .boxed()
     }
 
@@ -125,6 +138,7 @@ impl ApiService {
         self: Arc<Self>,
         request: Request<RequestBody>,
         caller: Caller,
+        client: Option<ClientName>,
         route: Result<Matched<&'static Route>, Response>,
     ) -> Response {
         let (method, headers) = (request.method().clone(), request.headers());
@@ -144,7 +158,7 @@ impl ApiService {
                 };
                 let mut response = match (redirect, route) {
                     (Some(redirect), _) => redirect,
-                    (None, Ok(route)) => self.run_handler(route, request, caller).await,
+                    (None, Ok(route)) => self.run_handler(route, request, caller, client).await,
                     (None, Err(rejected)) => rejected,
                 };
                 let headers = response.headers_mut();
@@ -163,7 +177,13 @@ impl ApiService {
         route: Matched<&'static Route>,
         request: Request<RequestBody>,
         caller: Caller,
+        client: Option<ClientName>,
     ) -> Response {
+        if let Err(error) = check_scope(caller.name.as_deref(), caller.scope, route.endpoint.scope)
+        {
+            self.login.log_refusal(client.as_ref(), &error);
+            return (self.error_format)(&error);
+        }
         let (head, body) = request.into_parts();
         let request = ApiRequest {
             cluster: self.cluster.clone(),
@@ -179,6 +199,10 @@ impl ApiService {
         match (route.endpoint.handler)(request).await {
             Ok(response) => response,
             Err(error) => {
+                let error = match route.endpoint.is_like_go {
+                    true => error,
+                    false => error.with_client_status(),
+                };
                 let mut response = (self.error_format)(&error);
                 if let ApiError::Cluster(error) = &error {
                     add_hint(&mut response, self.cluster.hint(error).await);

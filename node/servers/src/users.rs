@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
 use serde::Deserialize;
+use subtle::{Choice, ConstantTimeEq};
 
 use super::error::ApiError;
 
@@ -132,8 +133,10 @@ const PIN_COMMANDS: &[&str] = &[
     "pin/update",
 ];
 
-/// Returns the scope that a command of the IPFS API requires.
-fn command_scope(command: &str) -> TokenScope {
+/// Returns the scope that a path of the IPFS API requires.
+pub(crate) fn command_scope(path: &str) -> TokenScope {
+    // Further paths of Kubo include its debug information.
+    let command = path.strip_prefix(COMMANDS_PATH).unwrap_or_default();
     // Pin commands accept an argument in the path.
     let command = match command.rsplit_once('/') {
         Some((pins @ ("pin/add" | "pin/ls" | "pin/rm"), argument))
@@ -151,26 +154,6 @@ fn command_scope(command: &str) -> TokenScope {
         TokenScope::Pin
     } else {
         TokenScope::Admin
-    }
-}
-
-fn is_publication(path: &str) -> bool {
-    path.split('/').skip(2).eq(["publish"])
-}
-
-/// Returns the scope that a request requires.
-pub(crate) fn required_scope(method: &Method, path: &str) -> TokenScope {
-    if let Some(command) = path.strip_prefix(COMMANDS_PATH) {
-        return command_scope(command);
-    }
-    let path = path.trim_start_matches('/');
-    match path.split('/').next().unwrap_or_default() {
-        "tokens" | "backup" => TokenScope::Admin,
-        _ if method.is_safe() => TokenScope::Read,
-        "add" | "pins" => TokenScope::Pin,
-        "names" if method == Method::POST && is_publication(path) => TokenScope::Pin,
-        "sites" if method == Method::POST => TokenScope::Pin,
-        _ => TokenScope::Admin,
     }
 }
 
@@ -251,12 +234,14 @@ impl Users {
             return None;
         }
         // Compare all users, so that the response time does not reveal which ones exist.
-        let known = self.0.iter().fold(false, |known, (name, secret)| {
-            known
-                | (constant_time_eq(name.as_bytes(), user.as_bytes())
-                    & constant_time_eq(secret.as_bytes(), password.as_bytes()))
-        });
-        known.then(|| user.to_owned())
+        let is_equal = |a: &str, b: &str| a.as_bytes().ct_eq(b.as_bytes());
+        let known = self
+            .0
+            .iter()
+            .fold(Choice::from(0), |known, (name, secret)| {
+                known | (is_equal(name, user) & is_equal(secret, password))
+            });
+        bool::from(known).then(|| user.to_owned())
     }
 }
 
@@ -329,12 +314,6 @@ fn split_scheme(value: &[u8]) -> (&[u8], &[u8]) {
     let at = value.iter().position(|b| *b == b' ').unwrap_or(value.len());
     let (scheme, rest) = value.split_at(at);
     (scheme, rest.strip_prefix(b" ").unwrap_or(rest))
-}
-
-/// Compares two values in constant time for their lengths.
-fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    let differ = a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y));
-    a.len() == b.len() && differ == 0
 }
 
 /// Header of issued tokens. Go IPFS Cluster writes the same bytes.
@@ -522,34 +501,18 @@ mod tests {
     }
 
     #[test]
-    fn each_path_requires_a_scope() {
-        for (method, path, scope) in [
-            (Method::GET, "/pins", TokenScope::Read),
-            (Method::GET, "/metrics", TokenScope::Read),
-            (Method::GET, "/tokens", TokenScope::Admin),
-            (Method::GET, "//backup", TokenScope::Admin),
-            (Method::POST, "/add", TokenScope::Pin),
-            (Method::POST, "/names/blog/publish", TokenScope::Pin),
-            (Method::POST, "/names/publish", TokenScope::Admin),
-            (Method::POST, "/keys/blog/export", TokenScope::Admin),
-            (Method::GET, "/backup/names", TokenScope::Admin),
-            (Method::POST, "/denylist/add", TokenScope::Admin),
-            (Method::DELETE, "/pins/ipfs/x", TokenScope::Pin),
-            (Method::POST, "/ipfs/gc", TokenScope::Admin),
-            (Method::DELETE, "/peers/x", TokenScope::Admin),
-            (Method::POST, "/pinset", TokenScope::Admin),
-            (Method::POST, "/api/v0/cat", TokenScope::Read),
-            (Method::GET, "/api/v0/pin/add", TokenScope::Pin),
-            (Method::POST, "/api/v0/pin/rm/Qm%2Fa", TokenScope::Pin),
-            (
-                Method::POST,
-                "/api/v0/pin/ls/../../config",
-                TokenScope::Admin,
-            ),
-            (Method::GET, "/api/v0/config/show", TokenScope::Admin),
-            (Method::POST, "/api/v0/repo/gc", TokenScope::Admin),
+    fn each_command_requires_a_scope() {
+        for (path, scope) in [
+            ("/api/v0/cat", TokenScope::Read),
+            ("/api/v0/pin/add", TokenScope::Pin),
+            ("/api/v0/pin/rm/Qm%2Fa", TokenScope::Pin),
+            ("/api/v0/pin/ls/../../config", TokenScope::Admin),
+            ("/api/v0/config/show", TokenScope::Admin),
+            ("/api/v0/repo/gc", TokenScope::Admin),
+            ("/debug/vars", TokenScope::Admin),
+            ("/cat", TokenScope::Admin),
         ] {
-            assert_eq!(required_scope(&method, path), scope, "{method} {path}");
+            assert_eq!(command_scope(path), scope, "{path}");
         }
     }
 

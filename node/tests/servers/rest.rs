@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::Request;
+use ipfs_cluster_control::cluster::ClusterError;
 use ipfs_cluster_runtime::{env::real, metrics::Metrics};
 use ipfs_cluster_servers::{ApiConfig, Server, Users, serve_metrics, serve_pinning, serve_rest};
 
@@ -436,4 +437,156 @@ async fn foreign_writes_and_unknown_hosts_are_rejected() {
     let (configured, _server) = serve(&peer, config, false).await;
     assert_eq!(send(&configured, "POST", &[page]).await.status, 200);
     assert_eq!(send(&configured, "GET", &rebound).await.status, 200);
+}
+
+/// Mistakes of clients: the expected status, the method, the path and the body. `bafyqaana` is an
+/// empty map in dag-cbor.
+const MISTAKES: &str = r#"
+400 GET /ipfs/cat
+400 GET /ipfs/cat?arg=abc
+400 GET /ipfs/cat?arg=/other/{file}
+404 GET /ipfs/cat?arg=/ipns/
+404 GET /ipfs/cat?arg=/ipns/no_name
+400 GET /ipfs/cat?arg={dir}
+404 GET /ipfs/cat?arg={dir}/none
+404 GET /ipfs/cat?arg={dir}/a/b
+400 GET /ipfs/cat?arg=bafyqaana
+400 GET /ipfs/ls?arg=abc
+404 GET /ipfs/ls?arg=bafyqaana
+404 GET /ipfs/ls?arg={dir}/none
+400 GET /ipfs/stat?arg=/ipfs/abc
+400 GET /ipfs/stat?arg=bafyqaana
+404 GET /ipfs/stat?arg=bafyqaana/a
+404 GET /ipfs/stat?arg={dir}/none
+400 GET /pins/abc/explain
+404 GET /pins/{dir}%2Fnone/explain
+400 GET /pins/{dir}/explain?min-index=x
+400 POST /pins?dry-run=x
+400 POST /pins?replication=x
+400 GET /backup?consistency=x
+400 POST /peers/abc/cordon
+404 POST /peers/{other}/cordon
+400 POST /peers/{own}/cordon?for=1000h
+404 POST /peers/{other}/drain
+404 POST /peers/{other}/uncordon
+404 GET /peers/{other}/impact
+400 POST /tokens {}
+404 DELETE /tokens/none
+404 DELETE /tokens/a%20b%00
+400 POST /verify?cids=abc
+404 POST /verify?cids=bafkqaaa
+400 POST /verify?peer={other}
+400 GET /verify?peer={other}
+400 DELETE /verify?peer={other}
+400 POST /sites/a.test {
+400 POST /sites/a_b {"target":"/ipfs/{dir}"}
+400 POST /sites/a.test {"target":"abc"}
+409 POST /sites/a.test {"target":"/ipfs/{dir}/none"}
+404 DELETE /sites/a.test
+400 POST /names/abc
+404 DELETE /names/abc
+409 DELETE /names/blog
+404 POST /names/none/publish {"target":"/ipfs/{dir}"}
+400 POST /names/blog/publish {"target":"abc"}
+400 POST /names/blog/publish {"target":"/ipfs/{dir}","ttl":"x"}
+400 POST /names/blog/publish {"target":"/ipfs/{dir}","ttl":"-1s"}
+400 POST /names/blog/publish {"target":"/ipfs/{dir}","lifetime":"99999999h"}
+400 POST /names/blog/publish {"target":"/ipfs/{dir}","sequence":-1}
+400 GET /names/no_name/resolve
+404 GET /names/a.test/resolve
+400 POST /keys/.a {}
+409 POST /keys/blog {}
+400 POST /keys/a {"private_key":"AAAA"}
+404 POST /keys/none/export
+400 POST /keys/blog/rename {"label":""}
+404 DELETE /keys/none
+400 POST /backup/names {"name":"abc"}
+400 POST /backup/names {"name":"{other}","key":{"label":"a","sealed":"%"}}
+400 GET /denylist/check?arg=abc
+400 POST /denylist/add {"rules":["abc"]}
+400 POST /denylist/remove []
+400 POST /repair/pause
+400 POST /repair/resume?force=x
+400 GET /events?last=x
+400 GET /events?cid=abc
+400 GET /health/ready?for=x
+404 GET /console/none.js
+"#;
+
+/// Uploads a directory with one file, and returns its CID.
+async fn add_directory(peer: &Peer, file: &str, content: &[u8]) -> String {
+    let path = "/add?wrap-with-directory=true";
+    let added = peer.rest.upload(path, &[(file, Some(content))]).await;
+    added.lines().last().unwrap()["cid"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+#[tokio::test]
+async fn mistakes_of_clients_have_status_4xx() {
+    let peer = Peer::start().await;
+    let (dir, own) = (add_directory(&peer, "a", b"a").await, peer.id().await);
+    let key = peer.rest.send(Request::post("/keys/blog"), b"{}").await;
+    assert_eq!(key.status, 200, "{}", key.text);
+    let other = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA";
+    let table = MISTAKES.replace("{dir}", &dir).replace("{file}", CID);
+    let table = table.replace("{own}", &own).replace("{other}", other);
+    let mut wrong = Vec::new();
+    for row in table.trim().lines() {
+        let fields: Vec<&str> = row.splitn(4, ' ').collect();
+        let request = Request::builder().method(fields[1]).uri(fields[2]);
+        let body = fields.get(3).copied().unwrap_or_default();
+        let response = peer.rest.send(request, body.as_bytes()).await;
+        if response.status.to_string() != fields[0] {
+            wrong.push(format!("{row}: {}", response.text));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    // As in Go IPFS Cluster.
+    let missing = format!("/pins/ipfs/{dir}/none");
+    assert_eq!(peer.rest.call("POST", &missing).await.status, 500);
+}
+
+#[tokio::test]
+async fn library_refuses_site_with_invalid_redirects() {
+    let peer = Peer::start().await;
+    let dir = add_directory(&peer, "_redirects", b"/a /b 418").await;
+    let cluster = peer.running.cluster();
+    let request = serde_json::from_value(serde_json::json!({ "target": dir })).unwrap();
+    let change = cluster.check_site("a.test", &request).await.unwrap();
+    let error = cluster.set_site(change).await.unwrap_err();
+    assert!(matches!(error, ClusterError::Invalid(_)), "{error}");
+    assert!(
+        error.to_string().starts_with("_redirects, line 1"),
+        "{error}"
+    );
+    assert!(cluster.sites().is_empty());
+}
+
+#[tokio::test]
+async fn pin_token_cannot_freeze_a_name() {
+    let users = ("CLUSTER_API_BASICAUTHCREDENTIALS", "key:secret");
+    let peer = Peer::start_with(&[users]).await;
+    let send = async |path: &str, login: &str, body: &str| {
+        let request = Request::post(path).header("authorization", login);
+        peer.rest.send(request, body.as_bytes()).await
+    };
+    let admin = "Basic a2V5OnNlY3JldA==";
+    let token = send("/tokens", admin, r#"{"name":"ci","scope":"pin"}"#).await;
+    let ci = format!("Bearer {}", token.json()["token"].as_str().unwrap());
+    assert_eq!(send("/keys/blog", &ci, "{}").await.status, 403);
+    assert_eq!(send("/keys/blog", admin, "{}").await.status, 200);
+    let publish = async |login: &str, option: &str| {
+        let body = format!(r#"{{"target":"/ipfs/{CID}","force":true,{option}}}"#);
+        send("/names/blog/publish", login, &body).await
+    };
+    let highest = u64::MAX / 2;
+    for (sequence, status) in [(u64::MAX, 400), (highest + 1, 400), (highest, 200)] {
+        let response = publish(&ci, &format!(r#""sequence":{sequence}"#)).await;
+        assert_eq!(response.status, status, "{}", response.text);
+    }
+    assert_eq!(publish(&ci, r#""ttl":"25h""#).await.status, 403);
+    let published = publish(admin, r#""ttl":"25h""#).await;
+    assert_eq!(published.json()["sequence"], highest + 1);
 }

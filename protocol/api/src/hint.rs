@@ -96,6 +96,7 @@ pub fn split_hint(text: &str) -> (&str, Option<&str>) {
 }
 
 /// Returns an error without the next step.
+#[deprecated(note = "use split_hint")]
 #[must_use]
 pub fn message_of(text: &str) -> &str {
     split_hint(text).0

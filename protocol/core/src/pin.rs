@@ -413,6 +413,18 @@ pub struct Pin {
     pub submitted_at: Timestamp,
 }
 
+impl Pin {
+    /// Returns whether a member should hold the content of this pin.
+    #[must_use]
+    pub fn is_held_by(&self, member: &PeerId) -> bool {
+        match self.spec.holders() {
+            Holders::Everywhere => true,
+            Holders::Allocated { .. } => self.allocations.contains(member),
+            Holders::NoPeer => false,
+        }
+    }
+}
+
 /// Removed pin that some members still have to unpin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tombstone {

@@ -141,9 +141,7 @@ impl MemberView {
             let pins = pins.await.unwrap_or_default();
             let (others, now) = (self.announcers.lock().clone(), wall_clock());
             for pin in pins.iter().filter(|pin| pin.rev > since) {
-                let is_holder = pin.spec.holders() == Holders::Everywhere
-                    || pin.allocations.contains(self.net.local_peer());
-                if is_holder && self.is_local_duty(pin, &others, now) {
+                if pin.is_held_by(self.net.local_peer()) && self.is_local_duty(pin, &others, now) {
                     ipfs.announce_again(&pin.spec.cid);
                 }
             }

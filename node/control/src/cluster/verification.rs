@@ -34,11 +34,7 @@ impl Cluster {
         if pins.iter().any(Option::is_none) {
             return Err(ClusterError::NotPinned);
         }
-        if selection.conditions.replicas.is_some() && self.replicas().classes().is_none() {
-            let message =
-                "failed to select pins by class: this peer counts them for the first time";
-            return Err(ClusterError::unavailable(message));
-        }
+        self.check_conditions(&selection.conditions)?;
         let header = self.read_state(|state| StateHeader::load(state)).await?;
         let start = VerifyAction::Start {
             requested_at: wall_clock(),
@@ -115,9 +111,9 @@ impl Cluster {
             }
         }
         let pins = self.pins_of(&selection.cids).await?;
-        let may_hold = |member: &Member, pin: &Pin| match pin.spec.holders() {
-            Holders::Allocated { .. } => pin.allocations.contains(&member.peer),
-            Holders::Everywhere | Holders::NoPeer => true,
+        // Each member may hold a part of a sharded pin.
+        let may_hold = |member: &Member, pin: &Pin| {
+            pin.spec.holders() == Holders::NoPeer || pin.is_held_by(&member.peer)
         };
         members.retain(|m| pins.is_empty() || pins.iter().flatten().any(|pin| may_hold(m, pin)));
         Ok(members)

@@ -6,11 +6,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_protocol::{api::input::decode_file, limits};
 use ipfs_cluster_runtime::{
     env::{Connect, Disk},
-    http::url::HttpUrl,
+    http::{read_body, url::HttpUrl},
 };
 use serde_json::{Map, Value};
 
@@ -72,9 +71,6 @@ async fn get(url: &str, connect: &Arc<dyn Connect>) -> Result<Vec<u8>, String> {
         return Err(format!("response {status}"));
     }
     let limit = usize::try_from(limits::CONFIG_BYTES_MAX).unwrap_or(usize::MAX);
-    let body = Limited::new(response.into_body(), limit).collect();
-    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await;
-    let body = body.map_err(|_| format!("incomplete response after {RESPONSE_TIMEOUT:?}"))?;
-    let body = body.map_err(|e| format!("{e} (limit: {limit} bytes)"))?;
-    Ok(body.to_bytes().into())
+    let body = read_body(response.into_body(), limit, RESPONSE_TIMEOUT);
+    body.await.map_err(|e| e.to_string())
 }

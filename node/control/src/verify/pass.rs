@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Settings,
-    selection::{Position, Selected, SelectedCopies, is_held_by},
+    selection::{Position, Selected, SelectedCopies},
 };
 use crate::{
     cluster::{Cluster, ClusterError},
@@ -271,7 +271,7 @@ impl Run<'_> {
                 if was_paused {
                     self.pass.set_state(VerifyState::Running, "");
                 }
-                let is_held = |pin: &Pin| is_held_by(pin, self.cluster.net().local_peer());
+                let is_held = |pin: &Pin| pin.is_held_by(self.cluster.net().local_peer());
                 return Ok(pin.and_then(StoredPin::live).filter(is_held));
             }
             was_paused = true;

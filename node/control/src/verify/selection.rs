@@ -7,18 +7,18 @@ use ipfs_cluster_protocol::{
         status::{PinTypeFilter, StatusFilter},
         verify::VerifySelection,
     },
-    content::links::links,
-    id::{Cid, PeerId},
-    pin::{Holders, Pin, PinType},
+    id::Cid,
+    pin::{Pin, PinType},
     state::{
         StateRead,
         query::{self, PinOrder},
     },
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
-use crate::cluster::{Cluster, ClusterError, pins::selection::PinList};
+use crate::cluster::{
+    Cluster, ClusterError, add::sharded::read_shard_list, pins::selection::PinList,
+};
 
 /// Number of pins per read of the state.
 const PAGE_PINS: usize = 64;
@@ -101,7 +101,7 @@ impl SelectedCopies {
             };
             let local_peer = self.cluster.net().local_peer();
             match step {
-                Some(Selected::Copy(pin)) if !is_held_by(&pin, local_peer) => {}
+                Some(Selected::Copy(pin)) if !pin.is_held_by(local_peer) => {}
                 Some(step) => return Ok(Some((step, self.position.clone()))),
                 None => {}
             }
@@ -187,17 +187,7 @@ impl SelectedCopies {
             PinType::ClusterDag => root.spec.cid,
             _ => root.spec.related_cid.ok_or("the pin has no shard list")?,
         };
-        let failed = |cause: String| format!("failed to read shard list {list}: {cause}");
-        let source = self.cluster.ipfs().block_source();
-        let block = timeout(SHARD_LIST_TIMEOUT, source.get(&list)).await;
-        let block = block.map_err(|_| failed("no peer has sent the block in time".into()))?;
-        let block = block.map_err(|e| failed(e.to_string()))?;
-        let shards = links(&list, &block).map_err(|e| failed(e.to_string()))?;
+        let shards = read_shard_list(self.cluster.ipfs(), list, SHARD_LIST_TIMEOUT).await?;
         Ok([list].into_iter().chain(shards).collect())
     }
-}
-
-/// Returns whether a member should hold a pin.
-pub(super) fn is_held_by(pin: &Pin, peer: &PeerId) -> bool {
-    pin.spec.holders() == Holders::Everywhere || pin.allocations.contains(peer)
 }

@@ -11,7 +11,7 @@ pub mod server;
 pub mod tls;
 pub mod url;
 
-use std::{convert::Infallible, error::Error as StdError};
+use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
@@ -34,6 +34,47 @@ pub fn empty_body() -> Body {
 pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     let body = Full::new(bytes.into());
     body.map_err(from_infallible).boxed_unsync()
+}
+
+/// Reason why [`read_body`] failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// The body has more than this number of bytes.
+    #[error("length limit exceeded (limit: {0} bytes)")]
+    TooLarge(usize),
+    /// The body did not end within this time.
+    #[error("incomplete response after {0:?}")]
+    Late(Duration),
+    /// The connection failed.
+    #[error("{0}")]
+    Failed(BoxError),
+}
+
+/// Reads the whole body of a response, up to a size in bytes and within a time.
+pub async fn read_body(
+    mut body: client::ResponseBody,
+    bytes_max: usize,
+    limit: Duration,
+) -> Result<Vec<u8>, BodyError> {
+    let read = async {
+        let mut content = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let data = frame
+                .map_err(|e| BodyError::Failed(e.into()))?
+                .into_data()
+                .unwrap_or_default();
+            if data.len() > bytes_max - content.len() {
+                return Err(BodyError::TooLarge(bytes_max));
+            }
+            content.extend_from_slice(&data);
+        }
+        // Callers keep the content, and count only its length.
+        content.shrink_to_fit();
+        Ok(content)
+    };
+    let read = tokio::time::timeout(limit, read).await;
+    read.unwrap_or(Err(BodyError::Late(limit)))
 }
 
 fn from_infallible(error: Infallible) -> BoxError {

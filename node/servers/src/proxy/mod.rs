@@ -47,7 +47,7 @@ use super::{
     middleware::ServerConfig,
     response::{self, BoxError, Response, empty_body},
     service::redirect_to_clean_path,
-    users::required_scope,
+    users::command_scope,
 };
 
 /// Value of the header `Server` in responses of the cluster.
@@ -414,7 +414,7 @@ impl ProxyService {
 
     /// Checks the arguments of a command that reads content from Kubo.
     fn check_denylist(&self, uri: &Uri) -> Result<(), ApiError> {
-        if required_scope(&Method::POST, uri.path()) != TokenScope::Read {
+        if command_scope(uri.path()) != TokenScope::Read {
             return Ok(());
         }
         let (query, denylist) = (

@@ -91,7 +91,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
                 changes.push(change);
                 changed_lines.push((line.number, line.cid));
             }
-            Err(e) => failures.add(line.number, line.cid, &e).await,
+            Err(e) => failures.add(line.number, line.cid, e).await,
         }
     }
     let outcome = request.cluster.change_pins(changes, bulk).await?;
@@ -99,7 +99,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         match effect {
             Ok(ChangeEffect::Applied) => result.applied += 1,
             Ok(ChangeEffect::Unchanged) => result.unchanged += 1,
-            Err(e) => failures.add(number, cid, &e.into()).await,
+            Err(e) => failures.add(number, cid, e.into()).await,
         }
     }
     failures.lines.sort_by_key(|failed| failed.line);
@@ -127,8 +127,9 @@ struct Failures<'a> {
 }
 
 impl Failures<'_> {
-    async fn add(&mut self, line: u64, cid: String, error: &ApiError) {
-        let hint = match error {
+    async fn add(&mut self, line: u64, cid: String, error: ApiError) {
+        let error = error.with_client_status();
+        let hint = match &error {
             ApiError::Cluster(e @ ClusterError::NoLeader) => {
                 if self.no_leader_hint.is_none() {
                     self.no_leader_hint = self.cluster.hint(e).await;

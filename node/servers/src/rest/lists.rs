@@ -42,12 +42,8 @@ impl ListRequest {
         }
         let page = PageRequest::from_query(query).map_err(ApiError::bad_request)?;
         let conditions = PinConditions::from_query(query).map_err(ApiError::bad_request)?;
-        if conditions.replicas.is_some() && request.cluster.replicas().classes().is_none() {
-            let message =
-                "failed to select pins by class: this peer counts them for the first time";
-            let status = StatusCode::SERVICE_UNAVAILABLE;
-            return Err(ApiError::new(status, message));
-        }
+        let checked = request.cluster.check_conditions(&conditions);
+        checked.map_err(|e| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, e.to_string()))?;
         let order = match page {
             Some(_) => PinOrder::NewestFirst,
             None => PinOrder::OldestFirst,

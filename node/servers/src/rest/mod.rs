@@ -1,7 +1,7 @@
 //! Endpoints of the REST API.
 //!
-//! A row of [`ROUTES`] contains the method and path of an endpoint, its handler, and its description
-//! for the OpenAPI document: name, summary, parameters and types.
+//! A row of [`ROUTES`] contains the method and path of an endpoint, the scope that a token needs,
+//! its handler, and its description for the OpenAPI document: name, summary, parameters and types.
 
 mod backup;
 mod bulk;
@@ -70,219 +70,221 @@ const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// Endpoints of the REST API.
 pub(crate) const ROUTES: &[Route] = routes! { |r|
-    GET "/id" => ok(&r.cluster.id().await);
+    GET "/id" Read, like_go => ok(&r.cluster.id().await);
         "id", "Return information about the contacted peer", json::<PeerInfo>();
-    GET "/version" => ok(&Version::default());
+    GET "/version" Read, like_go => ok(&Version::default());
         "version", "Return the version of the API", json::<Version>();
-    GET "/peers" => peers::list(r).await;
+    GET "/peers" Read, like_go => peers::list(r).await;
         "peers", "List all peers", lines::<PeerInfo>(), errors(&[500, 503]);
-    POST "/peers" => peers::add(r).await;
+    POST "/peers" Admin, like_go => peers::add(r).await;
         "peerAdd", "Add a peer",
         body::<AddPeerRequest>(), json::<PeerInfo>(), errors(&[400, 500, 503]);
-    DELETE "/peers/{peer}" => peers::remove(r).await;
+    DELETE "/peers/{peer}" Admin, like_go => peers::remove(r).await;
         "peerRemove", "Remove a peer from the cluster",
         parameters(&[DRAIN]), errors(&[400, 404, 500, 503]);
-    POST "/peers/{peer}/cordon" => maintenance::cordon(r).await;
+    POST "/peers/{peer}/cordon" Admin => maintenance::cordon(r).await;
         "peerCordon", "Allocate no new pins to a peer",
         parameters(&[CORDON]), json::<OverviewPeer>(), errors(&[400, 404, 500, 503]);
-    POST "/peers/{peer}/uncordon" => maintenance::uncordon(r).await;
+    POST "/peers/{peer}/uncordon" Admin => maintenance::uncordon(r).await;
         "peerUncordon", "End the maintenance of a peer",
         json::<OverviewPeer>(), errors(&[400, 404, 500, 503]);
-    POST "/peers/{peer}/drain" => maintenance::drain(r).await;
+    POST "/peers/{peer}/drain" Admin => maintenance::drain(r).await;
         "peerDrain", "Move the pins of a peer to other peers",
         json::<OverviewPeer>(), errors(&[400, 404, 500, 503]);
-    GET "/peers/{peer}/impact" => maintenance::impact(r).await;
+    GET "/peers/{peer}/impact" Read => maintenance::impact(r).await;
         "peerImpact", "Estimate the effects of a stop and of a drain of a peer",
         json::<PeerImpact>(), errors(&[400, 404, 500, 503]);
     // A later position would change the status of `DELETE /ipfs/gc`, see `with_method`.
-    GET "/tokens" => tokens::list(&r);
+    GET "/tokens" Admin => tokens::list(&r);
         "tokens", "List the tokens of the cluster", json::<Vec<TokenInfo>>();
-    POST "/tokens" => tokens::create(r).await;
+    POST "/tokens" Admin => tokens::create(r).await;
         "tokenCreate", "Create a token with limited rights",
         body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);
-    DELETE "/tokens/{name}" => tokens::revoke(r).await;
-        "tokenRevoke", "Delete a token", errors(&[404, 500, 503]);
-    POST "/verify" => verify::start(r).await;
+    DELETE "/tokens/{name}" Admin => tokens::revoke(r).await;
+        "tokenRevoke", "Delete a token", errors(&[400, 404, 500, 503]);
+    POST "/verify" Admin => verify::start(r).await;
         "verifyStart", "Hash the copies of pins, and repair damaged ones",
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 404, 500, 503]);
-    GET "/verify" => verify::progress(r).await;
+    GET "/verify" Read => verify::progress(r).await;
         "verification", "Return the progress of the latest verification of the same pins",
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
-    DELETE "/verify" => verify::cancel(r).await;
+    DELETE "/verify" Admin => verify::cancel(r).await;
         "verifyCancel", "End the verification of the same pins",
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
-    GET "/sites" => sites::list(r).await;
+    GET "/sites" Read => sites::list(r).await;
         "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
-    POST "/sites/{host}" => sites::set(r).await;
+    POST "/sites/{host}" Pin => sites::set(r).await;
         "siteSet", "Create a website or change its content",
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 500, 503]);
-    DELETE "/sites/{host}" => sites::remove(r).await;
+    DELETE "/sites/{host}" Admin => sites::remove(r).await;
         "siteRemove", "Remove a website", errors(&[400, 404, 500, 503]);
-    GET "/names" => ok(&r.cluster.names().list());
+    GET "/names" Read => ok(&r.cluster.names().list());
         "names", "List the IPNS names", json::<Vec<NameInfo>>();
-    POST "/names/{name}" => names::keep(r).await;
+    POST "/names/{name}" Admin => names::keep(r).await;
         "nameKeep", "Keep a name alive whose owner signs the records",
         json::<NameInfo>(), errors(&[400, 404, 410, 500, 503]);
-    DELETE "/names/{name}" => names::forget(r).await;
-        "nameRemove", "Stop keeping a name", errors(&[404, 409, 500, 503]);
-    POST "/names/{name}/publish" => names::publish(r).await;
+    DELETE "/names/{name}" Admin => names::forget(r).await;
+        "nameRemove", "Stop keeping a name", errors(&[400, 404, 409, 500, 503]);
+    POST "/names/{name}/publish" Pin => names::publish(r).await;
         "namePublish", "Point the name of a key to content",
         body::<PublishRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
-    GET "/names/{name}/resolve" => names::resolve(r).await;
+    GET "/names/{name}/resolve" Read => names::resolve(r).await;
         "nameResolve", "Return the content of a name",
         json::<ResolvedName>(), errors(&[400, 404, 410, 500]);
-    POST "/keys/{label}" => names::add_key(r).await;
+    POST "/keys/{label}" Admin => names::add_key(r).await;
         "keyAdd", "Generate or import the key of a name",
         body::<PrivateKey>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
-    POST "/keys/{label}/export" => names::export_key(r).await;
-        "keyExport", "Return a private key", json::<PrivateKey>(), errors(&[404, 409, 500, 503]);
-    POST "/keys/{label}/rename" => names::rename_key(r).await;
+    POST "/keys/{label}/export" Admin => names::export_key(r).await;
+        "keyExport", "Return a private key",
+        json::<PrivateKey>(), errors(&[400, 404, 409, 500, 503]);
+    POST "/keys/{label}/rename" Admin => names::rename_key(r).await;
         "keyRename", "Change the label of a key",
         body::<RenameKeyRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
-    DELETE "/keys/{label}" => names::remove_key(r).await;
-        "keyRemove", "Delete a key with its name", json::<NameInfo>(), errors(&[404, 500, 503]);
-    GET "/backup/all" => backup::all(r).await;
+    DELETE "/keys/{label}" Admin => names::remove_key(r).await;
+        "keyRemove", "Delete a key with its name",
+        json::<NameInfo>(), errors(&[400, 404, 500, 503]);
+    GET "/backup/all" Admin => backup::all(r).await;
         "backupAll", "Return all records, a summary and all pins as of one log index",
         lines::<backup::BackupLine>(), position(), errors(&[429, 500, 503]);
-    POST "/backup/records" => backup::restore(r).await;
+    POST "/backup/records" Admin => backup::restore(r).await;
         "restoreRecords", "Add the missing records of a backup",
         body::<RestoreRequest>(), json::<RestoreResult>(), errors(&[400, 500, 503]);
-    GET "/backup/names" => names::backup(&r);
+    GET "/backup/names" Admin => names::backup(&r);
         "backupNames", "Return all names with their encrypted keys",
         json::<Vec<ExportedName>>(), errors(&[503]);
-    POST "/backup/names" => names::restore(r).await;
+    POST "/backup/names" Admin => names::restore(r).await;
         "restoreName", "Add a name of a backup",
         body::<ExportedName>(), errors(&[400, 409, 500, 503]);
-    GET "/denylist" => denylist::list(r).await;
+    GET "/denylist" Read => denylist::list(r).await;
         "denylist", "List the rules for refused content",
         json::<DenylistInfo>(), errors(&[500, 503]);
-    GET "/denylist/check" => denylist::check(&r);
+    GET "/denylist/check" Read => denylist::check(&r);
         "denyCheck", "Return the list that denies content",
         parameters(&[CONTENT]), json::<DenyCheck>(), errors(&[400]);
-    POST "/denylist/add" => denylist::set(r, true).await;
+    POST "/denylist/add" Admin => denylist::set(r, true).await;
         "denyAdd", "Refuse content on all peers",
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
-    POST "/denylist/remove" => denylist::set(r, false).await;
+    POST "/denylist/remove" Admin => denylist::set(r, false).await;
         "denyRemove", "Remove rules of the cluster",
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
-    POST "/add" => add::add(r).await;
+    POST "/add" Pin, like_go => add::add(r).await;
         "add", "Upload content and pin it",
         parameters(&[PIN, UPLOAD]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
-    GET "/allocations" => pins::list_allocations(r).await;
+    GET "/allocations" Read, like_go => pins::list_allocations(r).await;
         "allocations", "List all pins", parameters(&[ALLOCATIONS, SELECTION, READ]),
         lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);
-    GET "/allocations/{hash}" => pins::allocation(r).await;
+    GET "/allocations/{hash}" Read, like_go => pins::allocation(r).await;
         "allocation", "Return a pin",
         parameters(&[READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
-    GET "/pins" => pins::list(r).await;
+    GET "/pins" Read, like_go => pins::list(r).await;
         "statusAll", "Return the status of all pins on all peers",
         parameters(&[STATUS, DETAILS, SELECTION, LOCAL, READ]),
         lines::<ListedPin>(), position(), errors(&[400, 409, 500, 503]);
-    POST "/pins" => bulk::change_pins(r).await;
+    POST "/pins" Pin => bulk::change_pins(r).await;
         "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, PIN]),
         body_lines::<BulkLine>(), json::<BulkResult>(), position(), errors(&[400, 500, 503]);
-    GET "/backup" => backup::pins(r).await;
+    GET "/backup" Admin => backup::pins(r).await;
         "backup", "Return all pins as of one log index", parameters(&[READ]),
         lines::<ExportedPin>(), position(), errors(&[400, 409, 429, 500, 503]);
-    POST "/pins/{hash}/recover" => pins::recover(r).await;
+    POST "/pins/{hash}/recover" Pin, like_go => pins::recover(r).await;
         "recover", "Retry a failed pin, and hash its copies",
         parameters(&[LOCAL]), json::<GlobalPinInfo>(), errors(&[400, 404, 500, 503]);
-    POST "/pins/recover" => pins::recover_all(r).await;
+    POST "/pins/recover" Pin, like_go => pins::recover_all(r).await;
         "recoverAll", "Retry all failed pins",
         parameters(&[LOCAL]), lines::<GlobalPinInfo>(), errors(&[500, 503]);
-    GET "/pins/{hash}" => pins::status(r).await;
+    GET "/pins/{hash}" Read, like_go => pins::status(r).await;
         "status", "Return the status of a CID on all peers", parameters(&[LOCAL, READ]),
         json::<GlobalPinInfo>(), position(), errors(&[400, 404, 409, 500, 503]);
-    GET "/pins/{hash}/explain" => pins::explain(r).await;
+    GET "/pins/{hash}/explain" Read => pins::explain(r).await;
         "explain", "Explain why a pin is not replicated", parameters(&[READ]),
-        json::<PinExplanation>(), position(), errors(&[400, 409, 500, 503]);
-    POST "/pins/{hash}" => pins::pin(r).await;
+        json::<PinExplanation>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/pins/{hash}" Pin, like_go => pins::pin(r).await;
         "pin", "Pin a CID",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
-    POST "/pins/{namespace}/{path}" => pins::pin_path(r).await;
+    POST "/pins/{namespace}/{path}" Pin, like_go => pins::pin_path(r).await;
         "pinPath", "Resolve an IPFS path and pin the result",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
-    DELETE "/pins/{hash}" => pins::unpin(r).await;
+    DELETE "/pins/{hash}" Pin, like_go => pins::unpin(r).await;
         "unpin", "Unpin a CID", json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
-    DELETE "/pins/{namespace}/{path}" => pins::unpin_path(r).await;
+    DELETE "/pins/{namespace}/{path}" Pin, like_go => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result",
         json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
-    GET "/copies" => pins::copies(r).await;
+    GET "/copies" Read => pins::copies(r).await;
         "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),
         lines::<PinCopies>(), position(), errors(&[400, 404, 409, 500, 503]);
-    POST "/ipfs/gc" => pins::collect_garbage(r).await;
+    POST "/ipfs/gc" Admin, like_go => pins::collect_garbage(r).await;
         "repoGc", "Collect garbage on the IPFS nodes",
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);
-    GET "/ipfs/stat" => content::stat(r).await;
+    GET "/ipfs/stat" Read => content::stat(r).await;
         "contentStat", "Describe a file or directory",
         parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
-    GET "/ipfs/ls" => content::list(r).await;
+    GET "/ipfs/ls" Read => content::list(r).await;
         "contentList", "List the entries of a directory",
         parameters(&[CONTENT]), lines::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
-    GET "/ipfs/cat" => content::read(r).await;
+    GET "/ipfs/cat" Read => content::read(r).await;
         "contentRead", "Return the content of a file",
         parameters(&[CONTENT]), content("application/octet-stream"),
         errors(&[400, 404, 410, 500, 503]);
-    GET "/overview" => health::overview(r).await;
+    GET "/overview" Read => health::overview(r).await;
         "overview", "Return the state of the cluster and its problems",
         json::<Overview>(), errors(&[500, 503]);
-    GET "/health/live" => Ok(health::live(&r.cluster));
+    GET "/health/live" Read => Ok(health::live(&r.cluster));
         "healthLive", "Check whether the peer needs a restart",
         json::<PeerHealth>(), reports_failure();
-    GET "/health/ready" => health::ready(&r.cluster, &r.query);
+    GET "/health/ready" Read => health::ready(&r.cluster, &r.query);
         "healthReady", "Check whether the peer serves requests",
         parameters(&[READY]), json::<PeerHealth>(), reports_failure(), errors(&[400]);
-    GET "/health/cluster" => Ok(health::cluster(r).await);
+    GET "/health/cluster" Read => Ok(health::cluster(r).await);
         "healthCluster", "Check whether the cluster has a critical problem",
         json::<ClusterHealth>(), reports_failure();
-    GET "/health/graph" => ok(&r.cluster.graph().await);
+    GET "/health/graph" Read, like_go => ok(&r.cluster.graph().await);
         "graph", "Return the connections between all peers", json::<ConnectGraph>();
-    GET "/health/alerts" => ok(&r.cluster.alerts().await);
+    GET "/health/alerts" Read, like_go => ok(&r.cluster.alerts().await);
         "alerts", "List expired metrics, newest first", json::<Vec<Alert>>();
-    GET "/health/bandwidth" => ok(&r.cluster.bandwidth());
+    GET "/health/bandwidth" Read, like_go => ok(&r.cluster.bandwidth());
         "bandwidth", "Return the traffic between peers by protocol", json::<Bandwidth>();
-    GET "/monitor/metrics/{name}" => ok(&r.cluster.metrics(r.path_parameter()));
+    GET "/monitor/metrics/{name}" Read, like_go => ok(&r.cluster.metrics(r.path_parameter()));
         "metrics", "Return the latest values of a metric on all peers", json::<Vec<Metric>>();
-    GET "/monitor/metrics" => ok(&r.cluster.metric_names());
+    GET "/monitor/metrics" Read, like_go => ok(&r.cluster.metric_names());
         "metricNames", "List the names of the metrics", json::<Vec<String>>();
-    POST "/token" => issue_token(&r);
+    POST "/token" Admin, like_go => issue_token(&r);
         "token", "Return a token that replaces the password", json::<Token>();
-    GET "/repair" => ok(&r.cluster.repair_status().await?);
+    GET "/repair" Read => ok(&r.cluster.repair_status().await?);
         "repair", "Return the progress of the repair", json::<RepairReport>(), errors(&[500, 503]);
-    POST "/repair/pause" => maintenance::pause_repair(r).await;
+    POST "/repair/pause" Admin => maintenance::pause_repair(r).await;
         "repairPause", "Pause the repair",
         parameters(&[PAUSE]), json::<RepairReport>(), errors(&[400, 500, 503]);
-    POST "/repair/resume" => maintenance::resume_repair(r).await;
+    POST "/repair/resume" Admin => maintenance::resume_repair(r).await;
         "repairResume", "Resume the repair",
         parameters(&[RESUME]), json::<RepairReport>(), errors(&[400, 500, 503]);
-    GET "/announcements" => ok(&r.cluster.announcements().await?);
+    GET "/announcements" Read => ok(&r.cluster.announcements().await?);
         "announcements", "Return the progress of the announcements on the public IPFS network",
         json::<Announcements>(), errors(&[500, 503]);
-    GET "/balance" => ok(&r.cluster.balance_status().await?);
+    GET "/balance" Read => ok(&r.cluster.balance_status().await?);
         "balance", "Return the progress of the balance",
         json::<BalanceReport>(), errors(&[500, 503]);
-    GET "/balance/plan" => ok(&r.cluster.balance_plan().await?);
+    GET "/balance/plan" Read => ok(&r.cluster.balance_plan().await?);
         "balancePlan", "Compute the effects of a balance",
         json::<BalancePlan>(), errors(&[500, 503]);
-    POST "/balance/start" => maintenance::set_balance(r, true).await;
+    POST "/balance/start" Admin => maintenance::set_balance(r, true).await;
         "balanceStart", "Move pins from full peers to empty peers",
         json::<BalanceReport>(), errors(&[400, 500, 503]);
-    POST "/balance/cancel" => maintenance::set_balance(r, false).await;
+    POST "/balance/cancel" Admin => maintenance::set_balance(r, false).await;
         "balanceCancel", "End the balance", json::<BalanceReport>(), errors(&[400, 500, 503]);
-    GET "/events" => events::list(r).await;
+    GET "/events" Read => events::list(r).await;
         "events", "Return events, the oldest first",
         parameters(&[EVENTS, READ]), lines::<Event>(), errors(&[400, 409, 410, 429, 500, 503]);
-    GET "/metrics" => prometheus_metrics(&r.metrics);
+    GET "/metrics" Read => prometheus_metrics(&r.metrics);
         "prometheus", "Return the metrics of the peer for Prometheus",
         content(METRICS_TYPE), errors(&[500]);
-    GET "/console" => console::page(&r);
+    GET "/console" Read => console::page(&r);
         "console", "Return the page of the web console", content("text/html; charset=utf-8");
-    GET "/console/{file}" => console::asset(&r);
+    GET "/console/{file}" Read => console::asset(&r);
         "consoleFile", "Return a script, style or image of the web console",
         content("*/*"), errors(&[404]);
-    GET "/openapi.json" => ok(&openapi::document(ROUTES));
+    GET "/openapi.json" Read => ok(&openapi::document(ROUTES));
         "openapi", "Return this document", json::<Map<String, Value>>();
-    GET "/health" => Ok(response::empty(StatusCode::NO_CONTENT));
+    GET "/health" Read, like_go => Ok(response::empty(StatusCode::NO_CONTENT));
         "health", "Check whether the peer responds";
 };
 

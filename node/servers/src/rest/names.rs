@@ -1,12 +1,15 @@
 //! Handlers of `/names`, `/keys` and `/backup/names`.
 
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use ipfs_cluster_control::names::{Resolver, SearchScope};
 use ipfs_cluster_protocol::{
     api::{
         input::clean_value,
-        name::{PrivateKey, RenameKeyRequest, ResolvedName, parse_name},
+        name::{PrivateKey, PublishRequest, RenameKeyRequest, ResolvedName, parse_name},
+        time::parse_go_duration,
     },
     token::TokenScope,
 };
@@ -16,6 +19,9 @@ use crate::{
     request::ApiRequest,
     response::{self, Response, ok},
 };
+
+/// Maximum TTL that the scope `pin` permits. No later publication reaches the caches of clients.
+const PIN_SCOPE_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) async fn keep(request: ApiRequest) -> Result<Response, ApiError> {
     let id = parse_name(request.path_parameter()).map_err(ApiError::bad_request)?;
@@ -32,7 +38,11 @@ pub(super) async fn forget(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn publish(mut request: ApiRequest) -> Result<Response, ApiError> {
-    let (body, names) = (request.read_json().await?, request.cluster.names());
+    let (body, names): (PublishRequest, _) = (request.read_json().await?, request.cluster.names());
+    let ttl = body.ttl.as_deref().and_then(|t| parse_go_duration(t).ok());
+    if ttl.is_some_and(|ttl| ttl > PIN_SCOPE_TTL_MAX) {
+        request.require_scope(TokenScope::Admin)?;
+    }
     let published = names.publish(request.path_parameter(), &body).await?;
     let (name, path) = (&published.name, &published.target);
     tracing::info!(name, path, user = request.user, "name published");
@@ -94,7 +104,6 @@ pub(super) async fn remove_key(request: ApiRequest) -> Result<Response, ApiError
 }
 
 pub(super) fn backup(request: &ApiRequest) -> Result<Response, ApiError> {
-    request.require_scope(TokenScope::Admin)?;
     ok(&request.cluster.names().export()?)
 }
 

@@ -8,7 +8,7 @@ pub mod archives;
 mod copies;
 mod destination;
 pub mod receive;
-mod sharded;
+pub(crate) mod sharded;
 pub(super) mod silent_peers;
 
 use std::mem::take;

@@ -16,18 +16,20 @@
 //! Until then, the protection of a stored shard ends with a restart of its peer, or expires. The
 //! upload therefore waits until the peers have pinned each shard.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use futures::FutureExt;
+use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
-    content::{Block, ipld},
+    content::{Block, ipld, links::links},
     id::{Cid, PeerId},
     limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX, DAG_SEEN_MAX},
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
     rpc::WriteRequest,
 };
+use tokio::time::timeout;
 
 use super::{
     CopyCheck, OnError, ReplicatedUpload, SingleCopy, UploadRoot, UploadSession, Uploaded,
@@ -111,6 +113,20 @@ impl Cluster {
             single_copy: None,
         })
     }
+}
+
+/// Reads the CIDs of the shards from their list.
+pub(crate) async fn read_shard_list(
+    ipfs: &SharedIpfs,
+    list: Cid,
+    limit: Duration,
+) -> Result<Vec<Cid>, String> {
+    let failed = |cause: String| format!("failed to read shard list {list}: {cause}");
+    let source = ipfs.block_source();
+    let block = timeout(limit, source.get(&list)).await;
+    let block = block.map_err(|_| failed("no peer has sent the block in time".into()))?;
+    let block = block.map_err(|e| failed(e.to_string()))?;
+    links(&list, &block).map_err(|e| failed(e.to_string()))
 }
 
 fn invalid_cluster_dag() -> ClusterError {

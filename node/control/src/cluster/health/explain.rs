@@ -52,15 +52,6 @@ fn label(member: &Member) -> String {
     }
 }
 
-/// Returns whether a member should store a pin.
-fn is_holder(pin: &Pin, member: &Member) -> bool {
-    match pin.spec.holders() {
-        Holders::Everywhere => true,
-        Holders::Allocated { .. } => pin.allocations.contains(&member.peer),
-        Holders::NoPeer => false,
-    }
-}
-
 /// Returns whether a peer of a pin was removed and not replaced yet.
 fn has_lost_holder(pin: &Pin) -> bool {
     let allocations = u32::try_from(pin.allocations.len()).unwrap_or(u32::MAX);
@@ -113,7 +104,7 @@ impl Cluster {
         };
         let (pin, members, paused_until) = self.read_state(read).await?;
         let now = wall_clock();
-        let is_holder = |member: &Member| pin.as_ref().is_some_and(|pin| is_holder(pin, member));
+        let is_holder = |m: &Member| pin.iter().any(|pin| pin.is_held_by(&m.peer));
         let (holding, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_holder);
         let all = self.0.leader.candidates().await?;
         let candidates = obstacles(&all, &others, pin.as_ref());

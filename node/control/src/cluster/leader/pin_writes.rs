@@ -6,7 +6,6 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     command::{Command, IfRev, LEVEL_REQUESTS, Session},
-    content::links::links,
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinSpec, PinType},
     placement::PlacementOptions,
@@ -15,9 +14,10 @@ use ipfs_cluster_protocol::{
     state::{StateRead, query},
     time::Timestamp,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::Leader;
+use crate::cluster::add::sharded::read_shard_list;
 use crate::monitor::Monitor;
 
 /// Maximum number of shards that the leader unpins concurrently.
@@ -266,7 +266,14 @@ impl Leader {
         };
         let is_pinned = self.read_state(move |state| query::pin_by_cid(state, &list));
         if is_pinned.await?.is_some() {
-            let shards = self.read_shard_list(list, deadline).await?;
+            let limit = deadline.saturating_duration_since(Instant::now());
+            let shards = read_shard_list(&self.0.ipfs, list, limit)
+                .await
+                .map_err(|cause| {
+                    WriteError::invalid(format!(
+                        "{cause}; start a peer that stores the list, then unpin again"
+                    ))
+                })?;
             let unpinned = shards
                 .into_iter()
                 .map(|cid| self.unpin_if_type(cid, PinType::Shard));
@@ -276,20 +283,6 @@ impl Leader {
                 .await?;
         }
         self.unpin_if_type(list, PinType::ClusterDag).await
-    }
-
-    async fn read_shard_list(&self, list: Cid, deadline: Instant) -> Result<Vec<Cid>, WriteError> {
-        let failed = |cause: String| {
-            WriteError::invalid(format!(
-                "failed to read shard list {list}: {cause}; start a peer that stores the list, then \
-                 unpin again"
-            ))
-        };
-        let source = self.0.ipfs.block_source();
-        let block = timeout_at(deadline, source.get(&list)).await;
-        let block = block.map_err(|_| failed("no peer has sent the block in time".into()))?;
-        let block = block.map_err(|e| failed(e.to_string()))?;
-        links(&list, &block).map_err(|e| failed(e.to_string()))
     }
 
     /// Removes a pin if it still has this type.

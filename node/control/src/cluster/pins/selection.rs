@@ -276,6 +276,16 @@ impl Search {
 }
 
 impl Cluster {
+    /// Fails if the conditions name a class, and this peer has not counted the copies yet.
+    pub fn check_conditions(&self, conditions: &PinConditions) -> Result<(), ClusterError> {
+        if conditions.replicas.is_some() && self.replicas().classes().is_none() {
+            let message =
+                "failed to select pins by class: this peer counts them for the first time";
+            return Err(ClusterError::unavailable(message));
+        }
+        Ok(())
+    }
+
     /// Returns a page of a list, with the pins as they are in the state.
     pub async fn allocations_page(
         &self,

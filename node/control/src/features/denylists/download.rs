@@ -7,16 +7,14 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_ipfs::denylist::RuleList;
 use ipfs_cluster_protocol::{limits::CONFIG_BYTES_MAX, time::Timestamp};
 use ipfs_cluster_runtime::{
     env::{Connect, Disk, Env, wall_clock},
-    http::url::HttpUrl,
+    http::{read_body, url::HttpUrl},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tokio::time::timeout;
 
 use super::{LIST_BYTES_MAX, ListDisk, REFRESH_MS, Update, UpdateError};
 
@@ -142,16 +140,8 @@ impl Download {
             StatusCode::NOT_MODIFIED if known.is_some() => return Ok((None, known)),
             status => return Err(format!("response {status}")),
         }
-        let (mut frames, mut file) = (Limited::new(body, LIST_BYTES_MAX as usize), Vec::new());
-        let read = timeout(BODY_TIMEOUT, async {
-            while let Some(frame) = frames.frame().await {
-                let frame = frame.map_err(|e| format!("{e} (limit: {LIST_BYTES_MAX} bytes)"))?;
-                file.extend_from_slice(&frame.into_data().unwrap_or_default());
-            }
-            Ok::<_, String>(())
-        });
-        let late = |_| format!("incomplete response after {BODY_TIMEOUT:?}");
-        read.await.map_err(late)??;
+        let file = read_body(body, LIST_BYTES_MAX as usize, BODY_TIMEOUT).await;
+        let file = file.map_err(|e| e.to_string())?;
         let etag = head.headers.get(header::ETAG).and_then(|t| t.to_str().ok());
         Ok((Some(file), etag.map(str::to_owned)))
     }

@@ -21,7 +21,6 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
-use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_ipfs::embedded::{Embedded, server_url};
 use ipfs_cluster_protocol::{
     api::time::Time,
@@ -34,7 +33,7 @@ use ipfs_cluster_runtime::{
         Body,
         certificates::{Certificate, CertificateFiles, Certificates, TlsError},
         client::HttpClient,
-        empty_body,
+        empty_body, read_body,
         tls::{TlsConnect, TlsServer},
         url::HttpUrl,
     },
@@ -387,9 +386,7 @@ async fn send(
     request.headers_mut().insert(header::HOST, host);
     let response = client.request(request, limit).await;
     let (head, body) = response.map_err(|e| e.to_string())?.into_parts();
-    match timeout(limit, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await {
-        Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
-        Ok(Err(error)) => Err(format!("{}: {error}", client.addr())),
-        Err(_) => Err(format!("{}: incomplete response", client.addr())),
-    }
+    let body = read_body(body, RESPONSE_BYTES_MAX, limit).await;
+    let body = body.map_err(|e| format!("{}: {e}", client.addr()))?;
+    Ok(Response::from_parts(head, body.into()))
 }

@@ -51,6 +51,8 @@ const TTL: Duration = Duration::from_secs(5 * 60);
 const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Minimum validity of a signature. Each renewal is an entry of the log.
 const LIFETIME_MIN: Duration = Duration::from_secs(10);
+/// Maximum sequence that a client can choose. Higher ones would leave too few for later records.
+const CHOSEN_SEQUENCE_MAX: u64 = u64::MAX / 2;
 /// Maximum number of attempts to publish while other clients publish the same name.
 const PUBLISH_ATTEMPTS_MAX: usize = 32;
 
@@ -104,6 +106,17 @@ async fn rest_after_pass(names: Arc<NameTable>) {
     if !pause.is_zero() {
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Returns the sequence of a new record. `next` follows the sequence of the current record.
+fn chosen_sequence(requested: Option<u64>, next: u64) -> Result<u64, RequestError> {
+    let (sequence, max) = (requested.unwrap_or(next), next.max(CHOSEN_SEQUENCE_MAX));
+    if sequence > max {
+        let message = format!("invalid sequence: the maximum is {max}");
+        let hint = "omit --sequence to publish with the next number";
+        return Err(RequestError::Invalid(Reason::new(message, hint)));
+    }
+    Ok(sequence)
 }
 
 /// Returns the error for a record that does not replace the current one.
@@ -287,7 +300,7 @@ impl Names {
             let next = current.as_ref().map_or(0, |r| r.sequence.saturating_add(1));
             let data = RecordData {
                 target: target.clone(),
-                sequence: request.sequence.unwrap_or(next),
+                sequence: chosen_sequence(request.sequence, next)?,
                 valid_until: now.plus_ms(millis(lifetime)).into(),
                 ttl,
             };

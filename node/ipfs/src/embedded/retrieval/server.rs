@@ -4,22 +4,19 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_protocol::{content::hash::verify, id::Cid, limits::BLOCK_BYTES_MAX};
 use ipfs_cluster_runtime::{
     env::Connect,
     http::{
+        BodyError,
         client::{HttpClient, ResponseBody},
-        empty_body,
+        empty_body, read_body,
         url::HttpUrl,
     },
 };
 use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::{sync::Semaphore, time::Instant};
 
 use crate::embedded::USER_AGENT;
 
@@ -196,16 +193,9 @@ impl Server {
 }
 
 async fn read_block(cid: &Cid, body: ResponseBody) -> Outcome {
-    let body = Limited::new(body, BLOCK_BYTES_MAX).collect();
-    match timeout(BODY_TIMEOUT, body).await {
-        Ok(Ok(body)) => {
-            let data = body.to_bytes();
-            match verify(cid, &data) {
-                Ok(()) => Outcome::Block(data),
-                Err(_) => Outcome::Invalid,
-            }
-        }
-        Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => Outcome::Invalid,
+    match read_body(body, BLOCK_BYTES_MAX, BODY_TIMEOUT).await {
+        Ok(data) if verify(cid, &data).is_ok() => Outcome::Block(data.into()),
+        Ok(_) | Err(BodyError::TooLarge(_)) => Outcome::Invalid,
         _ => Outcome::Failed(None),
     }
 }

@@ -7,7 +7,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyDataStream, BodyExt, Limited};
+use http_body_util::BodyDataStream;
 use ipfs_cluster_protocol::{
     content::ipns,
     id::{Cid, PeerId},
@@ -17,7 +17,7 @@ use ipfs_cluster_runtime::{
     env::Connect,
     http::{
         client::{HttpClient, ResponseBody},
-        empty_body,
+        empty_body, read_body,
         url::HttpUrl,
     },
 };
@@ -25,7 +25,7 @@ use multiaddr::{Multiaddr, Protocol};
 use serde::Deserialize;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
-    time::{sleep, timeout},
+    time::sleep,
 };
 use tokio_util::io::StreamReader;
 
@@ -101,15 +101,9 @@ impl Router {
         let target = format!("{api}/ipns/{}", ipns::format_name(name));
         let response = get(&self.client, &target, ipns::MEDIA_TYPE).await.ok()?;
         let body = (response.status() == StatusCode::OK).then(|| response.into_body())?;
-        let body = Limited::new(body, IPNS_RECORD_BYTES_MAX).collect();
-        Some(
-            timeout(QUERY_TIMEOUT, body)
-                .await
-                .ok()?
-                .ok()?
-                .to_bytes()
-                .into(),
-        )
+        read_body(body, IPNS_RECORD_BYTES_MAX, QUERY_TIMEOUT)
+            .await
+            .ok()
     }
 }
 
