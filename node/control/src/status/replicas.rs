@@ -152,6 +152,7 @@ impl ReplicaIndex {
     }
 
     /// Returns at most `limit` pins of a class in ascending order, starting with the number `from`.
+    #[deprecated(note = "use Cluster::selected_allocations")]
     #[must_use]
     pub fn pins_in_class(&self, class: ReplicaClass, from: PinSeq, limit: usize) -> Vec<PinSeq> {
         self.pins(from, limit, &|count| &count.classes[class as usize])
@@ -210,6 +211,7 @@ impl ReplicaIndex {
 
     /// Returns the positions of the pins in a segment whose last attempt failed on one of their
     /// peers.
+    #[deprecated(note = "use failing_pins")]
     #[must_use]
     pub fn failing_in_segment(&self, segment: u64) -> RoaringBitmap {
         self.in_segment(segment, |count| &count.failing)

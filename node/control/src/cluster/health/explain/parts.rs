@@ -5,17 +5,15 @@ use ipfs_cluster_protocol::{
         explain::{PinCause, PinExplanation},
         overview::ReplicaClass,
     },
-    content::links::links,
     id::Cid,
     pin::{Pin, PinType},
     state::{StateRead, query},
 };
-use tokio::time::timeout;
 
 use super::PEERS_TIMEOUT;
 use crate::{
     causes::{RESTORE_CONTENT, RESTORE_SHARDS},
-    cluster::{Cluster, ClusterError},
+    cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
 impl Cluster {
@@ -75,10 +73,10 @@ impl Cluster {
         })
     }
 
+    /// Returns the shards in a list, unless no peer sends the list in time.
     pub(crate) async fn read_shards(&self, list: Cid) -> Option<Vec<Cid>> {
-        let source = self.0.ipfs.block_source();
-        let block = timeout(PEERS_TIMEOUT, source.get(&list)).await.ok()?.ok()?;
-        links(&list, &block).ok()
+        let shards = read_shard_list(&self.0.ipfs, list, PEERS_TIMEOUT);
+        shards.await.ok()
     }
 
     /// Returns a number that grows with the risk for a part. `None` is a part without a pin.
