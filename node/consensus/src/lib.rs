@@ -5,7 +5,7 @@
 //!                            │  ▲
 //!             network ◀──────┘  └────── server      streams to and from the other members
 //!                            │
-//!                            └▶ state_machine ─▶ protocol::state::apply ─▶ storage::StateStore
+//!                            └▶ state_machine ─▶ ipfs_cluster_core::state::apply ─▶ storage::StateStore
 //! ```
 //!
 //! The modules in this diagram are in `raft`. The other modules have these tasks:
@@ -23,7 +23,7 @@
 //!
 //! The other parts of the peer use [`Consensus`].
 //!
-//! **Architecture invariant:** only this module uses openraft's types. Stored and sent data has the
+//! **Architecture invariant:** only this crate uses openraft's types. Stored and sent data has the
 //! types in `raft::wire`, so a new version of openraft never changes the bytes.
 
 pub mod events;

@@ -3,7 +3,7 @@
 //! [`start()`] starts the components in order, and [`RunningPeer::shutdown`] stops them in the
 //! opposite order.
 //!
-//! **Architecture invariant:** only this directory uses all other modules of the crate.
+//! This module connects the crates of a peer with each other.
 
 mod data_disk;
 mod join;

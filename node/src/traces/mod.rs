@@ -135,7 +135,7 @@ fn resource(config: &TraceExport, vars: &EnvVars, peer: &PeerId) -> Resource {
     }
 }
 
-/// Adapter from the HTTP client of this crate to the interface of OpenTelemetry.
+/// Adapter from the HTTP client of the peer to the interface of OpenTelemetry.
 #[derive(Debug)]
 struct CollectorClient(HttpClient);
 

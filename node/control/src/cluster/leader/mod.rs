@@ -1,7 +1,7 @@
 //! Decides writes while this peer leads.
 //!
 //! The leader resolves everything uncertain before it proposes a command: placement, time, and the
-//! availability of peers. `protocol::state::apply` checks the decision again.
+//! availability of peers. The state machine checks the decision again.
 //!
 //! A cluster that an older version formed has a lower feature level. [`feature_level`] raises the
 //! level when every member supports it, or a client does with its first use of a newer feature.
