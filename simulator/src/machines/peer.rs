@@ -11,7 +11,7 @@ use ipfs_cluster_consensus::{Consensus, RaftStatus};
 use ipfs_cluster_control::{
     cluster::Cluster,
     config::{
-        self, EnvVars, Identity,
+        self, EnvVars, Identity, Secret,
         init::{InitOptions, IpfsKind, ListenAddresses},
     },
 };
@@ -50,6 +50,8 @@ pub struct ClusterSetup {
     peer_config: PeerConfig,
     /// Default replication factors, if they differ from those of a new configuration.
     replication: Option<(i32, i32)>,
+    /// Whether the REST API requires a login. Only such an API creates and checks tokens.
+    has_login: bool,
 }
 
 impl ClusterSetup {
@@ -70,6 +72,7 @@ impl ClusterSetup {
             other_cluster_addresses: Vec::new(),
             peer_config,
             replication: None,
+            has_login: false,
         }
     }
 
@@ -79,6 +82,17 @@ impl ClusterSetup {
             replication,
             ..self
         }
+    }
+
+    /// Sets whether the REST API requires a login.
+    pub(crate) fn with_login(self, has_login: bool) -> Self {
+        Self { has_login, ..self }
+    }
+
+    /// Returns the user and the password of the REST API, if the API requires a login.
+    pub(crate) fn login(&self) -> Option<(String, String)> {
+        let login = || ("operator".to_owned(), "simulated".to_owned());
+        self.has_login.then(login)
     }
 
     /// Sets the zones and the Kubo nodes of the peers.
@@ -250,6 +264,9 @@ impl PeerProgram {
                 cluster.replication_factor_min,
                 cluster.replication_factor_max,
             ) = factors;
+        }
+        if let (Some((user, password)), Some(rest)) = (self.cluster.login(), &mut config.rest) {
+            rest.basic_auth_credentials = Some([(user, Secret::new(password))].into());
         }
         let zone = self.cluster.zones.get(&self.host);
         if let (Some(zone), Some(informer)) = (zone, &mut config.tags_informer) {

@@ -1,12 +1,12 @@
 //! Client that denies blocks, and permits them again at the end of a run.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use ipfs_cluster_ctl::client::{Client, Connector, Options, Target};
+use ipfs_cluster_ctl::client::Target;
 use ipfs_cluster_protocol::{api::deny::DenyRequest, id::Cid};
 use tokio_util::sync::CancellationToken;
 
-use super::{Workload, tcp};
+use super::{Workload, clients::Clients, tcp};
 use crate::{
     simulation::Simulation,
     world::{HostId, World},
@@ -38,7 +38,7 @@ impl Workload {
                 ..DenyRequest::default()
             },
             via: via.iter().map(|host| tcp(*host)).collect(),
-            connector: self.connector.clone(),
+            clients: self.clients.clone(),
             world: sim.world().clone(),
         };
         let end = self.denials.end.clone();
@@ -66,7 +66,7 @@ struct Denial {
     request: DenyRequest,
     /// Peers that receive the request, in turn.
     via: Vec<Target>,
-    connector: Arc<dyn Connector>,
+    clients: Clients,
     world: World,
 }
 
@@ -87,11 +87,7 @@ impl Denial {
     }
 
     async fn request(&self, target: &Target, is_denied: bool) -> Result<(), String> {
-        let options = Options {
-            timeout: Some(TIMEOUT),
-            ..Options::default()
-        };
-        let client = Client::with_connector(self.connector.clone(), vec![target.clone()], options);
+        let client = self.clients.of(target.clone(), TIMEOUT);
         let client = client.map_err(|e| e.to_string())?;
         let changed = match is_denied {
             true => client.deny(&self.request).await,

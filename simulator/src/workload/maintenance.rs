@@ -1,13 +1,14 @@
 //! Client that requests the maintenance of a peer, with retries.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use ipfs_cluster_ctl::client::{Client, Connector, Options, Target};
+use ipfs_cluster_ctl::client::Target;
 use ipfs_cluster_protocol::{
     api::verify::VerifySelection,
     id::{Cid, PeerId},
 };
 
+use super::clients::Clients;
 use crate::world::World;
 
 /// Time limit for each attempt.
@@ -39,7 +40,7 @@ pub(super) struct MaintenanceRequest {
     pub(super) change: Maintenance,
     /// Peers that receive the request, in turn.
     pub(super) via: Vec<Target>,
-    pub(super) connector: Arc<dyn Connector>,
+    pub(super) clients: Clients,
     pub(super) world: World,
 }
 
@@ -59,11 +60,7 @@ impl MaintenanceRequest {
     }
 
     async fn request(&self, target: Target) -> Result<(), String> {
-        let options = Options {
-            timeout: Some(TIMEOUT),
-            ..Options::default()
-        };
-        let client = Client::with_connector(self.connector.clone(), vec![target], options);
+        let client = self.clients.of(target, TIMEOUT);
         let client = client.map_err(|e| e.to_string())?;
         let changed = async {
             match self.change {

@@ -7,13 +7,13 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use ipfs_cluster_ctl::client::{Client, Connector, Error, Options};
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     content::Block,
     id::{Cid, PeerId},
 };
 
-use super::{Form, Part, Workload, content, tcp};
+use super::{Form, Part, Workload, clients::Clients, content, tcp};
 use crate::{
     history::{RequestKind, Response},
     simulation::Simulation,
@@ -198,7 +198,7 @@ impl Workload {
         for read in reads {
             let task = FileRead {
                 read,
-                connector: self.connector.clone(),
+                clients: self.clients.clone(),
                 results: results.clone(),
                 world: sim.world().clone(),
             };
@@ -211,7 +211,7 @@ impl Workload {
 
 struct FileRead {
     read: Read,
-    connector: Arc<dyn Connector>,
+    clients: Clients,
     results: FileReads,
     world: World,
 }
@@ -242,11 +242,7 @@ impl FileRead {
 
     async fn content(&self) -> Result<Vec<u8>, Error> {
         let (peer, file) = self.read;
-        let options = Options {
-            timeout: Some(TIMEOUT),
-            ..Options::default()
-        };
-        let client = Client::with_connector(self.connector.clone(), vec![tcp(peer)], options)?;
+        let client = self.clients.of(tcp(peer), TIMEOUT)?;
         let cid = content::cid(file).map_or_else(String::new, |cid| cid.to_string());
         let chunks = client.content_cat(&cid).await?;
         let chunks: Vec<_> = chunks.try_collect().await?;
