@@ -13,7 +13,9 @@ use futures::FutureExt as _;
 use ipfs_cluster_consensus::Consensus;
 use ipfs_cluster_ipfs::denylist::{format_rule, parse_rule};
 use ipfs_cluster_protocol::{
-    api::{deny::DenyRuleInfo, name::NameInfo, site::SiteInfo, token::TokenInfo},
+    api::{
+        backup::RecordBackup, deny::DenyRuleInfo, name::NameInfo, site::SiteInfo, token::TokenInfo,
+    },
     content::ipns::format_name,
     deny::{DenyRule, RuleHash},
     id::LogIndex,
@@ -118,11 +120,26 @@ impl Value {
             Self::Token { .. } | Self::Rule { .. } => None,
         }
     }
+
+    /// Returns whether both values are the same name, and this one has a later record.
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
+        let version = |value: &Self| match value {
+            Self::Name { id, record } => Some((id.clone(), record.as_ref().map(|r| r.0))),
+            _ => None,
+        };
+        let versions = version(self).zip(version(earlier));
+        versions.is_some_and(|(this, earlier)| this.0 == earlier.0 && this.1 > earlier.1)
+    }
 }
 
 /// Returns the target that the write with this number sets.
 pub(crate) fn target(write: usize) -> String {
     format!("{}/w{write}", *ROOT)
+}
+
+/// Returns whether a rule belongs to the workload, and not to the fault `deny`.
+pub(crate) fn is_written(rule: &DenyRule) -> bool {
+    RULES.contains_key(&rule.hash)
 }
 
 /// Records that clients of the workload wrote.
@@ -154,18 +171,28 @@ impl Records {
         records
     }
 
+    /// Returns the records of a backup.
+    pub(crate) fn of_backup(backup: &RecordBackup) -> Self {
+        let mut records = Self::default();
+        records.add_tokens(&backup.of_kind());
+        records.add_sites(&backup.of_kind());
+        records.add_names(&backup.of_kind());
+        records.add_rules(&backup.of_kind());
+        records
+    }
+
     fn insert(&mut self, kind: Kind, name: &str, value: Value) {
         let name = name.to_owned();
         self.0.insert(Key { kind, name }, value);
     }
 
-    pub(crate) fn add_tokens<'a>(&mut self, tokens: impl IntoIterator<Item = &'a AccessToken>) {
+    fn add_tokens<'a>(&mut self, tokens: impl IntoIterator<Item = &'a AccessToken>) {
         for token in tokens {
             self.add_listed_token(&token.into());
         }
     }
 
-    pub(crate) fn add_sites<'a>(&mut self, sites: impl IntoIterator<Item = &'a Site>) {
+    fn add_sites<'a>(&mut self, sites: impl IntoIterator<Item = &'a Site>) {
         for site in sites {
             let target = site.target.clone();
             self.insert(Kind::Site, &site.host, Value::Site { target });
@@ -173,7 +200,7 @@ impl Records {
     }
 
     /// Adds the names that have a key.
-    pub(crate) fn add_names<'a>(&mut self, names: impl IntoIterator<Item = &'a Name>) {
+    fn add_names<'a>(&mut self, names: impl IntoIterator<Item = &'a Name>) {
         for name in names {
             let Some(label) = name.label() else {
                 continue;
@@ -185,7 +212,7 @@ impl Records {
     }
 
     /// Adds the rules, except those of the fault `deny`.
-    pub(crate) fn add_rules(&mut self, rules: &[DenyRule]) {
+    fn add_rules(&mut self, rules: &[DenyRule]) {
         for rule in rules {
             if let Some(key) = RULES.get(&rule.hash) {
                 let note = rule.note.clone();
@@ -279,6 +306,8 @@ pub struct RecordsAt {
 pub(crate) enum Change {
     /// Creates a token or a rule, or sets a site.
     Set(Value),
+    /// Restores a token, unless another one has its name.
+    SetIfAbsent(Value),
     /// Generates a key. Only the response contains its name.
     AddKey {
         id: Option<String>,

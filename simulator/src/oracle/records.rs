@@ -80,6 +80,7 @@ impl Register<'_> {
         let write = |write: &&Write| {
             let kind = match &write.change {
                 Change::Remove => Kind::Clear,
+                Change::SetIfAbsent(value) => Kind::Fill(self.origin(value)),
                 change => Kind::Write(self.id(change)?),
             };
             let (to, kind) = match (write.end, kind) {
@@ -87,7 +88,7 @@ impl Register<'_> {
                 (Some((to, Outcome::Absent)), _) => (Some(to), Kind::Read(None)),
                 (Some((_, Outcome::Rejected)), _) => return None,
                 // An unanswered write that no read shows only slows down the search.
-                (_, Kind::Write(id)) if !is_seen(id) => return None,
+                (_, Kind::Write(id) | Kind::Fill(id)) if !is_seen(id) => return None,
                 _ => (None, kind),
             };
             Some(operation(write.from, to, kind))
@@ -187,6 +188,18 @@ mod tests {
         assert!(explains(&writes(Unknown), &[b.clone(), a.clone()]));
         assert!(!explains(&writes(Unknown), &[a.clone(), b.clone()]));
         assert!(!explains(&writes(Rejected), &[b, a]));
+    }
+
+    #[test]
+    fn restore_brings_back_only_missing_record() {
+        let set = |target| (Change::Set(site(target)), Acknowledged);
+        let restore = (Change::SetIfAbsent(site("a")), Acknowledged);
+        let replaced = [set("a"), set("b"), restore.clone()];
+        assert!(explains(&replaced, &[Some(site("b"))]));
+        assert!(!explains(&replaced, &[Some(site("a"))]));
+        let removed = [set("a"), (Change::Remove, Acknowledged), restore];
+        assert!(explains(&removed, &[Some(site("a"))]));
+        assert!(!explains(&removed, &[None]));
     }
 
     #[test]

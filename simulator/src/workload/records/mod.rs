@@ -1,9 +1,11 @@
-//! Clients that write and read tokens, sites, names and deny rules.
+//! Clients that write, read, back up and restore tokens, sites, names and deny rules.
 //!
 //! These clients have their own random numbers, so a scenario without records runs as if they did
 //! not exist.
 
+mod backups;
 mod reads;
+mod restore;
 mod writes;
 
 use std::{
@@ -14,6 +16,7 @@ use std::{
 
 use ipfs_cluster_ctl::client::{Client, Error};
 
+pub(crate) use self::backups::Backup;
 use super::{Workload, clients::Clients, tcp};
 use crate::{
     invariants::Violation,
@@ -34,6 +37,10 @@ pub(crate) struct Journal {
     /// Writes in the order of the requests.
     pub(crate) writes: Vec<Write>,
     pub(crate) reads: Vec<Read>,
+    /// Complete backups in the order of their arrival.
+    pub(crate) backups: Vec<Arc<Backup>>,
+    /// Number of acknowledged restores during the faults.
+    pub(crate) restores: usize,
     /// Secrets of the acknowledged tokens, by the numbers of their writes.
     secrets: BTreeMap<usize, String>,
     /// Number of responses that were compared with the memory of their peers.
@@ -119,6 +126,7 @@ impl Workload {
         if !self.has_records() {
             return;
         }
+        self.step_backups(sim);
         let interval_max = 2_000_000 / self.plan.records_per_second;
         self.records.next_at = self.records.next_at.max(sim.now());
         while self.records.next_at <= sim.now() {

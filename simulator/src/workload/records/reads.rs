@@ -67,18 +67,18 @@ impl RecordClient {
         Ok(difference.map(|difference| format!("in the list, {difference}")))
     }
 
-    /// Returns a secret that the token had, with the value of the token at that time.
-    fn secret(&self, key: &Key, is_newest: bool) -> Option<(Value, String)> {
+    /// Returns the values that a token had, with their secrets. The newest one comes first.
+    pub(super) fn secrets(&self, key: &Key) -> Vec<(Value, String)> {
         let journal = self.journal.lock();
         let secrets = journal.secrets.iter().rev();
-        let mut secrets = secrets.filter_map(|(number, secret)| {
+        let secrets = secrets.filter_map(|(number, secret)| {
             let write = journal.writes.get(*number).filter(|w| w.key == *key)?;
             match &write.change {
                 Change::Set(value) => Some((value.clone(), secret.clone())),
                 _ => None,
             }
         });
-        secrets.nth(usize::from(!is_newest))
+        secrets.collect()
     }
 
     /// Sends a request that needs the scope `admin` with a current or a revoked token.
@@ -88,7 +88,8 @@ impl RecordClient {
         current: Option<&Value>,
         is_newest: bool,
     ) -> Result<Mismatch, Error> {
-        let Some((used, secret)) = self.secret(key, is_newest) else {
+        let mut secrets = self.secrets(key).into_iter();
+        let Some((used, secret)) = secrets.nth(usize::from(!is_newest)) else {
             return Ok(None);
         };
         let expected = match used {

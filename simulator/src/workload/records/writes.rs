@@ -114,8 +114,9 @@ impl RecordClient {
                 api.set_site(name, &request).await?;
             }
             Change::Set(Value::Rule { note }) => _ = api.deny(&rule(note)).await?,
-            Change::AddKey { .. } | Change::Set(Value::Name { .. }) => {
-                return Ok(Some(api.add_key(name, None).await?.name));
+            Change::AddKey { .. } => return Ok(Some(api.add_key(name, None).await?.name)),
+            Change::Set(Value::Name { .. }) | Change::SetIfAbsent(_) => {
+                return Err(Error::Decode(format!("only a restore can {change:?}")));
             }
             Change::Publish { target } => {
                 let request = PublishRequest {

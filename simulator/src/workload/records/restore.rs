@@ -1,0 +1,147 @@
+//! Deletes the records and some pins in a cluster without faults, and restores a backup.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ipfs_cluster_ctl::client::{BulkMode, Error};
+use ipfs_cluster_protocol::{
+    api::{bulk::BulkResult, pin::PinOptions},
+    export::ExportedPin,
+    id::Cid,
+};
+use serde_json::json;
+use tokio::sync::oneshot;
+
+use super::{Backup, RecordClient};
+use crate::{
+    records::{Change, Key, Kind, Records},
+    simulation::Simulation,
+    workload::{Form, Workload},
+    world::HostId,
+};
+
+/// Maximum number of restored pins. Their peers fetch the content again, which takes processor time.
+const PINS_MAX: usize = 10;
+/// Part of the error for a pin whose factors or rules the remaining peers cannot meet.
+const TOO_FEW_PEERS: &str = "not enough peers";
+
+impl Workload {
+    /// Starts the last restore of a run. The receiver gets the first error.
+    ///
+    /// `has_secrets` states that the members can decrypt the keys that were removed since the backup.
+    pub(crate) fn restore(
+        &self,
+        sim: &Simulation,
+        peer: HostId,
+        backup: Arc<Backup>,
+        has_secrets: bool,
+    ) -> oneshot::Receiver<Result<(), String>> {
+        let (sender, result) = oneshot::channel();
+        // Uploaded content may be lost, and a pin may expire.
+        let is_stable = |line: &&ExportedPin| {
+            let number = self.numbers().get(&line.pin.cid);
+            number.is_some_and(|n| Form::of(*n).is_none())
+                && line.pin.expire_at.timestamp().is_none()
+        };
+        let pins = backup.pins.iter().filter(is_stable).take(PINS_MAX);
+        let pins = pins.cloned().collect();
+        if let Some(client) = self.record_client(sim, peer) {
+            self.spawn(sim, async move {
+                let restored = client.restore_all(&backup, pins, has_secrets).await;
+                let _ = sender.send(restored.map_err(|error| format!("{error:#}")));
+            });
+        }
+        result
+    }
+}
+
+impl RecordClient {
+    async fn restore_all(
+        &self,
+        backup: &Backup,
+        pins: Vec<ExportedPin>,
+        has_secrets: bool,
+    ) -> anyhow::Result<()> {
+        let current = self.download().await?.records;
+        self.export_keys(&current).await?;
+        self.delete(&current, &pins).await?;
+        let lines: Result<Vec<_>, _> = pins.iter().map(serde_json::to_value).collect();
+        let failed = self.change_pins(lines?, true).await?.failed;
+        if let Some(line) = failed.iter().find(|l| !l.message.contains(TOO_FEW_PEERS)) {
+            anyhow::bail!("failed to restore pin {}: {}", line.cid, line.message);
+        }
+        let errors = self.restore_records(&backup.saved, true).await?;
+        anyhow::ensure!(errors.is_empty(), "failed to restore records: {errors:?}");
+        let restored = self.download().await?.pins;
+        let restored: BTreeMap<Cid, _> = restored.iter().map(|l| (l.pin.cid, &l.pin)).collect();
+        for ExportedPin { pin, .. } in &pins {
+            let name = restored.get(&pin.cid).map(|pin| &pin.name);
+            let is_failed = failed.iter().any(|line| line.cid == pin.cid.to_string());
+            let (cid, expected) = (pin.cid, &pin.name);
+            anyhow::ensure!(
+                is_failed || name == Some(expected),
+                "pin {cid} has the name {name:?}, not {expected}"
+            );
+        }
+        self.use_tokens(&backup.records).await?;
+        if has_secrets {
+            self.export_keys(&backup.records).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes records and pins, and checks that they are gone.
+    async fn delete(&self, records: &Records, pins: &[ExportedPin]) -> anyhow::Result<()> {
+        for key in records.0.keys() {
+            self.send(key, &Change::Remove).await?;
+        }
+        let unpin = |line: &ExportedPin| json!({"cid": line.pin.cid.to_string(), "unpin": true});
+        self.change_pins(pins.iter().map(unpin).collect(), false)
+            .await?;
+        let rest = self.download().await?;
+        if let Some(difference) = rest.records.difference(&Records::default()) {
+            anyhow::bail!("after the removals, {difference}");
+        }
+        let is_removed = |cid| pins.iter().any(|line| line.pin.cid == cid);
+        match rest.pins.iter().find(|line| is_removed(line.pin.cid)) {
+            Some(line) => anyhow::bail!("pin {} exists after its removal", line.pin.cid),
+            None => Ok(()),
+        }
+    }
+
+    async fn change_pins(
+        &self,
+        lines: Vec<serde_json::Value>,
+        restore: bool,
+    ) -> Result<BulkResult, Error> {
+        if lines.is_empty() {
+            return Ok(BulkResult::default());
+        }
+        let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
+        let mode = BulkMode {
+            restore,
+            ..BulkMode::default()
+        };
+        let (api, options) = (self.api()?, PinOptions::default());
+        api.change_pins(lines.into(), &options, mode).await
+    }
+
+    /// Checks that the peer can decrypt the keys.
+    async fn export_keys(&self, records: &Records) -> Result<(), Error> {
+        for Key { name, .. } in records.of_kind(Kind::Name).0.into_keys() {
+            self.api()?.export_key(&name).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the peer accepts the secrets of the tokens, as far as clients know them.
+    async fn use_tokens(&self, records: &Records) -> anyhow::Result<()> {
+        for (key, value) in records.of_kind(Kind::Token).0 {
+            let mut known = self.secrets(&key).into_iter();
+            if let Some((_, secret)) = known.find(|(used, _)| *used == value) {
+                let status = self.status_with_token(secret).await?;
+                anyhow::ensure!(status != 401, "the peer refuses the secret of {key}");
+            }
+        }
+        Ok(())
+    }
+}
