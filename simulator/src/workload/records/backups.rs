@@ -1,6 +1,6 @@
 //! Creates backups, and restores their records while other clients write.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::TryStreamExt as _;
 use ipfs_cluster_ctl::client::Error;
@@ -18,13 +18,15 @@ use crate::{
     history::{History, ReadConsistency, Request, RequestKind, Response},
     records::{self, Change, Kind, Outcome, Read, Records, Write},
     simulation::Simulation,
-    workload::{Workload, request::writes_of},
+    workload::{Workload, request::writes_of, tcp},
     world::{HostId, Micros, virtual_now},
 };
 
 /// Interval between two backups. The observer reads the states at whole seconds too, so that most
 /// backups have the log index of such a state.
 const BACKUP_EVERY_US: Micros = 3_000_000;
+/// Time limit for a backup. A peer without a quorum responds only after the timeout of a write.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Probability that a client restores an earlier backup when another one starts.
 const RESTORE_PPM: u64 = 200_000;
 
@@ -75,7 +77,8 @@ impl Workload {
 
 impl RecordClient {
     pub(super) async fn download(&self) -> Result<Backup, Error> {
-        let (saved, chunks) = self.api()?.full_backup().await?;
+        let api = self.clients.of(tcp(self.peer), BACKUP_TIMEOUT)?;
+        let (saved, chunks) = api.full_backup().await?;
         let lines = chunks.try_collect::<Vec<_>>().await?.concat();
         let pins = serde_json::Deserializer::from_slice(&lines).into_iter();
         let pins = pins.collect::<Result<_, _>>();
@@ -92,9 +95,9 @@ impl RecordClient {
     /// the history of the pins.
     async fn back_up(self, number: usize, history: History, numbers: Arc<BTreeMap<Cid, u64>>) {
         let (peer, from) = (self.peer, virtual_now());
-        let result = timeout(TIMEOUT, self.download()).await;
+        let result = timeout(BACKUP_TIMEOUT, self.download()).await;
         let (result, to) = (
-            result.unwrap_or(Err(Error::Timeout(TIMEOUT))),
+            result.unwrap_or(Err(Error::Timeout(BACKUP_TIMEOUT))),
             virtual_now(),
         );
         let shown = result.as_ref().map(|backup| backup.index);
