@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
     units::{format_count, format_size},
 };
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 
 use self::former::{FormerFiles, Lists};
 use super::{
@@ -92,6 +93,8 @@ struct BackupReport {
     index: u64,
     bytes: u64,
     file: PathBuf,
+    #[serde(skip)]
+    sha256: String,
 }
 
 impl Text for BackupReport {
@@ -112,6 +115,11 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// Returns whether an error means that the peer lacks the endpoints for records.
+fn is_older_peer(error: &Error) -> bool {
+    matches!(error.status(), 404 | 405)
+}
+
 /// Returns whether a path stands for standard output, a pipe, a device or a link.
 fn is_stream(path: &Path) -> bool {
     path == Path::new("-") || std::fs::symlink_metadata(path).is_ok_and(|found| !found.is_file())
@@ -119,50 +127,43 @@ fn is_stream(path: &Path) -> bool {
 
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
-        match self.client.full_backup().await {
-            Ok((records, chunks)) => {
-                let (index, count) = (records.summary.index, Some(records.summary.pins));
-                self.backup_pins(
-                    Pins {
-                        chunks,
-                        index,
-                        count,
-                    },
-                    &args,
-                )
-                .await?;
-                records::write_backup(&records, &args)
-            }
-            Err(Error::Api {
-                code: 404 | 405, ..
-            }) => {
-                // A site or a name follows its pin, so this order includes the pins of all of them.
-                let lists = Lists::fetch(&self.client).await?;
-                let chunks = self.client.backup().await?.boxed();
-                let (index, count) = (self.client.last_index(), None);
-                self.backup_pins(
-                    Pins {
-                        chunks,
-                        index,
-                        count,
-                    },
-                    &args,
-                )
-                .await?;
-                eprintln!("warning: the peer has an older version, so the backup lacks the tokens");
-                lists.write(&args, false)
-            }
-            Err(error) => Err(error.into()),
-        }
+        let (mut records, chunks) = match self.client.full_backup().await {
+            Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,
+            backup => backup?,
+        };
+        let (index, count) = (records.summary.index, Some(records.summary.pins));
+        let pins = Pins {
+            chunks,
+            index,
+            count,
+        };
+        records.summary.pins_sha256 = self.backup_pins(pins, &args).await?;
+        records::write_backup(&records, &args)
     }
 
-    /// Writes the pins. A regular file with the final name is always complete.
-    async fn backup_pins(&self, pins: Pins, args: &BackupArgs) -> Result<(), CommandError> {
+    async fn backup_of_older_peer(&self, args: &BackupArgs) -> Result<(), CommandError> {
+        // A site or a name follows its pin, so this order includes the pins of all of them.
+        let lists = Lists::fetch(&self.client).await?;
+        let chunks = self.client.backup().await?.boxed();
+        let (index, count) = (self.client.last_index(), None);
+        let pins = Pins {
+            chunks,
+            index,
+            count,
+        };
+        self.backup_pins(pins, args).await?;
+        eprintln!("warning: the peer has an older version, so the backup lacks the tokens");
+        records::set_aside(args)?;
+        lists.write(args, false)
+    }
+
+    /// Writes the pins, and returns their hash. A regular file with the final name is always complete.
+    async fn backup_pins(&self, pins: Pins, args: &BackupArgs) -> Result<String, CommandError> {
         if args.file == Path::new("-") {
             let output = BufWriter::new(io::stdout());
             let (report, _) = write_pins(pins, output, args.file.clone()).await?;
             eprint!("{}", report.text());
-            return Ok(());
+            return Ok(report.sha256);
         }
         if is_stream(&args.file) {
             return backup_into(pins, args.file.clone()).await;
@@ -180,7 +181,7 @@ impl CommandContext {
             Ok(report)
         });
         match finished {
-            Ok(report) => self.encoding.print(&report),
+            Ok(report) => self.encoding.print(&report).map(|()| report.sha256),
             Err(e) => {
                 // The error of the backup is more important.
                 let _ = std::fs::remove_file(&partial);
@@ -191,7 +192,7 @@ impl CommandContext {
 }
 
 /// Writes a backup into a pipe, a device or the target of a link.
-async fn backup_into(pins: Pins, path: PathBuf) -> Result<(), CommandError> {
+async fn backup_into(pins: Pins, path: PathBuf) -> Result<String, CommandError> {
     let name = path.display().to_string();
     let failed = |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
     let file = File::create(&path).map_err(failed)?;
@@ -201,7 +202,7 @@ async fn backup_into(pins: Pins, path: PathBuf) -> Result<(), CommandError> {
     }
     // The target can be standard output.
     eprint!("{}", report.text());
-    Ok(())
+    Ok(report.sha256)
 }
 
 async fn write_pins<W: Write>(
@@ -217,9 +218,10 @@ async fn write_pins<W: Write>(
         io::ErrorKind::BrokenPipe => CommandError::OutputClosed,
         _ => CommandError::local("writing the backup", e),
     };
-    let (mut pins, mut bytes) = (0, 0);
+    let (mut pins, mut bytes, mut hasher) = (0, 0, Sha256::new());
     while let Some(chunk) = chunks.try_next().await? {
         output.write_all(&chunk).map_err(failed)?;
+        hasher.update(&chunk);
         let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
         pins += u64::try_from(lines).unwrap_or(u64::MAX);
         bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
@@ -234,6 +236,7 @@ async fn write_pins<W: Write>(
         index,
         bytes,
         file,
+        sha256: hex::encode(hasher.finalize()),
     };
     Ok((report, output))
 }
@@ -263,9 +266,7 @@ impl CommandContext {
         let mut restored = Ok(());
         if let Some(records) = &records {
             match self.restore_records(records, &args).await {
-                Err(Error::Api {
-                    code: 404 | 405, ..
-                }) => {
+                Err(error) if is_older_peer(&error) => {
                     eprintln!("warning: the peer has an older version, and restores no tokens");
                     former.extend(records);
                 }

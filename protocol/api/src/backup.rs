@@ -80,6 +80,9 @@ pub struct BackupSummary {
     pub pins: u64,
     /// Whether a quorum has confirmed that the backup contains all acknowledged writes.
     pub is_latest: bool,
+    /// SHA-256 of the file with the pins, in hex. The client adds it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub pins_sha256: String,
 }
 
 impl BackupSummary {
@@ -91,6 +94,7 @@ impl BackupSummary {
             index,
             pins,
             is_latest,
+            pins_sha256: String::new(),
         }
     }
 }

@@ -126,7 +126,12 @@ fn edited_and_cut_files_are_noticed() {
         fill_and_back_up(peer, &file).await;
         succeed(peer, "site rm a.test");
         fs::write(format!("{file}.sites"), r#"{"c.test": "/ipns/b.test"}"#).unwrap();
-        succeed(peer, &format!("restore {file}"));
+        let text = succeed(peer, &format!("restore --dry-run {file}"));
+        assert!(
+            text.contains("add --sites") && text.contains("1 of 1 sites"),
+            "{text}"
+        );
+        succeed(peer, &format!("restore {file} --sites {file}.sites"));
         let sites = succeed(peer, "site ls");
         assert!(
             sites.contains("c.test") && !sites.contains("a.test"),
@@ -135,7 +140,14 @@ fn edited_and_cut_files_are_noticed() {
 
         fs::write(&file, "").unwrap();
         let (_, text) = admin(peer, &format!("restore --dry-run {file}"));
-        assert!(text.contains("only 0 of the 1 pins"), "{text}");
+        assert!(
+            text.contains("0 lines, and the backup had 1 pins"),
+            "{text}"
+        );
+        assert!(
+            text.contains("add --records") && !text.contains("of 1 tokens"),
+            "{text}"
+        );
         let records = fs::read_to_string(format!("{file}.records")).unwrap();
         fs::write(format!("{file}.records"), records.lines().next().unwrap()).unwrap();
         let (code, text) = admin(peer, &format!("restore {file}"));

@@ -39,6 +39,9 @@ pub(super) fn json(value: &impl Serialize) -> String {
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
+    if path == Path::new("-") {
+        return io::stdout().write_all(text.as_bytes());
+    }
     if is_stream(path) {
         return fs::write(path, text);
     }

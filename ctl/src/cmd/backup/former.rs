@@ -117,8 +117,8 @@ pub(super) struct FormerFiles {
 }
 
 impl FormerFiles {
-    /// Reads the files that a flag names or that differ from `records`, and removes their kinds from
-    /// the records. Somebody has edited such a file, or an older version has replaced it.
+    /// Reads the files that a flag names, and removes their kinds from `records`. Reads the files next
+    /// to the pins only if there are no records.
     pub(super) fn read(
         args: &RestoreArgs,
         mut records: Option<&mut RecordBackup>,
@@ -126,19 +126,20 @@ impl FormerFiles {
         let texts = records.as_deref().map(|records| Lists::of(records).files());
         let mut select = |number: usize, file: Companion, flag: Option<&Path>, kind: &str| {
             let path = file.existing(flag, &args.file)?;
-            if let (Some(texts), Some(records)) = (&texts, &mut records) {
-                if flag.is_none() {
-                    if fs::read(&path).is_ok_and(|text| text == texts[number].2.as_bytes()) {
-                        return None;
-                    }
-                    eprintln!(
-                        "{} differs from the records and takes precedence.",
-                        path.display()
-                    );
-                }
+            let (Some(texts), Some(records)) = (&texts, &mut records) else {
+                return Some(path);
+            };
+            if flag.is_some() {
                 records.records.retain(|record| record.kind != kind);
+                return Some(path);
             }
-            Some(path)
+            if fs::read(&path).is_ok_and(|text| text != texts[number].2.as_bytes()) {
+                let (path, flag) = (path.display(), file.name);
+                eprintln!(
+                    "warning: {path} differs from the records; to restore it instead, add --{flag} {path}"
+                );
+            }
+            None
         };
         let mut files = Self::default();
         if let Some(path) = select(0, SITES, args.sites.as_deref(), "site") {

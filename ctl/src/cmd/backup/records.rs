@@ -3,7 +3,8 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{BufRead, BufReader},
+    io::{self, Read},
+    path::Path,
 };
 
 use ipfs_cluster_ctl::client::Error;
@@ -14,8 +15,9 @@ use ipfs_cluster_protocol::{
     },
     units::format_count,
 };
+use sha2::{Digest, Sha256};
 
-use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream};
+use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, with_suffix};
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
@@ -71,30 +73,55 @@ pub(super) fn write_backup(backup: &RecordBackup, args: &BackupArgs) -> Result<(
     Lists::of(backup).write(args, is_piped)
 }
 
-/// Reads the records, and warns if the file of the pins is shorter than it was.
+/// Renames the records of an earlier backup, so that they do not pass for those of the new pins.
+pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
+    let path = FILE.path(args.records.as_deref(), &args.file);
+    if path.is_file() && !is_stream(&path) {
+        let old = with_suffix(&path, ".old");
+        std::fs::rename(&path, &old).map_err(|e| CommandError::local(FILE.actions[1], e))?;
+        eprintln!(
+            "The records of the earlier backup are now in {}.",
+            old.display()
+        );
+    }
+    Ok(())
+}
+
+/// Returns the number of lines in a file and its hash.
+fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
+    let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
+    let mut buffer = vec![0; 64 * 1024];
+    while let read @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..read]);
+        lines += buffer[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
+    }
+    Ok((lines, hex::encode(hasher.finalize())))
+}
+
+/// Reads the records. Without the flag, they must belong to the pins: an older version may have
+/// replaced the pins, and the records could then contain tokens that were revoked in between.
 pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<RecordBackup>, CommandError> {
     let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
         return Ok(None);
     };
     let text = read_input(FILE.actions[0], &path, FILE_BYTES_MAX)?;
     let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(&path, e))?;
-    if args.file.is_file()
-        && let Ok(pins) = File::open(&args.file)
-    {
-        let lines = BufReader::new(pins)
-            .split(b'\n')
-            .map_while(Result::ok)
-            .count() as u64;
-        if lines < backup.summary.pins {
-            eprintln!(
-                "warning: {} has only {} of the {} pins of the backup; it was cut off or edited",
-                args.file.display(),
-                format_count(lines),
-                format_count(backup.summary.pins)
-            );
-        }
+    let pins = args.file.is_file().then(|| examine_pins(&args.file));
+    let pins = pins.transpose().map_err(|e| FILE.invalid(&args.file, e))?;
+    let Some((lines, _)) = pins.filter(|(_, hash)| *hash != backup.summary.pins_sha256) else {
+        return Ok(Some(backup));
+    };
+    let (pins, path) = (args.file.display(), path.display());
+    eprintln!(
+        "warning: {pins} was cut off, edited or replaced after {path} was written: it has {} lines, \
+         and the backup had {} pins",
+        format_count(lines),
+        format_count(backup.summary.pins)
+    );
+    if args.records.is_none() && !backup.records.is_empty() {
+        eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }
-    Ok(Some(backup))
+    Ok(args.records.is_some().then_some(backup))
 }
 
 impl CommandContext {

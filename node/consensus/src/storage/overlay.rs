@@ -455,13 +455,15 @@ impl<O: Deref<Target = Overlay>> StateRead for StateView<'_, O> {
         self.overlay.set_segments(self.base, set, from, limit)
     }
 
-    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
+    fn row_count_bounds(&self, table: Table) -> Result<(usize, usize), StoreError> {
         let stored = self.base.table(table)?.map_or(Ok(0), StateTable::len);
         let stored = stored.map_err(redb_error(&self.base.path))?;
-        let layers = self.overlay.layers().map(|layer| layer.rows(table).len());
-        Ok(layers.fold(
-            usize::try_from(stored).unwrap_or(usize::MAX),
-            usize::saturating_add,
+        let stored = usize::try_from(stored).unwrap_or(usize::MAX);
+        let layers = self.overlay.layers();
+        let changed = layers.map(|layer| layer.rows(table).len()).sum();
+        Ok((
+            stored.saturating_sub(changed),
+            stored.saturating_add(changed),
         ))
     }
 

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
         site::{parse_host, parse_target},
     },
     name::Name,
-    records::Kind,
+    records::{Kind, Record},
     site::Site,
     state::StateHeader,
     token::AccessToken,
@@ -22,6 +22,8 @@ use crate::cluster::{Cluster, RequestError};
 
 /// Number of records whose changes can share an entry of the log.
 const CONCURRENT_RECORDS_MAX: usize = 256;
+/// Limit for names. The state machine compares the label of a new key with all names.
+const CONCURRENT_NAMES_MAX: usize = 8;
 
 /// Restores the records of a request. The rejection of one record does not affect the others.
 pub async fn restore(
@@ -48,7 +50,15 @@ pub async fn restore(
             }
         }
     }
-    let mut restores = stream::iter(restores).buffer_unordered(CONCURRENT_RECORDS_MAX);
+    let concurrent = match request
+        .records
+        .iter()
+        .any(|record| record.kind == Name::NOUN)
+    {
+        true => CONCURRENT_NAMES_MAX,
+        false => CONCURRENT_RECORDS_MAX,
+    };
+    let mut restores = stream::iter(restores).buffer_unordered(concurrent);
     while let Some((record, restored)) = restores.next().await {
         match restored {
             Ok(changed) => {

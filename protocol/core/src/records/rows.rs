@@ -53,11 +53,10 @@ impl<R: Record> Rows<'_, R> {
     /// Rejects the change if the table has no room for `new` records.
     pub(super) fn check_room(&self, new: usize) -> Result<(), CommandError> {
         let fits = |rows: usize| rows.saturating_add(new) <= R::ROWS_MAX;
-        // The bound differs between peers, so only the count may lead to a rejection.
-        if new == 0
-            || fits(self.state.rows_at_most(R::TABLE)?)
-            || fits(self.state.range(R::TABLE, &[], None, R::ROWS_MAX)?.len())
-        {
+        // The bounds differ between peers, but lead to the same result as the count.
+        let (least, most) = self.state.row_count_bounds(R::TABLE)?;
+        let count = || self.state.range(R::TABLE, &[], None, R::ROWS_MAX);
+        if new == 0 || fits(most) || (fits(least) && fits(count()?.len())) {
             return Ok(());
         }
         let text = format!("too many {}s: the limit is {}", R::NOUN, R::ROWS_MAX);

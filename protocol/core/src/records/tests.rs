@@ -192,7 +192,7 @@ fn command_above_limit_adds_nothing() {
         apply::<DenyRule>(&mut state, rules(some, Some(""))).unwrap();
     }
     assert!(apply::<DenyRule>(&mut state, rules(&[0, DENY_RULES_MAX], Some(""))).is_err());
-    assert_eq!(state.rows_at_most(Table::Denied), Ok(DENY_RULES_MAX - 1));
+    assert_eq!(query::deny_rules(&state).unwrap().len(), DENY_RULES_MAX - 1);
     assert!(apply::<DenyRule>(&mut state, rules(&[0, 1], Some(""))).is_ok());
 }
 
@@ -236,8 +236,8 @@ impl StateRead for Counting {
     fn set_segments(&self, set: PinSet, from: u64, limit: usize) -> Result<Vec<u64>, StoreError> {
         self.0.set_segments(set, from, limit)
     }
-    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
-        self.0.rows_at_most(table)
+    fn row_count_bounds(&self, table: Table) -> Result<(usize, usize), StoreError> {
+        self.0.row_count_bounds(table)
     }
 }
 

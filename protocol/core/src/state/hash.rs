@@ -108,8 +108,8 @@ impl StateRead for HashingTx<'_> {
         self.tx.range_back(table, from, below, limit)
     }
 
-    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
-        self.tx.rows_at_most(table)
+    fn row_count_bounds(&self, table: Table) -> Result<(usize, usize), StoreError> {
+        self.tx.row_count_bounds(table)
     }
 
     fn set_segment(&self, set: PinSet, segment: u64) -> Result<RoaringBitmap, StoreError> {

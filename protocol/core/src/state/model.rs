@@ -70,8 +70,9 @@ impl StateRead for MemoryState {
             .collect())
     }
 
-    fn rows_at_most(&self, table: Table) -> Result<usize, StoreError> {
-        Ok(self.tables.get(&table).map_or(0, BTreeMap::len))
+    fn row_count_bounds(&self, table: Table) -> Result<(usize, usize), StoreError> {
+        let count = self.tables.get(&table).map_or(0, BTreeMap::len);
+        Ok((count, count))
     }
 
     fn set_segment(&self, set: PinSet, segment: u64) -> Result<RoaringBitmap, StoreError> {

@@ -140,9 +140,9 @@ pub trait StateRead {
     /// order.
     fn set_segments(&self, set: PinSet, from: u64, limit: usize) -> Result<Vec<u64>, StoreError>;
 
-    /// Returns an upper bound for the number of rows in a table, without reading them.
-    fn rows_at_most(&self, _table: Table) -> Result<usize, StoreError> {
-        Ok(usize::MAX)
+    /// Returns a lower and an upper bound for the number of rows in a table, without reading them.
+    fn row_count_bounds(&self, _table: Table) -> Result<(usize, usize), StoreError> {
+        Ok((0, usize::MAX))
     }
 
     /// Returns the search index, or `None` while it is incomplete. States in memory have none.

@@ -63,6 +63,8 @@ fn all(read: &dyn StateRead) -> Vec<String> {
     let mut out = Vec::new();
     for table in Table::ALL {
         out.push(format!("{:?}", read.range(table, &[], None, 1000).unwrap()));
+        let (least, most) = read.row_count_bounds(table).unwrap();
+        assert!((least..=most).contains(&read.range(table, &[], None, 1000).unwrap().len()));
         let some = read.range(table, &[1], Some(&[3, 1]), 3).unwrap();
         out.push(format!("{some:?} {:?}", read.get(table, &[2]).unwrap()));
         let back = read.range_back(table, &[], None, 1000).unwrap();
