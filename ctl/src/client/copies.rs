@@ -96,7 +96,7 @@ impl Client {
         let mut copies = PinCopies::count(info, pin.replication_factor_min, goal);
         if pin.pin_type == PinType::Meta {
             copies.state = CopiesState::Unknown;
-            "the peer cannot count the copies of shards; upgrade the peer"
+            "the peer is too old to count the copies of sharded content"
                 .clone_into(&mut copies.error);
         }
         Ok(copies)

@@ -269,7 +269,6 @@ impl CommandContext {
             .await?
             .copies
         {
-            0 => {}
             1 => eprintln!("stored on 1 peer"),
             copies => eprintln!("stored on {copies} peers"),
         }

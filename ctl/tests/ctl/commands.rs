@@ -455,6 +455,16 @@ fn wait_ends_at_goal_or_exits_with_62() {
 }
 
 #[test]
+fn wait_for_shards_fails_with_an_old_peer() {
+    let sharded = pin(CID).replace(r#""type":"pin""#, r#""type":"meta-pin""#);
+    let mut all = vec![("GET /allocations/", OK, sharded)];
+    all.extend(routes());
+    let output = StubServer::start(all).run(&["pin", "add", "--wait", CID]);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.err.contains("upgrade the peer"), "{output:?}");
+}
+
+#[test]
 fn credentials_imply_https() {
     let server = StubServer::start(routes());
     let forced = server.run(&["--basic-auth", "user:pass", "--force-http", "version"]);

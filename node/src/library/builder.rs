@@ -208,7 +208,7 @@ impl PeerBuilder {
     }
 
     /// Returns the settings that override the file.
-    fn overrides(&self) -> Settings {
+    fn overrides(&self, has_embedded_ipfs: bool) -> Settings {
         let mut settings = Settings::default();
         if let Some(secret) = &self.secret {
             settings.set(SECRET, secret.as_str());
@@ -223,7 +223,7 @@ impl PeerBuilder {
                     .to_string()
             };
             settings.set(LISTEN, at(address.port()));
-            if self.kubo.is_none() {
+            if has_embedded_ipfs {
                 settings.set(IPFS_LISTEN, at(0));
             }
         }
@@ -235,9 +235,15 @@ impl PeerBuilder {
 
     async fn start_locked(&self, lock: DirectoryLock, env: &Env) -> Result<Peer, PeerError> {
         let dir: &Path = &self.dir;
-        let mut loaded = directory::load(dir, env, &self.overrides(), &self.variables).await?;
+        let without_ipfs = self.overrides(false);
+        let mut loaded = directory::load(dir, env, &without_ipfs, &self.variables).await?;
+        let has_embedded_ipfs = matches!(loaded.config.ipfs, IpfsConnector::Embedded(_));
+        // A key of the embedded node would add its section to the file of a peer with Kubo.
+        if has_embedded_ipfs && self.listen.is_some() {
+            loaded = directory::load(dir, env, &self.overrides(true), &self.variables).await?;
+        }
         let config = &mut loaded.config;
-        if self.ipfs == Some(IpfsKind::Embedded) && matches!(config.ipfs, IpfsConnector::Http(_)) {
+        if self.ipfs == Some(IpfsKind::Embedded) && !has_embedded_ipfs {
             return Err(PeerError::Config(ConfigError::Section {
                 section: "ipfs_connector",
                 problem: "the directory belongs to a peer with a Kubo node; use another directory",

@@ -18,10 +18,12 @@ pub const EVERYWHERE_MIN: u32 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum CopiesGoal {
-    /// Minimum replication factor of the pin. The factor -1 stands for [`Self::All`].
+    /// Minimum replication factor of the pin. The factor -1 stands for [`Self::Reachable`].
     #[default]
     Minimum,
     /// One copy on each peer of the pin that is up, and at least the minimum of the pin.
+    Reachable,
+    /// One copy on each peer of the pin, also on those that are down.
     All,
     /// This number of copies, and at most one for each member.
     Count(NonZeroU32),
@@ -29,7 +31,7 @@ pub enum CopiesGoal {
 
 /// Error of an invalid [`CopiesGoal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("parameter goal invalid: use minimum, all or a number from 1")]
+#[error("parameter goal invalid: use minimum, reachable, all or a number from 1")]
 #[non_exhaustive]
 pub struct CopiesGoalError;
 
@@ -39,6 +41,7 @@ impl FromStr for CopiesGoal {
     fn from_str(text: &str) -> Result<Self, CopiesGoalError> {
         match text {
             "" | "minimum" => Ok(Self::Minimum),
+            "reachable" => Ok(Self::Reachable),
             "all" => Ok(Self::All),
             count => count.parse().map(Self::Count).map_err(|_| CopiesGoalError),
         }
@@ -49,6 +52,7 @@ impl fmt::Display for CopiesGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Minimum => f.write_str("minimum"),
+            Self::Reachable => f.write_str("reachable"),
             Self::All => f.write_str("all"),
             Self::Count(count) => count.fmt(f),
         }
@@ -121,6 +125,7 @@ impl PinCopies {
         let required = match (goal, factor) {
             (CopiesGoal::Count(count), _) => count.get().min(members),
             (CopiesGoal::Minimum, Some(factor)) => factor,
+            (CopiesGoal::All, _) => holders.max(factor.unwrap_or(0)),
             _ => up.max(factor.unwrap_or(EVERYWHERE_MIN.min(holders))),
         };
         let required = required.max(1);
@@ -196,8 +201,11 @@ mod tests {
         for (factor, goal, statuses, expected) in [
             (-1, "", "pinned pinned cluster_error", (Enough, 2, 2)),
             (-1, "", "pinned cluster_error", (Fetching, 1, 2)),
-            (1, "all", "pinned cluster_error", (Enough, 1, 1)),
-            (2, "all", "pinned cluster_error remote", (Fetching, 1, 2)),
+            (1, "reachable", "pinned cluster_error", (Enough, 1, 1)),
+            (2, "reachable", "pinned cluster_error", (Fetching, 1, 2)),
+            (1, "all", "pinned cluster_error", (Fetching, 1, 2)),
+            (-1, "all", "pinned pinned cluster_error", (Fetching, 2, 3)),
+            (2, "all", "pinned remote", (Fetching, 1, 2)),
             (1, "", "cluster_error remote", (Failing, 0, 1)),
         ] {
             assert_eq!(count(factor, goal, statuses), expected, "{statuses}");
@@ -221,7 +229,7 @@ mod tests {
 
     #[test]
     fn goals_are_parsed_and_printed() {
-        for text in ["minimum", "all", "3"] {
+        for text in ["minimum", "reachable", "all", "3"] {
             assert_eq!(text.parse::<CopiesGoal>().unwrap().to_string(), text);
         }
         for text in ["0", "-1", "some"] {

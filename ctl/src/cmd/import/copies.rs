@@ -34,6 +34,8 @@ pub(super) struct Copies {
     pub(super) fetching: u64,
     /// Number of pins whose content no peer could fetch.
     pub(super) missing: u64,
+    /// Sharded pins whose copies an older peer cannot count.
+    pub(super) unchecked: u64,
     /// Pins whose content no peer could fetch, up to a maximum number.
     pub(super) not_found: Vec<MissingPin>,
 }
@@ -98,6 +100,7 @@ impl Copies {
         match pin.state {
             CopiesState::Enough => self.safe += 1,
             CopiesState::Fetching | CopiesState::Failing => self.fetching += 1,
+            CopiesState::Unknown => self.unchecked += 1,
             _ => self.add_missing(pin),
         }
     }

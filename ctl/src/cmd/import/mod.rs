@@ -109,7 +109,7 @@ impl ImportReport {
     fn exit_reason(&self) -> ExitReason {
         match &self.copies {
             _ if self.failures > 0 => ExitReason::ServerError,
-            Some(copies) if copies.missing > 0 => ExitReason::ProblemFound,
+            Some(copies) if copies.missing + copies.unchecked > 0 => ExitReason::ProblemFound,
             _ => ExitReason::Success,
         }
     }
@@ -136,6 +136,9 @@ impl Text for ImportReport {
             text,
             "copies: {safe} safe, {fetching} still fetching, {missing} not found"
         );
+        if copies.unchecked > 0 {
+            let _ = writeln!(text, "sharded pins not checked: {}", copies.unchecked);
+        }
         for pin in &copies.not_found {
             let line = format!("not found: {} {}: {}", pin.cid, pin.name, pin.error);
             let _ = writeln!(text, "{}", printable(&line));
@@ -233,6 +236,9 @@ fn print_next_step(report: &ImportReport) {
     if copies.fetching > 0 {
         eprintln!("next: keep the source running, and repeat the command with --wait");
     }
+    if copies.unchecked > 0 {
+        eprintln!("next: keep the source, upgrade the peer, and repeat the command");
+    }
     if copies.missing > 0 {
         eprintln!(
             "next: keep the source, and find the cause with `ipfs-cluster-ctl pin explain CID`"
@@ -259,6 +265,7 @@ mod tests {
             safe: 1_000,
             fetching: 2,
             missing: 1,
+            unchecked: 0,
             not_found: vec![missing],
         };
         let mut report = ImportReport {

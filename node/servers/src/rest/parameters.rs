@@ -38,7 +38,7 @@ parameters! {
     COPIES {
         "cids", RequiredText, "CIDs, separated by commas.";
         "goal", Text, "Required copies: `minimum` for the minimum replication factor, `all` for all \
-            peers of the pin that are up, or a number. Default: minimum.";
+            peers of the pin, `reachable` for those that are up, or a number. Default: minimum.";
         "wait", Text, "Maximum time to wait for the copies, at most 30s. Default: 0s.";
     }
     ALLOCATIONS {

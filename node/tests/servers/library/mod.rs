@@ -275,6 +275,8 @@ async fn peer_stores_content_in_an_external_node() {
     assert!(rpc.command("pin/ls").await.text.contains(&cid.to_string()));
     peer.shutdown().await.unwrap();
 
+    let again = Peer::builder(dir.path()).listen(([127, 0, 0, 1], 0));
+    again.start().await.unwrap().shutdown().await.unwrap();
     let error = start_error(Peer::builder(dir.path()).embedded_ipfs()).await;
     assert!(matches!(error, PeerError::Config(_)), "{error}");
 }
