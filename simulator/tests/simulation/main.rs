@@ -1,5 +1,6 @@
 //! Tests of the simulator: its network, its disk and its commands.
 
+#![recursion_limit = "256"]
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 mod network;
