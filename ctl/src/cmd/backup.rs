@@ -50,6 +50,21 @@ pub(crate) struct BackupArgs {
     deny: Option<PathBuf>,
 }
 
+impl BackupArgs {
+    /// Returns the paths of all parts.
+    fn files(&self) -> Vec<PathBuf> {
+        let flags = [&self.records, &self.sites, &self.names, &self.deny];
+        let others = flags
+            .into_iter()
+            .zip([".records", ".sites", ".names", ".deny"]);
+        let others = others.map(|(flag, suffix)| {
+            flag.clone()
+                .unwrap_or_else(|| with_suffix(&self.file, suffix))
+        });
+        others.chain([self.file.clone()]).collect()
+    }
+}
+
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
@@ -70,7 +85,7 @@ pub(crate) struct RestoreArgs {
     /// Reset pins and websites that differ from those in the file, too
     #[arg(long)]
     overwrite: bool,
-    /// Restore the tokens that this cluster has revoked since the backup, too
+    /// Restore missing tokens although they may have been revoked [default: only into a new cluster]
     #[arg(long)]
     revoked_tokens: bool,
     /// Show the number of changes without making them
@@ -127,6 +142,12 @@ fn is_stream(path: &Path) -> bool {
 
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
+        let files = args.files();
+        let is_repeated = |path: &&PathBuf| files.iter().filter(|other| other == path).count() > 1;
+        if let Some(path) = files.iter().find(is_repeated) {
+            let cause = format!("two parts of the backup would go to {}", path.display());
+            return Err(CommandError::local("writing the backup", cause));
+        }
         let (mut records, chunks) = match self.client.full_backup().await {
             Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,
             backup => backup?,
@@ -181,6 +202,10 @@ impl CommandContext {
             Ok(report)
         });
         match finished {
+            Ok(report) if args.files().contains(&"-".into()) => {
+                eprint!("{}", report.text());
+                Ok(report.sha256)
+            }
             Ok(report) => self.encoding.print(&report).map(|()| report.sha256),
             Err(e) => {
                 // The error of the backup is more important.

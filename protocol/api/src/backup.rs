@@ -173,7 +173,8 @@ pub struct RestoreOptions {
     pub overwrite: bool,
     /// Whether the peer only reports the changes.
     pub dry_run: bool,
-    /// Whether tokens return that the same cluster has revoked since the backup.
+    /// Whether missing tokens return although they may have been revoked. Otherwise only another
+    /// cluster without tokens gets them, in one request.
     pub revoked_tokens: bool,
 }
 
@@ -196,7 +197,7 @@ pub struct RestoreRequest {
 pub struct RestoreResult {
     /// Numbers of the changed records, by kind.
     pub restored: BTreeMap<String, u64>,
-    /// Names of the tokens that stay revoked.
+    /// Names of the missing tokens that may have been revoked, and stay missing.
     pub revoked_tokens: Vec<String>,
     /// Records that the cluster has rejected, with causes and next steps.
     pub errors: Vec<String>,

@@ -98,6 +98,10 @@ fn new_cluster_gets_all_records_of_backup() {
         ] {
             assert!(again.contains(unchanged), "{again}");
         }
+        succeed(new, "token create other --scope read");
+        succeed(new, "token revoke ci");
+        succeed(new, &format!("restore {file}"));
+        assert_eq!(status_with(new, &token).await, 401);
     });
 }
 
@@ -124,6 +128,10 @@ fn edited_and_cut_files_are_noticed() {
         let peer = &cluster.peers[0];
         let file = path(&peer.dir);
         fill_and_back_up(peer, &file).await;
+        assert_ne!(
+            admin(peer, &format!("backup {file} --sites {file}.records")).0,
+            0
+        );
         succeed(peer, "site rm a.test");
         fs::write(format!("{file}.sites"), r#"{"c.test": "/ipns/b.test"}"#).unwrap();
         let text = succeed(peer, &format!("restore --dry-run {file}"));

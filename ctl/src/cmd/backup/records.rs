@@ -141,8 +141,13 @@ impl CommandContext {
         }
         if !result.revoked_tokens.is_empty() {
             eprintln!(
-                "These tokens were revoked after the backup, and return only with --revoked-tokens: {}",
+                "These tokens may have been revoked, and return only with --revoked-tokens: {}",
                 printable(&result.revoked_tokens.join(", "))
+            );
+        }
+        if !args.dry_run && result.restored.get("token").is_some_and(|count| *count > 0) {
+            eprintln!(
+                "Tokens that were revoked after the backup are valid again: check `ipfs-cluster-ctl token ls`."
             );
         }
         for error in result.errors.iter().take(ERRORS_MAX) {

@@ -36,10 +36,10 @@ pub async fn restore(
     }
     cluster.wait_for_latest_writes().await?;
     let own = cluster.read_state(StateHeader::load).await?.cluster;
-    // In the cluster of the backup, a token is missing because somebody has revoked it.
-    let keeps_revoked =
-        !request.options.revoked_tokens && own.is_some_and(|id| id.to_string() == request.cluster);
     let tokens = cluster.records::<AccessToken>().borrow().clone();
+    // The state does not remember revocations, so only a new cluster gets missing tokens unasked.
+    let is_new = tokens.is_empty() && own.is_none_or(|id| id.to_string() != request.cluster);
+    let keeps_revoked = !(is_new || request.options.revoked_tokens);
     let (mut result, mut restores) = (RestoreResult::default(), Vec::new());
     for record in &request.records {
         match record.decode::<AccessToken>().filter(|_| keeps_revoked) {

@@ -1,8 +1,8 @@
 //! Small replicated tables: everything that the peers agree on, except pins and members.
 //!
 //! A kind of record is a file in this directory that implements [`Record`], and a row in the list
-//! below. The rest is generic: the log command and its feature level, the table in the state file and
-//! in snapshots, the limit of rows, the copy in memory, events, backup and restore.
+//! below. The log command, its feature level and the table in the state file follow from that. So do the
+//! limit of rows, the copy in memory, events, backup and restore.
 
 pub mod deny;
 mod former;
@@ -74,7 +74,7 @@ pub trait Record:
     fn apply(rows: &mut Rows<'_, Self>, change: Self::Change) -> Result<(), CommandError>;
 
     /// Returns the text that follows the noun in events, which all clients can read. A change that
-    /// keeps this text is no event.
+    /// keeps this text causes no event.
     fn describe(&self) -> String;
 
     /// Returns the changes that bring back this record of a backup, in their order. With `overwrite`,

@@ -50,7 +50,7 @@ impl<R: Record> Rows<'_, R> {
         self.writes.push((key.as_ref().to_vec(), None));
     }
 
-    /// Rejects the change if the table has no room for `new` records.
+    /// Rejects the change if the table lacks the capacity for `new` records.
     pub(super) fn check_room(&self, new: usize) -> Result<(), CommandError> {
         let fits = |rows: usize| rows.saturating_add(new) <= R::ROWS_MAX;
         // The bounds differ between peers, but lead to the same result as the count.
