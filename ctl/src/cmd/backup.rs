@@ -268,7 +268,7 @@ async fn write_pins<W: Write>(
 
 impl CommandContext {
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
-        let mut records = records::read_backup(&args)?;
+        let (mut records, is_cut) = records::read_backup(&args)?;
         let mut former = FormerFiles::read(&args, records.as_mut())?;
         let job = BulkJob {
             action: BulkAction::Restore,
@@ -300,6 +300,11 @@ impl CommandContext {
         }
         self.restore_former(former, &args).await?;
         restored?;
+        if is_cut {
+            let cause = format!("{} lacks pins of the backup", args.file.display());
+            let hint = "use a complete copy, or accept this file with --records";
+            return Err(CommandError::local("reading the backup", cause).with_hint(hint));
+        }
         Ok(exit)
     }
 }

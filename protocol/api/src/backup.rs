@@ -11,6 +11,7 @@ use ipfs_cluster_core::{
     records::{Kind, Record},
     stable_hash::StableHasher,
     state::ROW_FORMAT,
+    token::AccessToken,
 };
 use multibase::Base;
 use schemars::JsonSchema;
@@ -44,11 +45,16 @@ fn checksum(kind: &str, row: &[u8]) -> [u8; 8] {
 impl SavedRecord {
     /// Converts a row of the state.
     pub fn new(kind: &Kind, row: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self {
+        let mut saved = Self {
             kind: kind.noun.to_owned(),
             about: kind.describe(row)?,
             row: Base::Base64Pad.encode([row, &checksum(kind.noun, row)].concat()),
-        })
+        };
+        // Unlike events, backups are only for administrators.
+        if let Some(token) = saved.decode::<AccessToken>() {
+            saved.about = format!("{} {}", token.name, saved.about);
+        }
+        Ok(saved)
     }
 
     /// Returns the row of the state. Fails if the record is damaged.

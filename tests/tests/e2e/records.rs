@@ -147,7 +147,8 @@ fn edited_and_cut_files_are_noticed() {
         );
 
         fs::write(&file, "").unwrap();
-        let (_, text) = admin(peer, &format!("restore --dry-run {file}"));
+        let (code, text) = admin(peer, &format!("restore --dry-run {file}"));
+        assert_ne!(code, 0, "{text}");
         assert!(
             text.contains("0 lines, and the backup had 1 pins"),
             "{text}"

@@ -100,16 +100,26 @@ fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
 
 /// Reads the records. Without the flag, they must belong to the pins: an older version may have
 /// replaced the pins, and the records could then contain tokens that were revoked in between.
-pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<RecordBackup>, CommandError> {
+///
+/// Also returns whether the file of the pins is cut off. With the flag, the user accepts an edited file.
+pub(super) fn read_backup(
+    args: &RestoreArgs,
+) -> Result<(Option<RecordBackup>, bool), CommandError> {
     let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
-        return Ok(None);
+        eprintln!(
+            "The backup has no file of records, so it has no tokens; name one with --records."
+        );
+        return Ok((None, false));
     };
     let text = read_input(FILE.actions[0], &path, FILE_BYTES_MAX)?;
     let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(&path, e))?;
+    if !backup.summary.is_latest {
+        eprintln!("warning: the backup was made without a quorum, and may lack the latest writes");
+    }
     let pins = args.file.is_file().then(|| examine_pins(&args.file));
     let pins = pins.transpose().map_err(|e| FILE.invalid(&args.file, e))?;
     let Some((lines, _)) = pins.filter(|(_, hash)| *hash != backup.summary.pins_sha256) else {
-        return Ok(Some(backup));
+        return Ok((Some(backup), false));
     };
     let (pins, path) = (args.file.display(), path.display());
     eprintln!(
@@ -121,7 +131,10 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<RecordBackup>, Co
     if args.records.is_none() && !backup.records.is_empty() {
         eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }
-    Ok(args.records.is_some().then_some(backup))
+    Ok(match args.records {
+        Some(_) => (Some(backup), false),
+        None => (None, lines < backup.summary.pins),
+    })
 }
 
 impl CommandContext {

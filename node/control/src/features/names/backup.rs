@@ -91,6 +91,11 @@ impl Names {
             dry_run,
         );
         let changed = changed.await?;
-        key_result.map(|()| changed)
+        key_result.map(|()| changed).map_err(|mut error| {
+            if let RequestError::Conflict(reason) = &mut error {
+                reason.message += ", so the cluster keeps the name without its key";
+            }
+            error
+        })
     }
 }
