@@ -83,6 +83,8 @@ pub fn tcp_port(address: &str) -> u16 {
 
 /// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(50);
+/// Interval during long waits. A check often starts a process, which competes with the peers.
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// Waits until a condition returns `Ok`. Panics with the last error after `limit`.
 pub async fn wait_until<F, R, T, E>(what: &str, limit: Duration, mut condition: F) -> T
@@ -101,7 +103,7 @@ where
             start.elapsed() < limit,
             "{what}: not within {limit:?}: {missing}"
         );
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep((start.elapsed() / 20).clamp(INTERVAL, INTERVAL_MAX)).await;
     }
 }
 
