@@ -30,6 +30,8 @@ pub(super) struct NoNeedlessMoves {
     rev: Rev,
     at: Micros,
     was_balancing: bool,
+    /// Whether a requested balance may still start and end between two snapshots.
+    expects_balance: bool,
     members: BTreeMap<PeerId, Member>,
     pins: BTreeMap<PinSeq, Pin>,
 }
@@ -54,6 +56,7 @@ impl NoNeedlessMoves {
             known.all(|member| member.is_some_and(|member| keeps_pins(member, now)))
         };
         let is_balancing = view.state_header.balance_since.is_some();
+        self.expects_balance &= self.was_balancing || !is_balancing;
         let may_move = std::mem::replace(&mut self.was_balancing, is_balancing) || is_balancing;
         for pin in view.pins.iter().filter(|_| is_complete && !may_move) {
             // Clients change the spec with each write.
@@ -66,6 +69,9 @@ impl NoNeedlessMoves {
                 && lacks_none
                 && before.allocations.iter().all(stays)
             {
+                if std::mem::take(&mut self.expects_balance) {
+                    break;
+                }
                 return Err(format!(
                     "pin {} ({}) is copied to {peer}, but its peers {:?} keep it",
                     pin.seq, pin.spec.cid, before.allocations
@@ -90,6 +96,10 @@ impl Invariant for NoNeedlessMoves {
     fn check(&mut self, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::State { view, .. } => self.sample(view),
+            Observation::BalanceRequested => {
+                self.expects_balance = true;
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -117,6 +127,25 @@ mod tests {
         let mut invariant = NoNeedlessMoves::default();
         invariant.check(&view(1, &[1, 2]))?;
         invariant.check(&view(2, &[1, 2, 3]))
+    }
+
+    #[test]
+    fn unseen_balance_explains_moves_once() {
+        let view = |rev, holder| {
+            let mut pin = pin(1, rev, (1, 1));
+            (pin.allocations, pin.target_copies) = (vec![peer(holder)], 1);
+            state(1, rev, |view| {
+                view.members = members(3);
+                view.pins = vec![pin];
+            })
+        };
+        let mut invariant = NoNeedlessMoves::default();
+        let first = [view(1, 1), Observation::BalanceRequested, view(2, 2)];
+        assert_eq!(
+            first.iter().try_for_each(|seen| invariant.check(seen)),
+            Ok(())
+        );
+        assert!(invariant.check(&view(3, 3)).is_err());
     }
 
     #[test]

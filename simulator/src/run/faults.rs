@@ -15,10 +15,10 @@ use crate::{
 };
 
 impl Run {
-    /// Applies a fault, reports it, and informs the invariants about lost data.
+    /// Applies a fault, reports it, and informs the invariants.
     #[expect(clippy::too_many_lines, reason = "one arm per fault")]
     pub(super) fn apply(&mut self, fault: &Fault) -> Result<(), Violation> {
-        let mut lost = Vec::new();
+        let mut observed = Vec::new();
         self.quorum.note_fault(fault);
         self.damage.note_fault(fault, self.sim.now());
         let text = match fault {
@@ -113,7 +113,7 @@ impl Run {
                 let peer = self.resolve_kubo(peer);
                 if matches!(fault, IpfsFault::RepoLost | IpfsFault::PinsLost) {
                     self.exclude_last_copies(&[peer]);
-                    lost.push(Observation::PinsLost { peer });
+                    observed.push(Observation::PinsLost { peer });
                 }
                 self.set_ipfs_fault(peer, *fault)?;
                 format!("Kubo node of peer {peer}: {fault:?}")
@@ -127,7 +127,7 @@ impl Run {
                     if let Some(host) = self.sim.host(*peer) {
                         host.disk().wipe();
                     }
-                    lost.push(Observation::DiskLost { peer: *peer });
+                    observed.push(Observation::DiskLost { peer: *peer });
                 }
                 self.start(&peers)?;
                 format!("peers {peers:?} restart with an empty disk")
@@ -169,6 +169,7 @@ impl Run {
             }
             Fault::Balance => {
                 self.maintain(1, Maintenance::Balance);
+                observed.push(Observation::BalanceRequested);
                 "a client starts a balance".to_owned()
             }
             Fault::ReadFiles => {
@@ -203,7 +204,7 @@ impl Run {
                     if *damage == BlockDamage::Corrupt {
                         self.damage.corrupt_disks.insert(*peer);
                     }
-                    lost.push(Observation::PinsLost { peer: *peer });
+                    observed.push(Observation::PinsLost { peer: *peer });
                 }
                 self.start(&peers)?;
                 format!("peers {peers:?} restart with damaged blocks ({damage:?})")
@@ -275,7 +276,7 @@ impl Run {
         };
         self.report_event(&text);
         self.observe(Observation::FirstFault)?;
-        lost.into_iter().try_for_each(|seen| self.observe(seen))
+        observed.into_iter().try_for_each(|seen| self.observe(seen))
     }
 
     /// Returns the peers that a target selects at this moment.
