@@ -14,6 +14,12 @@ const see = (page, text) => page.getByText(text).first().waitFor()
 /** Opens a view through the navigation at the top. */
 const view = (page, name) => page.getByRole('navigation', { name: 'Views' }).getByRole('link', { name }).click()
 
+/** Draws the view again, as the console does every 5 seconds. The focus moves to the view at the end. */
+async function refresh(page) {
+  await page.evaluate(() => dispatchEvent(new HashChangeEvent('hashchange')))
+  await page.waitForFunction(() => document.activeElement.matches('main'))
+}
+
 /** Opens the page of a peer through the overview. */
 async function openPeer(page, name) {
   await view(page, 'Overview')
@@ -62,6 +68,9 @@ async function checkMemory(page) {
   const session = await page.context().newCDPSession(page)
   await session.send('Performance.enable')
   const measure = async () => {
+    // The other views change with the state of the cluster.
+    await page.evaluate((cid) => { location.hash = `#/peer/${cid}` }, UNKNOWN)
+    await heading(page, 'Not found')
     await session.send('HeapProfiler.collectGarbage')
     const { metrics } = await session.send('Performance.getMetrics')
     return Object.fromEntries(metrics.map(({ name, value }) => [name, value]))
@@ -247,6 +256,8 @@ const tests = {
     await checkAccessibility(page, 'login')
     await page.getByLabel('User').fill(user)
     await page.getByLabel('Password').fill('wrong')
+    await refresh(page)
+    assert.equal(await page.getByLabel('User').inputValue(), user)
     await click(page, 'Sign in')
     await page.getByRole('status').filter({ hasText: /\S/ }).waitFor()
     await page.getByLabel('Password').fill(password)

@@ -599,7 +599,7 @@ async function render() {
     writable = [400, 404].includes(error.status); // only the address is wrong
     if (error.status === 401) $('#seen').textContent = '';
     if (lastSuccess && error.status === 0) notice = `No response since ${clock(lastSuccess)}. This is the last known state.`;
-    else show(...errorView(error));
+    else if (error.status !== 401 || !$('.sign-in')) show(...errorView(error)); // a new form would lose the typed text
   } finally {
     clearTimeout(timer);
     running--;
