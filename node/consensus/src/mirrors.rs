@@ -18,6 +18,8 @@ use crate::storage::{ReadError, StateStore};
 trait AnyMirror: Any + Send + Sync {
     /// Applies encoded records in their order. The flag marks removed ones.
     fn update(&self, rows: Vec<(Vec<u8>, bool)>, clear: bool) -> Result<(), StoreError>;
+
+    fn holds_rows(&self) -> bool;
 }
 
 struct Typed<R: Record>(watch::Sender<R::Mirror>, PhantomData<R>);
@@ -28,7 +30,7 @@ impl<R: Record> AnyMirror for Typed<R> {
         for (value, is_removed) in rows {
             let record = ROW_FORMAT.decode::<R>(&value, ROW_BYTES_MAX);
             let record = record.map_err(|e| StoreError(format!("invalid {}: {e}", R::NOUN)))?;
-            latest.insert(record.key().as_ref().to_vec(), (record, is_removed));
+            latest.insert(record.row_key(), (record, is_removed));
         }
         let mut lists = [Vec::new(), Vec::new()];
         for (record, is_removed) in latest.into_values() {
@@ -42,6 +44,10 @@ impl<R: Record> AnyMirror for Typed<R> {
             mirror.update(stored, removed);
         });
         Ok(())
+    }
+
+    fn holds_rows(&self) -> bool {
+        <R::Mirror as Mirror<R>>::HOLDS_ROWS
     }
 }
 
@@ -81,7 +87,7 @@ impl Mirrors {
 
     /// Reads all records of the applied state.
     pub(crate) async fn load(&self, store: &StateStore) -> Result<(), ReadError> {
-        for (table, mirror) in self.0.iter() {
+        for (table, mirror) in self.0.iter().filter(|(_, mirror)| mirror.0.holds_rows()) {
             let table = *table;
             let rows = store.read(move |state| state.range(table, &[], None, usize::MAX));
             let rows = rows.await?.into_iter().map(|(_, value)| (value, false));

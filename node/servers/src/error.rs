@@ -92,7 +92,9 @@ impl ApiError {
             Self::Cluster(error) => match error {
                 ClusterError::NotPinned => StatusCode::NOT_FOUND,
                 ClusterError::Ipfs(IpfsError::Denied { .. }) => StatusCode::GONE,
-                ClusterError::EpochMismatch { .. } => StatusCode::CONFLICT,
+                ClusterError::EpochMismatch { .. } | ClusterError::Claimed(_) => {
+                    StatusCode::CONFLICT
+                }
                 ClusterError::Recovering { .. }
                 | ClusterError::NotAppliedInTime(_)
                 | ClusterError::Fenced(_) => StatusCode::SERVICE_UNAVAILABLE,

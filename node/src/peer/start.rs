@@ -11,7 +11,7 @@ use ipfs_cluster_control::{
         Cluster, ClusterParts, ClusterSettings,
         add::receive,
         forward,
-        leader::{Leader, expiry, feature_level},
+        leader::{Leader, expiry, feature_level, shards, updates},
         rpc,
         tracker_reports::{report_removals, report_sizes},
     },
@@ -323,6 +323,8 @@ impl Components {
         workers.spawn("repair", repair);
         let (leader, interval) = (self.leader.clone(), self.config.cluster.state_sync_interval);
         workers.spawn("feature level", feature_level::run(leader.clone()));
+        workers.spawn("updates", updates::run(leader.clone()));
+        workers.spawn("shard claims", shards::run(leader.clone()));
         workers.spawn("expiry", expiry::run(leader, interval));
         self.cluster.names().start(&mut workers);
         tokio::select! {

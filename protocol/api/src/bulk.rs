@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    claim::{ClaimInfo, PinClaims},
     json,
     pin::{Pin, PinOptions},
     time::Time,
@@ -86,6 +87,9 @@ pub struct BulkLine {
     /// Requests of the Pinning Service API. Only used with `restore=true`.
     #[serde(default)]
     pub requests: Option<Vec<ExportedRequest>>,
+    /// Owners of the pin in a backup. Only used with `restore=true`.
+    #[serde(default)]
+    pub claims: Option<PinClaims>,
 }
 
 impl BulkLine {
@@ -112,6 +116,7 @@ impl BulkLine {
             max_depth: self.max_depth.unwrap_or(-1),
             reference: self.reference,
             timestamp: self.timestamp.unwrap_or_default(),
+            claims: self.claims,
         };
         ExportedPin {
             pin,
@@ -142,6 +147,32 @@ pub struct BulkResult {
     pub unchanged: u64,
     /// Lines with an error, in their order.
     pub failed: Vec<FailedLine>,
+    /// Number of the changed pins that had weaker options.
+    #[serde(default)]
+    pub raised: u64,
+    /// Applied unpins after which other owners keep the pin, in their order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<KeptLine>,
+}
+
+/// Unpin after which the pin stays.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct KeptLine {
+    /// Number of the line, starting at 1.
+    pub line: u64,
+    /// CID in the line.
+    pub cid: String,
+    /// One of the claims that keep the pin.
+    pub claim: ClaimInfo,
+}
+
+impl KeptLine {
+    /// Creates the entry of a line.
+    #[must_use]
+    pub fn new(line: u64, cid: String, claim: ClaimInfo) -> Self {
+        Self { line, cid, claim }
+    }
 }
 
 /// Line with an error. The other lines take effect.

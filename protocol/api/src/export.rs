@@ -1,7 +1,7 @@
 //! Format of exported pinsets, compatible with Go IPFS Cluster.
 //!
 //! Each line contains a Pin object of the API. Additional keys contain the requests of the Pinning
-//! Service API (`requests`) and the size (`size`). Go IPFS Cluster ignores these keys.
+//! Service API (`requests`), the size (`size`) and the owners (`claims`). Go IPFS Cluster ignores these keys.
 //!
 //! The parser accepts any sequence of JSON objects, also with missing keys and over several lines. An
 //! unknown key is an error, because a pin without one of its options is a wrong pin.

@@ -8,6 +8,7 @@ pub mod announcements;
 pub mod backup;
 pub mod balance;
 pub mod bulk;
+pub mod claim;
 pub mod content;
 pub mod copies;
 pub mod deny;

@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    claim::PinClaims,
     error::{CidError, MultiaddrError, parse_cid, parse_multiaddr},
     json,
     query::{Query, QueryError},
@@ -73,6 +74,10 @@ pub struct Pin {
     /// Time of the request.
     #[serde(default)]
     pub timestamp: Time,
+    /// Owners that keep the pin. Absent if the operator has the only claim. After an unpin, present
+    /// if the pin stays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<PinClaims>,
 }
 
 fn recursive_depth() -> i64 {
@@ -113,6 +118,7 @@ impl From<&pin::Pin> for Pin {
             max_depth,
             reference: spec.related_cid,
             timestamp: Time::from(pin.submitted_at).whole_seconds(),
+            claims: pin.claims.as_deref().map(Into::into),
         }
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    claim::ClaimCommand,
     codec::Format,
     deny::RuleHash,
     id::{Boot, Cid, ClusterId, Epoch, Incarnation, MemberNo, PeerId, PinSeq, Rev},
@@ -41,6 +42,8 @@ pub const LEVEL_NAMES: u32 = 8;
 pub const LEVEL_COPIES: u32 = 9;
 /// Feature level from which one command changes records of any kind.
 pub const LEVEL_RECORDS: u32 = 10;
+/// Feature level from which pins follow from claims, and websites have versions.
+pub const LEVEL_CLAIMS: u32 = 11;
 /// Highest feature level that this version supports. A new kind of records raises it.
 pub const FEATURE_LEVEL_MAX: u32 = Kind::LEVEL_MAX;
 
@@ -129,7 +132,7 @@ pub enum Command {
         #[serde(rename = "e")]
         epoch: Epoch,
     },
-    /// Creates or changes a pin.
+    /// Creates or changes the operator's claim on a CID.
     ///
     /// Current holders stay allocated, at the end of the list, until a `SetAllocations` releases
     /// them. So a pin never loses a copy before the other copies are confirmed.
@@ -144,7 +147,7 @@ pub enum Command {
         #[serde(rename = "i")]
         if_rev: IfRev,
     },
-    /// Removes a pin.
+    /// Ends the operator's claim on a CID, its requests, and versions of websites that are not live.
     Unpin {
         /// Pinned CID.
         #[serde(rename = "c")]
@@ -293,7 +296,7 @@ pub enum Command {
         #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
         replaces: Option<PinRequestKey>,
     },
-    /// Removes a request, and its pin if the pin has no other request.
+    /// Removes a request, and its pin if nothing else claims it.
     #[serde(alias = "withdraw")]
     RemoveRequest {
         /// ID of the request.
@@ -406,6 +409,8 @@ pub enum Command {
     },
     /// Changes records of any kind.
     ChangeRecord(RecordChange),
+    /// Changes claims in a way that earlier commands cannot express.
+    Claim(ClaimCommand),
 }
 
 /// Maintenance of a member.
@@ -484,15 +489,18 @@ impl Command {
             Self::SetSite { .. } => LEVEL_SITES,
             Self::ChangeName { .. } | Self::SetDenied { .. } => LEVEL_NAMES,
             Self::ChangeRecord(change) => change.feature_level(),
+            Self::Claim(_) => LEVEL_CLAIMS,
         }
     }
 
-    /// Returns the CID that a command of a client pins.
-    pub(crate) fn pinned_cid(&self) -> Option<&Cid> {
+    /// Returns the CID whose pin a client receives after the command.
+    pub(crate) fn reported_cid(&self) -> Option<&Cid> {
         match self {
             Self::Pin { spec, .. }
             | Self::AddRequest { spec, .. }
             | Self::RestorePin { spec, .. } => Some(&spec.cid),
+            Self::Unpin { cid } => Some(cid),
+            Self::Claim(command) => command.pinned_cid(),
             _ => None,
         }
     }
@@ -637,4 +645,7 @@ pub enum Rejection {
     /// The records do not permit the change. The text names the cause.
     #[error("{0}")]
     RecordConflict(String),
+    /// Only claims that an unpin does not end keep the pin. The text names one and its command.
+    #[error("{0}")]
+    Claimed(String),
 }

@@ -5,6 +5,7 @@
 //! numbers, spawns no tasks and writes no logs. Callers pass the time, and functions return their
 //! effects as data. The same holds for the other crates in `protocol/`.
 
+pub mod claim;
 pub mod codec;
 pub mod command;
 pub mod event;
@@ -29,4 +30,4 @@ pub mod time;
 pub mod time_text;
 pub mod units;
 
-pub use records::{deny, name, site, token};
+pub use records::{deny, name, site, token, version};

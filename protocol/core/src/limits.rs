@@ -28,6 +28,14 @@ pub const TOKENS_MAX: usize = 1000;
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of websites.
 pub const SITES_MAX: usize = 10_000;
+/// Maximum number of versions of a website. One command removes all of them with the website.
+pub const VERSIONS_PER_SITE_MAX: u64 = 100_000;
+/// Maximum number of versions of all websites.
+pub const VERSIONS_MAX: usize = 1_000_000;
+/// Maximum number of different replication factors among the claims of a pin.
+pub const CLAIMED_FACTORS_MAX: usize = 1024;
+/// Maximum number of shards that one command gives to their root.
+pub const ADOPTED_PARTS_MAX: usize = 1024;
 /// Maximum number of IPNS names.
 pub const NAMES_MAX: usize = 10_000;
 /// Maximum size of an IPNS record in bytes, as in the specification.
@@ -132,6 +140,7 @@ const _: () = assert!(REMOVED_SEQS_MAX * 9 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(RECORDED_COPIES_MAX * 9 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(SIZES_PER_REPORT_MAX * 28 + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(EXPIRED_PINS_MAX * 20 + 256 <= ENTRY_BYTES_MAX);
+const _: () = assert!((ADOPTED_PARTS_MAX + 2) * (CID_BYTES_MAX + 8) + 256 <= ENTRY_BYTES_MAX);
 const _: () = assert!(PIN_BYTES_MAX <= ROW_BYTES_MAX);
 const _: () = assert!(PIN_BYTES_MAX * 2 <= ENTRY_BYTES_MAX);
 const _: () = assert!(ENTRY_BYTES_MAX * 2 <= APPEND_BYTES_MAX);

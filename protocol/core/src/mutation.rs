@@ -54,6 +54,8 @@ pub enum Mutation {
     RecordsStaleAfterSnapshot,
     /// A backup does not wait for the committed entries.
     BackupWithoutBarrier,
+    /// The end of one claim removes the pin with all its claims.
+    UnpinIgnoresClaims,
 }
 
 thread_local! {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    claim::PinClaims,
     id::{Cid, PeerId, PinSeq, Rev},
     limits::{self, NAME_CHARS_MAX, ORIGINS_MAX, SPEC_BYTES_MAX},
     time::Timestamp,
@@ -193,7 +194,7 @@ impl TryFrom<(i32, i32)> for Replication {
     }
 }
 
-/// Options of a pin. A later request for the same CID replaces all options.
+/// Options of a pin or of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PinSpec {
@@ -411,6 +412,9 @@ pub struct Pin {
     /// Submission time.
     #[serde(rename = "timestamp")]
     pub submitted_at: Timestamp,
+    /// Claims, or `None` if the operator has the only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<Box<PinClaims>>,
 }
 
 impl Pin {

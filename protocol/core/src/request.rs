@@ -1,7 +1,6 @@
 //! Requests of the Pinning Service API.
 //!
-//! Several requests for the same CID share a pin. The cluster removes the pin with the last
-//! request.
+//! Several requests for the same CID share a pin. Each request is a claim on it.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -119,7 +118,7 @@ pub struct PinRequest {
     /// Number of the requested pin.
     #[serde(rename = "q")]
     pub seq: PinSeq,
-    /// Name in this request. The pin has the name in the latest request.
+    /// Name in this request.
     #[serde(rename = "n", default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// Multiaddrs of nodes that provide the content.

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     id::{ClusterId, Epoch, Incarnation, PeerId},
     state::{
         StateHeader, query,
-        restore::{self, RestoreError, RestoredPin},
+        restore::{self, RestoreError, RestoredPin, SavedPin},
         tx::StateTx,
     },
     time::Timestamp,
@@ -109,6 +109,12 @@ impl StateImport {
     /// Adds pins. After an error, the data directory is unusable.
     pub async fn add(&self, pins: Vec<RestoredPin>, now: Timestamp) -> Result<(), ImportError> {
         let added = self.apply(move |tx| restore::restore_pins(tx, &pins, now));
+        added.await.map(drop)
+    }
+
+    /// Like [`StateImport::add`], for pins with claims.
+    pub async fn add_saved(&self, pins: Vec<SavedPin>, now: Timestamp) -> Result<(), ImportError> {
+        let added = self.apply(move |tx| restore::restore_saved_pins(tx, &pins, now));
         added.await.map(drop)
     }
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use ipfs_cluster_protocol::{
     api::hint::Reason,
     codec,
-    command::{LEVEL_RECORDS, Session},
+    command::{LEVEL_RECORDS, Rejection, Session},
     hello::feature_bit,
     id::PeerId,
     limits::FRAME_BYTES_MAX,
@@ -311,11 +311,16 @@ async fn handle_request(leader: &Leader, request: ForwardRequest) -> ForwardResp
     );
     let trace = request.trace.as_deref();
     spans::set_parent(&span, trace.filter(|t| t.len() <= TRACEPARENT_BYTES_MAX));
-    let knows_rejections = matches!(request.request, WriteRequest::ChangeRecord(_));
+    let knows_rejections = matches!(
+        request.request,
+        WriteRequest::ChangeRecord(_) | WriteRequest::Claim(_)
+    );
     let write = Box::pin(leader.execute(request.session, request.request, deadline));
     let result = tokio::time::timeout_at(deadline, write.instrument(span)).await;
     let result = match result {
-        Ok(Err(WriteError::Rejected(rejection))) if !knows_rejections => {
+        Ok(Err(WriteError::Rejected(rejection)))
+            if !knows_rejections && !matches!(rejection, Rejection::Claimed(_)) =>
+        {
             Err(WriteError::invalid(rejection))
         }
         Ok(result) => result,

@@ -37,6 +37,7 @@ use ipfs_cluster_consensus::{Consensus, RaftStatus, events::EventLog, storage::R
 use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
 use ipfs_cluster_protocol::{
     api::{health::RepairReport, hint::Reason},
+    command::Rejection,
     id::{Cid, Epoch, PeerId},
     placement::Rules,
     rpc::WriteError,
@@ -336,6 +337,9 @@ pub enum ClusterError {
     /// The state file cannot be read. The peer is about to stop.
     #[error("{0}")]
     Store(String),
+    /// Only other owners keep the pin. The text names one, and the command that ends its claim.
+    #[error("{0}")]
+    Claimed(String),
 }
 
 /// Error of a request about a token, a website, a name or a rule.
@@ -419,6 +423,7 @@ impl ClusterError {
             | Self::EpochMismatch { .. }
             | Self::Fenced(_)
             | Self::Ipfs(_)
+            | Self::Claimed(_)
             | Self::Store(_) => None,
         };
         hint.map(str::to_owned)
@@ -437,6 +442,7 @@ impl From<WriteError> for ClusterError {
             WriteError::NotLeader { .. } => Self::NoLeader,
             WriteError::NotPinned => Self::NotPinned,
             WriteError::Invalid(text) => Self::Invalid(text),
+            WriteError::Rejected(Rejection::Claimed(text)) => Self::Claimed(text),
             WriteError::Rejected(rejection) => Self::invalid(rejection),
             WriteError::Unknown(text) => Self::Unknown(text),
             WriteError::Fenced(text) => Self::Fenced(text),

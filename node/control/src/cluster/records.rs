@@ -2,9 +2,10 @@
 
 use ipfs_cluster_protocol::{
     api::hint::Reason,
+    claim::ClaimCommand,
     command::Rejection,
     records::{Kind, Record, RecordChange},
-    rpc::WriteRequest,
+    rpc::{ClaimRequest, WriteRequest},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -50,19 +51,24 @@ impl Cluster {
     pub(crate) async fn change<R: Record>(&self, change: R::Change) -> Result<(), RequestError> {
         let encoded = RecordChange::new::<R>(&change);
         drop(change);
-        self.change_any(encoded).await
+        self.change_any(WriteRequest::ChangeRecord(encoded)).await
     }
 
-    async fn change_any(&self, change: RecordChange) -> Result<(), RequestError> {
+    /// Commits a command for a website, with the results of [`Cluster::change`].
+    pub(crate) async fn change_site(&self, command: ClaimCommand) -> Result<(), RequestError> {
+        let request = Box::new(ClaimRequest::Command(command));
+        self.change_any(WriteRequest::Claim(request)).await
+    }
+
+    async fn change_any(&self, request: WriteRequest) -> Result<(), RequestError> {
         self.check_writes_enabled()?;
         let deadline = Instant::now() + self.0.settings.write_timeout;
-        let written =
-            match Box::pin(self.commit(WriteRequest::ChangeRecord(change), deadline)).await {
-                Ok(outcome) => outcome?,
-                // A member lacks the feature level, or an older leader sends its rejection as text.
-                Err(ClusterError::Invalid(reason)) => return Err(RequestError::Conflict(reason)),
-                Err(error) => return Err(error.into()),
-            };
+        let written = match Box::pin(self.commit(request, deadline)).await {
+            Ok(outcome) => outcome?,
+            // A member lacks the feature level, or an older leader sends its rejection as text.
+            Err(ClusterError::Invalid(reason)) => return Err(RequestError::Conflict(reason)),
+            Err(error) => return Err(error.into()),
+        };
         self.wait_for_events(written.index).await;
         Ok(())
     }
@@ -80,7 +86,7 @@ impl Cluster {
         let changes = changes.await?;
         let is_changed = !changes.is_empty();
         for change in changes.into_iter().filter(|_| !dry_run) {
-            self.change_any(change).await?;
+            self.change_any(WriteRequest::ChangeRecord(change)).await?;
         }
         Ok(is_changed)
     }

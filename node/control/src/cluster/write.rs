@@ -80,7 +80,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Written, ClusterError> {
         let outcome = self.commit(request, deadline).await?;
-        outcome.map_err(ClusterError::invalid)
+        outcome.map_err(|rejection| WriteError::Rejected(rejection).into())
     }
 
     /// Returns the result of a write, or its rejection because of a record or a limit.
@@ -91,7 +91,10 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Result<Written, Rejection>, ClusterError> {
         let number = self.0.consensus.sessions().next();
-        let pinned = request.pinned_cid();
+        let reported = match &request {
+            WriteRequest::Unpin { cid } => Some((*cid, true)),
+            request => request.pinned_cid().map(|cid| (cid, false)),
+        };
         let mut attempts = Attempts::default();
         let mut pause = RETRY_INTERVAL;
         loop {
@@ -117,7 +120,7 @@ impl Cluster {
             if let Some(result) = attempts.finish(result) {
                 let result = match result {
                     Err(ClusterError::Unknown(_)) => {
-                        let earlier = self.earlier_result(&number, pinned, deadline).await;
+                        let earlier = self.earlier_result(&number, reported, deadline).await;
                         earlier.map_or(result, Ok)
                     }
                     result => result,
@@ -136,10 +139,11 @@ impl Cluster {
 
     /// Returns the result of a write if an earlier attempt has succeeded. A leader may reject the
     /// retry of such a write: an unpinned CID, for example, is not pinned any more.
+    /// `reported` is the CID of the write, and whether the write is an unpin.
     async fn earlier_result(
         &self,
         number: &CommandNumber,
-        pinned: Option<Cid>,
+        reported: Option<(Cid, bool)>,
         deadline: Instant,
     ) -> Option<Written> {
         let index = self.0.consensus.read_barrier(deadline).await.ok()?;
@@ -148,8 +152,11 @@ impl Cluster {
             if query::applied_rev(state, &session)?.is_none() {
                 return Ok(None);
             }
-            let pin = pinned.map(|cid| query::pin_by_cid(state, &cid));
-            let pin = pin.transpose()?.flatten();
+            let Some((cid, is_unpin)) = reported else {
+                return Ok(Some(Written { index, pin: None }));
+            };
+            let pin = query::pin_by_cid(state, &cid)?;
+            let pin = pin.filter(|pin| !is_unpin || pin.operator_spec().is_none());
             Ok(Some(Written { index, pin }))
         });
         read.await.ok()?

@@ -191,13 +191,14 @@ pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<R
     };
     let from = cid(("from-path", request.argument(0))).await?;
     let to = cid(("to-path", request.argument(1))).await?;
-    let options = PinOptions {
-        pin_update: Some(from),
-        ..PinOptions::default()
-    };
-    cluster.pin(to, options).await?;
-    if request.flag("unpin") && from != to {
-        cluster.unpin(from).await?;
+    if request.flag("unpin") {
+        cluster.replace_pin(from, to).await?;
+    } else {
+        let options = PinOptions {
+            pin_update: Some(from),
+            ..PinOptions::default()
+        };
+        cluster.pin(to, options).await?;
     }
     kubo_ok(&PinOutput::done(&[from, to], request.cid_encoder()?))
 }

@@ -5,13 +5,14 @@ use http::StatusCode;
 use ipfs_cluster_control::cluster::{BulkOptions, ChangeEffect, Cluster, ClusterError, PinChange};
 use ipfs_cluster_protocol::{
     api::{
-        bulk::{BULK_BYTES_MAX, BULK_LINES_MAX, BulkLine, BulkResult, FailedLine},
+        bulk::{BULK_BYTES_MAX, BULK_LINES_MAX, BulkLine, BulkResult, FailedLine, KeptLine},
         error::truncate_for_error,
         hint::Reason,
         link::ContentLink,
         pin::PinOptions,
     },
     id::Cid,
+    state::query::UnpinPlan,
     token::TokenScope,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -37,6 +38,8 @@ struct ParsedLine {
 struct LineDefaults {
     options: PinOptions,
     restore: bool,
+    /// Whether the lines only raise existing pins.
+    raise: bool,
 }
 
 impl LineDefaults {
@@ -62,6 +65,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     let defaults = LineDefaults {
         options: options.map_err(ApiError::bad_request)?,
         restore: flag("restore")?,
+        raise: flag("raise")?,
     };
     request.require_scope(defaults.required_scope())?;
     if defaults.options.pin_update.is_some() {
@@ -88,18 +92,25 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     for line in lines {
         match line.change {
             Ok(change) => {
+                changed_lines.push((line.number, line.cid, change.cid()));
                 changes.push(change);
-                changed_lines.push((line.number, line.cid));
             }
             Err(e) => failures.add(line.number, line.cid, e).await,
         }
     }
     let outcome = request.cluster.change_pins(changes, bulk).await?;
-    for (effect, (number, cid)) in outcome.results.into_iter().zip(changed_lines) {
+    if let Some(commit) = outcome.commit.filter(|_| {
+        outcome
+            .results
+            .iter()
+            .any(|effect| matches!(effect, Ok(ChangeEffect::Kept)))
+    }) {
+        cluster.wait_for_events(commit.index).await;
+    }
+    for (effect, (number, text, cid)) in outcome.results.into_iter().zip(changed_lines) {
         match effect {
-            Ok(ChangeEffect::Applied) => result.applied += 1,
-            Ok(ChangeEffect::Unchanged) => result.unchanged += 1,
-            Err(e) => failures.add(number, cid, e.into()).await,
+            Ok(effect) => count(&mut result, effect, &cluster, (number, text, cid)).await,
+            Err(e) => failures.add(number, text, e.into()).await,
         }
     }
     failures.lines.sort_by_key(|failed| failed.line);
@@ -112,6 +123,28 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         "bulk request finished"
     );
     Ok(with_position(ok(&result)?, outcome.commit))
+}
+
+/// Adds the effect of a line to the result.
+async fn count(
+    result: &mut BulkResult,
+    effect: ChangeEffect,
+    cluster: &Cluster,
+    (number, text, cid): (u64, String, Cid),
+) {
+    match effect {
+        ChangeEffect::Unchanged => result.unchanged += 1,
+        ChangeEffect::Applied | ChangeEffect::Raised | ChangeEffect::Kept => result.applied += 1,
+    }
+    result.raised += u64::from(effect == ChangeEffect::Raised);
+    if effect == ChangeEffect::Kept
+        && let Ok(UnpinPlan::Kept(keeper) | UnpinPlan::Refused(keeper)) =
+            cluster.unpin_plan(cid).await
+    {
+        result
+            .kept
+            .push(KeptLine::new(number, text, (*keeper).into()));
+    }
 }
 
 fn as_u64(n: usize) -> u64 {
@@ -219,5 +252,8 @@ fn to_change(
         return Ok(PinChange::Unpin(cid));
     }
     let pin = line.into_pin(cid, &defaults.options);
-    Ok(cluster.pin_change(pin, defaults.restore)?)
+    Ok(match cluster.pin_change(pin, defaults.restore)? {
+        PinChange::Pin(spec) if defaults.raise => PinChange::Raise(spec),
+        change => change,
+    })
 }

@@ -86,7 +86,7 @@ impl Kind {
             describe: |record| decode(record).map(|record: R| record.describe()),
             restore: |state, record, overwrite| {
                 let record: R = rows::decode(R::TABLE, &[], record)?;
-                let current = rows::load(state, R::TABLE, record.key().as_ref())?;
+                let current = rows::load(state, R::TABLE, &record.row_key())?;
                 let changes = record.restore(current, overwrite);
                 Ok(changes.iter().map(RecordChange::new::<R>).collect())
             },
@@ -143,7 +143,7 @@ impl RecordChange {
     }
 
     /// Returns the change if it belongs to this kind.
-    pub(super) fn decode<R: Record>(&self) -> Option<R::Change> {
+    pub(crate) fn decode<R: Record>(&self) -> Option<R::Change> {
         let is_of_kind = self.table == R::TABLE as u8;
         is_of_kind.then(|| decode(&self.change).ok())?
     }

@@ -13,6 +13,7 @@ pub mod site;
 #[cfg(test)]
 mod tests;
 pub mod token;
+pub mod version;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -27,7 +28,7 @@ use crate::state::Table;
 pub use crate::state::apply::CommandError;
 
 /// Passes the list of the kinds to a macro. Each row has the variant of [`Table`], its number, its name
-/// on disk, and the type. New rows go to the end, and no row ever changes.
+/// on disk, and the type. A new row takes the next free number of a table, and no row ever changes.
 macro_rules! with_kinds {
     ($define:ident) => {
         $define! {
@@ -35,6 +36,7 @@ macro_rules! with_kinds {
             Site = 12, "site": site::Site;
             Ipns = 13, "ipns": name::Name;
             Denied = 14, "denied": deny::DenyRule;
+            Version = 15, "version": version::Version;
         }
     };
 }
@@ -67,6 +69,11 @@ pub trait Record:
     /// Returns the identifier.
     fn key(&self) -> &Self::Key;
 
+    /// Returns the key in the table.
+    fn row_key(&self) -> Vec<u8> {
+        self.key().as_ref().to_vec()
+    }
+
     /// Decides a change. Each peer runs this function, so the result depends only on the arguments.
     ///
     /// # Errors
@@ -84,6 +91,9 @@ pub trait Record:
 
 /// Copy of a table in memory. Requests read it without a quorum.
 pub trait Mirror<R>: Default + fmt::Debug + Send + Sync + 'static {
+    /// Whether a starting peer reads the table.
+    const HOLDS_ROWS: bool = true;
+
     /// Applies changes. Both lists are in the order of the keys, and no key occurs twice.
     fn update(&mut self, stored: Vec<R>, removed: Vec<R>);
 
@@ -91,6 +101,13 @@ pub trait Mirror<R>: Default + fmt::Debug + Send + Sync + 'static {
     fn clear(&mut self) {
         *self = Self::default();
     }
+}
+
+/// For tables that requests read from the state.
+impl<R> Mirror<R> for () {
+    const HOLDS_ROWS: bool = false;
+
+    fn update(&mut self, _: Vec<R>, _: Vec<R>) {}
 }
 
 /// A change copies the map only while a reader still holds the previous version.

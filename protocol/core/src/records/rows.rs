@@ -41,8 +41,7 @@ impl<R: Record> Rows<'_, R> {
 
     /// Adds or replaces a record. The change fails if the table becomes too large.
     pub fn put(&mut self, record: R) {
-        let key = record.key().as_ref().to_vec();
-        self.writes.push((key, Some(record)));
+        self.writes.push((record.row_key(), Some(record)));
     }
 
     /// Removes a record if it exists.
@@ -52,15 +51,7 @@ impl<R: Record> Rows<'_, R> {
 
     /// Rejects the change if the table lacks the capacity for `new` records.
     pub(super) fn check_room(&self, new: usize) -> Result<(), CommandError> {
-        let fits = |rows: usize| rows.saturating_add(new) <= R::ROWS_MAX;
-        // The bounds differ between peers, but lead to the same result as the count.
-        let (least, most) = self.state.row_count_bounds(R::TABLE)?;
-        let count = || self.state.range(R::TABLE, &[], None, R::ROWS_MAX);
-        if new == 0 || fits(most) || (fits(least) && fits(count()?.len())) {
-            return Ok(());
-        }
-        let text = format!("too many {}s: the limit is {}", R::NOUN, R::ROWS_MAX);
-        Err(Rejection::LimitExceeded(text).into())
+        Changes::check_room::<R>(self.state, new)
     }
 }
 
@@ -85,6 +76,58 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// Rejects a change if a table lacks the capacity for `new` records.
+    pub(crate) fn check_room<R: Record>(
+        state: &dyn StateRead,
+        new: usize,
+    ) -> Result<(), CommandError> {
+        let fits = |rows: usize| rows.saturating_add(new) <= R::ROWS_MAX;
+        // The bounds differ between peers, but lead to the same result as the count.
+        let (least, most) = state.row_count_bounds(R::TABLE)?;
+        let count = || state.range(R::TABLE, &[], None, R::ROWS_MAX);
+        if new == 0 || fits(most) || (fits(least) && fits(count()?.len())) {
+            return Ok(());
+        }
+        let text = format!("too many {}s: the limit is {}", R::NOUN, R::ROWS_MAX);
+        Err(Rejection::LimitExceeded(text).into())
+    }
+
+    /// Stores a record after the checks of the caller. Only a change with a note is an event.
+    pub(crate) fn write<R: Record>(
+        &mut self,
+        tx: &mut dyn StateTx,
+        record: R,
+        note: Option<String>,
+    ) -> Result<(), StoreError> {
+        let (key, value) = (record.row_key(), ROW_FORMAT.encode(&record));
+        let event_type = match tx.get(R::TABLE, &key)? {
+            Some(old) if old == value => return Ok(()),
+            Some(_) => EventType::RecordChanged,
+            None => EventType::RecordAdded,
+        };
+        tx.put(R::TABLE, &key, &value)?;
+        let (table, is_removed) = (R::TABLE, false);
+        self.rows.push(ChangedRow {
+            table,
+            value,
+            is_removed,
+        });
+        let detail = note.map(|note| format!("{} {} ({note})", R::NOUN, record.describe()));
+        self.events
+            .extend(detail.map(|detail| (event_type, detail, 1)));
+        Ok(())
+    }
+
+    /// Removes an existing record.
+    pub(crate) fn remove<R: Record>(
+        &mut self,
+        tx: &mut dyn StateTx,
+        record: &R,
+    ) -> Result<(), StoreError> {
+        self.add(Some(record), None);
+        tx.delete(R::TABLE, &record.row_key())
+    }
+
     /// Applies a change, completely or not at all.
     pub(super) fn apply<R: Record>(
         &mut self,

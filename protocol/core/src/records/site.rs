@@ -4,13 +4,18 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandError, Mirror, Record, Rows};
+use super::{CommandError, Mirror, Record, Rows, version::Version};
 use crate::{
     command::{LEVEL_SITES, Rejection},
     id::Cid,
     limits::{HOST_BYTES_MAX, SITE_TARGET_BYTES_MAX, SITES_MAX},
     time::Timestamp,
 };
+
+/// Time in milliseconds for which pages that were open during a deployment get their files.
+pub const OPEN_PAGES_MS: u64 = 3600 * 1000;
+/// Maximum number of former versions whose pages get their files.
+const RECENT_VERSIONS_MAX: usize = 32;
 
 /// Website as the state contains it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +33,93 @@ pub struct Site {
     /// Log time of the last change of the target.
     #[serde(rename = "u")]
     pub updated_at: Timestamp,
+    /// Versions. Empty below [`LEVEL_CLAIMS`](crate::command::LEVEL_CLAIMS).
+    #[serde(rename = "v", default, skip_serializing_if = "History::is_empty")]
+    pub history: History,
+}
+
+/// Summary of the versions of a website.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct History {
+    /// Number of the live version.
+    #[serde(rename = "v")]
+    pub live: u64,
+    /// Highest number that a version has had.
+    #[serde(rename = "l")]
+    pub last: u64,
+    /// Number of the existing versions.
+    #[serde(rename = "c")]
+    pub count: u64,
+    /// Existing versions that were live within [`OPEN_PAGES_MS`] before the last switch, the latest
+    /// first.
+    #[serde(rename = "r")]
+    pub recent: Vec<FormerVersion>,
+}
+
+impl History {
+    /// Returns whether the website has no version.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
+/// Version that was live.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FormerVersion {
+    /// Number of the version.
+    #[serde(rename = "n")]
+    pub number: u64,
+    /// Content of the version.
+    #[serde(rename = "t")]
+    pub target: String,
+    /// Time at which another version became live.
+    #[serde(rename = "u")]
+    pub until: Timestamp,
+}
+
+impl Site {
+    /// Makes a version the live one.
+    pub(crate) fn switch_to(&mut self, version: &Version, now: Timestamp) {
+        let history = &mut self.history;
+        let number = std::mem::replace(&mut history.live, version.number);
+        if number == version.number {
+            return;
+        }
+        let target = std::mem::replace(&mut self.target, version.target.clone());
+        self.updated_at = now;
+        if number > 0 {
+            self.previous = Some(target.clone());
+            history.recent.insert(
+                0,
+                FormerVersion {
+                    number,
+                    target,
+                    until: now,
+                },
+            );
+        }
+        history.recent.retain(|former| {
+            former.number != version.number && now.ms_since(former.until) < OPEN_PAGES_MS
+        });
+        history.recent.truncate(RECENT_VERSIONS_MAX);
+    }
+}
+
+/// Checks the lengths of a host and a target.
+pub(crate) fn check_sizes(host: &str, target: Option<&String>) -> Result<(), Rejection> {
+    let text = if !(1..=HOST_BYTES_MAX).contains(&host.len()) {
+        format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes")
+    } else if target.is_some_and(|target| target.len() > SITE_TARGET_BYTES_MAX) {
+        format!("target too long: the limit is {SITE_TARGET_BYTES_MAX} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::LimitExceeded(text))
 }
 
 /// Returns the CID at the start of a target, or `None` if the target is a name.
@@ -42,9 +134,9 @@ pub fn target_root(target: &str) -> Option<Cid> {
 #[serde(deny_unknown_fields)]
 pub struct SiteTarget {
     #[serde(rename = "h")]
-    pub(super) host: String,
+    pub(crate) host: String,
     #[serde(rename = "t")]
-    pub(super) target: Option<String>,
+    pub(crate) target: Option<String>,
 }
 
 impl SiteTarget {
@@ -68,26 +160,20 @@ impl Record for Site {
         &self.host
     }
 
+    /// Runs only below the level of claims. Later, a change also concerns versions and claims.
     fn apply(rows: &mut Rows<'_, Self>, change: SiteTarget) -> Result<(), CommandError> {
         let SiteTarget { host, target } = change;
-        let exceeded = |text| Err(Rejection::LimitExceeded(text).into());
-        if !(1..=HOST_BYTES_MAX).contains(&host.len()) {
-            return exceeded(format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes"));
-        }
+        check_sizes(&host, target.as_ref())?;
         let previous = rows.get(&host)?.map(|site| site.target);
         match target {
             same if same == previous => {}
             None => rows.remove(&host),
-            Some(target) if target.len() > SITE_TARGET_BYTES_MAX => {
-                return exceeded(format!(
-                    "target too long: the limit is {SITE_TARGET_BYTES_MAX} bytes"
-                ));
-            }
             Some(target) => rows.put(Self {
                 host,
                 target,
                 previous,
                 updated_at: rows.now(),
+                history: History::default(),
             }),
         }
         Ok(())

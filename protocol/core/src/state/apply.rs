@@ -7,18 +7,21 @@ use super::{
     hash::{HashingTx, outcome_digest},
     header::StateHeader,
     members::{MemberInfo, MemberTable},
-    pin_commands::CommandContext,
+    pin_commands::{CommandContext, Effects},
     query,
     sessions::Sessions,
     tx::{StateTx, StoreError, Table},
 };
 use crate::{
-    command::{Command, CommandBatch, Maintenance, Outcome, Rejection, Session, SessionCommand},
+    command::{
+        Command, CommandBatch, LEVEL_CLAIMS, Maintenance, Outcome, Rejection, Session,
+        SessionCommand,
+    },
     event::StateEvent,
     id::{LogIndex, PinSeq, Rev},
     mutation::{Mutation, is_injected},
     pin::Pin,
-    records::{ChangedRow, Changes},
+    records::ChangedRow,
     time::Timestamp,
 };
 
@@ -33,8 +36,8 @@ pub struct EntryResult {
     pub rev: Rev,
     /// Outcomes of the commands, in the same order.
     pub outcomes: Vec<Outcome>,
-    /// Pins that the commands created or changed for a client, in the same order. `None` for all
-    /// other commands. A repeated command returns the current pin.
+    /// Pins that the commands created or changed for a client, in the same order. After an unpin, the
+    /// pin that others keep. `None` for all other commands. A repeated command returns the current pin.
     pub pins: Vec<Option<Pin>>,
     /// Changed pins, in the order of the changes.
     pub changes: Vec<PinChange>,
@@ -117,7 +120,7 @@ pub fn apply(
         written: None,
         changes: Vec::new(),
         members_changed: false,
-        records: Changes::default(),
+        effects: Effects::default(),
         events: Vec::new(),
     };
     run.record_ended_pauses(earlier);
@@ -127,7 +130,7 @@ pub fn apply(
         outcomes.push(run.apply_command(command)?);
         pins.push(run.written.take());
     }
-    run.events.extend(run.records.events());
+    run.events.extend(run.effects.records.events());
     let members = &run.members;
     run.sessions
         .save(&mut run.tx, |peer| members.number(peer).is_some())?;
@@ -143,8 +146,14 @@ pub fn apply(
         pins,
         changes: run.changes,
         members_changed: run.members_changed,
-        changed_tables: run.records.rows.iter().map(|row| row.table).collect(),
-        changed_records: run.records.rows,
+        changed_tables: run
+            .effects
+            .records
+            .rows
+            .iter()
+            .map(|row| row.table)
+            .collect(),
+        changed_records: run.effects.records.rows,
         events: run.events,
         hash,
     })
@@ -159,7 +168,7 @@ struct EntryRun<'a> {
     written: Option<Pin>,
     changes: Vec<PinChange>,
     members_changed: bool,
-    records: Changes,
+    effects: Effects,
     events: Vec<StateEvent>,
 }
 
@@ -200,14 +209,17 @@ impl EntryRun<'_> {
         self.check_feature_level(command)?;
         self.check_origin(session, command)?;
         if let Some(rev) = self.sessions.check(&self.tx, session)? {
-            let cid = command.pinned_cid();
-            let current = cid.map(|cid| query::pin_by_cid(&self.tx, cid));
-            self.written = current.transpose()?.flatten();
+            self.report_pin(command)?;
             return Ok(Outcome::AlreadyAt { rev });
         }
         let rev = self.header.rev.next();
         let before = changes_view(command).then(|| self.view());
-        let changed = self.execute(command, rev)?;
+        let mut changed = self.execute(command, rev)?;
+        self.context(rev).follow_pins()?;
+        if !self.effects.changed.is_empty() || matches!(command, Command::Claim(_)) {
+            self.report_pin(command)?;
+        }
+        changed.append(&mut self.effects.changed);
         if let Some(before) = before {
             self.events.extend(before.events_until(&self.view()));
         }
@@ -216,6 +228,38 @@ impl EntryRun<'_> {
         self.changes
             .extend(changed.into_iter().map(|seq| PinChange { seq, rev }));
         Ok(Outcome::Applied { rev })
+    }
+
+    /// Reads the pin that the client of a command receives.
+    fn report_pin(&mut self, command: &Command) -> Result<(), StoreError> {
+        let cid = command.reported_cid();
+        let current = cid.map(|cid| query::pin_by_cid(&self.tx, cid));
+        self.written = current.transpose()?.flatten();
+        Ok(())
+    }
+
+    fn context(&mut self, rev: Rev) -> CommandContext<'_> {
+        CommandContext {
+            log_time: self.header.log_time,
+            tx: &mut self.tx,
+            header: &mut self.header,
+            members: &mut self.members,
+            rev,
+            events: &mut self.events,
+            written: &mut self.written,
+            effects: &mut self.effects,
+        }
+    }
+
+    /// Raises the feature level. With that of claims, existing owners get theirs.
+    fn raise_level(&mut self, level: u32, rev: Rev) -> Result<(), CommandError> {
+        let before = self.header.feature_level;
+        self.header.raise_level(level)?;
+        if before < LEVEL_CLAIMS && level >= LEVEL_CLAIMS {
+            self.header.adoption = (self.header.live_pins > 0).then_some(rev);
+            self.context(rev).adopt_records()?;
+        }
+        Ok(())
     }
 
     fn check_feature_level(&self, command: &Command) -> Result<(), Rejection> {
@@ -247,20 +291,12 @@ impl EntryRun<'_> {
         }
     }
 
-    /// Executes a command as revision `rev`. Returns the changed pins, with the pin of the command
-    /// first.
+    /// Executes a command as revision `rev`. Returns the changed pins that are not in
+    /// [`Effects::changed`].
     #[expect(clippy::too_many_lines, reason = "one arm per command")]
     fn execute(&mut self, command: &Command, rev: Rev) -> Result<Vec<PinSeq>, CommandError> {
         let log_time = self.header.log_time;
-        let mut context = CommandContext {
-            tx: &mut self.tx,
-            header: &mut self.header,
-            members: &mut self.members,
-            rev,
-            log_time,
-            events: &mut self.events,
-            written: &mut self.written,
-        };
+        let mut context = self.context(rev);
         match command {
             Command::Pin {
                 spec,
@@ -322,13 +358,17 @@ impl EntryRun<'_> {
             | Command::ChangeName { .. }
             | Command::SetDenied { .. } => {
                 if let Some(change) = command.record_change() {
-                    change.apply(&mut self.records, &mut self.tx, log_time)?;
+                    context.change_record(&change)?;
                 }
+                return Ok(Vec::new());
+            }
+            Command::Claim(command) => {
+                context.run_claim_command(command)?;
                 return Ok(Vec::new());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,
             Command::RaiseEpoch { epoch } => self.header.raise_epoch(*epoch)?,
-            Command::RaiseFeatureLevel { level } => self.header.raise_level(*level)?,
+            Command::RaiseFeatureLevel { level } => self.raise_level(*level, rev)?,
             Command::AddMember {
                 peer,
                 incarnation,

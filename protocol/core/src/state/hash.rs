@@ -56,6 +56,7 @@ fn rejection_code(rejection: &Rejection) -> u8 {
         Rejection::StaleRecord { .. } => 38,
         Rejection::UnknownRecord(_) => 39,
         Rejection::RecordConflict(_) => 40,
+        Rejection::Claimed(_) => 41,
     }
 }
 

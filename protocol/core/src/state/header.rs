@@ -70,6 +70,10 @@ pub struct StateHeader {
     /// [`LEVEL_SIZES`].
     #[serde(rename = "n", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_hash_pending: bool,
+    /// Last revision that brought sharded content whose root may lack the claims on its parts. `None`
+    /// after the leader has added these.
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Rev>,
 }
 
 impl Default for StateHeader {
@@ -89,6 +93,7 @@ impl Default for StateHeader {
             repair_paused_until: None,
             balance_since: None,
             is_hash_pending: false,
+            adoption: None,
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) fn update_indexes(
         (!name.is_empty()).then(|| name_prefix(name))
     };
     edit(tx, Table::Name, seq, name(old), name(new))?;
-    let expiry = |row: Option<&LiveRow>| row?.spec.expire_at.map(expiry_prefix);
+    let expiry = |row: Option<&LiveRow>| row?.next_expiry().map(expiry_prefix);
     edit(tx, Table::Expiry, seq, expiry(old), expiry(new))?;
     update_meta(tx, seq, old, new)
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    claims::invariants::{check_claims, check_counts},
     header::StateHeader,
     index, query,
     rows::{self, PinRow, RequestRow},
@@ -66,6 +67,7 @@ pub fn check_invariants(read: &dyn StateRead) -> Result<(), StateViolation> {
     check_tables(read, &expected)?;
     check_sets(read, &expected, &members)?;
     check_requests(read)?;
+    check_claims(read, &header)?;
     for (what, row, counted) in [
         ("pins", expected.live, header.live_pins),
         ("tombstones", expected.tombstones, header.tombstones),
@@ -79,7 +81,7 @@ pub fn check_invariants(read: &dyn StateRead) -> Result<(), StateViolation> {
 }
 
 /// Visits all rows of a table.
-fn each_row(
+pub(super) fn each_row(
     read: &dyn StateRead,
     table: Table,
     mut visit: impl FnMut(Vec<u8>, Vec<u8>) -> Result<(), StateViolation>,
@@ -170,6 +172,7 @@ fn check_pins(
             expected.tombstones += 1;
             return Ok(());
         };
+        check_counts(read, seq, live)?;
         expected.live += 1;
         let spec = &live.spec;
         if !spec.name.is_empty() {
@@ -182,7 +185,7 @@ fn check_pins(
                 .metas
                 .insert(index::key(index::meta_prefix(key, value), seq));
         }
-        if let Some(at) = spec.expire_at {
+        if let Some(at) = live.next_expiry() {
             expected
                 .expiries
                 .insert(index::key(index::expiry_prefix(at), seq));

@@ -5,6 +5,7 @@
 //!  entry ─▶ apply ─┬─ sessions   detects repeated commands
 //!                  ├─ members    members of the cluster
 //!                  ├─ pins       pins and allocations ── index: name, metadata, expiry
+//!                  ├─ claims     owners of the pins, versions of websites
 //!                  ├─ requests   requests of the Pinning Service API
 //!                  ├─ records    tokens, websites, names and rules
 //!                  └─ header     revision, log time, epoch, feature level, hash
@@ -18,6 +19,7 @@
 //! current state. So the same entries lead to the same bytes on every peer.
 
 pub(crate) mod apply;
+pub(crate) mod claims;
 mod events;
 pub mod format1;
 pub(crate) mod hash;

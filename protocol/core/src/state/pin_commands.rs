@@ -28,7 +28,8 @@ use crate::{
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::{EXPIRED_PINS_MAX, RECORDED_COPIES_MAX, REMOVED_SEQS_MAX, SIZES_PER_REPORT_MAX},
     mutation::{Mutation, is_injected},
-    pin::{Holders, Pin, PinMode, PinSpec},
+    pin::{Holders, Pin, PinMode, PinSpec, PinType},
+    records::Changes,
     request::PinRequest,
     time::Timestamp,
 };
@@ -48,15 +49,36 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) events: &'a mut Vec<StateEvent>,
     /// Receives the pin that the command creates or changes for a client.
     pub(crate) written: &'a mut Option<Pin>,
+    pub(crate) effects: &'a mut Effects,
+}
+
+/// Effects of commands on records and claims.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) records: Changes,
+    /// Pins whose claims the current command has changed.
+    pub(crate) changed: Vec<PinSeq>,
+    /// Removed pins and changed roots, on which claims of other pins may depend.
+    pub(crate) followed: Vec<Cid>,
 }
 
 impl CommandContext<'_> {
-    /// Creates or changes a pin.
+    /// Creates or changes the operator's claim. Requests that were part of it get their own claims.
     pub(crate) fn pin(
         &mut self,
         spec: &PinSpec,
         allocations: &[PeerId],
         if_rev: IfRev,
+    ) -> Result<Vec<PinSeq>, CommandError> {
+        self.write_pin(spec, allocations, if_rev, true)
+    }
+
+    fn write_pin(
+        &mut self,
+        spec: &PinSpec,
+        allocations: &[PeerId],
+        if_rev: IfRev,
+        splits_requests: bool,
     ) -> Result<Vec<PinSeq>, CommandError> {
         let limits = match self.header.feature_level >= LEVEL_LONG_NAMES {
             true => spec.check_restored_limits(),
@@ -65,21 +87,25 @@ impl CommandContext<'_> {
         limits.map_err(|e| Rejection::LimitExceeded(e.to_string()))?;
         let old = rows::pin_row_of_cid(self.tx, &spec.cid)?;
         let live = old.as_ref().and_then(|(_, row)| row.live());
+        if let (Some((seq, _)), Some(live)) = (&old, live.filter(|_| self.has_claims())) {
+            let requests = match splits_requests {
+                true => self.claims_for_requests(*seq, live)?,
+                false => Vec::new(),
+            };
+            if live.claims.is_some() || !requests.is_empty() {
+                self.set_operator_claim(spec, allocations, if_rev, requests)?;
+                self.request_adoption(spec);
+                return Ok(Vec::new());
+            }
+        }
         if let Some(live) = live {
             check_repin(&live.spec, spec)?;
         }
-        let current = live.map(|live| live.rev);
-        let fits = match if_rev {
-            IfRev::Any => true,
-            IfRev::Absent => current.is_none(),
-            IfRev::Equals(rev) => current == Some(rev),
-        };
-        if !fits && !is_injected(Mutation::ApplyWithoutIfRev) {
-            return Err(CommandError::Conflict(current));
-        }
+        check_rev(live, if_rev)?;
         let (chosen, copies) = self.resolve_allocations(spec, allocations)?;
         let (allocations, released) =
             self.merge_allocations(spec.holders(), chosen, old.as_ref().map(|(_, row)| row));
+        self.request_adoption(spec);
         let spec = self.spec_to_store(spec, live);
         let event_type = match live {
             Some(_) => EventType::PinChanged,
@@ -93,6 +119,7 @@ impl CommandContext<'_> {
             target_copies: copies,
             released,
             spec,
+            claims: None,
         });
         let (seq, old) = match old {
             Some((seq, row)) => (seq, Some(row)),
@@ -105,6 +132,13 @@ impl CommandContext<'_> {
             *self.written = Some(row.into_pin(seq, allocations));
         }
         Ok(vec![seq])
+    }
+
+    /// Lets the leader add the claims of sharded content that the operator pins part by part.
+    fn request_adoption(&mut self, spec: &PinSpec) {
+        if spec.pin_type != PinType::Data && self.has_claims() {
+            self.header.adoption = Some(self.rev);
+        }
     }
 
     /// Returns the numbers of the allocated members and the target number of copies.
@@ -139,7 +173,7 @@ impl CommandContext<'_> {
 
     /// Returns the allocated and the released members after a new placement. A member that may hold
     /// the content stays allocated. Only `set_allocations` with confirmations releases it.
-    fn merge_allocations(
+    pub(super) fn merge_allocations(
         &self,
         holding: Holders,
         mut allocations: Vec<MemberNo>,
@@ -166,7 +200,7 @@ impl CommandContext<'_> {
     }
 
     /// Returns the current members that store a live pin.
-    fn holders(&self, row: &LiveRow) -> Vec<MemberNo> {
+    pub(super) fn holders(&self, row: &LiveRow) -> Vec<MemberNo> {
         match row.spec.holders() {
             Holders::NoPeer => Vec::new(),
             Holders::Everywhere => self.members.numbers(),
@@ -177,25 +211,27 @@ impl CommandContext<'_> {
         }
     }
 
-    fn new_seq(&mut self) -> PinSeq {
+    pub(super) fn new_seq(&mut self) -> PinSeq {
         let seq = self.header.next_seq;
         self.header.next_seq = seq.next();
         seq
     }
 
-    /// Removes the pin of a CID.
+    /// Removes the pin of a CID, unless other owners than the operator keep it.
     pub(crate) fn unpin(&mut self, cid: &Cid) -> Result<Vec<PinSeq>, CommandError> {
-        match rows::pin_row_of_cid(self.tx, cid)? {
-            Some((seq, PinRow::Live(row))) => {
-                Ok(self.remove_pin(seq, row, EventType::PinRemoved)?)
-            }
-            Some((_, PinRow::Tombstone(_))) | None => Err(Rejection::NotPinned.into()),
+        let (seq, row) = self.live_row(cid)?.ok_or(Rejection::NotPinned)?;
+        if row.claims.is_some() {
+            return self.unpin_claims(seq, &row).map(|()| Vec::new());
         }
+        Ok(self.remove_pin(seq, row, EventType::PinRemoved)?)
     }
 
-    /// Removes an expired pin.
+    /// Ends the expired claims of a pin.
     pub(crate) fn expire(&mut self, seq: PinSeq, if_rev: Rev) -> Result<Vec<PinSeq>, CommandError> {
         let row = self.live_pin(seq, if_rev)?;
+        if row.claims.is_some() {
+            return self.expire_claims(seq, &row).map(|()| Vec::new());
+        }
         let early = row.spec.expire_at.is_none_or(|at| at > self.log_time);
         if early && !is_injected(Mutation::ExpiryWithoutClockCheck) {
             return Err(Rejection::NotExpired.into());
@@ -223,7 +259,7 @@ impl CommandContext<'_> {
         Ok(removed)
     }
 
-    /// Creates or changes a pin, and replaces its requests.
+    /// Creates or changes the operator's claim, and replaces the requests that are part of it.
     pub(crate) fn replace_pin(
         &mut self,
         spec: &PinSpec,
@@ -232,10 +268,7 @@ impl CommandContext<'_> {
         requests: &[PinRequest],
     ) -> Result<Vec<PinSeq>, CommandError> {
         self.check_restored_requests(&spec.cid, requests)?;
-        let changed = self.pin(spec, allocations, if_rev)?;
-        if let Some(seq) = changed.first() {
-            request_commands::remove_all_requests(self.tx, *seq)?;
-        }
+        let changed = self.write_pin(spec, allocations, if_rev, false)?;
         self.restore_requests(&spec.cid, requests)?;
         Ok(changed)
     }
@@ -428,7 +461,7 @@ impl CommandContext<'_> {
     }
 
     /// Writes the new row of a pin, and updates sets, indexes and counters.
-    fn write_row(
+    pub(super) fn write_row(
         &mut self,
         seq: PinSeq,
         old: Option<&PinRow>,
@@ -454,6 +487,14 @@ impl CommandContext<'_> {
             && mode(old_live) != mode(new_live)
         {
             self.tx.edit_set(PinSet::HadCopy, seq, false)?;
+        }
+        if let Some(before) = old_live.filter(|_| self.has_claims())
+            && new_live.is_none_or(|row| {
+                row.spec.pin_type == PinType::Meta
+                    && row.spec.replication != before.spec.replication
+            })
+        {
+            self.effects.followed.push(before.spec.cid);
         }
         index::update_indexes(self.tx, seq, old_live, new_live)?;
         self.update_counts(old, new);
@@ -490,8 +531,22 @@ impl CommandContext<'_> {
     }
 }
 
+/// Checks that a pin still has the revision for which the leader has decided.
+pub(super) fn check_rev(live: Option<&LiveRow>, if_rev: IfRev) -> Result<(), CommandError> {
+    let current = live.map(|live| live.rev);
+    let fits = match if_rev {
+        IfRev::Any => true,
+        IfRev::Absent => current.is_none(),
+        IfRev::Equals(rev) => current == Some(rev),
+    };
+    if !fits && !is_injected(Mutation::ApplyWithoutIfRev) {
+        return Err(CommandError::Conflict(current));
+    }
+    Ok(())
+}
+
 /// Checks that a live pin can change to the new type and mode.
-fn check_repin(old: &PinSpec, new: &PinSpec) -> Result<(), Rejection> {
+pub(super) fn check_repin(old: &PinSpec, new: &PinSpec) -> Result<(), Rejection> {
     if old.pin_type != new.pin_type {
         return Err(Rejection::TypeMismatch {
             new: new.pin_type.to_string(),
@@ -510,6 +565,6 @@ fn difference(mut all: Vec<MemberNo>, others: &[MemberNo]) -> Vec<MemberNo> {
     all
 }
 
-fn count(len: usize) -> u32 {
+pub(super) fn count(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }

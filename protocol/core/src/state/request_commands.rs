@@ -1,4 +1,4 @@
-//! Commands for requests of the Pinning Service API.
+//! Rows of the requests of the Pinning Service API, and their commands below the level of claims.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::{
     apply::CommandError,
     pin_commands::CommandContext,
     query::request_ids,
-    rows::{self, PinRow, ROW_FORMAT, RequestRow},
+    rows::{self, LiveRow, PinRow, ROW_FORMAT, RequestRow},
     tx::{StateTx, StoreError, Table},
 };
 use crate::{
@@ -32,11 +32,11 @@ fn remove_request(tx: &mut dyn StateTx, seq: PinSeq, id: PinRequestId) -> Result
 }
 
 /// Requests that a new request replaces.
-struct ReplacedRequest {
+pub(super) struct ReplacedRequest {
     /// Pin of the requests.
-    seq: PinSeq,
+    pub(super) seq: PinSeq,
     /// Replaced request, or `None` to replace all requests for the pin.
-    id: Option<PinRequestId>,
+    pub(super) id: Option<PinRequestId>,
 }
 
 impl CommandContext<'_> {
@@ -49,51 +49,52 @@ impl CommandContext<'_> {
         if_rev: IfRev,
         replaces: Option<PinRequestKey>,
     ) -> Result<Vec<PinSeq>, CommandError> {
+        if self.has_claims() {
+            self.claim_request(id, spec, (allocations, if_rev), replaces)?;
+            return Ok(Vec::new());
+        }
         self.check_unused(id)?;
         let replaced = replaces.map(|key| self.find_request(key)).transpose()?;
-        if let Some(seq) = rows::seq_of_cid(self.tx, &spec.cid)? {
-            self.check_request_count(seq)?;
-        }
+        self.check_request_count(rows::seq_of_cid(self.tx, &spec.cid)?, 1)?;
         let mut changed = self.pin(spec, allocations, if_rev)?;
         let Some(seq) = changed.first().copied() else {
             return Ok(changed);
         };
-        let row = RequestRow {
-            seq,
-            name: spec.name.clone(),
-            origins: spec.origins.clone(),
-            metadata: spec.metadata.clone(),
-        };
-        self.store_request(id, &row)?;
+        self.store_request(id, &RequestRow::new(seq, spec))?;
         if let Some(replaced) = replaced {
             changed.extend(self.replace_request(&replaced, seq, id)?);
         }
         Ok(changed)
     }
 
-    /// Adds the requests of an imported pin.
+    /// Replaces the requests that are part of the operator's claim.
     pub(super) fn restore_requests(
         &mut self,
         cid: &Cid,
         requests: &[PinRequest],
     ) -> Result<(), CommandError> {
         let seq = rows::seq_of_cid(self.tx, cid)?.ok_or(Rejection::NotPinned)?;
+        for id in self.unclaimed_requests(seq)? {
+            self.delete_request(seq, id)?;
+        }
         for request in requests {
+            // This request has its own claim.
+            if self.request_row(request.id)?.is_some() {
+                continue;
+            }
             let row = RequestRow {
                 seq,
                 name: request.name.clone(),
                 origins: request.origins.clone(),
                 metadata: request.metadata.clone(),
             };
-            self.check_unused(request.id)?;
-            self.check_request_count(seq)?;
             self.store_request(request.id, &row)?;
         }
         Ok(())
     }
 
-    /// Checks before the first write that [`Self::restore_requests`] succeeds after the removal of
-    /// all requests for the CID. A rejected command must not change the state.
+    /// Checks before the first write that [`Self::restore_requests`] succeeds. A rejected
+    /// command must not change the state.
     pub(super) fn check_restored_requests(
         &self,
         cid: &Cid,
@@ -109,15 +110,15 @@ impl CommandContext<'_> {
                 return Err(Rejection::LimitExceeded(text).into());
             }
         }
-        if ids.len() > REQUESTS_PER_PIN_MAX {
-            let text =
-                format!("too many requests for one CID: the limit is {REQUESTS_PER_PIN_MAX}");
-            return Err(Rejection::LimitExceeded(text).into());
+        if let Some(seq) = seq.filter(|_| self.has_claims()) {
+            let unclaimed = self.unclaimed_requests(seq)?;
+            let all = request_ids(self.tx, seq)?.into_iter();
+            ids.extend(all.filter(|id| !unclaimed.contains(id)));
         }
-        Ok(())
+        self.check_request_count(None, ids.len())
     }
 
-    fn check_unused(&self, id: PinRequestId) -> Result<(), CommandError> {
+    pub(super) fn check_unused(&self, id: PinRequestId) -> Result<(), CommandError> {
         if self.request_row(id)?.is_some() {
             let text = format!("request ID {id} already exists");
             return Err(Rejection::LimitExceeded(text).into());
@@ -125,9 +126,14 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// Checks that a pin can have another request.
-    fn check_request_count(&self, seq: PinSeq) -> Result<(), CommandError> {
-        if request_ids(self.tx, seq)?.len() >= REQUESTS_PER_PIN_MAX {
+    /// Checks that a pin can have `new` further requests.
+    pub(super) fn check_request_count(
+        &self,
+        seq: Option<PinSeq>,
+        new: usize,
+    ) -> Result<(), CommandError> {
+        let ids = seq.filter(|_| new > 0).map(|seq| request_ids(self.tx, seq));
+        if ids.transpose()?.map_or(0, |ids| ids.len()) + new > REQUESTS_PER_PIN_MAX {
             let text =
                 format!("too many requests for one CID: the limit is {REQUESTS_PER_PIN_MAX}");
             return Err(Rejection::LimitExceeded(text).into());
@@ -135,11 +141,31 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    fn store_request(&mut self, id: PinRequestId, row: &RequestRow) -> Result<(), StoreError> {
+    pub(super) fn store_request(
+        &mut self,
+        id: PinRequestId,
+        row: &RequestRow,
+    ) -> Result<(), StoreError> {
         let key = rows::request_key(id);
         self.tx.put(Table::Request, &key, &ROW_FORMAT.encode(row))?;
         let key = rows::requested_key(row.seq, id);
         self.tx.put(Table::Requested, &key, &[])
+    }
+
+    pub(super) fn delete_request(
+        &mut self,
+        seq: PinSeq,
+        id: PinRequestId,
+    ) -> Result<(), StoreError> {
+        remove_request(self.tx, seq, id)
+    }
+
+    /// Returns the pin of a request.
+    pub(super) fn row_of_request(&self, seq: PinSeq) -> Result<LiveRow, CommandError> {
+        match rows::pin_row(self.tx, seq)? {
+            Some(PinRow::Live(row)) => Ok(row),
+            Some(PinRow::Tombstone(_)) | None => Err(Rejection::NotPinned.into()),
+        }
     }
 
     /// Removes the replaced requests. Also removes their pin if it has no other request.
@@ -162,6 +188,9 @@ impl CommandContext<'_> {
 
     /// Removes a request. Also removes its pin if the pin has no other request.
     pub(crate) fn remove_request(&mut self, id: PinRequestId) -> Result<Vec<PinSeq>, CommandError> {
+        if self.has_claims() {
+            return self.withdraw(PinRequestKey::Id(id)).map(|()| Vec::new());
+        }
         let row = self.request_row(id)?.ok_or(Rejection::NotPinned)?;
         remove_request(self.tx, row.seq, id)?;
         if request_ids(self.tx, row.seq)?.is_empty() {
@@ -170,11 +199,11 @@ impl CommandContext<'_> {
         Ok(Vec::new())
     }
 
-    fn request_row(&self, id: PinRequestId) -> Result<Option<RequestRow>, StoreError> {
+    pub(super) fn request_row(&self, id: PinRequestId) -> Result<Option<RequestRow>, StoreError> {
         rows::load(self.tx, Table::Request, &rows::request_key(id))
     }
 
-    fn find_request(&self, key: PinRequestKey) -> Result<ReplacedRequest, CommandError> {
+    pub(super) fn find_request(&self, key: PinRequestKey) -> Result<ReplacedRequest, CommandError> {
         match key {
             PinRequestKey::Id(id) => {
                 let seq = self.request_row(id)?.ok_or(Rejection::NotPinned)?.seq;

@@ -12,10 +12,11 @@ use super::{
     hash::HashingTx,
     header::StateHeader,
     members::{MemberInfo, MemberTable},
-    pin_commands::CommandContext,
+    pin_commands::{CommandContext, Effects},
     tx::{StateTx, StoreError},
 };
 use crate::{
+    claim::{Claim, Owner},
     command::{FEATURE_LEVEL_MAX, IfRev, Rejection},
     id::{ClusterId, Epoch, Incarnation, LogIndex, PeerId},
     pin::{Holders, PinSpec},
@@ -34,6 +35,49 @@ pub struct RestoredPin {
     pub submitted_at: Timestamp,
     /// Requests of the Pinning Service API for the pin. Their pin numbers are ignored.
     pub requests: Vec<PinRequest>,
+}
+
+/// Pin in a backup, divided by its owners.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SavedPin {
+    /// Options that follow from all claims, with the requests that are part of the operator's claim.
+    pub pin: RestoredPin,
+    /// Options of the operator, if the operator has a claim.
+    pub operator: Option<PinSpec>,
+    /// Claims of the other owners.
+    pub claims: Vec<Claim>,
+}
+
+impl SavedPin {
+    /// Divides a pin. Without claims, it belongs to the operator.
+    #[must_use]
+    pub fn new(mut pin: RestoredPin, mut claims: Vec<Claim>) -> Self {
+        let is_unclaimed = claims.is_empty();
+        let own = claims
+            .extract_if(.., |claim| claim.owner == Owner::Operator)
+            .last();
+        let operator = own
+            .map(|claim| claim.spec)
+            .or_else(|| is_unclaimed.then(|| pin.spec.clone()));
+        let has_claim = |id| claims.iter().any(|claim| claim.owner == Owner::Request(id));
+        pin.requests.retain(|request| !has_claim(request.id));
+        Self {
+            pin,
+            operator,
+            claims,
+        }
+    }
+
+    /// Returns the part of the operator.
+    #[must_use]
+    pub fn operator_pin(&self) -> Option<RestoredPin> {
+        let spec = self.operator.clone()?;
+        Some(RestoredPin {
+            spec,
+            ..self.pin.clone()
+        })
+    }
 }
 
 /// Error of an import.
@@ -104,6 +148,18 @@ pub fn restore_pins(
     pins: &[RestoredPin],
     now: Timestamp,
 ) -> Result<StateHeader, RestoreError> {
+    let saved = pins
+        .iter()
+        .map(|pin| SavedPin::new(pin.clone(), Vec::new()));
+    restore_saved_pins(tx, &Vec::from_iter(saved), now)
+}
+
+/// Like [`restore_pins`], for pins with claims.
+pub fn restore_saved_pins(
+    tx: &mut dyn StateTx,
+    pins: &[SavedPin],
+    now: Timestamp,
+) -> Result<StateHeader, RestoreError> {
     let mut header = StateHeader::load(tx)?;
     header.index = header.index.next();
     let mut members = MemberTable::load(tx)?;
@@ -122,9 +178,10 @@ fn restore_pin(
     tx: &mut dyn StateTx,
     header: &mut StateHeader,
     members: &mut MemberTable,
-    pin: &RestoredPin,
+    saved: &SavedPin,
     now: Timestamp,
 ) -> Result<(), CommandError> {
+    let pin = &saved.pin;
     let log_time = pin.submitted_at.min(now);
     header.log_time = header.log_time.max(log_time);
     let rev = header.rev.next();
@@ -135,7 +192,7 @@ fn restore_pin(
             members.add(tx, header, peer, Incarnation(0), info)?;
         }
     }
-    let allocations = complete_allocations(pin, members);
+    let allocations = complete_allocations(saved, members);
     // A new cluster has no events.
     let mut events = Vec::new();
     let mut context = CommandContext {
@@ -146,16 +203,31 @@ fn restore_pin(
         log_time,
         events: &mut events,
         written: &mut None,
+        effects: &mut Effects::default(),
     };
-    context.pin(&pin.spec, &allocations, IfRev::Any)?;
-    context.restore_requests(&pin.spec.cid, &pin.requests)?;
+    if !saved.claims.is_empty() {
+        context.add_claims(&saved.claims, &allocations, IfRev::Any, false)?;
+    }
+    if let Some(spec) = &saved.operator {
+        context.replace_pin(spec, &allocations, IfRev::Any, &pin.requests)?;
+    }
     header.rev = rev;
     Ok(())
 }
 
 /// Returns the allocations of a pin. Adds members until the minimum replication factor is reached.
-fn complete_allocations(pin: &RestoredPin, members: &MemberTable) -> Vec<PeerId> {
-    let Holders::Allocated { min, .. } = pin.spec.holders() else {
+fn complete_allocations(saved: &SavedPin, members: &MemberTable) -> Vec<PeerId> {
+    let pin = &saved.pin;
+    let specs = saved
+        .claims
+        .iter()
+        .map(|claim| &claim.spec)
+        .chain(&saved.operator);
+    let minimums = specs.filter_map(|spec| match spec.holders() {
+        Holders::Allocated { min, .. } => Some(min),
+        Holders::Everywhere | Holders::NoPeer => None,
+    });
+    let Some(min) = minimums.max() else {
         return Vec::new();
     };
     let mut allocations = pin.allocations.clone();

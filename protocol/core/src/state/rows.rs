@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::tx::{PinSet, StateRead, StoreError, Table};
+use super::{
+    claims::ClaimCounts,
+    tx::{PinSet, StateRead, StoreError, Table},
+};
 use crate::{
     codec::Format,
     command::Maintenance,
@@ -57,9 +60,24 @@ pub(crate) struct LiveRow {
     pub(crate) released: Vec<MemberNo>,
     #[serde(rename = "s")]
     pub(crate) spec: PinSpec,
+    /// Claims, or `None` if the operator has the only one.
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) claims: Option<Box<ClaimCounts>>,
 }
 
 impl LiveRow {
+    /// Returns the options of the operator's claim.
+    pub(crate) fn operator_spec(&self) -> Option<&PinSpec> {
+        let claims = self.claims.as_deref();
+        claims.map_or(Some(&self.spec), |claims| claims.operator.as_ref())
+    }
+
+    /// Returns the earliest expiry of a claim.
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
+        let claims = self.claims.as_deref();
+        claims.map_or(self.spec.expire_at, |claims| claims.next_expiry)
+    }
+
     /// Returns the pin with this number. `allocations` are the peer IDs of the allocated members.
     pub(crate) fn into_pin(self, seq: PinSeq, allocations: Vec<PeerId>) -> Pin {
         Pin {
@@ -69,6 +87,7 @@ impl LiveRow {
             target_copies: self.target_copies,
             submitted_at: self.timestamp,
             spec: self.spec,
+            claims: self.claims.map(|counts| Box::new((*counts).into())),
         }
     }
 }
@@ -230,6 +249,18 @@ pub(crate) struct RequestRow {
     pub(crate) metadata: BTreeMap<String, String>,
 }
 
+impl RequestRow {
+    /// Creates the row of a request for these options.
+    pub(crate) fn new(seq: PinSeq, spec: &PinSpec) -> Self {
+        Self {
+            seq,
+            name: spec.name.clone(),
+            origins: spec.origins.clone(),
+            metadata: spec.metadata.clone(),
+        }
+    }
+}
+
 /// Returns the key of a request.
 pub(crate) fn request_key(id: PinRequestId) -> [u8; 8] {
     id.0.to_be_bytes()
@@ -321,4 +352,15 @@ pub(crate) fn pin_row_of_cid(
         Some(row) => Ok(Some((seq, row))),
         None => Err(invalid_row(Table::Cid, &cid.to_bytes(), "missing pin row")),
     }
+}
+
+/// Loads the live pin of a CID with its number.
+pub(crate) fn live_row_of_cid(
+    read: &dyn StateRead,
+    cid: &Cid,
+) -> Result<Option<(PinSeq, LiveRow)>, StoreError> {
+    Ok(match pin_row_of_cid(read, cid)? {
+        Some((seq, PinRow::Live(row))) => Some((seq, row)),
+        Some((_, PinRow::Tombstone(_))) | None => None,
+    })
 }

@@ -16,6 +16,7 @@ use super::{
     tx::{StateRead, StoreError, Table},
 };
 use crate::{
+    claim::Owner,
     id::{MemberNo, PinSeq},
     pin::PinType,
     request::PinRequestId,
@@ -219,11 +220,15 @@ fn entry_of_row(
         entry.terms.extend(metadata);
     };
     add_texts(&row.spec.name, &row.spec.metadata);
+    for owner in row.claims.iter().flat_map(|claims| &claims.owners) {
+        if let Owner::Version(host, _) = owner {
+            add_texts(host, &BTreeMap::new());
+        }
+    }
     let requests = match may_have_requests {
         true => requests_of_pin(read, seq)?,
         false => Vec::new(),
     };
-    // A pin has the texts of its latest request.
     for request in &requests {
         add_texts(&request.name, &request.metadata);
     }
@@ -231,7 +236,7 @@ fn entry_of_row(
     entry.terms.dedup();
     if row.spec.pin_type == PinType::Data {
         let mut created: Vec<Time> = requests.iter().map(|r| r.id.created_at()).collect();
-        if created.is_empty() {
+        if created.is_empty() && row.operator_spec().is_some() {
             let id = PinRequestId::new(row.timestamp, MemberNo(0));
             created.push(id.created_at_for(seq));
         }

@@ -22,7 +22,11 @@ macro_rules! define_tables {
 
         impl Table {
             /// All tables, in the order of their ordinals.
-            pub const ALL: [Self; [$($number),*].len()] = [$(Self::$table),*];
+            pub const ALL: [Self; [$($number),*].len()] = {
+                let mut all = [$(Self::$table),*];
+                $(all[$number] = Self::$table;)*
+                all
+            };
 
             /// Returns the name in the state file.
             #[must_use]
@@ -54,12 +58,16 @@ macro_rules! define_all_tables {
             Name = 6, "name";
             /// Escaped prefixes of metadata key and value, pin number → empty value.
             Meta = 7, "meta";
-            /// Expiry time in milliseconds (u64 big-endian), pin number → empty value.
+            /// Next expiry of a claim in milliseconds (u64 big-endian), pin number → empty value.
             Expiry = 8, "expiry";
             /// Request ID (u64 big-endian) → request of the Pinning Service API.
             Request = 9, "request";
             /// Pin number, request ID → empty value.
             Requested = 10, "requested";
+            /// Pin number, owner → claim of another owner than the operator.
+            Claim = 16, "claim";
+            /// Claims by age, expiry and owner → key in [`Table::Claim`].
+            ClaimIndex = 17, "claim_index";
             $($records)*
         }
     };

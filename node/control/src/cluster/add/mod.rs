@@ -21,10 +21,11 @@ use futures::{
 };
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
+    claim::Owner,
     content::Block,
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinSpec},
-    rpc::WriteRequest,
+    rpc::{ClaimRequest, WriteRequest},
 };
 use parking_lot::Mutex;
 
@@ -118,6 +119,8 @@ struct ReplicatedUpload {
     cluster: Cluster,
     size: UploadSize,
     params: AddParams,
+    /// Temporary owner of the roots, or `None` if they belong to the operator.
+    owner: Option<Owner>,
     /// Selected peers. Empty if all members store the content.
     allocations: Vec<PeerId>,
     /// Number of copies that the response waits for.
@@ -139,9 +142,48 @@ impl Cluster {
         bytes: u64,
     ) -> Result<Box<dyn UploadSession>, ClusterError> {
         Ok(match params.shard {
-            true => Box::new(self.start_sharded_upload(params)?),
+            true => Box::new(self.start_sharded_upload(params).await?),
             false => Box::new(self.start_replicated_upload(params, bytes).await?),
         })
+    }
+
+    /// Starts the upload of a deployment. Its root gets a temporary claim without a name, which the
+    /// next version of the website takes over. While a member lacks claims, the operator gets the root.
+    pub async fn start_deployment_upload(
+        &self,
+        host: String,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        if params.shard || params.options.expire_at.is_some() {
+            return Err(ClusterError::invalid(
+                "a deployment can have no shards and no expiry",
+            ));
+        }
+        let owner = self.has_claims().await?.then_some(Owner::Deployment(host));
+        let upload = self.start_replicated_upload(params, bytes).await?;
+        Ok(Box::new(ReplicatedUpload { owner, ..upload }))
+    }
+
+    /// Commits the pin of uploaded content, for a temporary owner or else for the operator.
+    async fn pin_upload(
+        &self,
+        owner: Option<Owner>,
+        spec: PinSpec,
+        holders: Option<Vec<PeerId>>,
+    ) -> Result<(Pin, Commit), ClusterError> {
+        let request = match owner {
+            Some(owner) => WriteRequest::Claim(Box::new(ClaimRequest::Upload {
+                owner,
+                spec,
+                holders,
+            })),
+            None => WriteRequest::Pin {
+                spec: Box::new(spec),
+                holders,
+            },
+        };
+        self.committed_pin(self.write(request).await?)
     }
 
     /// Selects the peers that will store the content, and starts an upload to them.
@@ -187,6 +229,7 @@ impl Cluster {
             cluster: self.clone(),
             size: UploadSize::new(&params.options)?,
             params,
+            owner: None,
             allocations,
             copies: if is_local {
                 1
@@ -338,12 +381,12 @@ impl ReplicatedUpload {
     async fn commit_pin(&self, root: UploadRoot) -> Result<(Pin, Commit), ClusterError> {
         let mut spec = self.cluster.pin_spec(root.cid, &self.params.options)?;
         spec.size = root.bytes;
-        let request = WriteRequest::Pin {
-            spec: Box::new(spec),
-            holders: self.holders(),
-        };
-        let written = self.cluster.write(request).await?;
-        self.cluster.committed_pin(written)
+        if self.owner.is_some() {
+            spec.name.clear();
+        }
+        self.cluster
+            .pin_upload(self.owner.clone(), spec, self.holders())
+            .await
     }
 
     /// Pins roots on the peers that received the blocks, ends the upload, and waits for the copies.

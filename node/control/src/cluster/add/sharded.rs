@@ -10,11 +10,11 @@
 //! The pin of a shard contains the blocks that the shard lists, but not the blocks below them. An
 //! inner node and its children may be in different shards.
 //!
-//! All pins follow at the end, starting with the root. If one of them fails, unpinning the root
-//! removes the others.
+//! The upload claims each shard as soon as it is complete, and waits until its peers have pinned it. The
+//! last command pins the root and gives it these claims. A failed upload ends them.
 //!
-//! Until then, the protection of a stored shard ends with a restart of its peer, or expires. The
-//! upload therefore waits until the peers have pinned each shard.
+//! While a member lacks claims, all pins follow at the end and belong to the operator. The root comes
+//! first, so that its unpin removes the others after a failure.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,19 +23,26 @@ use futures::FutureExt;
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
+    claim::{ClaimCommand, Owner, TEMPORARY_CLAIM_MS},
     content::{Block, ipld, links::links},
     id::{Cid, PeerId},
     limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX, DAG_SEEN_MAX},
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
-    rpc::WriteRequest,
+    rpc::{ClaimRequest, Written},
+    state::query,
 };
-use tokio::time::timeout;
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout},
+};
 
 use super::{
     CopyCheck, OnError, ReplicatedUpload, SingleCopy, UploadRoot, UploadSession, Uploaded,
     run_in_order,
 };
-use crate::cluster::{Cluster, ClusterError, Commit, pins::rules::UploadSize};
+use crate::cluster::{
+    Cluster, ClusterError, Commit, leader::pin_writes::check_request, pins::rules::UploadSize,
+};
 
 /// Default size of a shard in bytes, as in Go IPFS Cluster.
 const SHARD_BYTES: u64 = 100 * 1024 * 1024;
@@ -43,9 +50,12 @@ const SHARD_BYTES: u64 = 100 * 1024 * 1024;
 /// lists fit into a block.
 const SHARD_LINKS_MAX: usize = 5984;
 
+/// Interval at which an upload extends its claims.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(TEMPORARY_CLAIM_MS / 4);
+
 const _: () = assert!(SHARD_LINKS_MAX * (CID_BYTES_MAX + 16) <= BLOCK_BYTES_MAX);
 
-/// Upload that is split into shards. If it is dropped before [`ShardedUpload::finish`], nothing is
+/// Upload that is split into shards. If it is dropped before [`ShardedUpload::finish`], nothing stays
 /// pinned.
 #[derive(Debug)]
 pub(super) struct ShardedUpload {
@@ -68,6 +78,44 @@ pub(super) struct ShardedUpload {
     cluster_dag: Option<Cid>,
     /// First shard that only one peer has received.
     single_copy: Option<SingleCopy>,
+    /// `None` without a pin, or while a member lacks claims.
+    claims: Option<UploadClaims>,
+}
+
+/// Claims of a running upload. They end when this value is dropped.
+#[derive(Debug)]
+struct UploadClaims {
+    cluster: Cluster,
+    number: u64,
+    /// Parts that have or may have a claim.
+    parts: BTreeSet<Cid>,
+    renewed_at: Instant,
+}
+
+impl UploadClaims {
+    async fn commit(&self, command: ClaimCommand) -> Result<Written, ClusterError> {
+        self.cluster
+            .write_claims(ClaimRequest::Command(command))
+            .await
+    }
+
+    async fn renew_if_due(&mut self) -> Result<(), ClusterError> {
+        if self.renewed_at.elapsed() >= RENEWAL_INTERVAL {
+            self.commit(ClaimCommand::RenewUpload(self.number)).await?;
+            self.renewed_at = Instant::now();
+        }
+        Ok(())
+    }
+}
+
+impl Drop for UploadClaims {
+    fn drop(&mut self) {
+        // Without a runtime, the peer stops, and the claims expire.
+        if let (false, Ok(runtime)) = (self.parts.is_empty(), Handle::try_current()) {
+            let (cluster, owner) = (self.cluster.clone(), Owner::Upload(self.number));
+            runtime.spawn(async move { cluster.abandon(owner).await });
+        }
+    }
 }
 
 /// Shard that is being filled.
@@ -86,11 +134,13 @@ struct StoredShard {
     allocations: Option<Vec<PeerId>>,
     /// Number of copies that the response waits for.
     copies: usize,
+    /// Committed pin, once the shard has one.
+    pin: Option<Pin>,
 }
 
 impl Cluster {
     /// Starts a sharded upload. The peers of a shard are selected when the shard begins.
-    pub(super) fn start_sharded_upload(
+    pub(super) async fn start_sharded_upload(
         &self,
         params: AddParams,
     ) -> Result<ShardedUpload, ClusterError> {
@@ -99,7 +149,14 @@ impl Cluster {
             0 => SHARD_BYTES,
             bytes => bytes,
         };
+        let claims = (!params.no_pin && self.has_claims().await?).then(|| UploadClaims {
+            cluster: self.clone(),
+            number: rand::random(),
+            parts: BTreeSet::new(),
+            renewed_at: Instant::now(),
+        });
         Ok(ShardedUpload {
+            claims,
             cluster: self.clone(),
             size: UploadSize::new(&params.options)?,
             params,
@@ -147,6 +204,9 @@ impl UploadSession for ShardedUpload {
     /// Adds blocks to shards. Waits while the queues of their peers are full.
     async fn put_blocks(&mut self, blocks: Vec<Block>) -> Result<(), ClusterError> {
         self.size.add(&blocks)?;
+        if let Some(claims) = &mut self.claims {
+            Box::pin(claims.renew_if_due()).await?;
+        }
         let mut batch = Vec::new();
         for block in blocks {
             let key: Box<[u8]> = block.cid.0.hash().to_bytes().into();
@@ -198,8 +258,7 @@ impl UploadSession for ShardedUpload {
         Ok(self.complete(roots).await?.commit)
     }
 
-    /// Pins the root, the block that lists the shards, and the shards. After an error, unpins them
-    /// again.
+    /// Pins the root with its parts. After an error, unpins them again.
     async fn complete(
         mut self: Box<Self>,
         roots: Vec<UploadRoot>,
@@ -218,9 +277,12 @@ impl UploadSession for ShardedUpload {
                 single_copy: self.single_copy,
             });
         };
-        let before = self.cluster.allocation(root).await;
+        let is_new = matches!(
+            self.cluster.allocation(root).await,
+            Err(ClusterError::NotPinned)
+        );
         let pinned = Box::pin(self.pin_all(root, list)).await;
-        if let (Err(error), Err(ClusterError::NotPinned)) = (&pinned, before) {
+        if let (Err(error), true) = (&pinned, is_new && self.claims.is_none()) {
             tracing::warn!(%root, %error, "failed to pin all shards, unpinning root");
             if let Err(error) = Box::pin(self.cluster.unpin(root)).await {
                 let hint = "unpin the root to remove its shards";
@@ -300,41 +362,94 @@ impl ShardedUpload {
             bytes: shard.bytes,
             allocations: shard.upload.holders(),
             copies: shard.upload.copies,
+            pin: None,
         });
+        if self.claims.is_some() {
+            Box::pin(self.pin_shard(self.stored_shards.len() - 1)).await?;
+        }
         Ok(())
     }
 
-    async fn pin_all(&self, root: Cid, list: Cid) -> Result<Uploaded, ClusterError> {
-        let spec = |cid| self.cluster.pin_spec(cid, &self.params.options);
-        let mut meta = spec(root)?;
+    /// Commits the pin of a shard.
+    async fn pin_shard(&mut self, n: usize) -> Result<Commit, ClusterError> {
+        let shard = &self.stored_shards[n];
+        let mut spec = self.cluster.pin_spec(shard.cid, &self.params.options)?;
+        spec.pin_type = PinType::Shard;
+        (spec.shard_size, spec.size) = (shard.bytes, shard.bytes);
+        spec.name = format!("{}-shard-{n}", spec.name);
+        spec.related_cid = self.stored_shards[..n].last().map(|before| before.cid);
+        let (pin, commit) = self.pin_part(spec, shard.allocations.clone()).await?;
+        self.stored_shards[n].pin = Some(pin);
+        Ok(commit)
+    }
+
+    async fn pin_part(
+        &mut self,
+        spec: PinSpec,
+        holders: Option<Vec<PeerId>>,
+    ) -> Result<(Pin, Commit), ClusterError> {
+        let owner = self.claims.as_mut().map(|claims| {
+            claims.parts.insert(spec.cid);
+            Owner::Upload(claims.number)
+        });
+        self.cluster.pin_upload(owner, spec, holders).await
+    }
+
+    async fn pin_all(&mut self, root: Cid, list: Cid) -> Result<Uploaded, ClusterError> {
+        let mut meta = self.cluster.pin_spec(root, &self.params.options)?;
         meta.pin_type = PinType::Meta;
         meta.related_cid = Some(list);
-        self.pin(meta, None).await?;
+        check_request(&meta, self.cluster.monitor())?;
+        if self.claims.is_none() {
+            self.pin_part(meta.clone(), None).await?;
+        }
 
-        let mut dag = spec(list)?;
+        let mut dag = self.cluster.pin_spec(list, &self.params.options)?;
         dag.pin_type = PinType::ClusterDag;
         dag.mode = PinMode::Direct;
         dag.replication = Replication::Everywhere;
         dag.name.push_str("-clusterDAG");
         dag.related_cid = Some(root);
-        let (dag_pin, mut last) = self.pin(dag, None).await?;
-
-        let (mut before, mut pins) = (None, Vec::new());
-        for (n, shard) in self.stored_shards.iter().enumerate() {
-            let mut pin = spec(shard.cid)?;
-            pin.pin_type = PinType::Shard;
-            pin.shard_size = shard.bytes;
-            pin.size = shard.bytes;
-            pin.name = format!("{}-shard-{n}", pin.name);
-            pin.related_cid = before;
-            before = Some(shard.cid);
-            let (pin, commit) = self.pin(pin, shard.allocations.clone()).await?;
-            pins.push((pin, shard.copies));
-            last = commit;
+        let (dag_pin, mut last) = self.pin_part(dag, None).await?;
+        for n in 0..self.stored_shards.len() {
+            if self.stored_shards[n].pin.is_none() {
+                last = self.pin_shard(n).await?;
+            }
         }
-        let copies = pins.iter().map(|(_, copies)| *copies).max();
-        pins.push((dag_pin, copies.unwrap_or(1)));
+        let single_copy = self.wait_for_parts(&dag_pin).await?;
 
+        if let Some(claims) = &mut self.claims {
+            meta.apply_placement()?;
+            let finish = ClaimCommand::FinishUpload {
+                upload: claims.number,
+                root: Box::new(meta),
+                parts: claims.parts.len() as u64,
+            };
+            last.index = claims.commit(finish).await?.index;
+            claims.parts.clear();
+        }
+        Ok(Uploaded {
+            commit: Some(last),
+            single_copy,
+        })
+    }
+
+    /// Waits until the peers have pinned the shards and their list.
+    async fn wait_for_parts(&self, list: &Pin) -> Result<Option<SingleCopy>, ClusterError> {
+        let shards = self.stored_shards.iter();
+        let mut pins = Vec::from_iter(shards.filter_map(|s| Some((s.pin.clone()?, s.copies))));
+        let copies = pins.iter().map(|(_, copies)| *copies).max();
+        pins.push((list.clone(), copies.unwrap_or(1)));
+        // The repair may have moved the first shards of a long upload.
+        let cids = Vec::from_iter(pins.iter().map(|(pin, _)| pin.spec.cid));
+        let current = self
+            .cluster
+            .read_state(move |state| query::pins_by_cid(state, &cids));
+        for ((pin, _), now) in pins.iter_mut().zip(current.await?) {
+            if let Some(now) = now.filter(|now| now.rev > pin.rev) {
+                *pin = now;
+            }
+        }
         let check = &CopyCheck::new(&self.cluster);
         let checks = (0..pins.len()).map(|n| check.wait(&pins[n].0, &[], pins[n].1).boxed());
         let checked = run_in_order(checks, OnError::Stop).await.into_iter();
@@ -342,22 +457,6 @@ impl ShardedUpload {
         for (pin, _) in &pins {
             self.cluster.protect_upload(pin).await?;
         }
-        Ok(Uploaded {
-            commit: Some(last),
-            single_copy: single_copies.into_iter().flatten().next(),
-        })
-    }
-
-    async fn pin(
-        &self,
-        spec: PinSpec,
-        allocations: Option<Vec<PeerId>>,
-    ) -> Result<(Pin, Commit), ClusterError> {
-        let request = WriteRequest::Pin {
-            spec: Box::new(spec),
-            holders: allocations,
-        };
-        let written = self.cluster.write(request).await?;
-        self.cluster.committed_pin(written)
+        Ok(single_copies.into_iter().flatten().next())
     }
 }

@@ -3,6 +3,7 @@
 //! The log position of the result is 0 if the pin already exists.
 
 use ipfs_cluster_protocol::{
+    claim::Owner,
     command::{Command, IfRev, LEVEL_LONG_NAMES, LEVEL_OPERATIONS, Session},
     id::PeerId,
     pin::{Holders, PinSpec},
@@ -11,10 +12,14 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::Instant;
 
-use super::{Leader, NOTHING_TO_WRITE, pin_writes::check_request};
+use super::{
+    Leader, NOTHING_TO_WRITE,
+    claims::unchanged,
+    pin_writes::{check_request, keeps_changing},
+};
 
 impl Leader {
-    /// Pins a CID unless it is pinned.
+    /// Pins a CID unless the operator has pinned it.
     ///
     /// The leader proposes the command even if its state contains the pin. The pin may be the
     /// result of an earlier attempt, or the state may be outdated.
@@ -30,19 +35,28 @@ impl Leader {
             Holders::NoPeer | Holders::Everywhere => Vec::new(),
             Holders::Allocated { .. } => self.select_peers(&spec, &[], spec.size).await?,
         };
+        let cid = spec.cid;
         let command = Command::Pin {
-            spec,
+            spec: spec.clone(),
             allocations,
             if_rev: IfRev::Absent,
         };
-        let committed = self.0.consensus.propose(session, command, deadline);
+        let committed = self.0.consensus.propose(session.clone(), command, deadline);
         match committed.await {
-            Err(WriteError::Conflict) => Ok(NOTHING_TO_WRITE),
-            committed => Ok(committed?.into()),
+            Err(WriteError::Conflict) => {}
+            committed => return Ok(committed?.into()),
+        }
+        let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
+        match current
+            .await?
+            .is_some_and(|pin| pin.operator_spec().is_some())
+        {
+            true => Ok(NOTHING_TO_WRITE),
+            false => Box::pin(self.ensure_claim(session, spec, false, deadline)).await,
         }
     }
 
-    /// Restores a pin from a backup. Changes an existing pin only if `overwrite` is set.
+    /// Restores a pin from a backup. Changes an existing claim of the operator only if `overwrite` is set.
     pub(super) async fn restore_pin(
         &self,
         session: Session,
@@ -57,38 +71,49 @@ impl Leader {
         self.ensure_feature_level(level, deadline).await?;
         self.admit_placement(&mut pin.spec, deadline).await?;
         let cid = pin.spec.cid;
+        // Most pins are missing, and need no read.
+        let (mut reads, mut current) = (overwrite, None);
         while Instant::now() < deadline {
-            let if_rev = match overwrite {
-                false => IfRev::Absent,
-                true => {
-                    let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
-                    let current = current.await?;
-                    current.map_or(IfRev::Absent, |pin| IfRev::Equals(pin.rev))
-                }
-            };
+            if reads {
+                current = self
+                    .read_state(move |state| query::pin_by_cid(state, &cid))
+                    .await?;
+            }
+            if !overwrite
+                && current
+                    .as_ref()
+                    .is_some_and(|pin| pin.operator_spec().is_some())
+            {
+                return Ok(NOTHING_TO_WRITE);
+            }
+            let shared = self
+                .shared_spec(current.as_ref(), Owner::Operator, &pin.spec)
+                .await?;
+            let planned = shared.as_ref().unwrap_or(&pin.spec);
             let command = Command::RestorePin {
-                allocations: self.restored_allocations(&pin).await?,
+                allocations: self.restored_allocations(planned, &pin.allocations).await?,
                 spec: pin.spec.clone(),
-                if_rev,
+                if_rev: unchanged(current.as_ref()),
                 submitted_at: pin.submitted_at,
                 requests: pin.requests.clone(),
             };
             let committed = self.0.consensus.propose(session.clone(), command, deadline);
             match committed.await {
-                Err(WriteError::Conflict) if overwrite => {}
-                Err(WriteError::Conflict) => return Ok(NOTHING_TO_WRITE),
+                Err(WriteError::Conflict) => reads = true,
                 committed => return Ok(committed?.into()),
             }
         }
-        Err(WriteError::Unavailable(format!(
-            "failed to restore {cid}: other clients change the pin continuously"
-        )))
+        Err(keeps_changing(&cid))
     }
 
     /// Returns the allocations of a restored pin. Allocations to members remain, also while a
     /// member is down. Other members replace the peers that have left the cluster.
-    async fn restored_allocations(&self, pin: &RestoredPin) -> Result<Vec<PeerId>, WriteError> {
-        let Holders::Allocated { min, max } = pin.spec.holders() else {
+    pub(super) async fn restored_allocations(
+        &self,
+        spec: &PinSpec,
+        saved: &[PeerId],
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let Holders::Allocated { min, max } = spec.holders() else {
             return Ok(Vec::new());
         };
         let as_usize = |factor: u32| usize::try_from(factor).unwrap_or(usize::MAX);
@@ -96,19 +121,19 @@ impl Leader {
         {
             let members = self.0.consensus.members();
             let members = members.borrow();
-            for peer in &pin.allocations {
+            for peer in saved {
                 if members.members.contains_key(peer) && !kept.contains(peer) {
                     kept.push(peer.clone());
                 }
             }
         }
-        let wanted = pin.allocations.len().min(as_usize(max)).max(as_usize(min));
+        let wanted = saved.len().min(as_usize(max)).max(as_usize(min));
         if kept.len() < wanted {
-            let selected = self.select_peers(&pin.spec, &kept, pin.spec.size).await?;
+            let selected = self.select_peers(spec, &kept, spec.size).await?;
             let added = selected.into_iter().filter(|peer| !kept.contains(peer));
             let added: Vec<PeerId> = added.take(wanted - kept.len()).collect();
             kept.extend(added);
         }
-        self.enforce_rules(&pin.spec, kept).await
+        self.enforce_rules(spec, kept).await
     }
 }

@@ -7,6 +7,7 @@
 //! level when every member supports it, or a client does with its first use of a newer feature.
 
 mod bulk;
+mod claims;
 pub mod expiry;
 pub mod feature_level;
 pub(crate) mod last_copies;
@@ -14,6 +15,8 @@ mod maintenance;
 pub(super) mod pin_writes;
 mod placement;
 mod removal;
+pub mod shards;
+pub mod updates;
 
 use std::sync::{
     Arc, OnceLock, Weak,
@@ -39,6 +42,7 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use self::pin_writes::PinWrite;
 use super::ClusterSettings;
 use crate::{monitor::Monitor, status::StatusTables};
 
@@ -126,12 +130,17 @@ impl Leader {
         request: WriteRequest,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        if adds_pin(&request) {
+        if request.pinned_cid().is_some() {
             self.check_disk()?;
         }
         let command = match request {
             WriteRequest::Pin { spec, holders } => {
-                return self.pin(session, *spec, holders, None, deadline).await;
+                return self
+                    .pin(session, *spec, holders, PinWrite::Operator, deadline)
+                    .await;
+            }
+            WriteRequest::Claim(request) => {
+                return Box::pin(self.claim(session, *request, deadline)).await;
             }
             WriteRequest::Update {
                 from,
@@ -273,16 +282,4 @@ impl Leader {
         let raised = self.propose_internal(Command::RaiseFeatureLevel { level });
         raised.await.map(drop)
     }
-}
-
-/// Returns whether a write can add a pin.
-fn adds_pin(request: &WriteRequest) -> bool {
-    matches!(
-        request,
-        WriteRequest::Pin { .. }
-            | WriteRequest::Update { .. }
-            | WriteRequest::PinIfAbsent { .. }
-            | WriteRequest::RestorePin { .. }
-            | WriteRequest::AddRequest { .. }
-    )
 }

@@ -1,27 +1,20 @@
 //! Decides writes on pins and on requests of the Pinning Service API.
-//!
-//! For sharded content, the leader unpins the shards before the root. If a shard cannot be
-//! unpinned, the root is still pinned and the client can try again.
 
-use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
+    claim::{Claim, ClaimCommand, Owner},
     command::{Command, IfRev, LEVEL_REQUESTS, Session},
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinSpec, PinType},
     placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
     rpc::{WriteError, Written},
-    state::{StateRead, query},
+    state::{StateRead, StoreError, query},
     time::Timestamp,
 };
 use tokio::time::Instant;
 
-use super::Leader;
-use crate::cluster::add::sharded::read_shard_list;
+use super::{Leader, claims::unchanged};
 use crate::monitor::Monitor;
-
-/// Maximum number of shards that the leader unpins concurrently.
-const CONCURRENT_UNPINS_MAX: usize = 64;
 
 /// Checks the options of a requested pin.
 pub(in crate::cluster) fn check_request(
@@ -35,18 +28,78 @@ pub(in crate::cluster) fn check_request(
     spec.check_limits().map_err(WriteError::invalid)
 }
 
+pub(super) fn keeps_changing(cid: &Cid) -> WriteError {
+    WriteError::Unavailable(format!(
+        "failed to pin {cid}: other clients change the pin continuously"
+    ))
+}
+
+/// Reason for a pin.
+#[derive(Debug)]
+pub(super) enum PinWrite {
+    Operator,
+    /// The operator pins, and this old content goes when the new content has its copies.
+    Replace(Cid),
+    /// New request of the Pinning Service API, which may replace another one.
+    Request(PinRequestId, Option<PinRequestKey>),
+    /// Temporary claim of an upload.
+    Upload(Owner),
+}
+
+impl PinWrite {
+    fn owner(&self) -> Owner {
+        match self {
+            Self::Operator | Self::Replace(_) => Owner::Operator,
+            Self::Request(id, _) => Owner::Request(*id),
+            Self::Upload(owner) => owner.clone(),
+        }
+    }
+
+    fn command(
+        &self,
+        spec: PinSpec,
+        allocations: Vec<PeerId>,
+        if_rev: IfRev,
+        retries: bool,
+    ) -> Command {
+        match *self {
+            Self::Operator => Command::Pin {
+                spec,
+                allocations,
+                if_rev,
+            },
+            Self::Request(id, replaces) => Command::AddRequest {
+                id,
+                spec,
+                allocations,
+                if_rev,
+                replaces,
+            },
+            Self::Replace(from) => Command::Claim(ClaimCommand::Update {
+                from,
+                spec: Box::new(spec),
+                allocations,
+                if_rev,
+            }),
+            Self::Upload(_) => Command::Claim(ClaimCommand::Add {
+                claims: vec![Claim::new(self.owner(), spec)],
+                allocations,
+                if_rev,
+                retries,
+            }),
+        }
+    }
+}
+
 impl Leader {
     /// Selects the peers for a pin and commits the pin. Without `holders`, the metrics decide. If
     /// another client changes the pin in the meantime, the leader selects again.
-    ///
-    /// The same command can add a `request` of the Pinning Service API, which may replace another
-    /// one.
     pub(super) async fn pin(
         &self,
         session: Session,
         mut spec: PinSpec,
         holders: Option<Vec<PeerId>>,
-        request: Option<(PinRequestId, Option<PinRequestKey>)>,
+        write: PinWrite,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         check_request(&spec, &self.0.monitor)?;
@@ -58,68 +111,99 @@ impl Leader {
         };
         while Instant::now() < deadline {
             let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
-            let current = current.await?;
-            // The size is a property of the CID and the mode, so it outlives other changes of the pin.
-            let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
-            if let Some(pin) = same_mode.filter(|_| spec.size == 0) {
-                spec.size = pin.spec.size;
+            let known = (current.await?, holders.as_deref());
+            let pinned = self.try_pin(session.clone(), &mut spec, known, &write, deadline);
+            if let Some(written) = pinned.await? {
+                return Ok(written);
             }
-            self.admit_placement(&mut spec, deadline).await?;
-            spec.placement()
-                .check_size(spec.size)
-                .map_err(WriteError::invalid)?;
-            let allocations = match (spec.holders(), &holders) {
-                (Holders::NoPeer | Holders::Everywhere, _) => Vec::new(),
-                (Holders::Allocated { .. }, Some(peers)) => {
-                    // The metrics of these peers do not include the new content yet.
-                    self.reserve(peers, spec.size);
-                    self.enforce_rules(&spec, peers.clone()).await?
-                }
-                (Holders::Allocated { .. }, None) => {
-                    let holders = current.as_ref().map_or(&[][..], |pin| &pin.allocations);
-                    self.select_peers(&spec, holders, spec.size).await?
-                }
-            };
-            let if_rev = current
-                .as_ref()
-                .map_or(IfRev::Absent, |pin| IfRev::Equals(pin.rev));
-            let (new_spec, new_allocations) = (spec.clone(), allocations.clone());
-            let command = match request {
-                None => Command::Pin {
-                    spec: new_spec,
-                    allocations: new_allocations,
-                    if_rev,
-                },
-                Some((id, replaces)) => Command::AddRequest {
-                    id,
-                    spec: new_spec,
-                    allocations: new_allocations,
-                    if_rev,
-                    replaces,
-                },
-            };
-            let consensus = &self.0.consensus;
-            let committed = match consensus.propose(session.clone(), command, deadline).await {
-                Err(WriteError::Conflict) => continue,
-                committed => committed?,
-            };
-            // Another client may have removed the pin after an earlier attempt.
-            let planned = || Pin {
-                seq: current.map(|pin| pin.seq).unwrap_or_default(),
-                rev: committed.rev,
-                target_copies: u32::try_from(allocations.len()).unwrap_or(u32::MAX),
-                spec,
-                allocations,
-                submitted_at: committed.time,
-            };
-            return Ok(Written {
-                index: committed.index,
-                pin: Some(committed.pin.unwrap_or_else(planned)),
-            });
         }
-        Err(WriteError::Unavailable(format!(
-            "failed to pin {cid}: other clients change the pin continuously"
-        )))
+        Err(keeps_changing(&cid))
+    }
+
+    /// Commits a pin. Returns `None` if the `current` pin is outdated.
+    pub(super) async fn try_pin(
+        &self,
+        session: Session,
+        spec: &mut PinSpec,
+        (current, holders): (Option<Pin>, Option<&[PeerId]>),
+        write: &PinWrite,
+        deadline: Instant,
+    ) -> Result<Option<Written>, WriteError> {
+        // The size is a property of the CID and the mode, so it outlives other changes of the pin.
+        let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
+        if let Some(pin) = same_mode.filter(|_| spec.size == 0) {
+            spec.size = pin.spec.size;
+        }
+        self.admit_placement(spec, deadline).await?;
+        spec.placement()
+            .check_size(spec.size)
+            .map_err(WriteError::invalid)?;
+        let allocations = self
+            .allocate(spec, current.as_ref(), holders, write.owner())
+            .await?;
+        // Holders that have failed to fetch the content can now get it from the upload.
+        let retries = matches!(write, PinWrite::Upload(_))
+            && current.as_ref().is_some_and(|pin| {
+                let (holders, complete) = self.reported_copies(pin);
+                complete.len() < holders
+            });
+        let if_rev = unchanged(current.as_ref());
+        let command = write.command(spec.clone(), allocations.clone(), if_rev, retries);
+        let committed = match self.0.consensus.propose(session, command, deadline).await {
+            Err(WriteError::Conflict) => return Ok(None),
+            committed => committed?,
+        };
+        // Another client may have removed the pin after an earlier attempt.
+        let planned = || Pin {
+            seq: current.map(|pin| pin.seq).unwrap_or_default(),
+            rev: committed.rev,
+            target_copies: u32::try_from(allocations.len()).unwrap_or(u32::MAX),
+            spec: spec.clone(),
+            allocations,
+            submitted_at: committed.time,
+            claims: None,
+        };
+        Ok(Some(Written {
+            index: committed.index,
+            pin: Some(committed.pin.unwrap_or_else(planned)),
+        }))
+    }
+
+    /// Selects the peers that all claims of a pin need after an owner has claimed `spec`.
+    pub(super) async fn allocate(
+        &self,
+        spec: &PinSpec,
+        current: Option<&Pin>,
+        holders: Option<&[PeerId]>,
+        owner: Owner,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let is_operator = owner == Owner::Operator;
+        let shared = self.shared_spec(current, owner, spec).await?;
+        let planned = shared.as_ref().unwrap_or(spec);
+        if !matches!(planned.holders(), Holders::Allocated { .. }) {
+            return Ok(Vec::new());
+        }
+        let present = current.map_or(&[][..], |pin| &pin.allocations);
+        // The state machine keeps the present holders.
+        let is_placed = shared.is_some()
+            && current.is_some_and(|pin| {
+                pin.spec.replication == planned.replication
+                    && pin.spec.placement().rules == planned.placement().rules
+            });
+        let Some(peers) = holders else {
+            return match is_placed && !is_operator {
+                true => Ok(Vec::new()),
+                false => self.select_peers(planned, present, planned.size).await,
+            };
+        };
+        // The metrics of these peers do not include the new content yet.
+        self.reserve(peers, planned.size);
+        if is_placed || planned.replication == spec.replication {
+            return self.enforce_rules(planned, peers.to_vec()).await;
+        }
+        let others = present.iter().filter(|peer| !peers.contains(peer));
+        let known: Vec<PeerId> = peers.iter().chain(others).cloned().collect();
+        self.select_peers(planned, &known, planned.size).await
     }
 
     /// Pins `to` with the options and the allocations of `from`.
@@ -132,54 +216,73 @@ impl Leader {
         expire_at: Option<Timestamp>,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        let source = self.updatable_pin(PinRequestKey::Cid(from), deadline);
-        let source = source.await?;
-        let mut spec = PinSpec {
-            cid: to,
-            pin_update: Some(from),
-            size: 0,
-            ..source.spec
-        };
+        let (mut spec, holders) = self.updated_spec(from, to, deadline).await?;
         if !name.is_empty() {
             spec.name = name;
         }
         if let Some(at) = expire_at.filter(|at| *at > self.0.monitor.corrected_clock()) {
             spec.expire_at = Some(at);
         }
-        let pinned = self.pin(session, spec, Some(source.allocations), None, deadline);
-        pinned.await
+        self.pin(session, spec, holders, PinWrite::Operator, deadline)
+            .await
     }
 
-    /// Removes a pin. The result contains the removed pin.
+    /// Returns the options and the peers that `to` inherits from `from`.
+    pub(super) async fn updated_spec(
+        &self,
+        from: Cid,
+        to: Cid,
+        deadline: Instant,
+    ) -> Result<(PinSpec, Option<Vec<PeerId>>), WriteError> {
+        let (source, holders) = self
+            .updatable_pin(PinRequestKey::Cid(from), deadline)
+            .await?;
+        let spec = PinSpec {
+            cid: to,
+            pin_update: Some(from),
+            size: 0,
+            ..source
+        };
+        Ok((spec, holders))
+    }
+
+    /// Ends the claims that an unpin ends. The result contains the removed pin without claims, or
+    /// the pin that others keep.
     pub(super) async fn unpin(
         &self,
         session: Session,
         cid: Cid,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        let pin = self.latest_pin(PinRequestKey::Cid(cid), deadline).await?;
-        match pin.as_ref().map(|pin| pin.spec.pin_type) {
-            Some(PinType::Shard) => {
-                return Err(WriteError::invalid(
-                    "cannot unpin a shard directly. Unpin content root CID instead",
-                ));
+        let pin = self.latest_state(move |state| query::pin_by_cid(state, &cid), deadline);
+        let pin = pin.await?;
+        if let Some(pin) = pin
+            .as_ref()
+            .filter(|pin| pin.spec.pin_type != PinType::Data)
+        {
+            // Boxed, because the future of a write is already large.
+            match (pin.spec.pin_type, pin.spec.related_cid) {
+                (PinType::Shard, _) => Box::pin(self.check_part_unpin(pin, "shard")).await?,
+                (PinType::ClusterDag, _) => {
+                    Box::pin(self.check_part_unpin(pin, "Cluster DAG")).await?
+                }
+                (_, Some(list)) => Box::pin(self.prepare_root_unpin(list, deadline)).await?,
+                (_, None) => {}
             }
-            Some(PinType::ClusterDag) => {
-                return Err(WriteError::invalid(
-                    "cannot unpin a Cluster DAG directly. Unpin content root CID instead",
-                ));
-            }
-            Some(PinType::Meta) => {
-                let shard_list = pin.as_ref().and_then(|pin| pin.spec.related_cid);
-                // Boxed, because the future of a write is already large.
-                Box::pin(self.unpin_shards(shard_list, deadline)).await?;
-            }
-            Some(PinType::Data) | None => {}
         }
         let consensus = &self.0.consensus;
-        let committed = consensus.propose(session, Command::Unpin { cid }, deadline);
-        let index = committed.await?.index;
-        Ok(Written { index, pin })
+        let committed = consensus
+            .propose(session, Command::Unpin { cid }, deadline)
+            .await?;
+        let kept = committed.pin.filter(|pin| pin.operator_spec().is_none());
+        let pin = kept.or(pin.map(|pin| Pin {
+            claims: None,
+            ..pin
+        }));
+        Ok(Written {
+            index: committed.index,
+            pin,
+        })
     }
 
     /// Adds a request of the Pinning Service API and pins its CID in one command. If it replaces
@@ -195,105 +298,74 @@ impl Leader {
         self.ensure_feature_level(LEVEL_REQUESTS, deadline).await?;
         let mut holders = None;
         if let Some(replaced) = replaces {
-            let old = self.updatable_pin(replaced, deadline).await?;
-            PlacementOptions::inherit(&mut spec.metadata, &old.spec.metadata);
+            let (old, old_holders) = self.updatable_pin(replaced, deadline).await?;
+            PlacementOptions::inherit(&mut spec.metadata, &old.metadata);
             // Other rules need other factors and peers.
-            let has_same_rules = spec.placement().rules == old.spec.placement().rules;
-            if has_same_rules {
-                spec.replication = old.spec.replication;
+            if spec.placement().rules == old.placement().rules {
+                (spec.replication, holders) = (old.replication, old_holders);
             }
-            spec.user_allocations = old.spec.user_allocations;
-            if old.spec.cid != spec.cid {
-                spec.pin_update = Some(old.spec.cid);
+            spec.user_allocations = old.user_allocations;
+            if old.cid != spec.cid {
+                spec.pin_update = Some(old.cid);
             }
-            // A pin with all peers as holders has no allocations.
-            holders = Some(old.allocations).filter(|peers| has_same_rules && !peers.is_empty());
         }
-        let request = Some((id, replaces));
-        let pinned = self.pin(session, spec, holders, request, deadline);
-        pinned.await
+        let request = PinWrite::Request(id, replaces);
+        self.pin(session, spec, holders, request, deadline).await
     }
 
-    /// Returns the pin that an update replaces.
+    /// Returns the options of the claim that an update replaces, and the allocations of its pin.
     async fn updatable_pin(
         &self,
         key: PinRequestKey,
         deadline: Instant,
-    ) -> Result<Pin, WriteError> {
-        let pin = self.latest_pin(key, deadline).await?;
-        let pin = pin.ok_or(WriteError::NotPinned)?;
+    ) -> Result<(PinSpec, Option<Vec<PeerId>>), WriteError> {
+        let find = move |state: &dyn StateRead| {
+            let (pin, owner) = match key {
+                PinRequestKey::Cid(cid) => (query::pin_by_cid(state, &cid)?, Owner::Operator),
+                PinRequestKey::Id(id) => {
+                    let seqs = Vec::from_iter(query::request(state, id)?.map(|found| found.seq));
+                    (query::live_pins(state, &seqs)?.pop(), Owner::Request(id))
+                }
+            };
+            let with_claim = |pin: Pin| Ok((query::claim(state, &pin.spec.cid, &owner)?, pin));
+            pin.map(with_claim).transpose()
+        };
+        let found = self.latest_state(find, deadline).await?;
+        let (claim, pin) = found.ok_or(WriteError::NotPinned)?;
         if pin.spec.pin_type != PinType::Data {
             return Err(WriteError::invalid("this pin type cannot be updated"));
         }
-        Ok(pin)
+        // A pin with all peers as holders has no allocations.
+        let holders = Some(pin.allocations).filter(|peers| !peers.is_empty());
+        // The expiry of another owner must not end the new content.
+        let shared = PinSpec {
+            expire_at: pin.spec.expire_at.filter(|_| pin.claims.is_none()),
+            ..pin.spec
+        };
+        Ok((claim.map_or(shared, |claim| claim.spec), holders))
     }
 
-    /// Returns a pin, or `None` if it does not exist in the latest state.
+    /// Finds something in the state. Returns `None` only if the latest state lacks it.
     ///
     /// The state of a new or a deposed leader may lack committed pins. The leader therefore needs a
     /// read barrier before it reports that a pin does not exist.
-    async fn latest_pin(
+    pub(super) async fn latest_state<T: Send + 'static>(
         &self,
-        key: PinRequestKey,
+        find: impl Fn(&dyn StateRead) -> Result<Option<T>, StoreError> + Clone + Send + 'static,
         deadline: Instant,
-    ) -> Result<Option<Pin>, WriteError> {
-        let find = move |state: &dyn StateRead| {
-            let id = match key {
-                PinRequestKey::Cid(cid) => return query::pin_by_cid(state, &cid),
-                PinRequestKey::Id(id) => id,
-            };
-            let Some(request) = query::request(state, id)? else {
-                return Ok(None);
-            };
-            Ok(query::stored(state, request.seq)?.and_then(query::StoredPin::live))
-        };
-        if let Some(pin) = self.read_state(find).await? {
-            return Ok(Some(pin));
+    ) -> Result<Option<T>, WriteError> {
+        if let Some(found) = self.read_state(find.clone()).await? {
+            return Ok(Some(found));
         }
-        let barrier = self.0.consensus.read_barrier(deadline).await;
-        barrier.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+        self.read_barrier(deadline).await?;
         self.read_state(find).await
     }
 
-    /// Unpins the shards of a sharded DAG, then the list of the shards.
-    async fn unpin_shards(
-        &self,
-        shard_list: Option<Cid>,
-        deadline: Instant,
-    ) -> Result<(), WriteError> {
-        let Some(list) = shard_list else {
-            return Ok(());
-        };
-        let is_pinned = self.read_state(move |state| query::pin_by_cid(state, &list));
-        if is_pinned.await?.is_some() {
-            let limit = deadline.saturating_duration_since(Instant::now());
-            let shards = read_shard_list(&self.0.ipfs, list, limit)
-                .await
-                .map_err(|cause| {
-                    WriteError::invalid(format!(
-                        "{cause}; start a peer that stores the list, then unpin again"
-                    ))
-                })?;
-            let unpinned = shards
-                .into_iter()
-                .map(|cid| self.unpin_if_type(cid, PinType::Shard));
-            stream::iter(unpinned)
-                .buffer_unordered(CONCURRENT_UNPINS_MAX)
-                .try_collect::<()>()
-                .await?;
-        }
-        self.unpin_if_type(list, PinType::ClusterDag).await
-    }
-
-    /// Removes a pin if it still has this type.
-    async fn unpin_if_type(&self, cid: Cid, pin_type: PinType) -> Result<(), WriteError> {
-        let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
-        if pin.await?.is_none_or(|pin| pin.spec.pin_type != pin_type) {
-            return Ok(());
-        }
-        match self.propose_internal(Command::Unpin { cid }).await {
-            Ok(_) | Err(WriteError::NotPinned) => Ok(()),
-            Err(e) => Err(e),
-        }
+    /// Waits until the state of this peer contains all committed writes.
+    pub(super) async fn read_barrier(&self, deadline: Instant) -> Result<(), WriteError> {
+        let barrier = self.0.consensus.read_barrier(deadline).await;
+        barrier
+            .map(drop)
+            .map_err(|e| WriteError::Unavailable(e.to_string()))
     }
 }

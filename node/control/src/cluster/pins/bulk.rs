@@ -15,12 +15,19 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
+    claim::Owner,
+    codec,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
+    limits::PIN_BYTES_MAX,
     pin::{PinSpec, PinType},
     request::PinRequest,
-    rpc::WriteRequest,
-    state::{StateRead, StoreError, query, restore::RestoredPin},
+    rpc::{ClaimRequest, WriteError, WriteRequest},
+    state::{
+        StateRead, StoreError,
+        query::{self, UnpinPlan},
+        restore::{RestoredPin, SavedPin},
+    },
     time::Timestamp,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -46,12 +53,16 @@ pub enum PinChange {
     Unpin(Cid),
     /// Restores a pin from a backup.
     Restore(Box<RestoredPin>),
+    /// Pins a CID with at least these options. Never weakens the pin of the operator.
+    Raise(Box<PinSpec>),
+    /// Restores a pin that has other owners than the operator.
+    RestoreClaims(Box<SavedPin>),
 }
 
 /// Options of a bulk request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BulkOptions {
-    /// Whether existing pins remain unchanged.
+    /// Whether existing pins of the operator remain unchanged. A restore still raises weaker ones.
     pub if_absent: bool,
     /// Whether to report the effects without a change.
     pub dry_run: bool,
@@ -64,6 +75,10 @@ pub enum ChangeEffect {
     Applied,
     /// The state already contained the change.
     Unchanged,
+    /// The operator's pin had weaker options.
+    Raised,
+    /// The unpin has ended claims, and others keep the pin.
+    Kept,
 }
 
 /// Outcome of a bulk request.
@@ -76,46 +91,60 @@ pub struct BulkOutcome {
 }
 
 impl PinChange {
-    fn cid(&self) -> Cid {
+    /// Returns the CID that the change concerns.
+    #[must_use]
+    pub fn cid(&self) -> Cid {
         match self {
-            Self::Pin(spec) => spec.cid,
+            Self::Pin(spec) | Self::Raise(spec) => spec.cid,
             Self::Unpin(cid) => *cid,
             Self::Restore(pin) => pin.spec.cid,
+            Self::RestoreClaims(saved) => saved.pin.spec.cid,
+        }
+    }
+
+    /// Returns the options to which the change raises the operator's pin, instead of replacing it.
+    fn minimum(&self, if_absent: bool) -> Option<&PinSpec> {
+        match self {
+            Self::Raise(spec) => Some(spec),
+            Self::Restore(pin) if if_absent => Some(&pin.spec),
+            _ => None,
         }
     }
 
     /// Returns whether the change has no effect on this pin.
     fn is_contained_in(&self, pin: &KnownPin, if_absent: bool) -> bool {
         match (self, pin) {
-            (_, KnownPin::Unknown) => false,
+            (_, KnownPin::Unknown) | (Self::RestoreClaims(_), _) => false,
             (Self::Unpin(_), pin) => matches!(pin, KnownPin::Absent),
-            (_, KnownPin::Absent) => false,
-            (_, KnownPin::Exists { .. }) if if_absent => true,
+            (_, KnownPin::Absent | KnownPin::OfOthers) => false,
             (Self::Pin(wanted), KnownPin::Exists { spec, .. }) => {
-                spec.user_allocations == wanted.user_allocations && has_options(spec, wanted)
+                if_absent
+                    || spec.user_allocations == wanted.user_allocations && has_options(spec, wanted)
             }
-            (Self::Restore(restored), KnownPin::Exists { spec, origin }) => {
+            (Self::Restore(restored), KnownPin::Exists { spec, origin }) if !if_absent => {
                 has_options(spec, &restored.spec)
                     && origin
                         .as_ref()
                         .is_some_and(|origin| origin.equals(restored))
+            }
+            (_, KnownPin::Exists { spec, .. }) => {
+                let wanted = self.minimum(if_absent);
+                wanted.is_none_or(|wanted| has_options(spec, &spec.raised_to(wanted)))
             }
         }
     }
 
     /// Returns whether the change restores a pin that has expired.
     fn is_expired(&self, now: Timestamp) -> bool {
-        match self {
-            Self::Restore(pin) => pin.spec.expire_at.is_some_and(|at| at <= now),
-            Self::Pin(_) | Self::Unpin(_) => false,
-        }
+        matches!(self, Self::Restore(pin) if has_expired(&pin.spec, now))
     }
 
     /// Returns the pin after this change.
     fn result(&self) -> KnownPin {
         match self {
             Self::Unpin(_) => KnownPin::Absent,
-            Self::Pin(spec) => KnownPin::Exists {
+            Self::RestoreClaims(_) => KnownPin::Unknown,
+            Self::Pin(spec) | Self::Raise(spec) => KnownPin::Exists {
                 spec: spec.clone(),
                 origin: None,
             },
@@ -129,20 +158,29 @@ impl PinChange {
         }
     }
 
+    /// Returns the write. If the change has a [`Self::minimum`], it leaves an existing pin as it is.
     fn into_write(self, if_absent: bool) -> WriteRequest {
         match self {
-            Self::Pin(spec) if if_absent => WriteRequest::PinIfAbsent { spec },
-            Self::Pin(spec) => WriteRequest::Pin {
+            Self::Pin(spec) if !if_absent => WriteRequest::Pin {
                 spec,
                 holders: None,
             },
+            Self::Pin(spec) | Self::Raise(spec) => WriteRequest::PinIfAbsent { spec },
             Self::Unpin(cid) => WriteRequest::Unpin { cid },
             Self::Restore(pin) => WriteRequest::RestorePin {
                 pin,
                 overwrite: !if_absent,
             },
+            Self::RestoreClaims(saved) => WriteRequest::Claim(Box::new(ClaimRequest::Restore {
+                claims: saved.claims,
+                allocations: saved.pin.allocations,
+            })),
         }
     }
+}
+
+fn has_expired(spec: &PinSpec, now: Timestamp) -> bool {
+    spec.expire_at.is_some_and(|at| at <= now)
 }
 
 /// Returns whether a pin has the wanted options. The preferred peers and the size do not count,
@@ -181,12 +219,14 @@ fn seconds(at: Timestamp) -> u64 {
     at.0 / 1000
 }
 
-/// Pin of a CID before a change.
+/// Pin of the operator before a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum KnownPin {
     /// The result of the previous change is unknown.
     Unknown,
     Absent,
+    /// Only other owners have claims.
+    OfOthers,
     Exists {
         spec: Box<PinSpec>,
         /// `None` if a previous change of the same request created the pin.
@@ -241,16 +281,29 @@ fn group_by_cid(changes: Vec<PinChange>) -> Vec<CidChanges> {
 fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<KnownPin>, StoreError> {
     let mut known = Vec::with_capacity(cids.len());
     for pin in query::pins_by_cid(state, cids)? {
-        known.push(match pin {
-            None => KnownPin::Absent,
-            Some(pin) => KnownPin::Exists {
-                origin: Some(PinOrigin {
-                    submitted_at: pin.submitted_at,
-                    requests: query::requests_of_pin(state, pin.seq)?,
-                }),
-                spec: Box::new(pin.spec),
-            },
-        });
+        let Some(pin) = pin else {
+            known.push(KnownPin::Absent);
+            continue;
+        };
+        let mut requests = query::requests_of_pin(state, pin.seq)?;
+        let (cid, mut spec) = (pin.spec.cid, Some(pin.spec));
+        if let Some(claims) = pin.claims {
+            let mut own = Vec::new();
+            for request in requests {
+                if query::claim(state, &cid, &Owner::Request(request.id))?.is_none() {
+                    own.push(request);
+                }
+            }
+            (spec, requests) = (claims.operator, own);
+        }
+        let submitted_at = pin.submitted_at;
+        known.push(spec.map_or(KnownPin::OfOthers, |spec| KnownPin::Exists {
+            spec: Box::new(spec),
+            origin: Some(PinOrigin {
+                submitted_at,
+                requests,
+            }),
+        }));
     }
     Ok(known)
 }
@@ -289,12 +342,18 @@ impl Cluster {
         let requests = pin.requests.into_iter();
         let requests = requests.map(|request| request.into_request(PinSeq(0)));
         let requests = requests.collect::<Result<_, _>>();
-        Ok(PinChange::Restore(Box::new(RestoredPin {
+        let claims = pin.pin.claims.map(|claims| claims.to_saved(&spec));
+        let claims = claims.transpose().map_err(ClusterError::invalid)?;
+        let restored = RestoredPin {
             spec,
             submitted_at: pin.pin.timestamp.timestamp().unwrap_or_else(wall_clock),
             allocations: pin.pin.allocations,
             requests: requests.map_err(ClusterError::invalid)?,
-        })))
+        };
+        Ok(match claims.filter(|claims| !claims.is_empty()) {
+            Some(claims) => PinChange::RestoreClaims(Box::new(SavedPin::new(restored, claims))),
+            None => PinChange::Restore(Box::new(restored)),
+        })
     }
 
     /// Applies changes of pins. Each change has its own result.
@@ -401,42 +460,127 @@ impl BulkRun {
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
         let mut results = Vec::with_capacity(changes.len());
         let last = changes.len().saturating_sub(1);
-        let now = self.cluster.0.monitor.corrected_clock();
         for (n, (position, change)) in changes.into_iter().enumerate() {
-            if change.is_expired(now) || change.is_contained_in(&pin, self.options.if_absent) {
-                results.push((position, Ok(ChangeEffect::Unchanged)));
-                continue;
-            }
             // Most CIDs have a single change, which needs no copy of the new pin.
             let changed = match n < last {
                 true => change.result(),
                 false => KnownPin::Unknown,
             };
-            let result = match self.options.dry_run {
-                true => Ok(ChangeEffect::Applied),
-                false => self.write(change).await,
+            let is_skipped = self.skips(&change, &pin);
+            let result = match change {
+                _ if is_skipped => Ok(ChangeEffect::Unchanged),
+                PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,
+                change => self.apply(change, &pin).await,
             };
-            pin = match result {
-                Ok(ChangeEffect::Applied) => changed,
-                _ => KnownPin::Unknown,
-            };
+            match result {
+                Ok(ChangeEffect::Applied) => pin = changed,
+                Ok(ChangeEffect::Unchanged) if is_skipped => {}
+                _ => pin = KnownPin::Unknown,
+            }
             results.push((position, result));
         }
         results
     }
 
-    async fn write(&self, change: PinChange) -> Result<ChangeEffect, ClusterError> {
+    fn now(&self) -> Timestamp {
+        self.cluster.0.monitor.corrected_clock()
+    }
+
+    fn skips(&self, change: &PinChange, pin: &KnownPin) -> bool {
+        change.is_expired(self.now()) || change.is_contained_in(pin, self.options.if_absent)
+    }
+
+    async fn apply(&self, change: PinChange, pin: &KnownPin) -> Result<ChangeEffect, ClusterError> {
+        let BulkOptions { if_absent, dry_run } = self.options;
+        let minimum = change.minimum(if_absent).cloned();
+        let is_weaker = minimum.is_some() && matches!(pin, KnownPin::Exists { .. });
+        match (dry_run, &change) {
+            (true, PinChange::Unpin(cid)) => return self.planned_unpin(*cid).await,
+            (true, _) if is_weaker => return Ok(ChangeEffect::Raised),
+            (true, _) => return Ok(ChangeEffect::Applied),
+            (false, _) => {}
+        }
+        if !is_weaker {
+            let effect = self.write(change.into_write(if_absent)).await?;
+            // Otherwise another client has just pinned the CID.
+            if effect != ChangeEffect::Unchanged {
+                return Ok(effect);
+            }
+        }
+        let Some(minimum) = minimum else {
+            return Ok(ChangeEffect::Unchanged);
+        };
+        let raise = WriteRequest::Claim(Box::new(ClaimRequest::Raise(minimum)));
+        Ok(match Box::pin(self.write(raise)).await? {
+            ChangeEffect::Applied => ChangeEffect::Raised,
+            effect => effect,
+        })
+    }
+
+    async fn planned_unpin(&self, cid: Cid) -> Result<ChangeEffect, ClusterError> {
+        match self.cluster.unpin_plan(cid).await? {
+            UnpinPlan::Refused(keeper) => Err(WriteError::Rejected(keeper.refusal()).into()),
+            UnpinPlan::Kept(_) => Ok(ChangeEffect::Kept),
+            _ => Ok(ChangeEffect::Applied),
+        }
+    }
+
+    /// Restores the missing claims of a pin, and then that of the operator.
+    async fn restore(
+        &self,
+        mut saved: SavedPin,
+        pin: &KnownPin,
+    ) -> Result<ChangeEffect, ClusterError> {
+        let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
+        claims.retain(|claim| !has_expired(&claim.spec, self.now()) && !claim.owner.is_temporary());
+        let missing = self.cluster.read_state(move |state| {
+            Ok(Vec::from_iter(
+                query::missing_claims(state, &claims)?.into_iter().cloned(),
+            ))
+        });
+        let mut missing = missing.await?;
+        let is_changed = !missing.is_empty();
+        while !missing.is_empty() && !self.options.dry_run {
+            let mut bytes = 0;
+            let fitting = missing.iter().take_while(|claim| {
+                bytes += codec::encoded_len(claim);
+                bytes <= PIN_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            saved.claims = missing.drain(..count).collect();
+            let change = PinChange::RestoreClaims(Box::new(saved.clone()));
+            self.write(change.into_write(true)).await?;
+        }
+        let own = own.map(|own| PinChange::Restore(Box::new(own)));
+        let effect = match own.filter(|own| !self.skips(own, pin)) {
+            Some(own) => self.apply(own, pin).await?,
+            None => ChangeEffect::Unchanged,
+        };
+        Ok(match effect {
+            ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
+            effect => effect,
+        })
+    }
+
+    async fn write(&self, request: WriteRequest) -> Result<ChangeEffect, ClusterError> {
         if let Some(error) = self.unavailable.get() {
             return Err(error.clone());
         }
-        let is_removal = matches!(change, PinChange::Unpin(_));
-        let request = change.into_write(self.options.if_absent);
+        let is_removal = matches!(request, WriteRequest::Unpin { .. });
         match self.cluster.write(request).await {
             Ok(written) if written.index == LogIndex(0) => Ok(ChangeEffect::Unchanged),
             Ok(written) => {
                 self.last_index
                     .fetch_max(written.index.0, Ordering::Relaxed);
-                Ok(ChangeEffect::Applied)
+                Ok(
+                    match written
+                        .pin
+                        .is_some_and(|pin| is_removal && pin.claims.is_some())
+                    {
+                        true => ChangeEffect::Kept,
+                        false => ChangeEffect::Applied,
+                    },
+                )
             }
             Err(ClusterError::NotPinned) if is_removal => Ok(ChangeEffect::Unchanged),
             Err(e) => {

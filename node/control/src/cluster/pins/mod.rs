@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod bulk;
+mod claims;
 mod copies;
 mod pin_requests;
 mod request_lists;
@@ -97,7 +98,11 @@ impl Cluster {
         self.pin(cid, options).await
     }
 
-    /// Unpins a CID and returns the removed pin.
+    /// Ends the operator's claim on a CID, its requests, and versions of websites that are not live.
+    /// Returns the removed pin. If the pin has claims, it stays for these.
+    ///
+    /// # Errors
+    /// Returns [`ClusterError::Claimed`] if the pin has only other claims.
     pub async fn unpin(&self, cid: Cid) -> Result<(Pin, Commit), ClusterError> {
         let written = self.write(WriteRequest::Unpin { cid }).await?;
         self.removed_pin(cid, written)
@@ -125,6 +130,7 @@ impl Cluster {
             allocations: Vec::new(),
             target_copies: 0,
             submitted_at: Timestamp(0),
+            claims: None,
         }
     }
 

@@ -9,11 +9,12 @@ use ipfs_cluster_protocol::{
         pinning_service::{PinStatus, RequestStatus, RequestedPin},
         time::Time,
     },
+    claim::ClaimCommand,
     id::MemberNo,
     limits,
     pin::{Pin, PinType},
     request::{PinRequest, PinRequestId, PinRequestKey},
-    rpc::WriteRequest,
+    rpc::{ClaimRequest, WriteRequest},
     state::query,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -64,9 +65,10 @@ impl ListedRequest {
         }
     }
 
-    pub(crate) fn of_pin(pin: Pin) -> Self {
-        let spec = &pin.spec;
-        Self {
+    /// Returns `None` if only websites, names or updates keep the pin.
+    pub(crate) fn of_pin(pin: Pin) -> Option<Self> {
+        let spec = pin.operator_spec()?;
+        Some(Self {
             key: PinRequestKey::Cid(spec.cid),
             created: PinRequestId::new(pin.submitted_at, MemberNo(0)).created_at_for(pin.seq),
             requested_pin: RequestedPin {
@@ -76,7 +78,7 @@ impl ListedRequest {
                 meta: spec.metadata.clone(),
             },
             pin,
-        }
+        })
     }
 }
 
@@ -131,14 +133,22 @@ impl Cluster {
         Ok(PinRequestId::new(at, member.number))
     }
 
-    /// Removes a request. The key can also be a CID, which removes its pin with all requests.
+    /// Removes a request. The key can also be a CID, which stands for all its requests, or else
+    /// for the operator's claim.
     pub async fn withdraw_request(&self, key: PinRequestKey) -> Result<(), ClusterError> {
         match key {
             PinRequestKey::Id(id) => self
                 .write(WriteRequest::RemoveRequest { id })
                 .await
                 .map(drop),
-            PinRequestKey::Cid(cid) => self.unpin(cid).await.map(drop),
+            PinRequestKey::Cid(cid) => {
+                let is_data = |pin: Pin| pin.spec.pin_type == PinType::Data;
+                if !(self.has_claims().await? && self.allocation(cid).await.map_or(true, is_data)) {
+                    return self.unpin(cid).await.map(drop);
+                }
+                let command = ClaimRequest::Command(ClaimCommand::RemoveRequests(cid));
+                self.write_claims(command).await.map(drop)
+            }
         }
     }
 
@@ -156,13 +166,13 @@ impl Cluster {
                         Some(id) => query::request(state, *id)?,
                         None => None,
                     };
-                    return Ok(Some(match newest {
-                        Some(request) => ListedRequest {
+                    return Ok(match newest {
+                        Some(request) => Some(ListedRequest {
                             key,
                             ..ListedRequest::of_request(request, pin)
-                        },
+                        }),
                         None => ListedRequest::of_pin(pin),
-                    }));
+                    });
                 }
             };
             let Some(request) = query::request(state, id)? else {

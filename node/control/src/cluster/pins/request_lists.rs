@@ -256,7 +256,7 @@ fn requests_for_pins(
     for pin in query::live_pins(state, seqs)? {
         let requests = query::requests_of_pin(state, pin.seq)?;
         if requests.is_empty() {
-            found.push(ListedRequest::of_pin(pin));
+            found.extend(ListedRequest::of_pin(pin));
         } else {
             let listed = requests.into_iter();
             found.extend(listed.map(|r| ListedRequest::of_request(r, pin.clone())));

@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
         selection::{ListedPin, PinConditions, PinDetails, SelectionError},
         status::{PinTypeFilter, StatusFilter, TrackerStatus},
     },
+    claim::Owner,
     id::{MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinPhase},
@@ -196,7 +197,7 @@ impl Search {
     fn matches(&self, state: &dyn StateRead, pin: &Pin) -> Result<bool, StoreError> {
         let conditions = &self.list.conditions;
         let is_named = self.list.types.contains(pin.spec.pin_type)
-            && conditions.matches_name(&pin.spec.name)
+            && (conditions.matches_name(&pin.spec.name) || self.matches_site(state, pin)?)
             && conditions.matches_metadata(&pin.spec.metadata);
         if !is_named || !self.has_bitmaps() {
             return Ok(is_named);
@@ -207,6 +208,20 @@ impl Search {
             return Ok(known.contains(low));
         }
         Ok(self.selected(state, segment)?.contains(low))
+    }
+
+    /// Returns whether a pin is a version of a website whose host matches the wanted name.
+    fn matches_site(&self, state: &dyn StateRead, pin: &Pin) -> Result<bool, StoreError> {
+        let conditions = &self.list.conditions;
+        Ok(match (&pin.claims, &conditions.name) {
+            (None, _) => false,
+            (Some(_), Some(host)) => {
+                conditions.matches_name(host) && query::is_version_of(state, pin.seq, host)?
+            }
+            (Some(claims), None) => claims.owners.iter().any(
+                |owner| matches!(owner, Owner::Version(host, _) if conditions.matches_name(host)),
+            ),
+        })
     }
 
     /// Returns the pins of a segment that the bitmaps select.

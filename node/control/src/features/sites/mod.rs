@@ -172,6 +172,7 @@ impl Sites {
             target,
             previous: None,
             updated_at: wall_clock(),
+            ..Site::default()
         });
         Ok(self.describe(site, change.unpinned))
     }

@@ -3,6 +3,7 @@
 //! Each query has a limit, and lists are divided into pages. A page can contain fewer items than
 //! requested although another page follows, so callers have to check [`Page::next`].
 
+pub(crate) mod claims;
 pub(crate) mod holders;
 pub(crate) mod members;
 pub(crate) mod ordered;
@@ -11,6 +12,11 @@ mod records;
 pub(crate) mod requests;
 pub(crate) mod sets;
 
+pub(crate) use claims::oldest_versions;
+pub use claims::{
+    DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
+    pending_updates, planned_spec, unpin_plan, version,
+};
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
 pub use members::{RemovedMember, member, members, removed_members};

@@ -10,9 +10,11 @@ use super::{
     pins::{StoredPin, pins_of_rows, pins_or_tombstones},
 };
 use crate::{
+    claim::Owner,
     id::PinSeq,
     pin::Pin,
     state::{
+        claims::store,
         index, rows,
         tx::{Row, StateRead, StoreError, Table},
     },
@@ -56,7 +58,7 @@ impl PinOrder {
 pub enum PinIndex<'a> {
     /// All pins, by their numbers.
     Number,
-    /// Pins with exactly this name.
+    /// Pins with exactly this name, and the versions of a website with this host.
     Name(&'a str),
     /// Pins with this metadata key and value. The index contains only a prefix of long texts, so
     /// the caller has to check the pins.
@@ -80,18 +82,31 @@ impl PinIndex<'_> {
         limit: usize,
     ) -> Result<(Table, Vec<Row>), StoreError> {
         let (table, prefix) = self.table_and_prefix();
-        let key = |seq| index::key(prefix.clone(), seq);
-        // The additional byte makes a key larger than the key of the pin itself.
-        let beyond = |seq| [key(seq).as_slice(), &[0]].concat();
-        let rows = match order {
-            PinOrder::OldestFirst => {
-                read.range(table, &key(from), Some(&beyond(PinSeq(u64::MAX))), limit)
-            }
-            PinOrder::NewestFirst => {
-                read.range_back(table, &key(PinSeq(0)), Some(&beyond(from)), limit)
-            }
-        };
-        Ok((table, rows?))
+        Ok((
+            table,
+            index_rows(read, (table, &prefix), from, order, limit)?,
+        ))
+    }
+}
+
+/// Returns the rows whose keys continue with a pin number after a prefix.
+fn index_rows(
+    read: &dyn StateRead,
+    (table, prefix): (Table, &[u8]),
+    from: PinSeq,
+    order: PinOrder,
+    limit: usize,
+) -> Result<Vec<Row>, StoreError> {
+    let key = |seq| index::key(prefix.to_vec(), seq);
+    // The additional byte makes a key larger than the keys of the pin itself.
+    let beyond = |seq| [key(seq).as_slice(), &[0xff]].concat();
+    match order {
+        PinOrder::OldestFirst => {
+            read.range(table, &key(from), Some(&beyond(PinSeq(u64::MAX))), limit)
+        }
+        PinOrder::NewestFirst => {
+            read.range_back(table, &key(PinSeq(0)), Some(&beyond(from)), limit)
+        }
     }
 }
 
@@ -110,8 +125,23 @@ pub fn pins_in_index(
     for (key, _) in &rows {
         seqs.push(rows::seq_of_key(table, key)?);
     }
-    let last = seqs.last().filter(|_| rows.len() == limit);
+    if let PinIndex::Name(host) = index {
+        let prefix = store::owned_prefix(&Owner::Version(host.to_owned(), 0));
+        for (_, key) in index_rows(read, (Table::ClaimIndex, &prefix), from, order, limit)? {
+            seqs.push(rows::seq_of_key(
+                Table::Claim,
+                key.get(..8).unwrap_or_default(),
+            )?);
+        }
+        seqs.sort_unstable();
+        if order == PinOrder::NewestFirst {
+            seqs.reverse();
+        }
+        seqs.truncate(limit);
+    }
+    let last = seqs.last().filter(|_| seqs.len() == limit);
     let next = last.and_then(|last| order.position_after(*last));
+    seqs.dedup();
     let items = match index {
         PinIndex::Number => {
             let pins = pins_of_rows(read, &rows)?.into_iter();

@@ -1,6 +1,6 @@
 //! Queries for requests of the Pinning Service API.
 
-use super::{Page, page_limit, pins};
+use super::{Page, claims::saved_claims, page_limit, pins};
 use crate::{
     id::PinSeq,
     limits::REQUESTS_PER_PIN_MAX,
@@ -56,7 +56,7 @@ pub fn requests_of_pin(read: &dyn StateRead, seq: PinSeq) -> Result<Vec<PinReque
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Returns a page of all live pins with their requests, starting at `from`.
+/// Returns a page of all live pins with their requests and saved claims, starting at `from`.
 pub fn exported_pins(
     read: &dyn StateRead,
     from: PinSeq,
@@ -64,7 +64,10 @@ pub fn exported_pins(
 ) -> Result<Page<(Pin, Vec<PinRequest>)>, StoreError> {
     let page = pins(read, from, limit, &|_| true)?;
     let mut items = Vec::with_capacity(page.items.len());
-    for pin in page.items {
+    for mut pin in page.items {
+        if let Some(claims) = &mut pin.claims {
+            claims.saved = saved_claims(read, &pin.spec.cid)?;
+        }
         let requests = requests_of_pin(read, pin.seq)?;
         items.push((pin, requests));
     }

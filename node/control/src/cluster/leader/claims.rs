@@ -1,0 +1,204 @@
+//! Decides the writes that only a cluster with claims has.
+
+use ipfs_cluster_protocol::{
+    claim::{Claim, ClaimCommand, Owner},
+    codec,
+    command::{Command, IfRev, LEVEL_CLAIMS, Session},
+    id::PeerId,
+    limits::PIN_BYTES_MAX,
+    pin::{Pin, PinPhase, PinSpec},
+    rpc::{ClaimRequest, WriteError, Written},
+    state::{StateHeader, query},
+};
+use tokio::time::Instant;
+
+use super::{
+    Leader, NOTHING_TO_WRITE,
+    pin_writes::{PinWrite, check_request, keeps_changing},
+};
+
+/// Returns the condition that a pin is as the leader has read it.
+pub(super) fn unchanged(pin: Option<&Pin>) -> IfRev {
+    pin.map_or(IfRev::Absent, |pin| IfRev::Equals(pin.rev))
+}
+
+impl Leader {
+    pub(super) async fn claim(
+        &self,
+        session: Session,
+        request: ClaimRequest,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
+        // A raised pin is an ordinary pin, which older members can apply.
+        if !matches!(request, ClaimRequest::Raise(_)) {
+            self.ensure_feature_level(LEVEL_CLAIMS, deadline).await?;
+        }
+        match request {
+            ClaimRequest::Raise(spec) => self.ensure_claim(session, spec, true, deadline).await,
+            ClaimRequest::Upload {
+                owner,
+                spec,
+                holders,
+            } => {
+                self.pin(session, spec, holders, PinWrite::Upload(owner), deadline)
+                    .await
+            }
+            ClaimRequest::Replace { from, to } => {
+                let (spec, holders) = self.updated_spec(from, to, deadline).await?;
+                self.pin(session, spec, holders, PinWrite::Replace(from), deadline)
+                    .await
+            }
+            ClaimRequest::Restore {
+                claims,
+                allocations,
+            } => {
+                self.restore_claims(session, claims, allocations, deadline)
+                    .await
+            }
+            ClaimRequest::Command(command) => {
+                let committed =
+                    self.0
+                        .consensus
+                        .propose(session, Command::Claim(command), deadline);
+                let committed = committed.await?;
+                Ok(Written {
+                    index: committed.index,
+                    pin: committed.pin,
+                })
+            }
+            _ => Err(WriteError::invalid("unknown request; upgrade the leader")),
+        }
+    }
+
+    /// Returns the result of a request that the state fulfills, perhaps through an earlier attempt.
+    async fn nothing_to_write(&self, session: Session) -> Result<Written, WriteError> {
+        self.read_state(move |state| {
+            Ok(match query::applied_rev(state, &session)? {
+                Some(_) => Written {
+                    index: StateHeader::load(state)?.index,
+                    pin: None,
+                },
+                None => NOTHING_TO_WRITE,
+            })
+        })
+        .await
+    }
+
+    /// Gives the operator a claim. An existing one stays, but with `raises` gets at least these options.
+    pub(super) async fn ensure_claim(
+        &self,
+        session: Session,
+        wanted: PinSpec,
+        raises: bool,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
+        let cid = wanted.cid;
+        while Instant::now() < deadline {
+            // A deposed leader must not report that a pin is strong enough.
+            self.read_barrier(deadline).await?;
+            let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
+            let current = current.await?;
+            let mut spec = match current.as_ref().and_then(Pin::operator_spec) {
+                Some(own) if !raises || own.raised_to(&wanted) == *own => {
+                    return self.nothing_to_write(session).await;
+                }
+                Some(own) => own.raised_to(&wanted),
+                None => check_request(&wanted, &self.0.monitor).map(|()| wanted.clone())?,
+            };
+            let write = PinWrite::Operator;
+            let pinned = self.try_pin(
+                session.clone(),
+                &mut spec,
+                (current, None),
+                &write,
+                deadline,
+            );
+            if let Some(written) = pinned.await? {
+                return Ok(written);
+            }
+        }
+        Err(keeps_changing(&cid))
+    }
+
+    /// Adds claims of a backup. A new pin gets its `saved` allocations.
+    async fn restore_claims(
+        &self,
+        session: Session,
+        claims: Vec<Claim>,
+        saved: Vec<PeerId>,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
+        if codec::encoded_len(&claims) > 2 * PIN_BYTES_MAX {
+            return Err(WriteError::invalid("too many claims in one request"));
+        }
+        let cid = claims.first().ok_or(WriteError::NotPinned)?.spec.cid;
+        while Instant::now() < deadline {
+            let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
+            let current = current.await?;
+            let planned = self.planned_spec(claims.clone()).await?;
+            let planned = planned.ok_or(WriteError::NotPinned)?;
+            let allocations = match &current {
+                Some(pin) if pin.spec.replication == planned.replication => Vec::new(),
+                Some(pin) => {
+                    self.restored_allocations(&planned, &pin.allocations)
+                        .await?
+                }
+                None => self.restored_allocations(&planned, &saved).await?,
+            };
+            let command = Command::Claim(ClaimCommand::Add {
+                claims: claims.clone(),
+                allocations,
+                if_rev: unchanged(current.as_ref()),
+                retries: false,
+            });
+            match self
+                .0
+                .consensus
+                .propose(session.clone(), command, deadline)
+                .await
+            {
+                Err(WriteError::Conflict) => {}
+                committed => return Ok(committed?.into()),
+            }
+        }
+        Err(keeps_changing(&cid))
+    }
+
+    /// Returns the options of a pin with further claims, or `None` below the level of claims.
+    pub(super) async fn planned_spec(
+        &self,
+        claims: Vec<Claim>,
+    ) -> Result<Option<PinSpec>, WriteError> {
+        self.read_state(move |state| query::planned_spec(state, &claims))
+            .await
+    }
+
+    /// Returns the options of a pin after an owner has claimed `spec`, or `None` if they are `spec`.
+    pub(super) async fn shared_spec(
+        &self,
+        current: Option<&Pin>,
+        owner: Owner,
+        spec: &PinSpec,
+    ) -> Result<Option<PinSpec>, WriteError> {
+        match current {
+            Some(pin) if pin.claims.is_some() || owner != Owner::Operator => {
+                self.planned_spec(vec![Claim::new(owner, spec.clone())])
+                    .await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the number of the holders of a pin, and those of them that report a complete copy.
+    pub(super) fn reported_copies(&self, pin: &Pin) -> (usize, Vec<PeerId>) {
+        let members = self.0.consensus.members();
+        let mut holders = Vec::from_iter(members.borrow().members.keys().cloned());
+        holders.retain(|peer| pin.is_held_by(peer));
+        let all = holders.len();
+        self.0.tables.read(|tables| {
+            let phase = |peer: &PeerId| Some(tables.status(peer, pin.seq, pin.rev)?.0);
+            holders.retain(|peer| phase(peer) == Some(PinPhase::Pinned));
+        });
+        (all, holders)
+    }
+}

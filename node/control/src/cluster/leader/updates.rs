@@ -1,0 +1,71 @@
+//! Ends the claims of updates when the new content has its copies.
+
+use std::time::Duration;
+
+use futures::{StreamExt, future::join_all, stream};
+use ipfs_cluster_protocol::{
+    claim::ClaimCommand,
+    command::Command,
+    id::Cid,
+    pin::Pin,
+    state::{StateRead, query},
+};
+
+use super::Leader;
+use crate::status::replicas::minimum_replicas;
+
+/// Pause between two passes over the updates.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of updates that the leader examines in a row.
+const UPDATES_PER_CHECK: usize = 1024;
+/// Maximum number of pins whose holders confirm their copies at the same time.
+const CONCURRENT_UPDATES_MAX: usize = 16;
+
+/// Ends the claims while this peer leads. Never returns.
+pub async fn run(leader: Leader) {
+    let mut after: Option<Cid> = None;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if !leader.is_leader() {
+            continue;
+        }
+        let read = move |state: &dyn StateRead| {
+            let mut targets = query::pending_updates(state, after, UPDATES_PER_CHECK)?;
+            if targets.is_empty() && after.is_some() {
+                targets = query::pending_updates(state, None, UPDATES_PER_CHECK)?;
+            }
+            Ok((
+                targets.last().copied(),
+                query::pins_by_cid(state, &targets)?,
+            ))
+        };
+        let (last, pins) = leader.read_state(read).await.unwrap_or_default();
+        after = last;
+        stream::iter(pins.into_iter().flatten())
+            .for_each_concurrent(CONCURRENT_UPDATES_MAX, |pin| leader.finish_update(pin))
+            .await;
+    }
+}
+
+impl Leader {
+    /// Ends the updates to a pin if its minimum number of holders have hashed their copies.
+    async fn finish_update(&self, pin: Pin) {
+        let (holders, reported) = self.reported_copies(&pin);
+        let needed = minimum_replicas(pin.spec.holders(), holders).max(1) as usize;
+        if reported.len() < needed {
+            return;
+        }
+        let answers = reported
+            .iter()
+            .map(|peer| self.has_pin(peer, pin.seq, pin.rev));
+        let confirmed = join_all(answers).await.into_iter().flatten();
+        if confirmed.filter(|has_copy| *has_copy).count() < needed {
+            return;
+        }
+        let (to, if_rev) = (pin.spec.cid, pin.rev);
+        let command = Command::Claim(ClaimCommand::FinishUpdate { to, if_rev });
+        if let Err(error) = self.propose_internal(command).await {
+            tracing::debug!(cid = %to, %error, "failed to finish update");
+        }
+    }
+}

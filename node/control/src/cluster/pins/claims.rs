@@ -1,0 +1,91 @@
+//! Lists and ends the claims on a CID.
+
+use ipfs_cluster_protocol::{
+    api::pin::PinOptions,
+    claim::{ClaimCommand, Owner},
+    command::LEVEL_CLAIMS,
+    id::Cid,
+    pin::Pin,
+    rpc::{ClaimRequest, WriteRequest, Written},
+    state::{
+        StateHeader, StateRead,
+        query::{self, DescribedClaim, UnpinPlan},
+    },
+};
+
+use crate::cluster::{Cluster, ClusterError, Commit};
+
+impl Cluster {
+    /// Returns whether the state of this peer has the feature level of claims.
+    pub(crate) async fn has_claims(&self) -> Result<bool, ClusterError> {
+        Ok(self.read_state(StateHeader::load).await?.feature_level >= LEVEL_CLAIMS)
+    }
+
+    pub(crate) async fn write_claims(
+        &self,
+        request: ClaimRequest,
+    ) -> Result<Written, ClusterError> {
+        self.write(WriteRequest::Claim(Box::new(request))).await
+    }
+
+    /// Returns up to `limit` claims on a CID from the local state. `after` is the position of the
+    /// last claim on the previous page.
+    pub async fn claims(
+        &self,
+        cid: Cid,
+        after: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<Vec<DescribedClaim>, ClusterError> {
+        let is_first = after.is_none();
+        let read =
+            move |state: &dyn StateRead| query::claims_page(state, &cid, after.as_deref(), limit);
+        match self.read_state(read).await? {
+            claims if claims.is_empty() && is_first => Err(ClusterError::NotPinned),
+            claims => Ok(claims),
+        }
+    }
+
+    /// Returns the result that an unpin would have in the local state.
+    pub async fn unpin_plan(&self, cid: Cid) -> Result<UnpinPlan, ClusterError> {
+        self.read_state(move |state| query::unpin_plan(state, &cid))
+            .await
+    }
+
+    /// Pins `to` with the options of `from`, and unpins `from` when `to` has its copies. While a
+    /// member lacks claims, unpins it at once.
+    pub async fn replace_pin(&self, from: Cid, to: Cid) -> Result<(Pin, Commit), ClusterError> {
+        if from != to && self.has_claims().await? {
+            let replace = ClaimRequest::Replace { from, to };
+            return self.committed_pin(self.write_claims(replace).await?);
+        }
+        let options = PinOptions {
+            pin_update: Some(from),
+            ..PinOptions::default()
+        };
+        let pinned = self.pin(to, options).await?;
+        if from != to {
+            self.unpin(from).await?;
+        }
+        Ok(pinned)
+    }
+
+    /// Removes a pin with all its claims, also those of live websites and names.
+    pub async fn end_all_claims(&self, cid: Cid) -> Result<Commit, ClusterError> {
+        let written = match self.has_claims().await? {
+            true => {
+                self.write_claims(ClaimRequest::Command(ClaimCommand::EndAll(cid)))
+                    .await?
+            }
+            false => self.write(WriteRequest::Unpin { cid }).await?,
+        };
+        Ok(self.removed_pin(cid, written)?.1)
+    }
+
+    /// Ends the claims of a failed upload or deployment. After an error, they expire later.
+    pub(crate) async fn abandon(&self, owner: Owner) {
+        let command = ClaimRequest::Command(ClaimCommand::Abandon(owner));
+        if let Err(error) = self.write_claims(command).await {
+            tracing::debug!(%error, "failed to end temporary claims");
+        }
+    }
+}

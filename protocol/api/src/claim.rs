@@ -1,0 +1,208 @@
+//! Claims in the API: who keeps a pin.
+
+use std::collections::BTreeMap;
+
+use ipfs_cluster_content::ipns::format_name;
+use ipfs_cluster_core::{
+    claim::{self, Claim, Owner},
+    pin::{PinMode, PinSpec, Replication},
+    state::query::DescribedClaim,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    error::{parse_cid, truncate_for_error},
+    json,
+    name::parse_name,
+    site::parse_host,
+    time::Time,
+};
+
+/// Owner of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct OwnerInfo {
+    /// `operator`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request` or `update`.
+    pub kind: String,
+    /// Host, IPNS name, root CID, number of the upload, request ID, or new CID of the update.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
+    /// Number of the version of a site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+}
+
+impl From<&Owner> for OwnerInfo {
+    fn from(owner: &Owner) -> Self {
+        let (kind, id, version) = match owner {
+            Owner::Operator => ("operator", String::new(), None),
+            Owner::Version(host, number) => ("site", host.clone(), Some(*number)),
+            Owner::Name(id) => ("name", format_name(id), None),
+            Owner::Root(cid) => ("root", cid.to_string(), None),
+            Owner::Upload(number) => ("upload", number.to_string(), None),
+            Owner::Deployment(host) => ("deployment", host.clone(), None),
+            Owner::Backup => ("backup", String::new(), None),
+            Owner::Request(id) => ("request", id.to_string(), None),
+            Owner::Update(cid) => ("update", cid.to_string(), None),
+            _ => ("unknown", String::new(), None),
+        };
+        let kind = kind.to_owned();
+        Self { kind, id, version }
+    }
+}
+
+impl OwnerInfo {
+    /// Returns the owner if a backup can contain its claims.
+    fn saved_owner(&self) -> Option<Owner> {
+        let id = self.id.as_str();
+        Some(match self.kind.as_str() {
+            "operator" => Owner::Operator,
+            "name" => Owner::Name(parse_name(id).ok()?),
+            "root" => Owner::Root(parse_cid(id).ok()?),
+            "upload" => Owner::Upload(id.parse().ok()?),
+            "deployment" => Owner::Deployment(parse_host(id).ok()?),
+            "backup" => Owner::Backup,
+            "request" => Owner::Request(id.parse().ok()?),
+            _ => return None,
+        })
+    }
+}
+
+/// Claims of a pin that has other claims than the operator's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PinClaims {
+    /// Number of all claims.
+    pub count: u64,
+    /// First owners. If the operator has a claim, it is the first one.
+    pub owners: Vec<OwnerInfo>,
+    /// Claims that a restore brings back. Only present in backups and exports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saved: Vec<ClaimInfo>,
+}
+
+impl From<&claim::PinClaims> for PinClaims {
+    fn from(claims: &claim::PinClaims) -> Self {
+        let own = claims.operator.as_ref().map(|_| &Owner::Operator);
+        Self {
+            count: claims.count,
+            owners: own
+                .into_iter()
+                .chain(&claims.owners)
+                .map(Into::into)
+                .collect(),
+            saved: claims.saved.iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl PinClaims {
+    /// Returns whether the operator has one of the claims.
+    #[must_use]
+    pub fn has_operator(&self) -> bool {
+        self.owners
+            .first()
+            .is_some_and(|owner| owner.kind == "operator")
+    }
+
+    /// Converts the saved claims. `pin` has the options that follow from all of them.
+    pub fn to_saved(&self, pin: &PinSpec) -> Result<Vec<Claim>, String> {
+        self.saved.iter().map(|claim| claim.to_claim(pin)).collect()
+    }
+}
+
+/// Reason to keep a CID, with the options that its owner needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ClaimInfo {
+    /// Owner of the claim.
+    pub owner: OwnerInfo,
+    /// What the content is for the owner, such as `the live version of example.org`. Absent in backups.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub role: String,
+    /// How the claim ends, usually with a command. Absent in backups.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub ending: String,
+    /// Start of the claim.
+    pub since: Time,
+    /// Minimum number of copies. -1: all peers.
+    pub replication_factor_min: i32,
+    /// Maximum number of copies. -1: all peers.
+    pub replication_factor_max: i32,
+    /// `recursive` or `direct`.
+    #[serde(deserialize_with = "json::lenient_mode")]
+    pub mode: PinMode,
+    /// End of the claim, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expire_at: Option<Time>,
+    /// Name from the owner.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// Metadata from the owner.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metadata: BTreeMap<String, String>,
+    /// Multiaddresses of nodes that have the content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<String>,
+}
+
+impl From<&Claim> for ClaimInfo {
+    fn from(claim: &Claim) -> Self {
+        let spec = &claim.spec;
+        Self {
+            owner: (&claim.owner).into(),
+            role: String::new(),
+            ending: String::new(),
+            since: claim.since.into(),
+            replication_factor_min: spec.replication.min(),
+            replication_factor_max: spec.replication.max(),
+            mode: spec.mode,
+            expire_at: spec.expire_at.map(Time::from),
+            name: spec.name.clone(),
+            metadata: spec.metadata.clone(),
+            origins: spec.origins.clone(),
+        }
+    }
+}
+
+impl From<DescribedClaim> for ClaimInfo {
+    fn from(described: DescribedClaim) -> Self {
+        Self {
+            role: described.role,
+            ending: described.ending,
+            ..Self::from(&described.claim)
+        }
+    }
+}
+
+impl ClaimInfo {
+    fn to_claim(&self, pin: &PinSpec) -> Result<Claim, String> {
+        let invalid = |cause: &dyn std::fmt::Display| {
+            let (kind, id) = (&self.owner.kind, &self.owner.id);
+            format!(
+                "invalid claim of {:?}: {cause}",
+                truncate_for_error(&format!("{kind} {id}"))
+            )
+        };
+        let owner = self
+            .owner
+            .saved_owner()
+            .ok_or_else(|| invalid(&"unknown owner"))?;
+        let factors = Replication::new(self.replication_factor_min, self.replication_factor_max);
+        let spec = PinSpec {
+            name: self.name.clone(),
+            mode: self.mode,
+            replication: factors.map_err(|e| invalid(&e))?,
+            expire_at: self.expire_at.and_then(|at| at.timestamp()),
+            metadata: self.metadata.clone(),
+            origins: self.origins.clone(),
+            size: if self.mode == pin.mode { pin.size } else { 0 },
+            ..pin.clone()
+        };
+        spec.check_restored_limits().map_err(|e| invalid(&e))?;
+        let mut claim = Claim::new(owner, spec);
+        claim.since = self.since.timestamp().unwrap_or(claim.since);
+        Ok(claim)
+    }
+}

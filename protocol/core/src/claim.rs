@@ -1,0 +1,327 @@
+//! Claims: the reasons to keep a CID. The options of a pin follow from its claims.
+//!
+//! | option | value |
+//! |---|---|
+//! | replication factors | the highest of all claims; -1 is the highest |
+//! | mode | recursive if one claim is recursive |
+//! | expiry | the latest one, if all claims have one |
+//! | name, metadata, rules | those of the operator, else of the oldest claim |
+//! | size limit | none if the pin has several claims |
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::IfRev,
+    id::{Cid, PeerId, Rev},
+    pin::{Pin, PinMode, PinSpec, Replication},
+    placement::{MAX_SIZE_KEY, RULES_KEY},
+    request::PinRequestId,
+    time::Timestamp,
+};
+
+/// Time in milliseconds after which the claims of an upload or a deployment end by themselves.
+pub const TEMPORARY_CLAIM_MS: u64 = 3600 * 1000;
+
+/// Owner of a claim. An owner has at most one claim on a CID.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub enum Owner {
+    /// Whoever pins the CID itself. Clients of Go IPFS Cluster call this claim the pin.
+    #[serde(rename = "o")]
+    Operator,
+    /// Version of a website: the host and the number.
+    #[serde(rename = "v")]
+    Version(String, u64),
+    /// IPNS name. The claim on a former target expires with the TTL of its record.
+    #[serde(rename = "n")]
+    Name(PeerId),
+    /// Root of sharded content, on the shards and on their list.
+    #[serde(rename = "r")]
+    Root(Cid),
+    /// Running sharded upload with this random number.
+    #[serde(rename = "u")]
+    Upload(u64),
+    /// Running deployment to this host.
+    #[serde(rename = "d")]
+    Deployment(String),
+    /// Backup, in place of sites, names and updates that the restore has not brought back.
+    #[serde(rename = "b")]
+    Backup,
+    /// Request of the Pinning Service API.
+    #[serde(rename = "q")]
+    Request(PinRequestId),
+    /// Update to this CID, on the old content until the new content has its copies.
+    #[serde(rename = "x")]
+    Update(Cid),
+}
+
+impl Owner {
+    /// Returns whether the claims of the owner end after [`TEMPORARY_CLAIM_MS`].
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Upload(_) | Self::Deployment(_))
+    }
+}
+
+/// Reason to keep a CID.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Claim {
+    /// Owner of the claim.
+    #[serde(rename = "o")]
+    pub owner: Owner,
+    /// Options that the owner needs.
+    #[serde(rename = "s")]
+    pub spec: PinSpec,
+    /// Start of the claim. The state machine uses the log time if this one is later.
+    #[serde(rename = "t")]
+    pub since: Timestamp,
+}
+
+impl Claim {
+    /// Creates a claim that starts with its command.
+    #[must_use]
+    pub fn new(owner: Owner, spec: PinSpec) -> Self {
+        let since = Timestamp(u64::MAX);
+        Self { owner, spec, since }
+    }
+}
+
+/// Claims of a pin that has other claims than the operator's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PinClaims {
+    /// Number of all claims.
+    pub count: u64,
+    /// Options of the operator, if the operator has a claim.
+    pub operator: Option<PinSpec>,
+    /// First few of the other owners.
+    pub owners: Vec<Owner>,
+    /// Claims that a restore brings back. Empty except in backups and exports.
+    #[serde(skip)]
+    pub saved: Vec<Claim>,
+}
+
+impl Pin {
+    /// Returns the options of the operator's claim, or `None` if only others keep the pin.
+    #[must_use]
+    pub fn operator_spec(&self) -> Option<&PinSpec> {
+        let claims = self.claims.as_deref();
+        claims.map_or(Some(&self.spec), |claims| claims.operator.as_ref())
+    }
+}
+
+impl Replication {
+    /// Returns the lowest factors that fulfill both.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Factor { min, max }, Self::Factor { min: a, max: b }) => Self::Factor {
+                min: min.max(a),
+                max: max.max(b),
+            },
+            _ => Self::Everywhere,
+        }
+    }
+}
+
+impl PinSpec {
+    /// Returns these options, raised where `wanted` asks for more: factors, mode, expiry and size
+    /// limit. Options without rules also get the wanted rules.
+    #[must_use]
+    pub fn raised_to(&self, wanted: &Self) -> Self {
+        let mut raised = self.clone();
+        if !self.mode.covers(wanted.mode) {
+            (raised.mode, raised.size) = (PinMode::Recursive, wanted.size);
+        }
+        raised.expire_at = self.expire_at.zip(wanted.expire_at).map(|(a, b)| a.max(b));
+        let limits = (self.placement().max_size, wanted.placement().max_size);
+        match (limits, wanted.metadata.get(MAX_SIZE_KEY)) {
+            ((Some(_), None), _) => drop(raised.metadata.remove(MAX_SIZE_KEY)),
+            ((Some(own), Some(other)), Some(text)) if other > own => {
+                raised.metadata.insert(MAX_SIZE_KEY.into(), text.clone());
+            }
+            _ => {}
+        }
+        if let Some(rules) = wanted.metadata.get(RULES_KEY)
+            && !self.metadata.contains_key(RULES_KEY)
+        {
+            raised.metadata.insert(RULES_KEY.into(), rules.clone());
+            if raised.check_restored_limits().is_err() {
+                raised.metadata.remove(RULES_KEY);
+            }
+        }
+        raised.set_factors([self.replication, wanted.replication]);
+        raised
+    }
+
+    /// Sets the lowest factors that fulfill all of these. With rules, -1 means all permitted peers.
+    pub(crate) fn set_factors(&mut self, needs: impl IntoIterator<Item = Replication>) {
+        let mut joined = None;
+        for need in needs {
+            self.replication = need;
+            // Rules that reserve more copies than one claim needs leave that claim as it is.
+            let _ = self.apply_placement();
+            joined = Some(joined.map_or(self.replication, |all| self.replication.join(all)));
+        }
+        self.replication = joined.unwrap_or(self.replication);
+    }
+}
+
+/// Command that exists from [`LEVEL_CLAIMS`](crate::command::LEVEL_CLAIMS) on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum ClaimCommand {
+    /// Adds claims on one CID, and pins it if necessary. An existing claim is only raised.
+    Add {
+        /// Claims of uploads, deployments or a backup.
+        #[serde(rename = "c")]
+        claims: Vec<Claim>,
+        /// Selected peers. The present holders stay.
+        #[serde(rename = "a")]
+        allocations: Vec<PeerId>,
+        /// Revision of the pin for which the leader selected the peers.
+        #[serde(rename = "i")]
+        if_rev: IfRev,
+        /// Whether the pin gets a new revision in any case, so that its holders try again.
+        #[serde(rename = "r")]
+        retries: bool,
+    },
+    /// Pins a CID for the operator, and unpins `from` as soon as the new pin has its copies.
+    Update {
+        /// Old content.
+        #[serde(rename = "f")]
+        from: Cid,
+        /// Options of the new pin.
+        #[serde(rename = "s")]
+        spec: Box<PinSpec>,
+        /// Selected peers. Empty if all members store the pin.
+        #[serde(rename = "a")]
+        allocations: Vec<PeerId>,
+        /// Revision of the new pin for which the leader selected the peers.
+        #[serde(rename = "i")]
+        if_rev: IfRev,
+    },
+    /// Ends the claims of the updates to a CID.
+    FinishUpdate {
+        /// New content.
+        #[serde(rename = "c")]
+        to: Cid,
+        /// Revision of the pin whose copies are confirmed.
+        #[serde(rename = "i")]
+        if_rev: Rev,
+    },
+    /// Removes all requests for a CID. Without requests, ends the operator's claim.
+    RemoveRequests(Cid),
+    /// Ends the claims of a temporary owner.
+    Abandon(Owner),
+    /// Extends the claims of an upload.
+    RenewUpload(u64),
+    /// Pins the root of an upload for the operator, and gives it the claims of the upload.
+    FinishUpload {
+        /// Number of the upload.
+        #[serde(rename = "u")]
+        upload: u64,
+        /// Options of the root.
+        #[serde(rename = "s")]
+        root: Box<PinSpec>,
+        /// Number of the claims of the upload. The command fails if one has ended.
+        #[serde(rename = "n")]
+        parts: u64,
+    },
+    /// Gives a root claims on its parts that were pinned without one.
+    AdoptParts {
+        /// Root of the sharded content.
+        #[serde(rename = "r")]
+        root: Cid,
+        /// List to which the root must still refer.
+        #[serde(rename = "l")]
+        list: Cid,
+        /// Shards or their list, at most `ADOPTED_PARTS_MAX`.
+        #[serde(rename = "p")]
+        parts: Vec<Cid>,
+        /// Revision in [`StateHeader::adoption`](crate::state::StateHeader::adoption) at which all
+        /// roots had their claims. If it is still current, the operator's claims on the parts end.
+        #[serde(rename = "e")]
+        complete_at: Option<Rev>,
+    },
+    /// Records that all roots have their claims, unless the revision is outdated.
+    FinishAdoption(Rev),
+    /// Ends all claims on a CID.
+    EndAll(Cid),
+    /// Makes a target the live version of a website, and creates the website if necessary.
+    Deploy(Deployment),
+    /// Makes an existing version live.
+    RollBack {
+        /// Host name of the website.
+        #[serde(rename = "h")]
+        host: String,
+        /// Number of the version.
+        #[serde(rename = "v")]
+        version: u64,
+    },
+    /// Removes a website with its versions.
+    RemoveSite {
+        /// Host name of the website.
+        #[serde(rename = "h")]
+        host: String,
+        /// Whether the claims of the versions end. Otherwise they go to the operator.
+        #[serde(rename = "u")]
+        unpin: bool,
+    },
+}
+
+impl ClaimCommand {
+    /// Returns the CID that the command pins.
+    #[must_use]
+    pub fn pinned_cid(&self) -> Option<&Cid> {
+        match self {
+            Self::Add { claims, .. } => claims.first().map(|claim| &claim.spec.cid),
+            Self::Update { spec, .. } | Self::FinishUpload { root: spec, .. } => Some(&spec.cid),
+            _ => None,
+        }
+    }
+}
+
+/// New target of a website. If it is the live one, the website gets no further version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Deployment {
+    /// Host name of the website.
+    #[serde(rename = "h")]
+    pub host: String,
+    /// Path of the content.
+    #[serde(rename = "t")]
+    pub target: String,
+    /// Token or user that deploys. Empty without a login.
+    #[serde(rename = "b")]
+    pub by: String,
+    /// Number of versions that stay, including the live one. `None` keeps all.
+    #[serde(rename = "k")]
+    pub keep: Option<u64>,
+    /// Whether the command fails if the target starts with a CID that has no recursive pin.
+    #[serde(rename = "p")]
+    pub needs_pin: bool,
+    /// Number of the version in a backup. The version gets it unless another target has it.
+    #[serde(rename = "n")]
+    pub number: Option<u64>,
+}
+
+impl Deployment {
+    /// Creates a deployment without conditions.
+    #[must_use]
+    pub fn new(host: String, target: String) -> Self {
+        Self {
+            host,
+            target,
+            by: String::new(),
+            keep: None,
+            needs_pin: false,
+            number: None,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Versions of websites. The commands of the sites create and remove them.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CommandError, Record, Rows};
+use crate::{command::LEVEL_CLAIMS, limits::VERSIONS_MAX, time::Timestamp};
+
+/// Target that a website has or had.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Version {
+    /// Host name of the website.
+    #[serde(rename = "h")]
+    pub host: String,
+    /// Number within the website, starting at 1.
+    #[serde(rename = "n")]
+    pub number: u64,
+    /// Content, as in [`Site::target`](super::site::Site::target).
+    #[serde(rename = "t")]
+    pub target: String,
+    /// Time of the deployment.
+    #[serde(rename = "a")]
+    pub deployed_at: Timestamp,
+    /// Token or user that deployed. Empty without a login.
+    #[serde(rename = "b", default, skip_serializing_if = "String::is_empty")]
+    pub by: String,
+}
+
+/// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.
+pub(crate) fn version_key(host: &str, number: u64) -> Vec<u8> {
+    [host.as_bytes(), &[0], &number.to_be_bytes()].concat()
+}
+
+impl Record for Version {
+    const NOUN: &str = "version";
+    const LEVEL: u32 = LEVEL_CLAIMS;
+    const ROWS_MAX: usize = VERSIONS_MAX;
+
+    /// Host name. A website has many versions, so [`Record::row_key`] adds the number.
+    type Key = String;
+    /// Version of a backup.
+    type Change = Self;
+    type Mirror = ();
+
+    fn key(&self) -> &String {
+        &self.host
+    }
+
+    fn row_key(&self) -> Vec<u8> {
+        version_key(&self.host, self.number)
+    }
+
+    fn apply(rows: &mut Rows<'_, Self>, version: Self) -> Result<(), CommandError> {
+        rows.put(version);
+        Ok(())
+    }
+
+    fn describe(&self) -> String {
+        format!("{} of {}: {}", self.number, self.host, self.target)
+    }
+
+    /// The restore of a website creates its live version with the time of the restore.
+    fn restore(self, current: Option<Self>, _: bool) -> Vec<Self> {
+        let is_later = |now: Self| now.target == self.target && now.deployed_at > self.deployed_at;
+        Vec::from_iter(current.is_none_or(is_later).then_some(self))
+    }
+}

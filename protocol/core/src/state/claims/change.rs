@@ -1,0 +1,267 @@
+//! Changes the claims of a pin, and then the pin.
+
+use super::store::{self, ClaimCounts};
+use crate::{
+    claim::{Claim, Owner},
+    event::EventType,
+    id::{Cid, MemberNo, PinSeq},
+    limits::ORIGINS_MAX,
+    mutation::{Mutation, is_injected},
+    pin::{Holders, PinSpec, PinType},
+    state::{
+        events::pin_event,
+        pin_commands::{CommandContext, count},
+        query,
+        rows::{self, LiveRow, PinRow},
+        tx::StoreError,
+    },
+    time::Timestamp,
+};
+
+/// Decision of the leader for a change of claims.
+#[derive(Debug, Default)]
+pub(super) struct Placement {
+    /// Selected members. The present holders stay.
+    pub(super) chosen: Vec<MemberNo>,
+    /// Whether the pin gets a new revision and time, even if its options stay the same.
+    pub(super) is_submission: bool,
+}
+
+/// Change of the claims of one pin.
+#[derive(Debug)]
+pub(super) struct ClaimChange {
+    pub(super) ended: Vec<Owner>,
+    /// Claims that replace those of their owners.
+    pub(super) stored: Vec<Claim>,
+    pub(super) placement: Placement,
+    /// Event if the pin loses its last claim.
+    pub(super) removal: EventType,
+}
+
+impl ClaimChange {
+    pub(super) fn new(
+        ended: impl IntoIterator<Item = Owner>,
+        stored: impl IntoIterator<Item = Claim>,
+    ) -> Self {
+        Self {
+            ended: Vec::from_iter(ended),
+            stored: Vec::from_iter(stored),
+            placement: Placement::default(),
+            removal: EventType::PinRemoved,
+        }
+    }
+}
+
+impl CommandContext<'_> {
+    /// Returns the live pin of a CID.
+    pub(crate) fn live_row(&self, cid: &Cid) -> Result<Option<(PinSeq, LiveRow)>, StoreError> {
+        rows::live_row_of_cid(self.tx, cid)
+    }
+
+    /// Returns the claim of an owner on a CID.
+    pub(super) fn claim(&self, cid: &Cid, owner: &Owner) -> Result<Option<Claim>, StoreError> {
+        query::claim(self.tx, cid, owner)
+    }
+
+    /// Returns the claim that an owner has after it has also asked for `wanted`.
+    pub(super) fn raised_claim(&self, wanted: Claim) -> Result<Claim, StoreError> {
+        Ok(match self.claim(&wanted.spec.cid, &wanted.owner)? {
+            Some(mut claim) => {
+                claim.spec = claim.spec.raised_to(&wanted.spec);
+                claim
+            }
+            None => wanted,
+        })
+    }
+
+    /// Ends all claims of an owner.
+    pub(super) fn end_owner(&mut self, owner: &Owner) -> Result<(), StoreError> {
+        for claim in store::of_owner(self.tx, owner)? {
+            self.change_claims(&claim.spec.cid, ClaimChange::new([claim.owner], []))?;
+        }
+        Ok(())
+    }
+
+    /// Changes claims. Creates, changes or removes their pin accordingly.
+    pub(super) fn change_claims(
+        &mut self,
+        cid: &Cid,
+        change: ClaimChange,
+    ) -> Result<(), StoreError> {
+        let (seq, old) = match rows::pin_row_of_cid(self.tx, cid)? {
+            Some((seq, row)) => (seq, Some(row)),
+            None if change.stored.is_empty() => return Ok(()),
+            None => (self.new_seq(), None),
+        };
+        let live = old.as_ref().and_then(PinRow::live);
+        let mut counts = ClaimCounts::of(live);
+        let since = change.stored.iter().map(|claim| claim.since).min();
+        let since = since.unwrap_or(self.log_time).min(self.log_time);
+        for owner in &change.ended {
+            self.end_claim(seq, &mut counts, owner)?;
+        }
+        for claim in &change.stored {
+            self.store_claim(seq, &mut counts, claim.clone())?;
+        }
+        let spec = counts.derive(self.tx, seq, live.map(|row| &row.spec))?;
+        let is_last = is_injected(Mutation::UnpinIgnoresClaims) && change.stored.is_empty();
+        let Some(mut spec) = spec.filter(|_| !is_last) else {
+            if let Some(PinRow::Live(row)) = old {
+                for claim in store::of_pin(self.tx, seq, &[])? {
+                    self.end_claim(seq, &mut counts, &claim.owner)?;
+                }
+                let removed = self.remove_pin(seq, row, change.removal)?;
+                self.effects.changed.extend(removed);
+            }
+            return Ok(());
+        };
+        if !counts.needs.is_empty() {
+            add_hints(&mut spec, &change.stored, live);
+        }
+        let mut new = self.placed_row(spec, old.as_ref(), change.placement, since);
+        new.claims = (!counts.needs.is_empty()).then(|| Box::new(counts));
+        if live == Some(&new) {
+            return Ok(());
+        }
+        let event_type = match live {
+            None => Some(EventType::PinAdded),
+            Some(row) => {
+                (row.rev != new.rev || row.spec != new.spec).then_some(EventType::PinChanged)
+            }
+        };
+        let event = event_type.map(|kind| pin_event(kind, *cid, &new.spec.name));
+        self.events.extend(event);
+        self.effects.changed.push(seq);
+        self.write_row(seq, old.as_ref(), Some(&PinRow::Live(new)))
+    }
+
+    fn end_claim(
+        &mut self,
+        seq: PinSeq,
+        counts: &mut ClaimCounts,
+        owner: &Owner,
+    ) -> Result<(), StoreError> {
+        if *owner == Owner::Operator {
+            counts.operator = None;
+            for id in self.unclaimed_requests(seq)? {
+                self.delete_request(seq, id)?;
+            }
+        } else if let Some(claim) = store::get(self.tx, seq, owner)? {
+            counts.count_claim(&claim.spec, false);
+            store::delete(self.tx, seq, &claim)?;
+            if let Owner::Request(id) = owner {
+                self.delete_request(seq, *id)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn store_claim(
+        &mut self,
+        seq: PinSeq,
+        counts: &mut ClaimCounts,
+        mut claim: Claim,
+    ) -> Result<(), StoreError> {
+        if claim.owner == Owner::Operator {
+            counts.operator = Some(claim.spec);
+            return Ok(());
+        }
+        claim.since = claim.since.min(self.log_time);
+        self.end_claim(seq, counts, &claim.owner)?;
+        counts.count_claim(&claim.spec, true);
+        if let Owner::Request(id) = claim.owner {
+            self.store_request(id, &rows::RequestRow::new(seq, &claim.spec))?;
+        }
+        store::put(self.tx, seq, &claim)
+    }
+
+    /// Returns the row of a pin with new options. It keeps its revision if no holder has to act.
+    fn placed_row(
+        &self,
+        spec: PinSpec,
+        old: Option<&PinRow>,
+        placement: Placement,
+        since: Timestamp,
+    ) -> LiveRow {
+        let (live, chosen) = (old.and_then(PinRow::live), placement.chosen);
+        let kept = live.filter(|_| !placement.is_submission);
+        if let Some(row) = kept
+            && asks_for_the_same(&row.spec, &spec)
+            && chosen.iter().all(|no| row.allocations.contains(no))
+        {
+            return LiveRow {
+                spec,
+                ..row.clone()
+            };
+        }
+        let before = live.map_or(0, |row| match row.spec.holders() {
+            Holders::Everywhere => count(self.members.len()),
+            _ => row.target_copies,
+        });
+        let target_copies = match spec.holders() {
+            Holders::Allocated { min, max } => count(chosen.len()).max(before).min(max).max(min),
+            Holders::Everywhere | Holders::NoPeer => 0,
+        };
+        let chosen = if target_copies == 0 {
+            Vec::new()
+        } else {
+            chosen
+        };
+        let (allocations, released) = self.merge_allocations(spec.holders(), chosen, old);
+        LiveRow {
+            rev: self.rev,
+            timestamp: kept.map_or(since, |row| row.timestamp),
+            allocations,
+            target_copies,
+            released,
+            spec,
+            claims: None,
+        }
+    }
+
+    /// Changes the claims that depend on pins which the command has removed or changed.
+    pub(crate) fn follow_pins(&mut self) -> Result<(), StoreError> {
+        while let Some(cid) = self.effects.followed.pop() {
+            match self.live_row(&cid)? {
+                Some((_, row)) if row.spec.pin_type == PinType::Meta => {
+                    self.cover_shards(&row.spec)?
+                }
+                Some(_) => {}
+                None => {
+                    self.end_owner(&Owner::Root(cid))?;
+                    self.end_owner(&Owner::Update(cid))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the holders of a pin do the same for both options.
+fn asks_for_the_same(old: &PinSpec, new: &PinSpec) -> bool {
+    (old.replication, old.mode) == (new.replication, new.mode)
+        && old.placement() == new.placement()
+        && new
+            .origins
+            .iter()
+            .all(|origin| old.origins.contains(origin))
+}
+
+/// Adds what any owner knows about the content: its size, and origins as far as they fit.
+fn add_hints(spec: &mut PinSpec, stored: &[Claim], live: Option<&LiveRow>) {
+    let known = stored.iter().map(|claim| &claim.spec);
+    let known = known.chain(live.map(|row| &row.spec));
+    let mut sizes = known.clone().filter(|known| known.mode == spec.mode);
+    if let Some(known) = sizes.find(|known| known.size > 0) {
+        spec.size = known.size;
+    }
+    let own = std::mem::take(&mut spec.origins);
+    for origin in known.flat_map(|known| &known.origins).chain(&own) {
+        if spec.origins.len() < ORIGINS_MAX && !spec.origins.contains(origin) {
+            spec.origins.push(origin.clone());
+            if spec.check_restored_limits().is_err() {
+                spec.origins.pop();
+            }
+        }
+    }
+}

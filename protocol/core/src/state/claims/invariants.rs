@@ -1,0 +1,141 @@
+//! Checks the invariants of the claims.
+
+use std::collections::BTreeMap;
+
+use super::{
+    names::claimed_root,
+    store::{self, ClaimCounts},
+};
+use crate::{
+    claim::{Claim, Owner},
+    command::LEVEL_CLAIMS,
+    id::PinSeq,
+    pin::PinSpec,
+    records::version::Version,
+    site::target_root,
+    state::{
+        StateHeader, StateViolation,
+        invariants::each_row,
+        query,
+        rows::{self, LiveRow},
+        tx::{StateRead, StoreError, Table},
+    },
+};
+
+/// Checks that each claim has its pin, its owner and its index rows, and each website its versions.
+pub(crate) fn check_claims(
+    read: &dyn StateRead,
+    header: &StateHeader,
+) -> Result<(), StateViolation> {
+    let mut expected = BTreeMap::new();
+    each_row(read, Table::Claim, |key, value| {
+        let seq = rows::seq_of_key(Table::Claim, key.get(..8).unwrap_or_default())?;
+        let claim: Claim = rows::decode(Table::Claim, &key, &value)?;
+        let pin = rows::live_row_of_cid(read, &claim.spec.cid)?;
+        let has_pin = pin.is_some_and(|(found, row)| found == seq && row.claims.is_some());
+        if !has_pin || key != store::claim_key(seq, &claim.owner) || !has_owner(read, seq, &claim)?
+        {
+            let reason = format!("the claim of {:?} lacks its pin or its owner", claim.owner);
+            return Err(StateViolation::Pin { seq, reason });
+        }
+        let keys = store::index_keys(seq, &claim).into_iter();
+        expected.extend(keys.map(|index_key| (index_key, key.clone())));
+        Ok(())
+    })?;
+    let mut found = BTreeMap::new();
+    each_row(read, Table::ClaimIndex, |key, value| {
+        found.insert(key, value);
+        Ok(())
+    })?;
+    if found != expected {
+        return Err(StateViolation::Index {
+            name: "claims".to_owned(),
+            expected: expected.len().to_string(),
+            found: found.len().to_string(),
+        });
+    }
+    match header.feature_level >= LEVEL_CLAIMS {
+        true => check_versions(read),
+        false => Ok(()),
+    }
+}
+
+fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, StoreError> {
+    let cid = Some(claim.spec.cid);
+    let expires = claim.spec.expire_at.is_some();
+    Ok(match &claim.owner {
+        Owner::Operator => false,
+        Owner::Version(host, number) => {
+            let version = query::version(read, host, *number)?;
+            !expires && version.and_then(|version| target_root(&version.target)) == cid
+        }
+        Owner::Name(id) => {
+            let name = rows::load(read, Table::Ipns, id.as_bytes())?;
+            expires || name.as_ref().and_then(claimed_root) == cid
+        }
+        Owner::Request(id) => query::request(read, *id)?.is_some_and(|request| request.seq == seq),
+        Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_some(),
+        Owner::Upload(_) | Owner::Deployment(_) => expires,
+        // A restore may bring the root later.
+        Owner::Root(_) | Owner::Backup => true,
+    })
+}
+
+fn check_versions(read: &dyn StateRead) -> Result<(), StateViolation> {
+    let mut counted = BTreeMap::<String, (u64, u64)>::new();
+    each_row(read, Table::Version, |key, value| {
+        let version: Version = rows::decode(Table::Version, &key, &value)?;
+        let (count, last) = counted.entry(version.host).or_default();
+        (*count, *last) = (*count + 1, version.number);
+        Ok(())
+    })?;
+    for site in query::sites(read)? {
+        let (count, last) = counted.remove(&site.host).unwrap_or_default();
+        let live = query::version(read, &site.host, site.history.live)?;
+        if count != site.history.count
+            || last > site.history.last
+            || live.is_none_or(|live| live.target != site.target)
+        {
+            let text = format!("the versions of {} do not match the site", site.host);
+            return Err(StateViolation::System(text));
+        }
+    }
+    match counted.into_keys().next() {
+        Some(host) => Err(StateViolation::System(format!(
+            "{host} has versions but no site"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the counts of a pin equal a recount, and that the pin follows from its claims.
+pub(crate) fn check_counts(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    row: &LiveRow,
+) -> Result<(), StateViolation> {
+    let Some(stored) = row.claims.as_deref() else {
+        return Ok(());
+    };
+    let operator = stored.operator.clone();
+    let mut counts = ClaimCounts {
+        operator,
+        ..ClaimCounts::default()
+    };
+    for claim in store::of_pin(read, seq, &[])? {
+        counts.count_claim(&claim.spec, true);
+    }
+    let derived = counts.derive(read, seq, Some(&row.spec))?;
+    // Hints of former claims may stay.
+    let (origins, size) = (row.spec.origins.clone(), row.spec.size);
+    let derived = derived.map(|spec| PinSpec {
+        origins,
+        size,
+        ..spec
+    });
+    if counts != *stored || counts.needs.is_empty() || derived.as_ref() != Some(&row.spec) {
+        let reason = format!("the claims give {counts:?} and {derived:?}, not {row:?}");
+        return Err(StateViolation::Pin { seq, reason });
+    }
+    Ok(())
+}

@@ -1,0 +1,16 @@
+//! Claims in the state. [`crate::claim`] describes how a pin follows from them.
+//!
+//! **Invariant:** a pin with only the operator's claim has no [`ClaimCounts`] and no rows in the tables
+//! of the claims. Its options are those of the claim.
+//!
+//! Each command checks all conditions before its first write. `change` then never fails.
+
+mod change;
+mod commands;
+pub(super) mod invariants;
+mod names;
+mod shards;
+mod sites;
+pub(crate) mod store;
+
+pub(crate) use self::store::ClaimCounts;

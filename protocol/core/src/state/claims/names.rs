@@ -1,0 +1,77 @@
+//! Claims of IPNS names.
+//!
+//! Only a name with a key in the cluster has claims. Otherwise a foreign signer could keep any pin.
+
+use super::{change::ClaimChange, store};
+use crate::{
+    claim::{Claim, Owner},
+    id::{Cid, PeerId},
+    name::Name,
+    pin::PinSpec,
+    placement::RULES_KEY,
+    site::target_root,
+    state::{
+        pin_commands::CommandContext,
+        rows,
+        tx::{StoreError, Table},
+    },
+};
+
+/// Returns the CID that a name claims if it has a pin.
+pub(super) fn claimed_root(name: &Name) -> Option<Cid> {
+    target_root(&name.key.as_ref().and(name.record.as_ref())?.target)
+}
+
+impl CommandContext<'_> {
+    pub(crate) fn name(&self, id: &PeerId) -> Result<Option<Name>, StoreError> {
+        rows::load(self.tx, Table::Ipns, id.as_bytes())
+    }
+
+    /// Adapts the claims of a name after a change. `old` is the name before it.
+    pub(crate) fn follow_name(&mut self, id: &PeerId, old: Option<Name>) -> Result<(), StoreError> {
+        let owner = Owner::Name(id.clone());
+        let Some(name) = self.name(id)? else {
+            return self.end_owner(&owner);
+        };
+        let root = claimed_root(&name);
+        if let Some(cid) = root {
+            self.claim_pinned(owner.clone(), &cid, None)?;
+        }
+        let former = old.and_then(|old| claimed_root(&old).zip(old.record));
+        if let Some((cid, record)) = former.filter(|(cid, _)| root != Some(*cid))
+            && let Some(mut claim) = self.claim(&cid, &owner)?
+        {
+            claim.spec.expire_at = Some(self.log_time.plus_ms(record.ttl_ms));
+            self.change_claims(&cid, ClaimChange::new([], [claim]))?;
+        }
+        Ok(())
+    }
+
+    /// Claims a CID with the present factors and rules of its pin, unless the owner already has a
+    /// lasting claim. Does nothing without a pin. Without `name`, the claim has that of the pin.
+    pub(super) fn claim_pinned(
+        &mut self,
+        owner: Owner,
+        cid: &Cid,
+        name: Option<&str>,
+    ) -> Result<(), StoreError> {
+        let Some((seq, row)) = self.live_row(cid)? else {
+            return Ok(());
+        };
+        if store::get(self.tx, seq, &owner)?.is_some_and(|claim| claim.spec.expire_at.is_none()) {
+            return Ok(());
+        }
+        let mut spec = PinSpec::new(*cid, row.spec.replication);
+        spec.mode = row.spec.mode;
+        spec.name = name.map_or(row.spec.name, str::to_owned);
+        spec.metadata = row.spec.metadata;
+        spec.metadata.retain(|key, _| key == RULES_KEY);
+        if spec.check_restored_limits().is_err() {
+            spec.name.clear();
+        }
+        self.change_claims(
+            cid,
+            ClaimChange::new([Owner::Backup], [Claim::new(owner, spec)]),
+        )
+    }
+}

@@ -1,0 +1,297 @@
+//! Websites with their versions and the claims of these.
+
+use std::collections::BTreeMap;
+
+use super::{change::ClaimChange, store};
+use crate::{
+    claim::{Claim, Deployment, Owner},
+    command::Rejection,
+    limits::{TOKEN_NAME_BYTES_MAX, VERSIONS_PER_SITE_MAX},
+    name::Name,
+    pin::{PinMode, PinSpec},
+    records::{
+        Changes, RecordChange,
+        version::{Version, version_key},
+    },
+    site::{History, Site, check_sizes, target_root},
+    state::{
+        apply::CommandError,
+        pin_commands::CommandContext,
+        query, rows,
+        tx::{StoreError, Table},
+    },
+};
+
+/// Maximum number of a version in a backup. Higher ones would leave too few for later versions.
+const RESTORED_NUMBER_MAX: u64 = u64::MAX / 2;
+
+impl CommandContext<'_> {
+    fn site(&self, host: &str) -> Result<Option<Site>, StoreError> {
+        rows::load(self.tx, Table::Site, host.as_bytes())
+    }
+
+    fn existing_site(&self, host: &str) -> Result<Site, CommandError> {
+        let unknown = || Rejection::UnknownRecord(format!("site {host} does not exist"));
+        Ok(self.site(host)?.ok_or_else(unknown)?)
+    }
+
+    pub(crate) fn deploy(&mut self, deployment: &Deployment) -> Result<(), CommandError> {
+        let Deployment {
+            host, target, by, ..
+        } = deployment;
+        check_sizes(host, Some(target))?;
+        if let Some(root) = target_root(target).filter(|_| deployment.needs_pin)
+            && self
+                .live_row(&root)?
+                .is_none_or(|(_, row)| row.spec.mode != PinMode::Recursive)
+        {
+            let text = format!("cannot serve {target}: the content is not pinned");
+            return Err(Rejection::RecordConflict(text).into());
+        }
+        let old = self.site(host)?;
+        Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?;
+        let mut site = old.unwrap_or_else(|| Site {
+            host: host.clone(),
+            ..Site::default()
+        });
+        let (number, existing) = self.version_for(&site, deployment)?;
+        let version = match existing {
+            Some(version) => version,
+            None => {
+                // Otherwise a full history could never become shorter.
+                if deployment.keep.is_none_or(|keep| keep > site.history.count) {
+                    self.check_version_room(&site)?;
+                }
+                let by = by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned();
+                let (host, target) = (host.clone(), target.clone());
+                let version = Version {
+                    host,
+                    number,
+                    target,
+                    deployed_at: self.log_time,
+                    by,
+                };
+                self.add_version(&mut site.history, &version)?;
+                version
+            }
+        };
+        self.claim_version(&version)?;
+        let note = (site.history.live != number).then(|| format!("version {number}"));
+        site.switch_to(&version, self.log_time);
+        if let Some(keep) = deployment.keep {
+            self.keep_versions(&mut site, keep)?;
+        }
+        Ok(self.effects.records.write(self.tx, site, note)?)
+    }
+
+    /// Returns the number of the version for a deployment, and the version if it exists.
+    fn version_for(
+        &self,
+        site: &Site,
+        deployment: &Deployment,
+    ) -> Result<(u64, Option<Version>), StoreError> {
+        let saved = deployment
+            .number
+            .filter(|n| (1..=RESTORED_NUMBER_MAX).contains(n));
+        let live = (site.target == deployment.target).then_some(site.history.live);
+        if let Some(number) = live.filter(|live| *live > 0).or(saved) {
+            let version = query::version(self.tx, &site.host, number)?;
+            if version
+                .as_ref()
+                .is_none_or(|version| version.target == deployment.target)
+            {
+                return Ok((number, version));
+            }
+        }
+        Ok((site.history.last + 1, None))
+    }
+
+    fn check_version_room(&self, site: &Site) -> Result<(), CommandError> {
+        if site.history.count >= VERSIONS_PER_SITE_MAX {
+            return Err(Rejection::LimitExceeded(format!(
+                "too many versions of {}: the limit is {VERSIONS_PER_SITE_MAX}; deploy with --keep",
+                site.host
+            ))
+            .into());
+        }
+        Changes::check_room::<Version>(self.tx, 1)
+    }
+
+    fn add_version(&mut self, history: &mut History, version: &Version) -> Result<(), StoreError> {
+        history.count += 1;
+        history.last = history.last.max(version.number);
+        let key = version_key(&version.host, version.number);
+        self.tx
+            .put(Table::Version, &key, &rows::ROW_FORMAT.encode(version))
+    }
+
+    /// Gives a version the claim of its deployment, or else one with the present factors of the pin.
+    fn claim_version(&mut self, version: &Version) -> Result<(), StoreError> {
+        let Some(cid) = target_root(&version.target) else {
+            return Ok(());
+        };
+        let owner = Owner::Version(version.host.clone(), version.number);
+        let Some(upload) = self.claim(&cid, &Owner::Deployment(version.host.clone()))? else {
+            return self.claim_pinned(owner, &cid, Some(&version.host));
+        };
+        let mut spec = PinSpec {
+            name: version.host.clone(),
+            expire_at: None,
+            ..upload.spec
+        };
+        if spec.check_restored_limits().is_err() {
+            spec.name.clear();
+        }
+        let claim = self.raised_claim(Claim::new(owner, spec))?;
+        self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))
+    }
+
+    /// Removes the oldest versions that are not live until `keep` are left.
+    fn keep_versions(&mut self, site: &mut Site, keep: u64) -> Result<(), StoreError> {
+        let excess = site.history.count.saturating_sub(keep.max(1));
+        let excess = usize::try_from(excess).unwrap_or(usize::MAX);
+        let mut oldest = query::oldest_versions(self.tx, &site.host, excess.saturating_add(1))?;
+        oldest.retain(|version| version.number != site.history.live);
+        for version in oldest.into_iter().take(excess) {
+            self.delete_version(site, version.number)?;
+            if let Some(cid) = target_root(&version.target) {
+                let owner = Owner::Version(version.host, version.number);
+                self.change_claims(&cid, ClaimChange::new([owner], []))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_version(&mut self, site: &mut Site, number: u64) -> Result<(), StoreError> {
+        site.history.count = site.history.count.saturating_sub(1);
+        site.history.recent.retain(|former| former.number != number);
+        self.tx
+            .delete(Table::Version, &version_key(&site.host, number))
+    }
+
+    /// Removes the versions among some owners from the histories of their websites.
+    pub(super) fn forget_versions(&mut self, owners: &[Owner]) -> Result<(), StoreError> {
+        let mut by_host = BTreeMap::<&str, Vec<u64>>::new();
+        for owner in owners {
+            if let Owner::Version(host, number) = owner {
+                by_host.entry(host).or_default().push(*number);
+            }
+        }
+        for (host, numbers) in by_host {
+            let Some(mut site) = self.site(host)? else {
+                continue;
+            };
+            for number in numbers {
+                self.delete_version(&mut site, number)?;
+            }
+            self.effects.records.write(self.tx, site, None)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn roll_back(&mut self, host: &str, number: u64) -> Result<(), CommandError> {
+        let mut site = self.existing_site(host)?;
+        let unknown = || Rejection::UnknownRecord(format!("{host} has no version {number}"));
+        let version = query::version(self.tx, host, number)?.ok_or_else(unknown)?;
+        if let Some(cid) = target_root(&version.target) {
+            self.claim_pinned(Owner::Version(host.to_owned(), number), &cid, Some(host))?;
+        }
+        let note = (site.history.live != number).then(|| format!("rollback to version {number}"));
+        site.switch_to(&version, self.log_time);
+        Ok(self.effects.records.write(self.tx, site, note)?)
+    }
+
+    pub(crate) fn remove_site(&mut self, host: &str, unpin: bool) -> Result<(), StoreError> {
+        let Some(site) = self.site(host)? else {
+            return Ok(());
+        };
+        for claim in store::of_owner(self.tx, &Owner::Version(host.to_owned(), 0))? {
+            let cid = claim.spec.cid;
+            let own = if unpin {
+                None
+            } else {
+                self.operator_claim_for(claim.spec)?
+            };
+            self.change_claims(&cid, ClaimChange::new([claim.owner], own))?;
+        }
+        for version in query::oldest_versions(self.tx, host, usize::MAX)? {
+            self.tx
+                .delete(Table::Version, &version_key(host, version.number))?;
+        }
+        self.effects.records.remove(self.tx, &site)
+    }
+
+    /// Returns the claim of the operator that keeps the content of a version as it is.
+    fn operator_claim_for(&self, mut spec: PinSpec) -> Result<Option<Claim>, StoreError> {
+        let Some((_, row)) = self.live_row(&spec.cid)? else {
+            return Ok(None);
+        };
+        spec.pin_type = row.spec.pin_type;
+        (spec.related_cid, spec.shard_size) = (row.spec.related_cid, row.spec.shard_size);
+        self.raised_claim(Claim::new(Owner::Operator, spec))
+            .map(Some)
+    }
+
+    /// Brings back a version of a backup. `change` stores it.
+    pub(crate) fn restore_version(
+        &mut self,
+        version: &Version,
+        change: &RecordChange,
+    ) -> Result<(), CommandError> {
+        let Version { host, number, .. } = version;
+        check_sizes(host, Some(&version.target))?;
+        let mut site = self.existing_site(host)?;
+        let current = query::version(self.tx, host, *number)?;
+        if current
+            .as_ref()
+            .is_some_and(|now| now.target != version.target)
+            || !(1..=RESTORED_NUMBER_MAX).contains(number)
+            || version.by.len() > TOKEN_NAME_BYTES_MAX
+        {
+            let text =
+                format!("cannot restore version {number} of {host}: it is invalid or exists");
+            return Err(Rejection::RecordConflict(text).into());
+        }
+        if current.is_none() {
+            self.check_version_room(&site)?;
+            site.history.count += 1;
+            site.history.last = site.history.last.max(*number);
+        }
+        change.apply(&mut self.effects.records, self.tx, self.log_time)?;
+        if let Some(cid) = target_root(&version.target) {
+            self.claim_pinned(Owner::Version(host.clone(), *number), &cid, Some(host))?;
+        }
+        Ok(self.effects.records.write(self.tx, site, None)?)
+    }
+
+    /// Gives the websites and names of an earlier feature level their versions and claims.
+    pub(crate) fn adopt_records(&mut self) -> Result<(), StoreError> {
+        for old in query::sites(self.tx)? {
+            let mut site = Site {
+                host: old.host.clone(),
+                ..Site::default()
+            };
+            for (target, number) in old.previous.into_iter().chain([old.target]).zip(1..) {
+                let root = target_root(&target).map(|cid| self.live_row(&cid));
+                let pinned_at = root.transpose()?.flatten().map(|(_, row)| row.timestamp);
+                let deployed_at = pinned_at.unwrap_or(old.updated_at).min(old.updated_at);
+                let (host, by) = (old.host.clone(), String::new());
+                let version = Version {
+                    host,
+                    number,
+                    target,
+                    deployed_at,
+                    by,
+                };
+                self.add_version(&mut site.history, &version)?;
+                self.claim_version(&version)?;
+                site.switch_to(&version, old.updated_at);
+            }
+            self.effects.records.write(self.tx, site, None)?;
+        }
+        for name in query::records::<Name>(self.tx)? {
+            self.follow_name(&name.id, None)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,374 @@
+//! Queries for claims and for the versions of websites.
+
+use super::page_limit;
+use crate::{
+    claim::{Claim, Owner},
+    command::{LEVEL_CLAIMS, Rejection},
+    id::{Cid, PinSeq},
+    limits::PAGE_MAX,
+    name::Name,
+    pin::PinSpec,
+    records::version::{Version, version_key},
+    site::Site,
+    state::{
+        StateHeader,
+        claims::store::{self, ClaimCounts, kind},
+        rows::{self, LiveRow},
+        tx::{Row, StateRead, StoreError, Table},
+    },
+    time_text::Time,
+};
+
+/// Claim with the texts for users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DescribedClaim {
+    /// Described claim.
+    pub claim: Claim,
+    /// What the content is for the owner, such as `the live version of example.org`.
+    pub role: String,
+    /// How the claim ends, usually with a command.
+    pub ending: String,
+    /// Position after the claim, for [`claims_page`].
+    pub position: Vec<u8>,
+}
+
+/// Result that an unpin would have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UnpinPlan {
+    /// The CID has no pin afterwards.
+    Removed,
+    /// Some claims end. This one keeps the pin, perhaps with others.
+    Kept(Box<DescribedClaim>),
+    /// No claim ends.
+    Refused(Box<DescribedClaim>),
+}
+
+impl DescribedClaim {
+    /// Returns the rejection of an unpin because of this claim.
+    #[must_use]
+    pub fn refusal(&self) -> Rejection {
+        let (cid, role, ending) = (self.claim.spec.cid, &self.role, &self.ending);
+        Rejection::Claimed(format!("cannot unpin {cid}: it is {role}; {ending}"))
+    }
+}
+
+/// Returns up to `limit` claims on a CID after a position. The operator's claim is the first.
+pub fn claims_page(
+    read: &dyn StateRead,
+    cid: &Cid,
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<Vec<DescribedClaim>, StoreError> {
+    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(Vec::new());
+    };
+    let limit = page_limit(limit);
+    let own = store::of_operator(&row).filter(|_| after.is_none());
+    let claims = own
+        .into_iter()
+        .chain(store::page(read, seq, &[], after, limit)?);
+    claims
+        .take(limit)
+        .map(|claim| describe(read, claim))
+        .collect()
+}
+
+/// Returns the claim of an owner on a CID.
+pub fn claim(read: &dyn StateRead, cid: &Cid, owner: &Owner) -> Result<Option<Claim>, StoreError> {
+    match (rows::live_row_of_cid(read, cid)?, owner) {
+        (None, _) => Ok(None),
+        (Some((_, row)), Owner::Operator) => Ok(store::of_operator(&row)),
+        (Some((seq, _)), owner) => store::get(read, seq, owner),
+    }
+}
+
+fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreError> {
+    let unpin = format!("run \"pin rm {}\"", claim.spec.cid);
+    let expiry = claim
+        .spec
+        .expire_at
+        .map(|at| Time::from(at).whole_seconds());
+    let expiry = expiry
+        .map(|at| format!("wait until {at}"))
+        .unwrap_or_default();
+    let (role, ending) = match &claim.owner {
+        Owner::Operator => ("a pin of the operator".to_owned(), unpin),
+        Owner::Version(host, _) if !ends_with_unpin(read, &claim)? => (
+            format!("the live version of {host}"),
+            format!("deploy another version or run \"site rm {host}\""),
+        ),
+        Owner::Version(host, number) => (format!("version {number} of {host}"), unpin),
+        Owner::Name(id) => {
+            let name: Option<Name> = rows::load(read, Table::Ipns, id.as_bytes())?;
+            let label = name.as_ref().and_then(Name::label).unwrap_or(id.as_str());
+            let (age, step) = match claim.spec.expire_at {
+                Some(_) => ("former ", expiry.as_str()),
+                None => ("", "publish other content"),
+            };
+            let role = format!("the {age}content of the name {label}");
+            (role, format!("{step} or run \"key rm {label}\""))
+        }
+        Owner::Root(root) if ends_with_unpin(read, &claim)? => {
+            (format!("a part of {root}, which has no pin"), unpin)
+        }
+        Owner::Root(root) => (
+            format!("a part of {root}"),
+            format!("run \"pin rm {root}\""),
+        ),
+        Owner::Upload(_) => (
+            "a part of a running upload".to_owned(),
+            format!("stop the upload or {expiry}"),
+        ),
+        Owner::Deployment(host) => (format!("the upload of a deployment to {host}"), expiry),
+        Owner::Backup => (
+            "restored content of a site, a name or an update".to_owned(),
+            unpin,
+        ),
+        Owner::Request(id) => (
+            format!("requested through the Pinning Service API as {id}"),
+            format!("delete the request or {unpin}"),
+        ),
+        Owner::Update(to) => (
+            format!("the predecessor of {to}"),
+            format!("wait until that has its copies or run \"pin rm {to}\""),
+        ),
+    };
+    let position = store::owner_key(&claim.owner);
+    Ok(DescribedClaim {
+        claim,
+        role,
+        ending,
+        position,
+    })
+}
+
+/// Returns whether an unpin of the operator ends a claim.
+fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
+    Ok(match &claim.owner {
+        Owner::Operator | Owner::Request(_) | Owner::Backup => true,
+        Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
+        Owner::Version(host, number) => {
+            let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
+            site.is_none_or(|site| site.history.live != *number)
+        }
+        Owner::Root(root) => rows::live_row_of_cid(read, root)?.is_none(),
+        // Otherwise two updates in opposite directions could keep each other forever.
+        Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_none_or(|(_, row)| {
+            let counts = ClaimCounts::of(Some(&row));
+            counts.operator.is_none() && matches!(counts.owners.first(), Some(Owner::Update(_)))
+        }),
+    })
+}
+
+/// Returns the claims of a pin that an unpin ends.
+pub(crate) fn ended_by_unpin(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    row: &LiveRow,
+) -> Result<Vec<Claim>, StoreError> {
+    let mut ended = Vec::from_iter(store::of_operator(row));
+    for kind in [
+        kind::VERSION,
+        kind::ROOT,
+        kind::BACKUP,
+        kind::REQUEST,
+        kind::UPDATE,
+    ] {
+        for claim in store::of_pin(read, seq, &[kind])? {
+            if ends_with_unpin(read, &claim)? {
+                ended.push(claim);
+            }
+        }
+    }
+    Ok(ended)
+}
+
+/// Returns the rejection of an unpin that ends no claim.
+pub(crate) fn refusal(read: &dyn StateRead, seq: PinSeq) -> Result<Rejection, StoreError> {
+    Ok(match store::page(read, seq, &[], None, 1)?.pop() {
+        Some(claim) => describe(read, claim)?.refusal(),
+        None => Rejection::NotPinned,
+    })
+}
+
+/// Returns the result that an unpin would have.
+pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreError> {
+    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(UnpinPlan::Removed);
+    };
+    let mut after = None;
+    loop {
+        let page = store::page(read, seq, &[], after.as_deref(), PAGE_MAX)?;
+        let Some(last) = page.last() else {
+            return Ok(UnpinPlan::Removed);
+        };
+        after = Some(store::owner_key(&last.owner));
+        for claim in page {
+            if !ends_with_unpin(read, &claim)? {
+                let keeper = Box::new(describe(read, claim)?);
+                return Ok(match ended_by_unpin(read, seq, &row)?.is_empty() {
+                    true => UnpinPlan::Refused(keeper),
+                    false => UnpinPlan::Kept(keeper),
+                });
+            }
+        }
+    }
+}
+
+/// Returns the counts and the factors, mode, rules and type of a pin after it has got these claims.
+pub(crate) fn plan(
+    read: &dyn StateRead,
+    live: Option<&(PinSeq, LiveRow)>,
+    claims: &[Claim],
+) -> Result<(ClaimCounts, Option<PinSpec>), StoreError> {
+    let mut counts = ClaimCounts::of(live.map(|(_, row)| row));
+    let mut oldest = match live {
+        Some((seq, _)) => store::oldest(read, *seq)?,
+        None => None,
+    };
+    for claim in claims {
+        if claim.owner == Owner::Operator {
+            counts.operator = Some(claim.spec.clone());
+            continue;
+        }
+        counts.count_claim(&claim.spec, true);
+        if oldest
+            .as_ref()
+            .is_none_or(|other| store::age(claim) < store::age(other))
+        {
+            oldest = Some(claim.clone());
+        }
+    }
+    let base = counts
+        .operator
+        .as_ref()
+        .or(oldest.as_ref().map(|claim| &claim.spec));
+    let spec = base.map(|base| counts.merge(base, live.map(|(_, row)| &row.spec)));
+    Ok((counts, spec))
+}
+
+/// Returns the options for which the leader selects peers if a pin gets these claims. Returns `None`
+/// without a claim, and while the last claim would replace all options.
+pub fn planned_spec(read: &dyn StateRead, claims: &[Claim]) -> Result<Option<PinSpec>, StoreError> {
+    match claims.first() {
+        Some(first) if StateHeader::load(read)?.feature_level >= LEVEL_CLAIMS => {
+            let live = rows::live_row_of_cid(read, &first.spec.cid)?;
+            Ok(plan(read, live.as_ref(), claims)?.1)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns the claims that would change the state.
+pub fn missing_claims<'a>(
+    read: &dyn StateRead,
+    wanted: &'a [Claim],
+) -> Result<Vec<&'a Claim>, StoreError> {
+    let mut missing = Vec::new();
+    for new in wanted {
+        let current = claim(read, &new.spec.cid, &new.owner)?;
+        let is_contained = current.is_some_and(|own| own.spec.raised_to(&new.spec) == own.spec);
+        let is_replaced = new.owner == Owner::Backup && has_lasting_record(read, &new.spec.cid)?;
+        if new.owner.is_temporary() || !(is_contained || is_replaced) {
+            missing.push(new);
+        }
+    }
+    Ok(missing)
+}
+
+/// Returns whether a website or a name keeps a CID.
+fn has_lasting_record(read: &dyn StateRead, cid: &Cid) -> Result<bool, StoreError> {
+    let Some((seq, _)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(false);
+    };
+    let names = || store::of_pin(read, seq, &[kind::NAME]);
+    Ok(
+        !store::page(read, seq, &[kind::VERSION], None, 1)?.is_empty()
+            || names()?.iter().any(|claim| claim.spec.expire_at.is_none()),
+    )
+}
+
+/// Returns the claims of a pin for a backup.
+///
+/// Websites and names claim the pin again when they are restored. Until then, one claim of
+/// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later.
+pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>, StoreError> {
+    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(Vec::new());
+    };
+    let (mut saved, mut backup) = (Vec::from_iter(store::of_operator(&row)), None::<Claim>);
+    for claim in store::of_pin(read, seq, &[])? {
+        match (&claim.owner, &mut backup) {
+            (Owner::Name(_), _) if claim.spec.expire_at.is_some() => saved.push(claim),
+            (Owner::Version(..) | Owner::Name(_) | Owner::Update(_) | Owner::Backup, all) => {
+                let all = all.get_or_insert_with(|| Claim {
+                    owner: Owner::Backup,
+                    ..claim.clone()
+                });
+                all.spec = all.spec.raised_to(&claim.spec);
+            }
+            _ => saved.push(claim),
+        }
+    }
+    saved.extend(backup);
+    Ok(saved)
+}
+
+/// Returns the new CIDs of up to `limit` updates that wait for copies, after the CID `after`.
+pub fn pending_updates(
+    read: &dyn StateRead,
+    after: Option<Cid>,
+    limit: usize,
+) -> Result<Vec<Cid>, StoreError> {
+    let claims = store::of_updates(read, after.map(Owner::Update).as_ref(), page_limit(limit))?;
+    let mut targets = Vec::from_iter(claims.iter().filter_map(|claim| match claim.owner {
+        Owner::Update(to) => Some(to),
+        _ => None,
+    }));
+    targets.dedup();
+    Ok(targets)
+}
+
+/// Returns whether a version of a website claims a pin.
+pub fn is_version_of(read: &dyn StateRead, seq: PinSeq, host: &str) -> Result<bool, StoreError> {
+    let mut prefix = store::owned_prefix(&Owner::Version(host.to_owned(), 0));
+    prefix.extend(rows::seq_key(seq));
+    let found = read.range(Table::ClaimIndex, &prefix, Some(&store::above(&prefix)), 1)?;
+    Ok(!found.is_empty())
+}
+
+/// Returns a version of a website.
+pub fn version(
+    read: &dyn StateRead,
+    host: &str,
+    number: u64,
+) -> Result<Option<Version>, StoreError> {
+    rows::load(read, Table::Version, &version_key(host, number))
+}
+
+/// Returns up to `limit` versions of a website with numbers below `below`, the newest first.
+pub fn newest_versions(
+    read: &dyn StateRead,
+    host: &str,
+    below: u64,
+    limit: usize,
+) -> Result<Vec<Version>, StoreError> {
+    let (from, below) = (version_key(host, 0), version_key(host, below));
+    decode_versions(&read.range_back(Table::Version, &from, Some(&below), page_limit(limit))?)
+}
+
+pub(crate) fn oldest_versions(
+    read: &dyn StateRead,
+    host: &str,
+    limit: usize,
+) -> Result<Vec<Version>, StoreError> {
+    let (from, below) = (version_key(host, 0), version_key(host, u64::MAX));
+    decode_versions(&read.range(Table::Version, &from, Some(&below), limit)?)
+}
+
+fn decode_versions(found: &[Row]) -> Result<Vec<Version>, StoreError> {
+    let decode = |(key, value): &Row| rows::decode(Table::Version, key, value);
+    found.iter().map(decode).collect()
+}
