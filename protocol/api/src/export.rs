@@ -192,6 +192,7 @@ mod tests {
             allocations: vec![PEER.parse().unwrap()],
             target_copies: 2,
             submitted_at: Timestamp(1_700_000_000_999),
+            claims: None,
         }
     }
 

@@ -420,6 +420,7 @@ mod tests {
             allocations: Vec::new(),
             target_copies: 0,
             submitted_at: Timestamp(1_795_356_365_123),
+            claims: None,
         }
     }
 

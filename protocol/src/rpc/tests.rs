@@ -323,6 +323,11 @@ impl Sample {
             WriteRequest::ChangeRecord(RecordChange::new::<AccessToken>(&TokenChange::Revoke(
                 self.text.clone(),
             ))),
+            WriteRequest::Claim(Box::new(ClaimRequest::Upload {
+                owner: Owner::Deployment(self.text.clone()),
+                spec: *self.pin_spec(),
+                holders: self.maybe(vec![self.peer()]),
+            })),
             WriteRequest::SetSite {
                 host: self.text.clone(),
                 target: self.maybe(self.text.clone()),
@@ -339,6 +344,7 @@ impl Sample {
             allocations: vec![self.peer()],
             target_copies: 1,
             submitted_at: Timestamp(self.number),
+            claims: None,
         };
         vec![
             Ok(Written {
@@ -389,6 +395,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}
         WriteRequest::SetSite { .. } | WriteRequest::ChangeName { .. } => {}
         WriteRequest::SetDenied { .. } | WriteRequest::ChangeRecord(_) => {}
+        WriteRequest::Claim(_) => {}
     }
 }
 

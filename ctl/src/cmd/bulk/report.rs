@@ -235,6 +235,8 @@ mod tests {
                 applied: 1_204_100,
                 unchanged: 12,
                 failed: Vec::new(),
+                kept: Vec::new(),
+                raised: 0,
             },
             action,
             mode: BulkMode {

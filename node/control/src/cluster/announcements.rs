@@ -325,6 +325,7 @@ mod tests {
             allocations: (1..=holders).map(peer).collect(),
             target_copies: 3,
             submitted_at: Timestamp(0),
+            claims: None,
         }
     }
 

@@ -268,6 +268,7 @@ mod tests {
             allocations: on.iter().map(|n| peer(*n)).collect(),
             target_copies: 0,
             submitted_at: Timestamp(0),
+            claims: None,
         }
     }
 

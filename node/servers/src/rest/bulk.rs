@@ -99,14 +99,6 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         }
     }
     let outcome = request.cluster.change_pins(changes, bulk).await?;
-    if let Some(commit) = outcome.commit.filter(|_| {
-        outcome
-            .results
-            .iter()
-            .any(|effect| matches!(effect, Ok(ChangeEffect::Kept)))
-    }) {
-        cluster.wait_for_events(commit.index).await;
-    }
     for (effect, (number, text, cid)) in outcome.results.into_iter().zip(changed_lines) {
         match effect {
             Ok(effect) => count(&mut result, effect, &cluster, (number, text, cid)).await,

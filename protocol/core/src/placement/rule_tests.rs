@@ -44,6 +44,7 @@ fn pin(rules: &str, copies: u8, on: &[u8]) -> Pin {
         allocations: peers(on),
         target_copies: copies.into(),
         submitted_at: Timestamp(0),
+        claims: None,
     }
 }
 

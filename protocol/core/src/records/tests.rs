@@ -9,7 +9,7 @@ use super::{
     Changes, CommandError, Kind, Mirror, Record, RecordChange,
     deny::{DeniedHashes, DenyChange, DenyRule, RuleHash},
     name::{Name, NameChange},
-    site::{Site, SiteTarget},
+    site::{History, Site, SiteTarget},
     token::{AccessToken, TokenChange, TokenScope},
 };
 use crate::{
@@ -92,6 +92,7 @@ fn site_remembers_its_previous_target() {
         target: "2".to_owned(),
         previous: Some("1".to_owned()),
         updated_at: Timestamp(state.clock),
+        history: History::default(),
     };
     state.apply_ok(command(Some("2")));
     assert_eq!(query::sites(&state.model).unwrap(), [expected]);

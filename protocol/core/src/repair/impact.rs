@@ -99,6 +99,7 @@ mod tests {
                 allocations: peers(&[1, 2, 3]),
                 target_copies: 3,
                 submitted_at: Timestamp(0),
+                claims: None,
             };
             estimate.examine(&pin, &peer(1), &mut candidates);
         }

@@ -62,6 +62,7 @@ fn pin(n: u8, (min, max): (i32, i32), copies: u32, on: &[u8]) -> Pin {
         allocations: peers(on),
         target_copies: copies,
         submitted_at: Timestamp(0),
+        claims: None,
     }
 }
 

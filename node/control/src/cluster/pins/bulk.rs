@@ -401,6 +401,14 @@ impl Cluster {
             }
         }
         let index = run.last_index.load(Ordering::Relaxed);
+        if index > 0
+            && results
+                .iter()
+                .any(|effect| matches!(effect, Ok(ChangeEffect::Kept)))
+        {
+            // The caller then finds the remaining owners in the state of this peer.
+            self.wait_for_events(LogIndex(index)).await;
+        }
         let commit = (index > 0).then(|| Commit {
             index: LogIndex(index),
             epoch: self.epoch(),
