@@ -118,10 +118,10 @@ impl PinClaims {
 pub struct ClaimInfo {
     /// Owner of the claim.
     pub owner: OwnerInfo,
-    /// What the content is for the owner, such as `the live version of example.org`. Absent in backups.
+    /// Meaning of the content for the owner, such as `the live version of example.org`. Absent in backups.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub role: String,
-    /// How the claim ends, usually with a command. Absent in backups.
+    /// Step that ends the claim, usually with a command. Absent in backups.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ending: String,
     /// Start of the claim.

@@ -27,7 +27,7 @@ pub const TEMPORARY_CLAIM_MS: u64 = 3600 * 1000;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Owner {
-    /// Whoever pins the CID itself. Clients of Go IPFS Cluster call this claim the pin.
+    /// Any client that pins the CID itself. Clients of Go IPFS Cluster call this claim the pin.
     #[serde(rename = "o")]
     Operator,
     /// Version of a website: the host and the number.

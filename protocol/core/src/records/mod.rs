@@ -103,7 +103,7 @@ pub trait Mirror<R>: Default + fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// For tables that requests read from the state.
+/// No copy: requests read the table from the state.
 impl<R> Mirror<R> for () {
     const HOLDS_ROWS: bool = false;
 

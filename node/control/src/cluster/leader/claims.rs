@@ -4,11 +4,11 @@ use ipfs_cluster_protocol::{
     claim::{Claim, ClaimCommand, Owner},
     codec,
     command::{Command, IfRev, LEVEL_CLAIMS, Session},
-    id::PeerId,
+    id::{Cid, PeerId},
     limits::PIN_BYTES_MAX,
     pin::{Pin, PinPhase, PinSpec},
     rpc::{ClaimRequest, WriteError, Written},
-    state::{StateHeader, query},
+    state::{StateHeader, StateRead, StoreError, query},
 };
 use tokio::time::Instant;
 
@@ -20,6 +20,16 @@ use super::{
 /// Returns the condition that a pin is as the leader has read it.
 pub(super) fn unchanged(pin: Option<&Pin>) -> IfRev {
     pin.map_or(IfRev::Absent, |pin| IfRev::Equals(pin.rev))
+}
+
+/// Returns a pin, and whether it ends with earlier requests unless the operator pins it again.
+fn read_pin(state: &dyn StateRead, cid: &Cid) -> Result<(Option<Pin>, bool), StoreError> {
+    let Some(pin) = query::pin_by_cid(state, cid)? else {
+        return Ok((None, false));
+    };
+    let has_claims = StateHeader::load(state)?.feature_level >= LEVEL_CLAIMS;
+    let has_requests = has_claims && !query::unclaimed_requests(state, pin.seq)?.is_empty();
+    Ok((Some(pin), has_requests))
 }
 
 impl Leader {
@@ -96,10 +106,10 @@ impl Leader {
         while Instant::now() < deadline {
             // A deposed leader must not report that a pin is strong enough.
             self.read_barrier(deadline).await?;
-            let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
-            let current = current.await?;
+            let (current, has_requests) =
+                self.read_state(move |state| read_pin(state, &cid)).await?;
             let mut spec = match current.as_ref().and_then(Pin::operator_spec) {
-                Some(own) if !raises || own.raised_to(&wanted) == *own => {
+                Some(own) if !raises || !has_requests && own.raised_to(&wanted) == *own => {
                     return self.nothing_to_write(session).await;
                 }
                 Some(own) => own.raised_to(&wanted),

@@ -15,7 +15,6 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    claim::Owner,
     codec,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
@@ -127,6 +126,14 @@ impl PinChange {
                         .as_ref()
                         .is_some_and(|origin| origin.equals(restored))
             }
+            // Otherwise the pin would end with these requests.
+            (
+                Self::Raise(_),
+                KnownPin::Exists {
+                    origin: Some(origin),
+                    ..
+                },
+            ) if !origin.requests.is_empty() => false,
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
                 wanted.is_none_or(|wanted| has_options(spec, &spec.raised_to(wanted)))
@@ -285,17 +292,8 @@ fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<KnownPin>, Stor
             known.push(KnownPin::Absent);
             continue;
         };
-        let mut requests = query::requests_of_pin(state, pin.seq)?;
-        let (cid, mut spec) = (pin.spec.cid, Some(pin.spec));
-        if let Some(claims) = pin.claims {
-            let mut own = Vec::new();
-            for request in requests {
-                if query::claim(state, &cid, &Owner::Request(request.id))?.is_none() {
-                    own.push(request);
-                }
-            }
-            (spec, requests) = (claims.operator, own);
-        }
+        let requests = query::unclaimed_requests(state, pin.seq)?;
+        let spec = pin.claims.map_or(Some(pin.spec), |claims| claims.operator);
         let submitted_at = pin.submitted_at;
         known.push(spec.map_or(KnownPin::OfOthers, |spec| KnownPin::Exists {
             spec: Box::new(spec),

@@ -186,31 +186,23 @@ impl CommandContext<'_> {
         row: &LiveRow,
     ) -> Result<Vec<Claim>, StoreError> {
         let mut claims = Vec::new();
-        for id in self.unclaimed_requests(seq)? {
-            let Some(request) = query::request(self.tx, id)? else {
-                continue;
-            };
+        for request in query::unclaimed_requests(self.tx, seq)? {
             let own = row.operator_spec().unwrap_or(&row.spec);
             let mut spec = PinSpec::new(own.cid, own.replication);
             (spec.mode, spec.name) = (own.mode, request.name);
             (spec.origins, spec.metadata) = (request.origins, request.metadata);
             // A backup can contain requests that exceed the limits of a pin.
             if spec.check_restored_limits().is_ok() && own.pin_type == PinType::Data {
-                claims.push(Claim::new(Owner::Request(id), spec));
+                claims.push(Claim::new(Owner::Request(request.id), spec));
             }
         }
         Ok(claims)
     }
 
-    /// Returns the requests from before claims existed. They are part of the operator's claim.
+    /// Returns the IDs of [`query::unclaimed_requests`].
     pub(crate) fn unclaimed_requests(&self, seq: PinSeq) -> Result<Vec<PinRequestId>, StoreError> {
-        let mut unclaimed = Vec::new();
-        for id in query::request_ids(self.tx, seq)? {
-            if store::get(self.tx, seq, &Owner::Request(id))?.is_none() {
-                unclaimed.push(id);
-            }
-        }
-        Ok(unclaimed)
+        let requests = query::unclaimed_requests(self.tx, seq)?;
+        Ok(requests.iter().map(|request| request.id).collect())
     }
 
     /// Adds or raises claims of an upload, a deployment or a backup.
@@ -401,7 +393,7 @@ fn check_claim(claim: &Claim, cid: &Cid, live: Option<&LiveRow>) -> Result<(), R
             invalid(format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes"))
         }
         (Owner::Operator | Owner::Request(_), Some(live)) => {
-            // The mode of other claims is no obstacle.
+            // Only the mode of the same owner cannot become direct.
             let own = live
                 .operator_spec()
                 .filter(|_| claim.owner == Owner::Operator);

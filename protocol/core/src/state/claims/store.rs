@@ -42,7 +42,7 @@ pub(crate) mod kind {
     pub(crate) const DEPLOYMENT: u8 = 5;
     pub(crate) const BACKUP: u8 = 6;
     pub(crate) const REQUEST: u8 = 7;
-    /// Leaves room for further owners.
+    /// Stays the highest number, so that the first owner of a pin shows whether only updates keep it.
     pub(crate) const UPDATE: u8 = 64;
 }
 

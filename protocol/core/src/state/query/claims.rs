@@ -1,6 +1,6 @@
 //! Queries for claims and for the versions of websites.
 
-use super::page_limit;
+use super::{page_limit, request, request_ids};
 use crate::{
     claim::{Claim, Owner},
     command::{LEVEL_CLAIMS, Rejection},
@@ -9,6 +9,7 @@ use crate::{
     name::Name,
     pin::PinSpec,
     records::version::{Version, version_key},
+    request::PinRequest,
     site::Site,
     state::{
         StateHeader,
@@ -25,9 +26,9 @@ use crate::{
 pub struct DescribedClaim {
     /// Described claim.
     pub claim: Claim,
-    /// What the content is for the owner, such as `the live version of example.org`.
+    /// Meaning of the content for the owner, such as `the live version of example.org`.
     pub role: String,
-    /// How the claim ends, usually with a command.
+    /// Step that ends the claim, usually with a command.
     pub ending: String,
     /// Position after the claim, for [`claims_page`].
     pub position: Vec<u8>,
@@ -259,6 +260,20 @@ pub fn planned_spec(read: &dyn StateRead, claims: &[Claim]) -> Result<Option<Pin
         }
         _ => Ok(None),
     }
+}
+
+/// Returns the requests for a pin from before claims existed. They are part of the operator's claim.
+pub fn unclaimed_requests(
+    read: &dyn StateRead,
+    seq: PinSeq,
+) -> Result<Vec<PinRequest>, StoreError> {
+    let mut unclaimed = Vec::new();
+    for id in request_ids(read, seq)? {
+        if store::get(read, seq, &Owner::Request(id))?.is_none() {
+            unclaimed.extend(request(read, id)?);
+        }
+    }
+    Ok(unclaimed)
 }
 
 /// Returns the claims that would change the state.

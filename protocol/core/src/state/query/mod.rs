@@ -15,7 +15,7 @@ pub(crate) mod sets;
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
-    pending_updates, planned_spec, unpin_plan, version,
+    pending_updates, planned_spec, unclaimed_requests, unpin_plan, version,
 };
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
