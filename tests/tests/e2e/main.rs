@@ -4,6 +4,7 @@
 
 mod bulk;
 mod capacity;
+mod claims;
 mod client;
 mod conformance;
 mod content;

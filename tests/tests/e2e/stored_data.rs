@@ -10,7 +10,11 @@ use ipfs_cluster_tests::{
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::run_test;
+use crate::{
+    cat,
+    claims::{all_pins, collect_until_gone, delete_request, owners, unpin, wait_for_adoption},
+    run_test,
+};
 
 /// Time limit for reads from peers that have just started.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -124,6 +128,52 @@ fn data_without_verification_opens_and_is_whole() {
         let peers = start(dir.path(), &expected.secret).await;
         let whole = "Whole: 11 copies.\n";
         peers[0].wait_for_ctl(&["verify", "--wait"], whole).await;
+    });
+}
+
+#[test]
+fn data_without_claims_gets_its_owners() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("af89e51-owners", dir.path());
+    let cids_of = |name: &str| {
+        let pins = expected.pins.iter().filter(|pin| pin["name"] == name);
+        Vec::from_iter(pins.map(|pin| pin["cid"].as_str().unwrap()))
+    };
+    let (versions, named) = (cids_of("blog.test"), cids_of("named")[0]);
+    let (monday, tuesday) = (cids_of("monday")[0], cids_of("tuesday")[0]);
+    run_test(async {
+        let peers = start(dir.path(), &expected.secret).await;
+        let peer = &peers[0];
+        wait_for_adoption(peer).await;
+        check(peer, &expected).await;
+
+        let sites: Value = read(peer.rest_port(), "/sites").await.json().unwrap();
+        for (number, cid) in (1..).zip(&versions) {
+            let path = format!("/allocations/{cid}");
+            let pin: Value = read(peer.rest_port(), &path).await.json().unwrap();
+            assert_eq!(pin["claims"]["owners"][1]["version"], number, "{pin}");
+        }
+        assert_eq!(sites[0]["target"], format!("/ipfs/{}", versions[1]));
+        for (cid, owner) in [(versions[1], "site"), (named, "name")] {
+            assert_eq!(unpin(peer, cid).await.status, 200);
+            assert_eq!(unpin(peer, cid).await.status, 409);
+            assert_eq!(owners(peer, cid).await, owner);
+        }
+
+        // Nothing records whether the operator has also pinned the content of the request.
+        let is_request = |id: &&String| expected.pins.iter().all(|pin| pin["cid"] != **id);
+        let request = expected.requests.iter().find(is_request).unwrap();
+        delete_request(peer, &format!("/pins/{request}")).await;
+        assert_eq!(owners(peer, cids_of("requested")[0]).await, "");
+
+        assert_eq!(unpin(peer, monday).await.status, 200);
+        collect_until_gone(&peers, monday).await;
+        let digest = Sha256::digest(cat(peer, tuesday).await);
+        assert_eq!(format!("{digest:x}"), expected.files[tuesday]);
+        assert_eq!(unpin(peer, tuesday).await.status, 200);
+        let left = all_pins(peer).await;
+        let left = Vec::from_iter(left.iter().map(|pin| pin["cid"].as_str().unwrap()));
+        assert_eq!(left, [versions[0], versions[1], named]);
     });
 }
 

@@ -9,22 +9,17 @@ use ipfs_cluster_tests::{
     Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, wait_until,
 };
 use serde_json::{Value, json};
-use tokio::io::{AsyncWriteExt, DuplexStream};
+use tokio::{
+    io::{AsyncWriteExt, DuplexStream},
+    net::TcpStream,
+};
 
-use crate::{add, get, id, run_test};
+use crate::{add, cat, claims::all_pins, get, id, run_test};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn has_dag(peer: &Peer, cid: &str) -> bool {
     blocks::verify_dag(&blocks::ipfs_dir(&peer.dir), cid).is_ok()
-}
-
-/// Succeeds if the store of a peer has at least this size.
-fn stored_bytes(peer: &Peer, min: u64) -> Result<(), String> {
-    match blocks::block_file_bytes(&blocks::ipfs_dir(&peer.dir)) {
-        Ok(bytes) if bytes >= min => Ok(()),
-        bytes => Err(format!("{bytes:?}")),
-    }
 }
 
 /// Starts three peers. The first of the returned ones leads, so that the others can fail without an election.
@@ -178,39 +173,66 @@ fn upload_with_one_reachable_peer_warns() {
 }
 
 #[test]
-fn sharded_upload_fails_after_shards_were_collected() {
+fn complete_shards_survive_restarts_and_collections() {
     run_test(async {
         let (mut cluster, [first, holder, other]) = three_peers(Setup::with_peers(3)).await;
         let mut params = with_copies(2);
         params.shard = true;
         params.options.shard_size = 1_000_000;
-        params.options.user_allocations = vec![id(&cluster, holder).parse().unwrap()];
-        let second = id(&cluster, other).parse().unwrap();
-        params.options.user_allocations.push(second);
-        let upload = start_upload(&cluster.peers[first], random_bytes(1_500_000), params);
+        let holders = [holder, other].map(|n| id(&cluster, n).parse().unwrap());
+        params.options.user_allocations = holders.into();
+        let files = [random_bytes(1_500_000), random_bytes(6_000_000)];
+        let upload = start_upload(&cluster.peers[first], files[0].clone(), params);
         let (mut lines, mut second_file) = upload.await;
         let shard = lines.try_next().await.unwrap().unwrap();
         assert_eq!(shard.name, "shard-0");
         // Each shard has one peer that does not restart while it receives the blocks.
-        for n in [holder, other] {
+        let steps = [(holder, "shard-2"), (other, "shard-6")];
+        for ((n, next), bytes) in steps.into_iter().zip(files[1].chunks(3_000_000)) {
             assert_eq!(cluster.peers[n].stop().await, Some(0));
             cluster.restart(n).await;
             cluster.wait_until_connected().await;
             collect_garbage(&cluster.peers[n]).await;
-            second_file
-                .write_all(&random_bytes(3_000_000))
-                .await
-                .unwrap();
-            let stored = || std::future::ready(stored_bytes(&cluster.peers[n], 1_000_000));
-            wait_until("next shard", LIMIT, stored).await;
+            second_file.write_all(bytes).await.unwrap();
+            while lines.try_next().await.unwrap().unwrap().name != next {}
         }
         drop(second_file);
-        let last = lines.collect::<Vec<_>>().await.pop().unwrap();
-        let error = last.unwrap_err().to_string();
-        assert!(error.starts_with("upload is incomplete"), "{error}");
-        let path = "/allocations?filter=all&consistency=linearizable";
-        let left = cluster.peers[first].request("GET", path).await.unwrap();
-        assert_eq!(left.status, 204, "{left:?}");
+        let lines: Vec<AddedOutput> = lines.try_collect().await.unwrap();
+        let root = lines.last().unwrap().cid.unwrap();
+        for (name, bytes) in ["first", "second"].into_iter().zip(files) {
+            assert!(cat(&cluster.peers[first], &format!("{root}/{name}")).await == bytes);
+        }
+    });
+}
+
+#[test]
+fn failed_or_aborted_sharded_upload_leaves_no_pin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let head = "POST /add?shard=true&shard-size=1000000&max-size=3000000 HTTP/1.1\r\n\
+                    Host: 127.0.0.1\r\nContent-Length: 9000000\r\n\
+                    Content-Type: multipart/form-data; boundary=B\r\n\r\n\
+                    --B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\n";
+        let wait_for_pins = async |count: usize| {
+            wait_until(&format!("{count} pins"), LIMIT, || async {
+                let pins = all_pins(peer).await;
+                (pins.len() == count).then_some(()).ok_or(json!(pins))
+            })
+            .await;
+        };
+        for is_aborted in [true, false] {
+            let stream = TcpStream::connect(("127.0.0.1", peer.rest_port())).await;
+            let mut stream = stream.unwrap();
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream.write_all(&random_bytes(1_500_000)).await.unwrap();
+            wait_for_pins(1).await;
+            match is_aborted {
+                true => stream.shutdown().await.unwrap(),
+                false => stream.write_all(&random_bytes(3_000_000)).await.unwrap(),
+            }
+            wait_for_pins(0).await;
+        }
     });
 }
 

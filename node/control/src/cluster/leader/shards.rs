@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    claim::ClaimCommand,
+    claim::{ClaimCommand, Owner},
     command::{Command, LEVEL_CLAIMS},
     id::{Cid, PinSeq, Rev},
     limits::{ADOPTED_PARTS_MAX, LIST_PAGE_PINS_MAX},
@@ -79,6 +79,8 @@ impl Leader {
             for (root, list) in &roots {
                 match self.shards_in(*list, LIST_TIMEOUT).await {
                     Ok(shards) => self.adopt(*root, *list, shards, complete_at).await?,
+                    // A backup with claims can bring a root whose list no peer has yet.
+                    Err(_) if self.has_parts(*root, *list).await? => {}
                     Err(cause) => result = Err(WriteError::invalid(format!("{root}: {cause}"))),
                 }
             }
@@ -86,6 +88,12 @@ impl Leader {
         }
         let finish = Command::Claim(ClaimCommand::FinishAdoption(rev));
         self.propose_internal(finish).await.map(drop)
+    }
+
+    /// Returns whether a root has the claim on its list, which is the last one that it gets.
+    async fn has_parts(&self, root: Cid, list: Cid) -> Result<bool, WriteError> {
+        let claim = self.read_state(move |state| query::claim(state, &list, &Owner::Root(root)));
+        Ok(claim.await?.is_some())
     }
 
     async fn adopt(
