@@ -10,6 +10,7 @@ use ipfs_cluster_protocol::{
         RECORDS_PER_REQUEST_MAX, RecordBackup, RestoreOptions, RestoreRequest, RestoreResult,
     },
     limits::JSON_BODY_BYTES_MAX,
+    records::{Record, version::Version},
 };
 use ipfs_cluster_runtime::http::empty_body;
 
@@ -62,7 +63,10 @@ impl Client {
     ) -> Result<RestoreResult, Error> {
         let (mut total, mut request) = (RestoreResult::default(), RestoreRequest::default());
         (request.cluster, request.options) = (backup.summary.cluster.clone(), options);
-        let mut records = backup.records.iter().cloned().peekable();
+        let mut records = Vec::from_iter(&backup.records);
+        // A version needs its website, also in a file that someone has sorted.
+        records.sort_by_key(|record| record.kind == Version::NOUN);
+        let mut records = records.into_iter().peekable();
         while records.peek().is_some() {
             let mut bytes = 0;
             while bytes < JSON_BODY_BYTES_MAX / 4
@@ -70,7 +74,7 @@ impl Client {
                 && let Some(record) = records.next()
             {
                 bytes += record.row.len() + record.about.len();
-                request.records.push(record);
+                request.records.push(record.clone());
             }
             let response = self.post_json("/backup/records", &request).await?;
             let result: RestoreResult = response.json().await?;

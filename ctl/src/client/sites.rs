@@ -1,13 +1,32 @@
-//! Lists, sets and removes websites.
+//! Lists, sets and removes websites and their versions.
+
+use std::num::NonZeroU64;
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
-    query::escape_component,
-    site::{SetSiteRequest, SiteInfo},
+    add::AddParams,
+    query::{escape, escape_component},
+    site::{SetSiteRequest, SiteInfo, VersionInfo},
 };
 use ipfs_cluster_runtime::http::empty_body;
 
-use super::{error::Error, http::Client};
+use super::{
+    AddedStream, UploadEntry,
+    error::{Error, UPGRADE_HINT},
+    http::Client,
+};
+
+/// Names the cause if a peer lacks the endpoints for versions.
+fn without_versions(error: Error) -> Error {
+    match error.is_unsupported() {
+        true => Error::Api {
+            code: error.status(),
+            message: "the peer is too old for versions of sites".to_owned(),
+            hint: Some(UPGRADE_HINT.to_owned()),
+        },
+        false => error,
+    }
+}
 
 impl Client {
     /// Returns the websites in the order of their hosts.
@@ -19,6 +38,83 @@ impl Client {
     pub async fn set_site(&self, host: &str, request: &SetSiteRequest) -> Result<SiteInfo, Error> {
         let path = format!("/sites/{}", escape_component(host));
         self.post_json(&path, request).await?.json().await
+    }
+
+    /// Uploads files like [`Client::add`]. They stay for one hour, unless they become a version of
+    /// the website. A cluster without versions pins them.
+    pub async fn add_deployment(
+        &self,
+        host: &str,
+        uploads: Vec<UploadEntry>,
+        params: &AddParams,
+    ) -> Result<AddedStream, Error> {
+        let deploy = format!("&deploy={}", escape(host));
+        self.add_with(uploads, params, &deploy).await
+    }
+
+    /// Like [`Client::set_site`], and ends the oldest versions until `keep` are left.
+    pub async fn set_site_keeping(
+        &self,
+        host: &str,
+        request: &SetSiteRequest,
+        keep: NonZeroU64,
+    ) -> Result<SiteInfo, Error> {
+        self.require_site_versions(host).await?;
+        let path = format!("/sites/{}?keep={keep}", escape_component(host));
+        self.post_json(&path, request).await?.json().await
+    }
+
+    /// Returns an error unless the cluster has versions of websites. Older peers ignore the
+    /// parameters that concern versions.
+    pub async fn require_site_versions(&self, host: &str) -> Result<(), Error> {
+        match self.versions_page(host, u64::MAX, 1).await {
+            Err(error) if error.status() == 404 && !error.is_unsupported() => Ok(()),
+            page => page.map(drop).map_err(without_versions),
+        }
+    }
+
+    /// Returns up to `limit` versions of a website with numbers below `before`, the newest first.
+    pub async fn site_history(
+        &self,
+        host: &str,
+        before: u64,
+        limit: usize,
+    ) -> Result<Vec<VersionInfo>, Error> {
+        let page = self.versions_page(host, before, limit).await;
+        page.map_err(without_versions)
+    }
+
+    async fn versions_page(
+        &self,
+        host: &str,
+        before: u64,
+        limit: usize,
+    ) -> Result<Vec<VersionInfo>, Error> {
+        let host = escape_component(host);
+        let path = format!("/sites/{host}/versions?before={before}&limit={limit}");
+        self.get_object(Method::GET, &path).await
+    }
+
+    /// Serves the version with a number or a CID, by default the newest one before the live one.
+    pub async fn roll_back_site(
+        &self,
+        host: &str,
+        version: Option<&str>,
+        force: bool,
+    ) -> Result<SiteInfo, Error> {
+        let version = version.map(|version| format!("&version={}", escape(version)));
+        let (host, version) = (escape_component(host), version.unwrap_or_default());
+        let path = format!("/sites/{host}/rollback?force={force}{version}");
+        let site = self.get_object(Method::POST, &path).await;
+        site.map_err(without_versions)
+    }
+
+    /// Removes a website, and unpins the versions that nothing else needs.
+    pub async fn remove_and_unpin_site(&self, host: &str) -> Result<(), Error> {
+        self.require_site_versions(host).await?;
+        let path = format!("/sites/{}?unpin=true", escape_component(host));
+        let response = self.send(Method::DELETE, &path, empty_body()).await?;
+        response.discard().await
     }
 
     /// Removes a website. Its content stays pinned.

@@ -270,6 +270,9 @@ impl CommandContext {
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
         let (mut records, is_cut) = records::read_backup(&args)?;
         let mut former = FormerFiles::read(&args, records.as_mut())?;
+        records
+            .iter_mut()
+            .for_each(records::drop_versions_without_site);
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),

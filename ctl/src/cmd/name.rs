@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use super::{CommandContext, read_input, with_notice};
+use super::{CommandContext, read_input, site::marked_target, with_notice};
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
@@ -77,7 +77,7 @@ pub(crate) struct PublishArgs {
     /// Give the record this number [default: one above the current record]
     #[arg(long)]
     sequence: Option<u64>,
-    /// Publish content that is not pinned
+    /// Publish with a warning if the content is not pinned, or the target leads nowhere
     #[arg(short, long)]
     force: bool,
 }
@@ -183,6 +183,9 @@ impl CommandContext {
     }
 
     fn print_name(&self, name: &NameInfo) -> Result<(), CommandError> {
+        if let Some(warning) = &name.warning {
+            eprintln!("warning: {}", printable(warning));
+        }
         if let Some(error) = &name.error {
             eprintln!(
                 "warning: the record is stored, but not in the DHT yet: {}",
@@ -266,10 +269,11 @@ impl Text for NameTable {
         let columns = ["KEY", "NAME", "TARGET", "SEQUENCE", "VALID UNTIL"];
         let mut table = Table::new(&columns.map(|name| (name, Align::Left)));
         for name in &self.0 {
+            let target = name.target.as_deref();
             let cells = [
                 name.key.clone(),
                 Some(name.name.clone()),
-                name.target.clone(),
+                target.map(|target| marked_target(target, name.unpinned, name.denied)),
                 name.sequence.map(|sequence| sequence.to_string()),
                 name.valid_until.map(time),
             ];

@@ -1,6 +1,7 @@
-//! `site`: publishes, lists and removes websites.
+//! `site`: publishes, lists, rolls back and removes websites.
 
 use std::{
+    num::NonZeroU64,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,9 +14,10 @@ use ipfs_cluster_protocol::{
         add::AddParams,
         copies::CopiesGoal,
         pin::PinOptions,
-        site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
+        site::{SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host, parse_target},
     },
     id::Cid,
+    limits::VERSIONS_PER_SITE_MAX,
     site::target_root,
     units::format_size,
 };
@@ -45,7 +47,8 @@ const OUTPUT_DIRECTORIES: [&str; 5] = ["dist", "build", "_site", "out", "public"
 pub(crate) enum SiteArgs {
     /// Upload a directory, serve it under a domain, and print the URL
     ///
-    /// The site switches after the new version has its copies. Earlier versions stay pinned.
+    /// The site switches after the new version has its copies. Without --keep, earlier
+    /// versions stay pinned.
     Deploy(DeployArgs),
     /// Serve pinned content under a domain
     Set {
@@ -58,10 +61,29 @@ pub(crate) enum SiteArgs {
     },
     /// List the sites with their current and previous content
     Ls,
-    /// Stop serving a domain; the content stays pinned
+    /// List the versions of a site, the newest first
+    History {
+        /// List the versions of the site with this domain
+        host: String,
+    },
+    /// Serve an earlier version again
+    Rollback {
+        /// Change the site with this domain
+        host: String,
+        /// Serve the version with this number or CID [default: the one before the live version]
+        #[arg(id = "site_version", value_name = "VERSION")]
+        version: Option<String>,
+        /// Switch without checking the content
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Stop serving a domain; without --unpin, the content stays pinned
     Rm {
         /// Remove the site with this domain
         host: String,
+        /// Unpin the versions that nothing else needs
+        #[arg(long)]
+        unpin: bool,
     },
 }
 
@@ -97,6 +119,14 @@ pub(crate) struct SwitchFlags {
     /// Stop waiting for the copies after this time; 0 to wait forever
     #[arg(long, default_value = "10m")]
     wait_timeout: String,
+    /// Keep this many versions, including the new one, and unpin older ones [default: all]
+    #[arg(long, value_name = "N", value_parser = parse_keep)]
+    keep: Option<NonZeroU64>,
+}
+
+fn parse_keep(text: &str) -> Result<NonZeroU64, &'static str> {
+    text.parse()
+        .map_err(|_| "use 1 or more, because the new version counts")
 }
 
 impl SwitchFlags {
@@ -178,15 +208,50 @@ impl CommandContext {
                 self.switch_site(&host, target, &switch).await?;
             }
             Some(SiteArgs::Ls) => self.print(self.client.sites().await.map(SiteTable))?,
-            Some(SiteArgs::Rm { host }) => self.client.remove_site(&host_argument(&host)?).await?,
+            Some(SiteArgs::History { host }) => self.site_history(&host_argument(&host)?).await?,
+            Some(SiteArgs::Rollback {
+                host,
+                version,
+                force,
+            }) => {
+                let host = host_argument(&host)?;
+                let site = self.client.roll_back_site(&host, version.as_deref(), force);
+                self.print_switch(&site.await?)?;
+            }
+            Some(SiteArgs::Rm { host, unpin }) => {
+                let host = host_argument(&host)?;
+                match unpin {
+                    true => self.client.remove_and_unpin_site(&host).await?,
+                    false => self.client.remove_site(&host).await?,
+                }
+            }
         }
         Ok(ExitReason::Success)
+    }
+
+    async fn site_history(&self, host: &str) -> Result<(), CommandError> {
+        let mut versions = Vec::<VersionInfo>::new();
+        loop {
+            let before = versions.last().map_or(u64::MAX, |oldest| oldest.number);
+            let page = self
+                .client
+                .site_history(host, before, VERSION_PAGE_MAX)
+                .await?;
+            let is_last = page.len() < VERSION_PAGE_MAX;
+            versions.extend(page);
+            if is_last || versions.len() as u64 >= VERSIONS_PER_SITE_MAX {
+                return self.encoding.print(&VersionTable(versions));
+            }
+        }
     }
 
     async fn deploy(&self, args: &DeployArgs) -> Result<(), CommandError> {
         let tree = args.read_files()?;
         let host = host_argument(&args.host)?;
         args.switch.timeout()?;
+        if args.switch.keep.is_some() {
+            self.client.require_site_versions(&host).await?;
+        }
         let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
         bar.set_length(tree.bytes);
         let params = AddParams {
@@ -203,7 +268,10 @@ impl CommandContext {
             progress: !bar.is_hidden(),
             ..AddParams::default()
         };
-        let mut lines = self.client.add(tree.uploads, &params).await?;
+        let mut lines = self
+            .client
+            .add_deployment(&host, tree.uploads, &params)
+            .await?;
         let mut last = None;
         while let Some(line) = lines.try_next().await? {
             match line.cid {
@@ -233,10 +301,19 @@ impl CommandContext {
                 eprintln!("{host} is unchanged; see `ipfs-cluster-ctl pin explain {root}`")
             })?;
         }
-        let site = self
-            .client
-            .set_site(host, &SetSiteRequest { target, force })
-            .await?;
+        let request = SetSiteRequest { target, force };
+        let site = match flags.keep {
+            Some(keep) => self.client.set_site_keeping(host, &request, keep).await?,
+            None => self.client.set_site(host, &request).await?,
+        };
+        self.print_switch(&site)
+    }
+
+    fn print_switch(&self, site: &SiteInfo) -> Result<(), CommandError> {
+        let host = printable(&site.host);
+        if let Some(version) = site.version {
+            eprintln!("version {version} is live");
+        }
         if let Some(previous) = &site.previous {
             eprintln!("previous version: {}", printable(previous));
         }
@@ -246,7 +323,7 @@ impl CommandContext {
                  ipfs_connector.embedded.gateway_listen_multiaddress on the peers that serve {host}"
             );
         }
-        self.encoding.print(&site)
+        self.encoding.print(site)
     }
 
     /// Waits until the content of a site has its minimum number of copies.
@@ -292,14 +369,49 @@ impl Text for SiteTable {
         let columns = ["HOST", "TARGET", "UPDATED", "PREVIOUS"].map(|name| (name, Align::Left));
         let mut table = Table::new(&columns);
         for site in &self.0 {
-            let warning = if site.unpinned { " (not pinned)" } else { "" };
             table.row([
                 printable(&site.host),
-                printable(&site.target) + warning,
+                printable(&marked_target(&site.target, site.unpinned, site.denied)),
                 format_time(site.updated_at.whole_seconds()),
                 printable(site.previous.as_deref().unwrap_or("-")),
             ]);
         }
         table.render()
+    }
+}
+
+/// Versions of a website.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct VersionTable(Vec<VersionInfo>);
+
+impl Text for VersionTable {
+    fn text(&self) -> String {
+        let columns = ["VERSION", "DEPLOYED", "TARGET", "SIZE", "BY"];
+        let mut table = Table::new(&columns.map(|name| (name, Align::Left)));
+        for version in &self.0 {
+            let live = if version.live { " (live)" } else { "" };
+            table.row([
+                format!("{}{live}", version.number),
+                format_time(version.deployed_at.whole_seconds()),
+                printable(&marked_target(
+                    &version.target,
+                    version.unpinned,
+                    version.denied,
+                )),
+                version.size.map_or_else(|| "-".to_owned(), format_size),
+                printable(version.by.as_deref().unwrap_or("-")),
+            ]);
+        }
+        table.render()
+    }
+}
+
+/// Returns a target with the cause for which the gateways cannot serve it.
+pub(super) fn marked_target(target: &str, unpinned: bool, denied: bool) -> String {
+    match (denied, unpinned) {
+        (true, _) => format!("{target} (denied)"),
+        (false, true) => format!("{target} (not pinned)"),
+        (false, false) => target.to_owned(),
     }
 }

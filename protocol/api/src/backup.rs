@@ -26,7 +26,7 @@ pub const RECORDS_PER_REQUEST_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SavedRecord {
-    /// Kind of the record: `token`, `site`, `name` or `rule`.
+    /// Kind of the record: `token`, `site`, `name`, `rule` or `version`.
     pub kind: String,
     /// Description for readers. A restore ignores it.
     #[serde(default)]

@@ -27,6 +27,15 @@ pub struct NameInfo {
     pub published_at: Option<Time>,
     /// Error of the last attempt of the contacted peer to send the record.
     pub error: Option<String>,
+    /// Whether the target starts with a CID that has no recursive pin. Only set in the list of names.
+    #[serde(default)]
+    pub unpinned: bool,
+    /// Whether a denylist of the contacted peer refuses the target.
+    #[serde(default)]
+    pub denied: bool,
+    /// Cause for which the publication would have been refused without `force`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Request to sign a new record.
@@ -44,7 +53,7 @@ pub struct PublishRequest {
     /// Version of the target. The default is one above the current version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
-    /// Whether to accept content that is not pinned.
+    /// Whether to accept content that is not pinned, a missing path, or a loop of names.
     #[serde(default)]
     pub force: bool,
 }

@@ -376,11 +376,11 @@ pub enum ProblemCode {
     ClockOff,
     /// The last attempt to pin content failed.
     PinsFailing,
-    /// The content of a website is not pinned.
+    /// The content of a website is not pinned, or denied.
     SiteUnpinned,
     /// A TLS certificate of a peer is missing, invalid or about to expire.
     Certificate,
-    /// The record of an IPNS name is about to expire, or the peer cannot decrypt a key.
+    /// An IPNS name is about to expire or lacks its content, or the peer cannot decrypt a key.
     Names,
     /// The peer cannot update a denylist.
     Denylist,

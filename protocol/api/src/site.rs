@@ -1,7 +1,10 @@
 //! Websites, and their hosts and targets as people type them.
 
 use ipfs_cluster_content::ipns::format_name;
-use ipfs_cluster_core::limits::{HOST_BYTES_MAX, HOST_LABEL_BYTES_MAX, SITE_TARGET_BYTES_MAX};
+use ipfs_cluster_core::{
+    limits::{HOST_BYTES_MAX, HOST_LABEL_BYTES_MAX, SITE_TARGET_BYTES_MAX},
+    records::version::Version,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +25,55 @@ pub struct SiteInfo {
     pub unpinned: bool,
     /// Address for browsers, or `null` if the contacted peer has no gateway.
     pub url: Option<String>,
+    /// Whether a denylist of the contacted peer refuses the target.
+    #[serde(default)]
+    pub denied: bool,
+    /// Number of the live version, or `null` while a peer is too old for versions.
+    #[serde(default)]
+    pub version: Option<u64>,
+    /// Number of the versions in the history.
+    #[serde(default)]
+    pub versions: u64,
+}
+
+/// Maximum number of versions in a page of a history.
+pub const VERSION_PAGE_MAX: usize = 1000;
+
+/// Version in the history of a website.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct VersionInfo {
+    /// Number within the website, starting at 1.
+    pub number: u64,
+    /// Content: `/ipfs/CID` or `/ipns/NAME`, optionally followed by a path.
+    pub target: String,
+    /// Time of the deployment.
+    pub deployed_at: Time,
+    /// Token or user that deployed. `null` without a login, and for the scope `read`.
+    pub by: Option<String>,
+    /// Size of the pin in bytes, or `null` if it is unknown.
+    pub size: Option<u64>,
+    /// Whether the website serves this version.
+    pub live: bool,
+    /// Whether the target starts with a CID that has no recursive pin.
+    pub unpinned: bool,
+    /// Whether a denylist of the contacted peer refuses the target.
+    pub denied: bool,
+}
+
+impl From<Version> for VersionInfo {
+    fn from(version: Version) -> Self {
+        Self {
+            number: version.number,
+            target: version.target,
+            deployed_at: version.deployed_at.into(),
+            by: Some(version.by).filter(|by| !by.is_empty()),
+            size: None,
+            live: false,
+            unpinned: false,
+            denied: false,
+        }
+    }
 }
 
 /// Request to create or change a website.

@@ -218,6 +218,8 @@ pub enum ClaimCommand {
     RemoveRequests(Cid),
     /// Ends the claims of a temporary owner.
     Abandon(Owner),
+    /// Ends the claim of a refused deployment on its root. Other deployments to the host go on.
+    RefuseDeployment(String, Cid),
     /// Extends the claims of an upload.
     RenewUpload(u64),
     /// Pins the root of an upload for the operator, and gives it the claims of the upload.

@@ -1,7 +1,7 @@
-//! Records in a backup: tokens, websites, names and rules.
+//! Records in a backup: tokens, websites with their versions, names and rules.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
     path::Path,
@@ -13,6 +13,8 @@ use ipfs_cluster_protocol::{
         backup::{RecordBackup, RestoreOptions, SavedRecord},
         input::decode_file,
     },
+    records::version::Version,
+    site::Site,
     units::format_count,
 };
 use sha2::{Digest, Sha256};
@@ -135,6 +137,15 @@ pub(super) fn read_backup(
         Some(_) => (Some(backup), false),
         None => (None, lines < backup.summary.pins),
     })
+}
+
+/// Omits the versions of the websites that the user has deleted from the file, or reads from another.
+pub(super) fn drop_versions_without_site(backup: &mut RecordBackup) {
+    let hosts = BTreeSet::from_iter(backup.of_kind::<Site>().into_iter().map(|site| site.host));
+    backup.records.retain(|record| {
+        let version = record.decode::<Version>();
+        version.is_none_or(|version| hosts.contains(&version.host))
+    });
 }
 
 impl CommandContext {

@@ -7,6 +7,7 @@ pub mod https;
 pub mod names;
 mod restore;
 pub mod sites;
+mod targets;
 
 use std::{any::Any, time::Duration};
 
@@ -20,8 +21,9 @@ use ipfs_cluster_runtime::{env::wall_clock, http::url::HttpUrl, metrics::Metric}
 use self::{
     denylists::Subscriptions,
     https::Https,
-    names::NameParts,
+    names::{NameParts, Names},
     sites::{SiteStatus, Sites},
+    targets::ExaminedRoots,
 };
 use crate::cluster::{Cluster, ClusterError, extension::Extension};
 
@@ -34,6 +36,7 @@ pub(crate) struct Features {
     pub(crate) names: NameParts,
     subscriptions: Subscriptions,
     sites: SiteStatus,
+    roots: ExaminedRoots,
 }
 
 impl Features {
@@ -43,6 +46,7 @@ impl Features {
             names,
             subscriptions,
             sites: SiteStatus::default(),
+            roots: ExaminedRoots::default(),
         }
     }
 
@@ -73,6 +77,8 @@ impl Extension for Features {
         cluster.problems().set(ProblemCode::Denylist, lists);
         let sites = Sites::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::SiteUnpinned, sites);
+        let names = Names::of(cluster).problem().await;
+        cluster.problems().set(ProblemCode::Names, names);
     }
 
     fn metrics(&self) -> Vec<Metric> {

@@ -10,14 +10,18 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{parse_host, parse_target},
     },
+    claim::{ClaimCommand, Deployment},
     name::Name,
-    records::{Kind, Record},
+    records::{Kind, Record, version::Version},
     site::Site,
     state::StateHeader,
     token::AccessToken,
 };
 
-use super::names::Names;
+use super::{
+    names::Names,
+    sites::{Sites, find_site},
+};
 use crate::cluster::{Cluster, RequestError};
 
 /// Number of records whose changes can share an entry of the log.
@@ -45,19 +49,32 @@ pub async fn restore(
         match record.decode::<AccessToken>().filter(|_| keeps_revoked) {
             Some(token) if tokens.contains_key(&token.name) => {}
             Some(token) => result.revoked_tokens.push(token.name),
-            None => {
-                restores.push(async move { (record, restore_one(cluster, record, request).await) })
-            }
+            None => restores.push(record),
         }
     }
-    let concurrent = match request
-        .records
-        .iter()
-        .any(|record| record.kind == Name::NOUN)
-    {
+    // A version needs its website.
+    let (versions, others) = restores.into_iter().partition(|r| r.kind == Version::NOUN);
+    for records in [others, versions] {
+        restore_all(cluster, records, request, &mut result).await?;
+    }
+    Ok(result)
+}
+
+/// Restores records that do not depend on each other.
+async fn restore_all(
+    cluster: &Cluster,
+    records: Vec<&SavedRecord>,
+    request: &RestoreRequest,
+    result: &mut RestoreResult,
+) -> Result<(), RequestError> {
+    let concurrent = match records.iter().any(|record| record.kind == Name::NOUN) {
         true => CONCURRENT_NAMES_MAX,
         false => CONCURRENT_RECORDS_MAX,
     };
+    let mut restores = Vec::new();
+    for record in records {
+        restores.push(async move { (record, restore_one(cluster, record, request).await) });
+    }
     let mut restores = stream::iter(restores).buffer_unordered(concurrent);
     while let Some((record, restored)) = restores.next().await {
         match restored {
@@ -84,7 +101,7 @@ pub async fn restore(
             }
         }
     }
-    Ok(result)
+    Ok(())
 }
 
 async fn restore_one(
@@ -99,14 +116,43 @@ async fn restore_one(
     if let Some(name) = record.decode::<Name>() {
         return Box::pin(Names::of(cluster).restore_name(name, dry_run)).await;
     }
-    // Hosts become the names of files and of certificates.
-    if let Some(Site { host, target, .. }) = record.decode()
-        && (parse_host(&host), parse_target(&target).is_ok()) != (Ok(host), true)
-    {
-        return Err(RequestError::invalid("invalid host or target"));
+    if let Some(Version { host, target, .. }) = record.decode() {
+        check_site(&host, &target)?;
+    }
+    if let Some(site) = record.decode::<Site>() {
+        check_site(&site.host, &site.target)?;
+        if !site.history.is_empty() && cluster.has_claims().await? {
+            return Box::pin(restore_live_version(cluster, site, request)).await;
+        }
     }
     let bytes = record.bytes().map_err(RequestError::invalid)?;
     cluster
         .restore_record(kind, bytes, overwrite, dry_run)
         .await
+}
+
+/// Checks a saved host and its target. Hosts become the names of files and of certificates.
+fn check_site(host: &str, target: &str) -> Result<(), RequestError> {
+    match parse_host(host).is_ok_and(|parsed| parsed == host) && parse_target(target).is_ok() {
+        true => Ok(()),
+        false => Err(RequestError::invalid("invalid host or target")),
+    }
+}
+
+/// Restores a website under the number of its live version, so that the other versions fit.
+async fn restore_live_version(
+    cluster: &Cluster,
+    site: Site,
+    request: &RestoreRequest,
+) -> Result<bool, RequestError> {
+    let mut deployment = Deployment::new(site.host.clone(), site.target.clone());
+    deployment.number = Some(site.history.live);
+    let current = find_site(&Sites::of(cluster).all(), &site.host).cloned();
+    let is_due = !site.restore(current, request.options.overwrite).is_empty();
+    if is_due && !request.options.dry_run {
+        cluster
+            .change_site(ClaimCommand::Deploy(deployment))
+            .await?;
+    }
+    Ok(is_due)
 }

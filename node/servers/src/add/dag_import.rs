@@ -242,6 +242,7 @@ async fn start_import(
                 missing: MissingBlocks::default(),
             })
         }
+        UploadTarget::Deployment(..) => return Err(ApiError::bad_request("deploy with POST /add")),
         UploadTarget::Node(node) => Box::new(NodeImport {
             upload: Some(node.begin_upload()),
             node,

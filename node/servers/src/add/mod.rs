@@ -29,6 +29,7 @@ use ipfs_cluster_protocol::{
         add::{AddFormat, AddParams, AddedOutput},
         input::decode_file,
         json,
+        site::parse_host,
     },
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
 };
@@ -77,6 +78,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
     Cluster(Cluster),
+    /// Peers that the cluster selects, for the next version of the website with this host.
+    Deployment(Cluster, String),
     /// Only the embedded IPFS node.
     Node(Arc<Embedded>),
 }
@@ -89,6 +92,10 @@ async fn start_upload(
 ) -> Result<Box<dyn UploadSession>, ClusterError> {
     match target {
         Some(UploadTarget::Cluster(cluster)) => cluster.start_upload(params.clone(), bytes).await,
+        Some(UploadTarget::Deployment(cluster, host)) => {
+            let upload = cluster.start_deployment_upload(host, params.clone(), bytes);
+            upload.await
+        }
         Some(UploadTarget::Node(node)) => Ok(Box::new(NodeUpload::start(node, params))),
         None => Ok(Box::new(HashOnly)),
     }
@@ -176,9 +183,15 @@ pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
-    let target = (!only_hash).then_some(UploadTarget::Cluster(request.cluster));
+    let target = match request.query.get("deploy") {
+        "" => UploadTarget::Cluster(request.cluster),
+        host => {
+            let host = parse_host(host).map_err(ApiError::bad_request)?;
+            UploadTarget::Deployment(request.cluster, host)
+        }
+    };
     upload(
-        target,
+        (!only_hash).then_some(target),
         UploadApi::Rest,
         params,
         &request.headers,

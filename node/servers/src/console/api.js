@@ -119,6 +119,9 @@
 
     sites: () => object('GET', '/sites'),
     setSite: (host, target, force = false) => object('POST', `/sites/${encodeURIComponent(host)}`, {}, JSON.stringify({ target, force })),
+    /** Returns the newest 100 versions of a site, the newest first. */
+    versions: (host) => object('GET', `/sites/${encodeURIComponent(host)}/versions`),
+    rollBack: (host, version) => object('POST', `/sites/${encodeURIComponent(host)}/rollback`, { version }),
     removeSite: (host) => object('DELETE', `/sites/${encodeURIComponent(host)}`),
 
     impact: (id) => object('GET', `/peers/${id}/impact`),

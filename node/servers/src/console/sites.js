@@ -5,11 +5,21 @@
 const COPIES_TIMEOUT = 10 * 60 * 1000;
 
 /** The pin or the other domain that a site shows. */
-function siteContent({ target, unpinned }) {
+function siteContent({ target, unpinned, denied }) {
   const [, kind, root, ...path] = target.split('/'), below = path.map((name) => `/${name}`);
-  if (kind === 'ipns') return html`Same as ${root}${below}`;
-  return unpinned ? html`${copyable(root, short(root))} <b class="warn">Not pinned</b>`
+  const fault = (denied || unpinned) && html` <b class="warn">${denied ? 'Denied' : 'Not pinned'}</b>`;
+  if (kind === 'ipns') return html`Same as ${root}${below}${fault}`;
+  return fault ? html`${copyable(root, short(root))}${fault}`
     : html`<a href="${link(`pin/${root}`)}"><code>${short(root)}${below}</code></a>`;
+}
+
+/** A version as a choice for a rollback. */
+function versionChoice({ number, target, deployed_at: at, size, by, live, unpinned, denied }, chosen) {
+  const [, kind, root, ...path] = target.split('/');
+  return html`<label class="version"><input class="write" type="radio" name="version" value="${number}" required${live && new Html(' disabled')}${number === chosen && new Html(' checked')}>
+    <span><b>Version ${number}${live && ' (live)'}</b> <code>${[kind === 'ipfs' ? short(root) : root, ...path].join('/')}</code>
+      ${(denied || unpinned) && html`<b class="warn">${denied ? 'Denied' : 'Not pinned'}</b>`}<br>
+      <small>${time(at)}${size && `, ${bytes(size)}`}${by && `, by ${by}`}</small></span></label>`;
 }
 
 async function sitesView() {
@@ -17,7 +27,8 @@ async function sitesView() {
   const rows = sites.map((site) => [
     html`<b data-site="${site.host}">${site.url ? html`<a href="${site.url}" target="_blank" rel="noreferrer">${wrapping(site.host)}</a>` : wrapping(site.host)}</b>`,
     siteContent(site), time(site.updated_at),
-    html`<div class="actions">${site.previous && act('rollBack', 'Roll back…', site.host)}${act('deploy', 'Deploy…', site.host)}${act('removeSite', 'Remove…', site.host, 'admin')}</div>`]);
+    html`<div class="actions">${site.versions > 1 && html`<button data-do="versions" data-value="${site.host}">Versions…</button>`}
+      ${!site.versions && site.previous && act('rollBack', 'Roll back…', site.host)}${act('deploy', 'Deploy…', site.host)}${act('removeSite', 'Remove…', site.host, 'admin')}</div>`]);
   if (!rows.length) {
     return ['Sites', html`<h1 class="unseen">Sites</h1><div class="empty"><h2>No sites yet</h2>
       <p>Drop the directory of a website here. The gateways of all peers then serve it under your domain.</p>${create}</div>`];
@@ -76,7 +87,7 @@ const siteActions = {
     dialog.take = null;
     if (!form) return;
     const host = hostOf(form.get('host'));
-    upload([{ ...picked, name: host }], {}, async (cid, item) => {
+    upload([{ ...picked, name: host }], { deploy: host }, async (cid, item) => {
       item.step = 'Waiting for copies';
       showUploads();
       await waitForCopies(cid);
@@ -84,6 +95,18 @@ const siteActions = {
       render();
     });
   },
+  /** Lists the versions of a site, and rolls back to the chosen one. */
+  async versions({ dataset: { value } }) {
+    const versions = await api.versions(value), live = versions.find((version) => version.live)?.number ?? 0;
+    const chosen = versions.find(({ number }) => number < live)?.number;
+    const form = await openDialog(`Versions of ${value}`, html`
+      <div class="versions" role="radiogroup" aria-label="Versions" tabindex="0">${versions.map((version) => versionChoice(version, chosen))}</div>
+      ${versions.length === 100 && html`<p class="quiet">List all versions with <code>ipfs-cluster-ctl site history ${value}</code>.</p>`}`, 'Roll back', 'main write');
+    if (!form) return;
+    await api.rollBack(value, form.get('version'));
+    notify(`${value} shows version ${form.get('version')}.`);
+  },
+  /** Returns to the previous content while a peer is too old for versions. */
   async rollBack({ dataset: { value } }) {
     const previous = (await api.sites()).find((site) => site.host === value)?.previous;
     if (!previous || !await openDialog(`Roll back ${value}?`, html`<p>Visitors then see the previous version: <code>${previous}</code></p>`, 'Roll back')) return;

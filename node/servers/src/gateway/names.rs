@@ -26,8 +26,16 @@ impl Names {
         Ok(resolved.map(|resolved| Website {
             base: escape_path(&resolved.path),
             name: Some((path, resolved.max_age)),
-            previous: resolved.previous.as_deref().map(escape_path),
         }))
+    }
+
+    /// Returns the bases that a website had before its recent changes, the latest first.
+    pub(super) async fn former_bases(&self, site: &Website) -> Vec<String> {
+        let Some((name, _)) = &site.name else {
+            return Vec::new();
+        };
+        let paths = self.resolver.former_paths(name, self.scope).await;
+        paths.iter().map(|path| escape_path(path)).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Serves a directory under its own host name.
 //!
-//! For a path that the directory lacks, the gateway tries the previous version of the website, the
+//! For a path that the directory lacks, the gateway tries the recent versions of the website, the
 //! rules in `_redirects`, and an error page, in this order.
 
 use std::time::Duration;
@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::features::sites::redirects::{self, on_same_host};
 use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
+use tokio::time::timeout;
 
 use super::{
     handle,
@@ -22,6 +23,8 @@ use crate::{
 
 /// Pages for missing paths: the name that Kubo uses, and the name that site generators use.
 const ERROR_PAGES: [&str; 2] = ["/ipfs-404.html", "/404.html"];
+/// Maximum time for the search of a file in all former versions.
+const FORMER_VERSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Content of a host.
 #[derive(Debug)]
@@ -31,8 +34,6 @@ pub(super) struct Website {
     /// `/ipns/NAME`, and the time for which clients may keep responses. `None` if the content never
     /// changes.
     pub(super) name: Option<(String, Duration)>,
-    /// Base before a recent change.
-    pub(super) previous: Option<String>,
 }
 
 fn join(base: &str, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
@@ -48,7 +49,6 @@ impl Website {
         Self {
             base: format!("/ipfs/{root}"),
             name: None,
-            previous: None,
         }
     }
 
@@ -140,14 +140,10 @@ impl GatewayService {
         site: &Website,
     ) -> Result<Option<Response>, ApiError> {
         // Pages that were loaded before a deployment refer to files with the hashes of their version.
-        if let Some(previous) = &site.previous
-            && is_part_of_page(request.headers())
-        {
-            *request.uri_mut() = join(previous, uri.path(), uri.query())?;
-            // A search in the network for a version without a pin would delay the response.
-            let old = handle(&self.node, &self.node.cluster_blocks(), &request).await;
-            if old.status().is_success() || old.status() == StatusCode::NOT_MODIFIED {
-                return Ok(Some(old));
+        if is_part_of_page(request.headers()) {
+            let former = self.former_file(&mut request, uri, site);
+            if let Ok(Some(file)) = timeout(FORMER_VERSIONS_TIMEOUT, former).await {
+                return Ok(Some(file));
             }
         }
         let rule = self
@@ -172,6 +168,24 @@ impl GatewayService {
         }
         *request.uri_mut() = site.uri(&to, None)?;
         Ok(Some(self.content(&request).await))
+    }
+
+    /// Returns a file of the latest former version that has it.
+    async fn former_file(
+        &self,
+        request: &mut Request<()>,
+        uri: &Uri,
+        site: &Website,
+    ) -> Option<Response> {
+        for base in self.names.former_bases(site).await {
+            *request.uri_mut() = join(&base, uri.path(), uri.query()).ok()?;
+            // A search in the network for a version without a pin would delay the response.
+            let old = handle(&self.node, &self.node.cluster_blocks(), &*request).await;
+            if old.status().is_success() || old.status() == StatusCode::NOT_MODIFIED {
+                return Some(old);
+            }
+        }
+        None
     }
 
     /// Returns a whole file with the status of an error, or `None` if the file is missing.

@@ -235,6 +235,9 @@ async fn publish(cluster: &Cluster, request: &IpfsRequest) -> Result<NameInfo, A
     if key == DEFAULT_KEY {
         names.ensure_key(DEFAULT_KEY).await?;
     }
+    if request.flag("resolve") {
+        names.check_loop(&key, &target).await?;
+    }
     let publication = PublishRequest {
         target,
         ttl: option("ttl"),

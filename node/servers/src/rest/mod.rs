@@ -41,7 +41,7 @@ use ipfs_cluster_protocol::{
         peers::{AddPeerRequest, Bandwidth, ConnectGraph, PeerInfo, RepoGc, Version},
         pin::Pin,
         selection::ListedPin,
-        site::{SetSiteRequest, SiteInfo},
+        site::{SetSiteRequest, SiteInfo, VersionInfo},
         status::GlobalPinInfo,
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
         verify::Verification,
@@ -54,8 +54,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DETAILS, DRAIN, EVENTS, LOCAL, PAUSE, PIN, READ,
-    READY, RESUME, SELECTION, STATUS, UPLOAD, VERIFY,
+    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL, PAUSE,
+    PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -114,12 +114,19 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/sites" Read => sites::list(r).await;
         "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
     POST "/sites/{host}" Pin => sites::set(r).await;
-        "siteSet", "Create a website or change its content",
-        body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 500, 503]);
+        "siteSet", "Create a website or change its content", parameters(&[KEEP]),
+        body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     DELETE "/sites/{host}" Admin => sites::remove(r).await;
-        "siteRemove", "Remove a website", errors(&[400, 404, 500, 503]);
-    GET "/names" Read => ok(&r.cluster.names().list());
-        "names", "List the IPNS names", json::<Vec<NameInfo>>();
+        "siteRemove", "Remove a website",
+        parameters(&[SITE_REMOVAL]), errors(&[400, 404, 409, 500, 503]);
+    GET "/sites/{host}/versions" Read => sites::history(r).await;
+        "siteHistory", "List the versions of a website, the newest first",
+        parameters(&[VERSIONS]), json::<Vec<VersionInfo>>(), errors(&[400, 404, 409, 500, 503]);
+    POST "/sites/{host}/rollback" Pin => sites::roll_back(r).await;
+        "siteRollback", "Serve another version of a website",
+        parameters(&[ROLLBACK]), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
+    GET "/names" Read => ok(&r.cluster.names().list_with_pins().await?);
+        "names", "List the IPNS names", json::<Vec<NameInfo>>(), errors(&[500]);
     POST "/names/{name}" Admin => names::keep(r).await;
         "nameKeep", "Keep a name alive whose owner signs the records",
         json::<NameInfo>(), errors(&[400, 404, 410, 500, 503]);
@@ -169,7 +176,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
     POST "/add" Pin, like_go => add::add(r).await;
         "add", "Upload content and pin it",
-        parameters(&[PIN, UPLOAD]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
+        parameters(&[PIN, UPLOAD, DEPLOY]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
     GET "/allocations" Read, like_go => pins::list_allocations(r).await;
         "allocations", "List all pins", parameters(&[ALLOCATIONS, SELECTION, READ]),
         lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);

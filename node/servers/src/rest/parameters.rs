@@ -111,6 +111,24 @@ parameters! {
         "peer", Text, "ID of the affected peer.";
         "cid", Text, "Affected CID.";
     }
+    DEPLOY {
+        "deploy", Text, "Host of a website. The upload stays for one hour, unless it becomes a \
+            version of this website.";
+    }
+    KEEP {
+        "keep", Integer, "Number of the versions that stay, including the new one. Default: all.";
+    }
+    SITE_REMOVAL {
+        "unpin", Boolean, "Unpin the versions that nothing else needs. Default: false.";
+    }
+    VERSIONS {
+        "limit", Integer, "Maximum number of versions, from 1 to 1000. Default: 100.";
+        "before", Integer, "Only versions with a lower number. A short page is the last one.";
+    }
+    ROLLBACK {
+        "version", Text, "Number or CID. Default: the newest version before the live one.";
+        "force", Boolean, "Accept content that is not pinned or not available. Default: false.";
+    }
     /// Options of a pin.
     PIN {
         "name", Text, "Name of the pin.";

@@ -1,8 +1,13 @@
 //! Handlers of `/sites`.
 
+use std::num::NonZeroU64;
+
 use http::StatusCode;
 use ipfs_cluster_control::features::sites::Sites;
-use ipfs_cluster_protocol::{api::site::SetSiteRequest, token::TokenScope};
+use ipfs_cluster_protocol::{
+    api::site::{SetSiteRequest, VERSION_PAGE_MAX},
+    token::TokenScope,
+};
 
 use crate::{
     error::ApiError,
@@ -10,18 +15,39 @@ use crate::{
     response::{self, Response, ok},
 };
 
+/// Default number of versions in a page.
+const VERSIONS_PER_PAGE: u64 = 100;
+
+/// Parses an optional parameter that counts from 1.
+fn number(request: &ApiRequest, key: &str) -> Result<Option<NonZeroU64>, ApiError> {
+    let text = request.query.get_all(key).next();
+    let invalid = |_| ApiError::bad_request(format_args!("invalid {key}: use a number above 0"));
+    text.map(str::parse).transpose().map_err(invalid)
+}
+
+fn flag(request: &ApiRequest, key: &'static str) -> Result<bool, ApiError> {
+    request
+        .query
+        .bool(key, false)
+        .map_err(ApiError::bad_request)
+}
+
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     ok(&Sites::of(&request.cluster).list().await?)
 }
 
 pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
     let body: SetSiteRequest = request.read_json().await?;
-    let sites = Sites::of(&request.cluster);
+    let (sites, keep) = (Sites::of(&request.cluster), number(&request, "keep")?);
     let change = sites.check(request.path_parameter(), &body).await?;
-    if change.is_new {
-        // A new host can hide the gateway itself, and causes the order of a certificate.
-        request.require_scope(TokenScope::Admin)?;
+    // A new host can hide the gateway itself, and causes the order of a certificate.
+    if change.is_new
+        && let Err(refusal) = request.require_scope(TokenScope::Admin)
+    {
+        sites.refuse(&change).await;
+        return Err(refusal);
     }
+    let change = change.by(request.user.as_deref()).keep(keep);
     let site = sites.set(change).await?;
     let (host, path) = (&site.host, &site.target);
     tracing::info!(host, path, user = request.user, "site set");
@@ -30,7 +56,40 @@ pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
 
 pub(super) async fn remove(request: ApiRequest) -> Result<Response, ApiError> {
     let host = request.path_parameter();
-    Sites::of(&request.cluster).remove(host).await?;
-    tracing::info!(host, user = request.user, "site removed");
+    let (sites, unpin) = (Sites::of(&request.cluster), flag(&request, "unpin")?);
+    match unpin {
+        true => sites.remove_and_unpin(host).await?,
+        false => sites.remove(host).await?,
+    }
+    tracing::info!(host, unpin, user = request.user, "site removed");
     Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn history(request: ApiRequest) -> Result<Response, ApiError> {
+    let before = number(&request, "before")?.map_or(u64::MAX, u64::from);
+    let limit = number(&request, "limit")?.map_or(VERSIONS_PER_PAGE, u64::from);
+    let Ok(limit @ ..=VERSION_PAGE_MAX) = usize::try_from(limit) else {
+        let text = format!("invalid limit: the maximum is {VERSION_PAGE_MAX}");
+        return Err(ApiError::bad_request(text));
+    };
+    let (sites, host) = (Sites::of(&request.cluster), request.path_parameter());
+    let mut versions = sites.history(host, before, limit).await?;
+    if request.scope < TokenScope::Pin {
+        for version in &mut versions {
+            version.by = None;
+        }
+    }
+    ok(&versions)
+}
+
+pub(super) async fn roll_back(request: ApiRequest) -> Result<Response, ApiError> {
+    let (sites, force) = (Sites::of(&request.cluster), flag(&request, "force")?);
+    let (host, version) = (
+        request.path_parameter(),
+        request.query.get_all("version").next(),
+    );
+    let site = sites.roll_back(host, version, force).await?;
+    let (host, path) = (&site.host, &site.target);
+    tracing::info!(host, path, user = request.user, "site rolled back");
+    ok(&site)
 }

@@ -6,6 +6,7 @@
 //! that encrypt the keys, and [`Resolver`] follows names to their content.
 
 mod backup;
+mod content;
 mod dnslink;
 mod keyring;
 mod keys;
@@ -35,10 +36,12 @@ use ipfs_cluster_runtime::{
     env::{Env, wall_clock},
     worker::Tasks,
 };
+use parking_lot::Mutex;
 
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
-use super::{Features, sites::Sites};
+use super::{Features, targets::Targets};
 use crate::{
+    causes::Cause,
     cluster::{Cluster, RequestError},
     config::{Config, IpfsConnector},
 };
@@ -62,6 +65,8 @@ pub struct NameParts {
     pub(crate) keyring: Keyring,
     pub(crate) resolver: Resolver,
     publications: Publications,
+    /// Problem of the keys and records that the last renewal has found.
+    renewal_problem: Mutex<Option<Cause>>,
 }
 
 impl NameParts {
@@ -81,6 +86,7 @@ impl NameParts {
             keyring: Keyring::new(dir, env),
             resolver,
             publications: Publications::default(),
+            renewal_problem: Mutex::default(),
         }
     }
 }
@@ -96,6 +102,16 @@ fn parse_duration(
 ) -> Result<Duration, RequestError> {
     let parsed = text.map_or(Ok(default), parse_go_duration);
     parsed.map_err(|e| RequestError::invalid(format!("invalid {field}: {e}")))
+}
+
+fn parse_lifetime(text: Option<&str>) -> Result<Duration, RequestError> {
+    let lifetime = parse_duration("lifetime", text, LIFETIME)?;
+    if lifetime < LIFETIME_MIN {
+        let min = format_go_duration(LIFETIME_MIN);
+        let message = format!("invalid lifetime: the minimum is {min}");
+        return Err(RequestError::invalid(message));
+    }
+    Ok(lifetime)
 }
 
 /// Releases the table, which a change would otherwise copy, and lets changes accumulate. A task that
@@ -166,6 +182,9 @@ impl Names {
             valid_until: record.map(|record| record.valid_until.into()),
             published_at: published_at.map(Into::into),
             error,
+            unpinned: false,
+            denied: record.is_some_and(|record| Targets(&self.0).is_denied(&record.target)),
+            warning: None,
         }
     }
 
@@ -271,19 +290,12 @@ impl Names {
     ) -> Result<NameInfo, RequestError> {
         let target = parse_target(&request.target).map_err(RequestError::invalid)?;
         let ttl = parse_duration("ttl", request.ttl.as_deref(), TTL)?;
-        let lifetime = parse_duration("lifetime", request.lifetime.as_deref(), LIFETIME)?;
-        if lifetime < LIFETIME_MIN {
-            let min = format_go_duration(LIFETIME_MIN);
-            let message = format!("invalid lifetime: the minimum is {min}");
-            return Err(RequestError::invalid(message));
-        }
+        let lifetime = parse_lifetime(request.lifetime.as_deref())?;
         let (name, key) = self.require_key(key).await?;
         let denylist = self.0.ipfs().denylist();
         denylist.check_name(&name.id)?;
         denylist.check_path(&target)?;
-        if !request.force {
-            Sites::of(&self.0).check_pin(&target, false).await?;
-        }
+        let warning = self.check_target(&name.id, &target, request.force).await?;
         let signer = self.open_key(&name.id, &key).await?.0;
         if key.is_imported {
             // The network ignores a sequence below that of the earlier owner.
@@ -323,7 +335,8 @@ impl Names {
         let record = Some(record);
         let name = Name { record, ..name };
         self.send(&name).await;
-        Ok(self.describe(&name))
+        let info = self.describe(&name);
+        Ok(NameInfo { warning, ..info })
     }
 
     fn record(&self, id: &PeerId) -> Option<NameRecord> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use ipfs_cluster_ipfs::ipns;
 use ipfs_cluster_protocol::{
-    api::overview::ProblemCode,
     command::Command,
     content::ipns::{RecordData, format_name},
     name::{Name, NameChange, NameRecord, NameTable},
@@ -87,7 +86,7 @@ impl Names {
                 renewals.count().await;
             }
             let problem = key_problem.or_else(|| expiry_problem(&self.table(), now));
-            self.0.problems().set(ProblemCode::Names, problem);
+            *self.parts().renewal_problem.lock() = problem;
             let next = signed_records(&names).map(|(_, r)| renewal_time(r).ms_since(now));
             let pause = next.min().map_or(CHECK_INTERVAL, Duration::from_millis);
             let pause = pause.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL);

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     limits::SITE_TARGET_BYTES_MAX,
     name::{NameRecord, NameTable},
-    site::Site,
+    site::{OPEN_PAGES_MS, Site},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
@@ -32,8 +32,8 @@ use crate::{
 
 /// Time for which browsers use the files of a website without a request.
 const SITE_MAX_AGE: Duration = Duration::from_secs(60);
-/// Time in milliseconds after a change for which open pages still get files of their version.
-const PREVIOUS_VERSION_MS: u64 = 60 * 60 * 1000;
+/// Maximum number of former versions in which a gateway looks for a file.
+const FORMER_PATHS_MAX: usize = 32;
 /// Maximum number of foreign names in the cache.
 const CACHED_NAMES_MAX: usize = 4096;
 /// Maximum time for which the cache contains a record.
@@ -96,11 +96,15 @@ fn max_age(record: &NameRecord) -> Duration {
     Duration::from_millis(record.ttl_ms.min(record.valid_until.ms_since(wall_clock())))
 }
 
-/// Returns the previous content of a website that changed recently.
-fn recent_target(site: &Site) -> Option<String> {
-    let previous = site.previous.as_deref()?;
-    let is_recent = wall_clock().ms_since(site.updated_at) < PREVIOUS_VERSION_MS;
-    (is_recent && split_name(previous).is_none()).then(|| previous.to_owned())
+/// Returns the content that pages of a website may still have open, the latest first.
+fn recent_targets(site: &Site) -> impl Iterator<Item = &str> {
+    let previous = site.previous.as_deref().filter(|_| site.history.is_empty());
+    let previous = previous.map(|target| (target, site.updated_at));
+    let recent = site.history.recent.iter().map(|v| (&*v.target, v.until));
+    recent.chain(previous).filter_map(|(target, until)| {
+        let is_recent = wall_clock().ms_since(until) < OPEN_PAGES_MS;
+        (is_recent && split_name(target).is_none()).then_some(target)
+    })
 }
 
 impl Resolver {
@@ -219,17 +223,39 @@ impl Resolver {
         }))
     }
 
+    /// Returns the recent content of the websites to which `/ipns/NAME/…` leads, the latest first.
+    pub async fn former_paths(&self, path: &str, scope: SearchScope) -> Vec<String> {
+        let (mut path, mut former) = (path.to_owned(), Vec::new());
+        for _ in 0..NAME_CHAIN_MAX {
+            let Some((name, below)) = split_name(&path) else {
+                break;
+            };
+            if let Some(site) = find_site(&self.sites.borrow(), &name.to_ascii_lowercase()) {
+                former.extend(recent_targets(site).map(|target| [target, below].concat()));
+            }
+            let Ok(Some(next)) = self.follow(&path, scope).await else {
+                break;
+            };
+            path = next.path;
+        }
+        former.truncate(FORMER_PATHS_MAX);
+        former
+    }
+
     async fn follow_domain(&self, domain: &str) -> Result<Option<Resolved>, RequestError> {
-        let site = find_site(&self.sites.borrow(), domain).cloned();
-        let link = match (&site, &self.dns) {
-            (Some(site), _) => Some((site.target.clone(), SITE_MAX_AGE)),
-            (None, Some(dns)) => Box::pin(dns.find(domain)).await?,
-            (None, None) => None,
+        let site = find_site(&self.sites.borrow(), domain).map(|site| Resolved {
+            path: site.target.clone(),
+            max_age: SITE_MAX_AGE,
+            previous: recent_targets(site).next().map(str::to_owned),
+        });
+        let (None, Some(dns)) = (&site, &self.dns) else {
+            return Ok(site);
         };
+        let link = Box::pin(dns.find(domain)).await?;
         Ok(link.map(|(path, max_age)| Resolved {
             path,
             max_age,
-            previous: site.as_ref().and_then(recent_target),
+            previous: None,
         }))
     }
 

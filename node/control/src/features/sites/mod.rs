@@ -2,30 +2,31 @@
 //!
 //! Gateways read the table from memory, so websites need neither a quorum nor a read of the state.
 
+mod history;
 pub mod redirects;
 
 use std::{
-    collections::BTreeSet,
+    num::NonZeroU64,
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use ipfs_cluster_ipfs::read;
 use ipfs_cluster_protocol::{
     api::{
         hint::Reason,
-        site::{SetSiteRequest, SiteInfo, parse_host, parse_target, split_name},
+        site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
     },
-    id::Rev,
-    pin::PinMode,
+    claim::{ClaimCommand, Deployment, Owner},
     site::{Site, SiteTarget, target_root},
-    state::{StateRead, StoreError, query},
+    state::query,
 };
 use ipfs_cluster_runtime::env::wall_clock;
-use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
-use super::Features;
+use super::{
+    Features,
+    targets::{Faults, TARGET_TIMEOUT, Targets},
+};
 use crate::{
     causes::Cause,
     cluster::{Cluster, ClusterError, RequestError},
@@ -33,8 +34,6 @@ use crate::{
 
 /// Maximum number of names that lead to the content of a website.
 pub const NAME_CHAIN_MAX: usize = 32;
-/// Time within which the IPFS node has to find a new target, and to read its `_redirects`.
-const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of [`Sites::check`].
 #[derive(Debug)]
@@ -46,6 +45,25 @@ pub struct SiteChange {
     pub is_new: bool,
     unpinned: bool,
     force: bool,
+    by: String,
+    keep: Option<NonZeroU64>,
+    /// Number of the existing version that becomes live.
+    rollback: Option<u64>,
+}
+
+impl SiteChange {
+    /// Names the token or user that the history shows.
+    #[must_use]
+    pub fn by(self, user: Option<&str>) -> Self {
+        let by = user.unwrap_or_default().to_owned();
+        Self { by, ..self }
+    }
+
+    /// Ends the oldest versions until this number is left. `None` keeps all.
+    #[must_use]
+    pub fn keep(self, keep: Option<NonZeroU64>) -> Self {
+        Self { keep, ..self }
+    }
 }
 
 /// Scheme and port at which browsers reach a gateway.
@@ -79,8 +97,6 @@ impl GatewayPort {
 #[derive(Debug, Default)]
 pub(super) struct SiteStatus {
     listeners: OnceLock<Vec<GatewayPort>>,
-    /// Hosts whose content has no pin, with the examined revision of the state.
-    unpinned: Mutex<(Rev, Arc<BTreeSet<String>>)>,
 }
 
 /// Finds a website in the result of [`Sites::all`].
@@ -122,11 +138,17 @@ impl Sites {
         self.status().listeners.get_or_init(|| listeners);
     }
 
+    fn targets(&self) -> Targets<'_> {
+        Targets(&self.0)
+    }
+
     /// Describes all websites.
     pub async fn list(&self) -> Result<Vec<SiteInfo>, ClusterError> {
-        let unpinned = self.unpinned().await?;
-        let describe = |site: &Site| self.describe(site.clone(), unpinned.contains(&site.host));
-        Ok(self.all().iter().map(describe).collect())
+        let sites = self.all();
+        let targets = Vec::from_iter(sites.iter().map(|site| site.target.as_str()));
+        let faults = self.targets().faults(&targets).await?;
+        let describe = |(site, faults): (&Site, Faults)| self.describe(site.clone(), faults);
+        Ok(sites.iter().zip(faults).map(describe).collect())
     }
 
     /// Checks the host and the target of a website.
@@ -138,141 +160,154 @@ impl Sites {
         let host = parse_host(host).map_err(RequestError::invalid)?;
         let target = parse_target(&request.target).map_err(RequestError::invalid)?;
         self.0.wait_for_latest_writes().await?;
-        if leads_to(&self.all(), &target, &host) {
-            let text = format!("invalid target {target}: the name leads back to {host}");
-            return Err(RequestError::invalid(text));
+        self.check_target(host, target, request.force).await
+    }
+
+    async fn check_target(
+        &self,
+        host: String,
+        target: String,
+        force: bool,
+    ) -> Result<SiteChange, RequestError> {
+        self.targets().follow(&target, &host)?;
+        let unpinned = self.targets().check_pin(&target, force).await?;
+        if !force {
+            let source = self.0.ipfs().block_source();
+            Targets::check_found(&target, read::stat(&source, &target)).await?;
         }
-        let unpinned = self.check_pin(&target, request.force).await?;
-        if !request.force {
-            self.check_target(&target).await?;
-        }
-        let is_new = find_site(&self.all(), &host).is_none();
         Ok(SiteChange {
+            is_new: find_site(&self.all(), &host).is_none(),
             host,
             target,
-            is_new,
             unpinned,
-            force: request.force,
+            force,
+            by: String::new(),
+            keep: None,
+            rollback: None,
         })
     }
 
     /// Creates a website or changes its target. Without `force`, an invalid `_redirects` is an error.
     pub async fn set(&self, change: SiteChange) -> Result<SiteInfo, RequestError> {
-        let SiteChange { host, target, .. } = change;
-        if !change.force && target_root(&target).is_some() {
-            self.check_redirects(&target).await?;
+        if !change.force && target_root(&change.target).is_some() {
+            self.check_redirects(&change).await?;
         }
-        let set = SiteTarget::new(host.clone(), Some(target.clone()));
-        self.0.change::<Site>(set).await?;
+        if let Err(error) = self.commit(&change).await {
+            // After an error of the cluster, the client can repeat the request.
+            if !matches!(error, RequestError::Cluster(_)) {
+                self.refuse(&change).await;
+            }
+            return Err(error);
+        }
+        let SiteChange { host, target, .. } = change;
+        let faults = Faults {
+            unpinned: change.unpinned,
+            denied: self.targets().is_denied(&target),
+        };
         let applied = find_site(&self.all(), &host).cloned();
         // This peer can be slow, or another client has already changed the site again.
         let site = applied.filter(|site| site.target == target);
         let site = site.unwrap_or_else(|| Site {
             host,
             target,
-            previous: None,
             updated_at: wall_clock(),
             ..Site::default()
         });
-        Ok(self.describe(site, change.unpinned))
+        Ok(self.describe(site, faults))
+    }
+
+    async fn commit(&self, change: &SiteChange) -> Result<(), RequestError> {
+        let (host, target) = (change.host.clone(), change.target.clone());
+        if let Some(version) = change.rollback {
+            let command = ClaimCommand::RollBack { host, version };
+            return self.0.change_site(command).await;
+        }
+        if change.keep.is_some() {
+            self.require_versions().await?;
+        } else if !self.0.has_claims().await? {
+            let set = SiteTarget::new(host, Some(target));
+            return self.0.change::<Site>(set).await;
+        }
+        let mut deployment = Deployment::new(host, target);
+        deployment.by.clone_from(&change.by);
+        (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
+        self.0.change_site(ClaimCommand::Deploy(deployment)).await
+    }
+
+    /// Releases the upload of a deployment that does not become a version. After an error, the
+    /// claim of the upload expires later.
+    pub async fn refuse(&self, change: &SiteChange) {
+        let Some(root) = target_root(&change.target) else {
+            return;
+        };
+        let owner = Owner::Deployment(change.host.clone());
+        let upload = self
+            .0
+            .read_state(move |state| query::claim(state, &root, &owner));
+        if let Ok(Some(_)) = upload.await {
+            let command = ClaimCommand::RefuseDeployment(change.host.clone(), root);
+            if let Err(error) = self.0.change_site(command).await {
+                tracing::debug!(%error, "failed to end claim of deployment");
+            }
+        }
+    }
+
+    /// Finds a website, after the writes through other peers.
+    async fn require(&self, host: &str) -> Result<Site, RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        self.find(host)
+    }
+
+    fn find(&self, host: &str) -> Result<Site, RequestError> {
+        let host = parse_host(host).map_err(RequestError::invalid)?;
+        find_site(&self.all(), &host).cloned().ok_or_else(|| {
+            let text = format!("site {host} does not exist");
+            let hint = "list the sites: `ipfs-cluster-ctl site ls`";
+            RequestError::NotFound(Reason::new(text, hint))
+        })
     }
 
     /// Removes a website. Its content stays pinned.
     pub async fn remove(&self, host: &str) -> Result<(), RequestError> {
-        let host = parse_host(host).map_err(RequestError::invalid)?;
-        self.0.wait_for_latest_writes().await?;
-        if find_site(&self.all(), &host).is_none() {
-            let text = format!("site {host} does not exist");
-            let hint = "list the sites: `ipfs-cluster-ctl site ls`";
-            return Err(RequestError::NotFound(Reason::new(text, hint)));
-        }
+        let host = self.require(host).await?.host;
         self.0.change::<Site>(SiteTarget::new(host, None)).await
     }
 
-    /// Describes the websites whose content has no pin.
+    /// Removes a website, and unpins the versions that nothing else needs.
+    pub async fn remove_and_unpin(&self, host: &str) -> Result<(), RequestError> {
+        let host = self.require(host).await?.host;
+        self.require_versions().await?;
+        let command = ClaimCommand::RemoveSite { host, unpin: true };
+        self.0.change_site(command).await
+    }
+
+    /// Describes the websites whose content the gateways cannot serve.
     pub(super) async fn problem(&self) -> Option<Cause> {
-        let hosts = self.unpinned().await.ok()?;
-        let first = hosts.first()?;
-        let sites = match hosts.len() {
-            1 => format!("site {first}"),
-            n => format!("{n} sites, such as {first},"),
+        let sites = self.all();
+        let owners = Vec::from_iter(sites.iter().map(|site| (&*site.host, &*site.target)));
+        self.targets().problem("site", &owners).await
+    }
+
+    async fn check_redirects(&self, change: &SiteChange) -> Result<(), RequestError> {
+        let (source, target) = (self.0.ipfs().block_source(), &change.target);
+        let reason = match timeout(TARGET_TIMEOUT, redirects::check(&source, target)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(cause)) => {
+                self.refuse(change).await;
+                Reason::new(
+                    cause,
+                    "correct the file and deploy again; the site is unchanged",
+                )
+            }
+            Err(_) => Reason::new(
+                "no peer has _redirects yet",
+                "try again; the site is unchanged",
+            ),
         };
-        let message = format!("the content of {sites} is not pinned, so peers may delete it");
-        let hint = "pin the target again, or change or remove the site: ipfs-cluster-ctl site ls";
-        Some(Cause::new(message, hint))
+        Err(RequestError::Conflict(reason))
     }
 
-    /// Returns the hosts whose content has no pin. Reads the state only after a change.
-    async fn unpinned(&self) -> Result<Arc<BTreeSet<String>>, ClusterError> {
-        if self.all().is_empty() {
-            return Ok(Arc::default());
-        }
-        let store = self.0.consensus().state();
-        let rev = store.position().rev;
-        let (examined, known) = self.status().unpinned.lock().clone();
-        if examined == rev {
-            return Ok(known);
-        }
-        let read = store.read(|state: &dyn StateRead| {
-            let mut hosts = BTreeSet::new();
-            for site in query::sites(state)? {
-                if is_unpinned(state, &site.target)? {
-                    hosts.insert(site.host);
-                }
-            }
-            Ok(Arc::new(hosts))
-        });
-        let hosts = read.await?;
-        *self.status().unpinned.lock() = (rev, hosts.clone());
-        Ok(hosts)
-    }
-
-    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
-    /// an error.
-    pub(super) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
-        let path = target.to_owned();
-        let unpinned = self
-            .0
-            .read_state(move |state| is_unpinned(state, &path))
-            .await?;
-        match target_root(target) {
-            Some(root) if unpinned && !force => {
-                let hint =
-                    format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
-                Err(refused(target, "the content is not pinned", &hint))
-            }
-            _ => Ok(unpinned),
-        }
-    }
-
-    async fn check_target(&self, target: &str) -> Result<(), RequestError> {
-        let Some(root) = target_root(target) else {
-            return Ok(());
-        };
-        let refused = |cause: &str, hint: &str| Err(refused(target, cause, hint));
-        let source = self.0.ipfs().block_source();
-        match timeout(TARGET_TIMEOUT, read::stat(&source, target)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(e)) => {
-                let hint = format!("list the content: `ipfs-cluster-ctl ls {root}`");
-                refused(&e.to_string(), &hint)
-            }
-            Err(_) => {
-                let hint = format!("find the cause: `ipfs-cluster-ctl pin explain {root}`");
-                refused("no peer has the content yet", &hint)
-            }
-        }
-    }
-
-    async fn check_redirects(&self, target: &str) -> Result<(), RequestError> {
-        let source = self.0.ipfs().block_source();
-        let checked = timeout(TARGET_TIMEOUT, redirects::check(&source, target)).await;
-        let checked = checked.unwrap_or_else(|_| Err("no peer has _redirects yet".to_owned()));
-        let hint = "correct the file and deploy again; the site is unchanged";
-        checked.map_err(|cause| RequestError::Conflict(Reason::new(cause, hint)))
-    }
-
-    fn describe(&self, site: Site, unpinned: bool) -> SiteInfo {
+    fn describe(&self, site: Site, faults: Faults) -> SiteInfo {
         // Behind a reverse proxy, only the configured URL has the public port.
         let public = self.0.settings().gateway.as_deref();
         let public = public.and_then(GatewayPort::of_url);
@@ -282,31 +317,14 @@ impl Sites {
             url: best.map(|at| at.url(&site.host)),
             host: site.host,
             target: site.target,
-            previous: site.previous,
+            previous: site.previous.filter(|_| site.history.count != 1),
             updated_at: site.updated_at.into(),
-            unpinned,
+            unpinned: faults.unpinned,
+            denied: faults.denied,
+            version: (!site.history.is_empty()).then_some(site.history.live),
+            versions: site.history.count,
         }
     }
-}
-
-fn refused(target: &str, cause: &str, hint: &str) -> RequestError {
-    RequestError::Conflict(Reason::new(format!("cannot serve {target}: {cause}"), hint))
-}
-
-fn is_unpinned(state: &dyn StateRead, target: &str) -> Result<bool, StoreError> {
-    let Some(root) = target_root(target) else {
-        return Ok(false);
-    };
-    let pin = query::pin_by_cid(state, &root)?;
-    Ok(pin.is_none_or(|pin| pin.spec.mode != PinMode::Recursive))
-}
-
-/// Returns whether a target names a host, directly or through other websites.
-fn leads_to(sites: &[Site], target: &str, host: &str) -> bool {
-    let names = std::iter::successors(split_name(target), |(name, _)| {
-        split_name(&find_site(sites, name)?.target)
-    });
-    names.take(NAME_CHAIN_MAX).any(|(name, _)| name == host)
 }
 
 #[cfg(test)]

@@ -64,6 +64,11 @@ impl CommandContext<'_> {
             ClaimCommand::RemoveRequests(cid) => self.withdraw(PinRequestKey::Cid(*cid))?,
             ClaimCommand::Abandon(owner) if owner.is_temporary() => self.end_owner(owner)?,
             ClaimCommand::Abandon(_) => return Err(Rejection::NotPinned.into()),
+            ClaimCommand::RefuseDeployment(host, cid) => {
+                if let Some(claim) = self.claim(cid, &Owner::Deployment(host.clone()))? {
+                    self.change_claims(cid, ClaimChange::new([claim.owner], []))?;
+                }
+            }
             ClaimCommand::RenewUpload(upload) => self.renew_upload(*upload)?,
             ClaimCommand::FinishUpload {
                 upload,

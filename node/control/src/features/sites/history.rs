@@ -1,0 +1,128 @@
+//! Lists the versions of a website, and returns to one of them.
+
+use ipfs_cluster_protocol::{
+    api::{
+        error::truncate_for_error,
+        hint::Reason,
+        site::{SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_target},
+    },
+    records::version::Version,
+    site::{Site, target_root},
+    state::{StateRead, StoreError, query},
+};
+
+use super::{SiteChange, Sites};
+use crate::{cluster::RequestError, features::targets::recursive_pin};
+
+impl Sites {
+    /// Returns an error while the feature level has no versions.
+    pub(super) async fn require_versions(&self) -> Result<(), RequestError> {
+        if self.0.has_claims().await? {
+            return Ok(());
+        }
+        let text = "sites have no versions yet: a peer is unreachable or has an older version";
+        let hint = "start and upgrade all peers: `ipfs-cluster-ctl overview`";
+        Err(RequestError::Conflict(Reason::new(text, hint)))
+    }
+
+    /// Returns up to `limit` versions with numbers below `before`, the newest first. Needs no quorum.
+    pub async fn history(
+        &self,
+        host: &str,
+        before: u64,
+        limit: usize,
+    ) -> Result<Vec<VersionInfo>, RequestError> {
+        self.require_versions().await?;
+        let site = self.find(host)?;
+        let read = self.0.read_state(move |state| {
+            let limit = limit.min(VERSION_PAGE_MAX);
+            let versions = query::newest_versions(state, &site.host, before, limit)?;
+            let describe = |version| describe(state, version, site.history.live);
+            versions.into_iter().map(describe).collect()
+        });
+        let mut versions: Vec<VersionInfo> = read.await?;
+        for version in &mut versions {
+            version.denied = self.targets().is_denied(&version.target);
+        }
+        Ok(versions)
+    }
+
+    /// Makes an existing version live, with the checks of a deployment.
+    ///
+    /// `version` is a number, a CID or a target. The default is the newest version before the live one.
+    pub async fn roll_back(
+        &self,
+        host: &str,
+        version: Option<&str>,
+        force: bool,
+    ) -> Result<SiteInfo, RequestError> {
+        let site = self.require(host).await?;
+        self.require_versions().await?;
+        let Some(found) = self.find_version(&site, version).await? else {
+            let (host, live) = (&site.host, site.history.live);
+            let text = match version {
+                Some(text) => format!("{host} has no version {:?}", truncate_for_error(text)),
+                None => format!("{host} has no version before the live version {live}"),
+            };
+            let hint = format!("list the versions: `ipfs-cluster-ctl site history {host}`");
+            return Err(RequestError::NotFound(Reason::new(text, hint)));
+        };
+        let change = self.check_target(found.host, found.target, force).await?;
+        let rollback = Some(found.number);
+        self.set(SiteChange { rollback, ..change }).await
+    }
+
+    async fn find_version(
+        &self,
+        site: &Site,
+        text: Option<&str>,
+    ) -> Result<Option<Version>, RequestError> {
+        let (host, live) = (site.host.clone(), site.history.live);
+        let text = text.map(|text| text.trim().to_owned());
+        let read = move |state: &dyn StateRead| {
+            let Some(text) = text else {
+                return Ok(query::newest_versions(state, &host, live, 1)?.pop());
+            };
+            match (text.parse(), parse_target(&text)) {
+                (Ok(number), _) => query::version(state, &host, number),
+                (_, Ok(target)) => newest_within(state, &host, &target),
+                _ => Ok(None),
+            }
+        };
+        Ok(self.0.read_state(read).await?)
+    }
+}
+
+/// Returns the newest version whose target is a path or lies below it.
+fn newest_within(
+    state: &dyn StateRead,
+    host: &str,
+    path: &str,
+) -> Result<Option<Version>, StoreError> {
+    let is_within = |version: &Version| {
+        let below = version.target.strip_prefix(path);
+        below.is_some_and(|below| below.is_empty() || below.starts_with('/'))
+    };
+    let mut before = u64::MAX;
+    loop {
+        let page = query::newest_versions(state, host, before, VERSION_PAGE_MAX)?;
+        let Some(oldest) = page.last() else {
+            return Ok(None);
+        };
+        before = oldest.number;
+        if let Some(found) = page.into_iter().find(is_within) {
+            return Ok(Some(found));
+        }
+    }
+}
+
+fn describe(state: &dyn StateRead, version: Version, live: u64) -> Result<VersionInfo, StoreError> {
+    let mut info = VersionInfo::from(version);
+    info.live = info.number == live;
+    if let Some(root) = target_root(&info.target) {
+        let pin = recursive_pin(state, &root)?;
+        info.unpinned = pin.is_none();
+        info.size = pin.map(|pin| pin.spec.size).filter(|size| *size > 0);
+    }
+    Ok(info)
+}

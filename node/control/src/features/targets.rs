@@ -1,0 +1,182 @@
+//! Checks whether the gateways can serve the target of a website or a name.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_protocol::{
+    api::{
+        hint::Reason,
+        site::{parse_target, split_name},
+    },
+    id::{Cid, PeerId, Rev},
+    name::Name,
+    pin::{Pin, PinMode},
+    site::{Site, target_root},
+    state::{StateRead, StoreError, query},
+};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{
+    Features,
+    sites::{NAME_CHAIN_MAX, find_site},
+};
+use crate::{
+    causes::Cause,
+    cluster::{Cluster, ClusterError, RequestError},
+};
+
+/// Time within which the IPFS node has to find a new target, and to read its `_redirects`.
+pub(super) const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Causes for which the gateways cannot serve a target.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Faults {
+    pub(super) unpinned: bool,
+    pub(super) denied: bool,
+}
+
+/// Roots of websites and names, and whether they lack a pin, with the examined revision of the state.
+#[derive(Debug, Default)]
+pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, bool>)>);
+
+/// Returns the pin of a root if it keeps all content below the root.
+pub(super) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
+    Ok(query::pin_by_cid(state, root)?.filter(|pin| pin.spec.mode == PinMode::Recursive))
+}
+
+fn refused(target: &str, cause: &str, hint: &str) -> RequestError {
+    RequestError::Conflict(Reason::new(format!("cannot serve {target}: {cause}"), hint))
+}
+
+/// Checks of targets.
+pub(super) struct Targets<'a>(pub(super) &'a Cluster);
+
+impl Targets<'_> {
+    pub(super) fn is_denied(&self, target: &str) -> bool {
+        self.0.ipfs().denylist().check_path(target).is_err()
+    }
+
+    /// Returns the faults of targets in their order, also without a quorum. Reads the state only
+    /// after a change.
+    pub(super) async fn faults(&self, targets: &[&str]) -> Result<Vec<Faults>, ClusterError> {
+        let (store, examined) = (self.0.consensus().state(), &Features::of(self.0).roots.0);
+        let rev = store.position().rev;
+        let mut known = match &*examined.lock() {
+            (at, known) if *at == rev => known.clone(),
+            _ => BTreeMap::new(),
+        };
+        let roots = Vec::from_iter(targets.iter().map(|target| target_root(target)));
+        let mut unknown = Vec::from_iter(roots.iter().flatten().copied());
+        unknown.retain(|root| !known.contains_key(root));
+        if !unknown.is_empty() {
+            let read = store.read(move |state: &dyn StateRead| {
+                let examine = |root: &Cid| Ok((*root, recursive_pin(state, root)?.is_none()));
+                unknown
+                    .iter()
+                    .map(examine)
+                    .collect::<Result<Vec<_>, StoreError>>()
+            });
+            known.extend(read.await?);
+            *examined.lock() = (rev, known.clone());
+        }
+        let faults = targets.iter().zip(roots).map(|(target, root)| Faults {
+            unpinned: root.is_some_and(|root| known.get(&root) == Some(&true)),
+            denied: self.is_denied(target),
+        });
+        Ok(faults.collect())
+    }
+
+    /// Describes the sites or names whose content has a fault. `owners` are their labels and targets.
+    pub(super) async fn problem(&self, noun: &str, owners: &[(&str, &str)]) -> Option<Cause> {
+        let targets = Vec::from_iter(owners.iter().map(|(_, target)| *target));
+        let faults = self.faults(&targets).await.ok()?;
+        let subject = |has_fault: fn(&Faults) -> bool| {
+            let mut found = owners.iter().zip(&faults).filter(|(_, f)| has_fault(f));
+            let ((first, _), _) = found.next()?;
+            Some(match found.count() + 1 {
+                1 => format!("the content of {noun} {first}"),
+                n => format!("the content of {n} {noun}s, such as {first},"),
+            })
+        };
+        let (message, step) = match subject(|f| f.unpinned && !f.denied) {
+            Some(content) => (
+                format!("{content} is not pinned, so peers may delete it"),
+                "pin the target again, or change or remove",
+            ),
+            None => (
+                format!("{} is denied", subject(|f| f.denied)?),
+                "change or remove",
+            ),
+        };
+        let hint = format!("{step} the {noun}: ipfs-cluster-ctl {noun} ls");
+        Some(Cause::new(message, hint))
+    }
+
+    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
+    /// an error.
+    pub(super) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
+        let Some(root) = target_root(target) else {
+            return Ok(false);
+        };
+        let pin = self.0.read_state(move |state| recursive_pin(state, &root));
+        let unpinned = pin.await?.is_none();
+        if unpinned && !force {
+            self.0.ipfs().denylist().check_path(target)?;
+            let hint =
+                format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
+            return Err(refused(target, "the content is not pinned", &hint));
+        }
+        Ok(unpinned)
+    }
+
+    /// Checks that `read` finds a target that starts with a CID.
+    pub(super) async fn check_found<T>(
+        target: &str,
+        read: impl Future<Output = Result<T, IpfsError>>,
+    ) -> Result<(), RequestError> {
+        let Some(root) = target_root(target) else {
+            return Ok(());
+        };
+        match timeout(TARGET_TIMEOUT, read).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(e)) => {
+                let hint = format!("list the content: `ipfs-cluster-ctl ls {root}`");
+                Err(refused(target, &e.to_string(), &hint))
+            }
+            Err(_) => {
+                let hint = format!("find the cause: `ipfs-cluster-ctl pin explain {root}`");
+                Err(refused(target, "no peer has the content yet", &hint))
+            }
+        }
+    }
+
+    /// Follows a target through the websites and names of the cluster, and returns the last path.
+    ///
+    /// # Errors
+    /// Returns an error if the way leads to `owner`, the host or name that gets the target.
+    pub(super) fn follow(&self, target: &str, owner: &str) -> Result<String, RequestError> {
+        let sites = self.0.records::<Site>().borrow().clone();
+        let names = self.0.records::<Name>().borrow().clone();
+        let link = |name: &str| match name.parse::<PeerId>() {
+            Ok(id) => parse_target(&names.get(&id)?.record.as_ref()?.target).ok(),
+            Err(_) => Some(find_site(&sites, name)?.target.clone()),
+        };
+        let mut path = target.to_owned();
+        for _ in 0..NAME_CHAIN_MAX {
+            let Some((name, below)) = split_name(&path) else {
+                break;
+            };
+            if name == owner {
+                let text = format!("invalid target {target}: the name leads back to {owner}");
+                let hint = "use a CID, or a name that leads to one";
+                return Err(RequestError::Invalid(Reason::new(text, hint)));
+            }
+            let Some(next) = link(name) else {
+                break;
+            };
+            path = next + below;
+        }
+        Ok(path)
+    }
+}
