@@ -218,10 +218,14 @@ async fn pin_commands_use_cluster_pinset() {
     assert_eq!(proxy.command("pin/ls").await.text, r#"{"Keys":{}}"#);
     assert_eq!(proxy.command("pin/ls?stream=true").await.text, "");
 
-    proxy.command(&format!("pin/add?arg={CID}")).await;
-    let updated = proxy.command(&format!("pin/update?{both}")).await;
-    assert_eq!(updated.text, expected);
-    assert_eq!(peer.pins().await, [OTHER_CID]);
+    proxy.command(&format!("pin/add?arg={OTHER_CID}")).await;
+    let update = format!("pin/update?arg={OTHER_CID}&arg=/ipfs/{CID}");
+    let expected = format!(r#"{{"Pins":["{OTHER_CID}","{CID}"]}}"#);
+    assert_eq!(proxy.command(&update).await.text, expected);
+    // Nobody has the new content, so the old one stays until the new pin ends.
+    assert_eq!(peer.pins().await, [OTHER_CID, CID]);
+    proxy.command(&format!("pin/rm?arg={CID}")).await;
+    assert!(peer.pins().await.is_empty());
     for (query, message) in [
         ("", r#"argument "from-path" is required"#),
         ("?arg=a", r#"argument "to-path" is required"#),

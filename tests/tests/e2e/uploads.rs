@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{AddedStream, Client, EntryContent, Target, UploadEntry};
 use ipfs_cluster_protocol::api::add::{AddParams, AddedOutput};
 use ipfs_cluster_tests::{

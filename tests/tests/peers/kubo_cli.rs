@@ -1,15 +1,20 @@
 //! Runs the same commands of `ipfs` on Kubo, on the embedded node and on the IPFS proxy. Output and
 //! exit code must be equal.
 
-use std::{ffi::OsStr, fs, io::Write, os::unix::ffi::OsStrExt, path::Path, process::Stdio};
+use std::{
+    ffi::OsStr, fs, io::Write, os::unix::ffi::OsStrExt, path::Path, process::Stdio, time::Duration,
+};
 
-use ipfs_cluster_tests::{Cluster, Setup};
+use ipfs_cluster_tests::{Cluster, Setup, wait_until};
 use tempfile::TempDir;
 
 use crate::{kubo::KuboDaemon, run_test};
 
 /// Arguments and standard input. `{a}`, `{b}` and `{d}` stand for the CIDs of these files.
 type CommandLine = (&'static str, &'static str);
+
+/// The proxy removes the old pin only after the peers have confirmed the new one.
+const UPDATE: &str = "pin update {b} {d}";
 
 #[rustfmt::skip]
 const COMMANDS: &[CommandLine] = &[
@@ -86,7 +91,7 @@ const COMMANDS: &[CommandLine] = &[
     ("pin ls --name=missing -q", ""),
     ("--cid-base=base36 pin ls --name=both", ""),
     ("pin rm {d}", ""),
-    ("pin update {b} {d}", ""),
+    (UPDATE, ""),
     ("pin ls --names {d}", ""),
     ("pin update --unpin=false {d} {b}", ""),
     ("pin rm", "{a}\n{b}\n"),
@@ -165,20 +170,29 @@ impl Ipfs<'_> {
     }
 
     /// Returns the commands with another result than on Kubo.
-    fn compare(&self, port: u16, expected: &[(Option<i32>, String)]) -> Vec<String> {
-        let differences = COMMANDS
-            .iter()
-            .zip(expected)
-            .filter_map(|(command, expected)| {
-                let ours = self.run(port, *command);
-                (ours != *expected)
-                    .then(|| format!("{command:?}\nKubo: {expected:?}\nours: {ours:?}"))
-            });
+    async fn compare(&self, port: u16, expected: &[(Option<i32>, String)]) -> Vec<String> {
+        let mut differences = Vec::new();
+        for (command, expected) in COMMANDS.iter().zip(expected) {
+            let ours = self.run(port, *command);
+            if ours != *expected {
+                differences.push(format!("{command:?}\nKubo: {expected:?}\nours: {ours:?}"));
+            }
+            if command.0 == UPDATE {
+                wait_until("end of the old pin", Duration::from_secs(60), || async {
+                    match self.run(port, ("pin ls -t recursive {b}", "")) {
+                        (Some(0), listed) => Err(listed),
+                        _ => Ok(()),
+                    }
+                })
+                .await;
+            }
+        }
         let failures = SUCCESSFUL.iter().filter_map(|args| {
             let (code, output) = self.run(port, (args, ""));
             (code != Some(0)).then(|| format!("{args}: {code:?}, {output}"))
         });
-        differences.chain(failures).collect()
+        differences.extend(failures);
+        differences
     }
 }
 
@@ -217,7 +231,7 @@ pub(crate) fn compare_output() {
                 true => peer.proxy_port(),
                 false => peer.ipfs_rpc_port(),
             };
-            let found = ipfs.compare(port, &expected).into_iter();
+            let found = ipfs.compare(port, &expected).await.into_iter();
             let name = if is_proxy { "proxy" } else { "RPC" };
             differences.extend(found.map(|difference| format!("{name}: {difference}")));
         }
