@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_protocol::{
-    id::{PeerId, PinSeq, Rev},
+    id::{Cid, PeerId, PinSeq, Rev},
     pin::Pin,
     state::Member,
     time::Timestamp,
@@ -23,6 +23,8 @@ const CORDON_SLACK_MS: u64 = 2_000;
 /// Maximum time between two snapshots. During a longer time, a peer can be down without being
 /// observed.
 const SNAPSHOT_INTERVAL_US: Micros = 1_500_000;
+/// Time in which a request for a claim may take effect.
+const CLAIM_DELAY_MAX_US: Micros = 40_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct NoNeedlessMoves {
@@ -34,6 +36,8 @@ pub(super) struct NoNeedlessMoves {
     expects_balance: bool,
     members: BTreeMap<PeerId, Member>,
     pins: BTreeMap<PinSeq, Pin>,
+    /// Time of the last request for a claim on each shared CID.
+    claimed_at: BTreeMap<Cid, Micros>,
 }
 
 impl NoNeedlessMoves {
@@ -63,6 +67,11 @@ impl NoNeedlessMoves {
             let Some(before) = self.pins.get(&pin.seq).filter(|b| b.spec == pin.spec) else {
                 continue;
             };
+            // A claim with higher factors may start and end between two snapshots.
+            let claimed_at = self.claimed_at.get(&pin.spec.cid);
+            if claimed_at.is_some_and(|at| view.at < at + CLAIM_DELAY_MAX_US) {
+                continue;
+            }
             let is_new = |peer: &&PeerId| !before.allocations.contains(*peer);
             let lacks_none = before.allocations.len() >= before.target_copies as usize;
             if let Some(peer) = pin.allocations.iter().find(is_new)
@@ -96,6 +105,10 @@ impl Invariant for NoNeedlessMoves {
     fn check(&mut self, seen: &Observation) -> Result<(), String> {
         match seen {
             Observation::State { view, .. } => self.sample(view),
+            Observation::ClaimRequested { cid, at } => {
+                self.claimed_at.insert(*cid, *at);
+                Ok(())
+            }
             Observation::BalanceRequested => {
                 self.expects_balance = true;
                 Ok(())

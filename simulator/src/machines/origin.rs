@@ -10,7 +10,7 @@ use super::{
     host::Program,
     kubo::{RunningNode, config},
 };
-use crate::workload;
+use crate::workload::{self, Shared};
 
 /// Number of blocks per write.
 const BATCH: u64 = 64;
@@ -20,6 +20,8 @@ const BATCH: u64 = 64;
 pub(crate) struct OriginNode {
     /// Number of files that the node stores.
     pub cid_count: u64,
+    /// Number of rounds whose shared files the node stores.
+    pub claim_rounds: u64,
     /// Handle of the node, available once it has stored all files.
     pub running: RunningNode,
 }
@@ -34,6 +36,13 @@ impl OriginNode {
             let blocks = (first..=last).flat_map(workload::blocks).collect();
             node.block_put(blocks).await.map_err(|e| e.to_string())?;
             first = last + 1;
+        }
+        for round in 0..self.claim_rounds {
+            let blocks = Shared::Plain
+                .numbers(round)
+                .flat_map(workload::blocks)
+                .collect();
+            node.block_put(blocks).await.map_err(|e| e.to_string())?;
         }
         self.running.put(Some(node));
         pending().await

@@ -31,6 +31,8 @@ pub const SWARM_PORT: u16 = 9096;
 pub const REST_PORT: u16 = 9094;
 /// Port of the IPFS proxy.
 pub(crate) const PROXY_PORT: u16 = 9095;
+/// Port of the Pinning Service API.
+pub(crate) const PINNING_PORT: u16 = 9097;
 
 /// Secret of all simulated clusters.
 const SECRET: [u8; 32] = [7; 32];
@@ -333,7 +335,7 @@ impl PeerProgram {
                 swarm: tcp(SWARM_PORT),
                 rest: tcp(REST_PORT),
                 proxy: tcp(PROXY_PORT),
-                pinning: tcp(9097),
+                pinning: tcp(PINNING_PORT),
                 ipfs_swarm: tcp(4001),
             }),
             source: None,

@@ -8,7 +8,7 @@ use super::{Run, violated};
 use crate::{
     history::{RequestKind, Response, WriteId},
     invariants::Violation,
-    workload::Receipt,
+    workload::{Receipt, Shared},
     world::HostId,
 };
 
@@ -21,8 +21,15 @@ impl Run {
     pub(super) fn exclude_last_copies(&mut self, peers: &[HostId]) {
         self.data_lost_at = self.sim.now();
         self.damage.note_loss(peers);
-        for file in self.workload.uploads(false) {
-            let is_lost = self.workload.parts(file).iter().any(|part| {
+        let uploads = self.workload.uploads(false).into_iter();
+        // The sharded files of a round have common parts.
+        let shared = (0..self.workload.claim_rounds()).map(|round| Shared::Sharded.numbers(round));
+        for files in uploads.map(|file| file..file + 1).chain(shared) {
+            let parts: Vec<_> = files
+                .clone()
+                .map(|file| self.workload.parts(file))
+                .collect();
+            let is_lost = parts.iter().flat_map(|parts| parts.iter()).any(|part| {
                 peers
                     .iter()
                     .any(|peer| self.has_blocks(*peer, &part.blocks))
@@ -32,7 +39,7 @@ impl Run {
                         .all(|peer| peers.contains(peer))
             });
             if is_lost {
-                self.lost_uploads.insert(file);
+                self.lost_uploads.extend(files);
             }
         }
     }

@@ -26,6 +26,55 @@ const SHARDED_BYTES: usize = PAUSES as usize * PIECE_BYTES + 10_000;
 /// Size limit of a shard, which permits two chunks of the default size.
 const SHARD_BYTES: u64 = 600_000;
 
+/// First number of the content that several owners share, and the count of these numbers in a round.
+const SHARED_START: u64 = UPLOADS.end;
+const SHARED_PER_ROUND: u64 = 6;
+/// Size limit of a shard of a shared file, which permits two chunks.
+const SHARED_SHARD_BYTES: u64 = 2_500;
+/// Size of the start that the sharded files of a round have in common, and of their own ends.
+const COMMON_BYTES: usize = 4 * 1024;
+const OWN_BYTES: usize = 500;
+
+/// Kind of content on which several owners make claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shared {
+    /// File that the origin provides.
+    Plain,
+    /// One of two files with the same first shards. Only clients have them.
+    Sharded,
+    /// File that nobody has.
+    Missing,
+}
+
+impl Shared {
+    /// Returns the numbers of this kind in a round.
+    pub(crate) fn numbers(self, round: u64) -> Range<u64> {
+        let Range { start, end } = Self::of_round(round);
+        match self {
+            Self::Plain => start..start + 3,
+            Self::Sharded => start + 3..end - 1,
+            Self::Missing => end - 1..end,
+        }
+    }
+
+    /// Returns all numbers of a round.
+    pub(crate) fn of_round(round: u64) -> Range<u64> {
+        let first = SHARED_START + round * SHARED_PER_ROUND;
+        first..first + SHARED_PER_ROUND
+    }
+
+    /// Returns the kind of shared content, or `None` for other content.
+    pub(crate) fn of(number: u64) -> Option<Self> {
+        let round = Self::round(number)?;
+        let mut kinds = [Self::Plain, Self::Sharded, Self::Missing].into_iter();
+        kinds.find(|kind| kind.numbers(round).contains(&number))
+    }
+
+    fn round(number: u64) -> Option<u64> {
+        Some(number.checked_sub(SHARED_START)? / SHARED_PER_ROUND)
+    }
+}
+
 /// Way in which a client sends content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Form {
@@ -78,8 +127,11 @@ pub(crate) fn bytes(number: u64) -> Vec<u8> {
             Form::Sharded => SHARDED_BYTES,
             Form::Block => BLOCK_BYTES,
         };
-        let words = (0..).flat_map(|word: u64| (number << 32 | word).to_be_bytes());
-        return words.take(len).collect();
+        return words(number).take(len).collect();
+    }
+    if let (Some(Shared::Sharded), Some(round)) = (Shared::of(number), Shared::round(number)) {
+        let common = words(Shared::of_round(round).start).take(COMMON_BYTES);
+        return common.chain(words(number).take(OWN_BYTES)).collect();
     }
     let len = if number.is_multiple_of(LARGE_EVERY) {
         LARGE_BYTES
@@ -89,6 +141,11 @@ pub(crate) fn bytes(number: u64) -> Vec<u8> {
     let mut bytes = number.to_be_bytes().repeat(len / 8);
     bytes.truncate(len);
     bytes
+}
+
+/// Returns endless bytes that never repeat, and differ for each number.
+fn words(number: u64) -> impl Iterator<Item = u8> {
+    (0..).flat_map(move |word: u64| (number << 32 | word).to_be_bytes())
 }
 
 /// Returns the parameters of an upload that creates the CID of this number.
@@ -101,6 +158,10 @@ pub(super) fn add_params(number: u64) -> AddParams {
     match Form::of(number) {
         Some(Form::File) => UPLOAD_CHUNKER.clone_into(&mut params.chunker),
         Some(Form::Sharded) => (params.shard, params.options.shard_size) = (true, SHARD_BYTES),
+        None if Shared::of(number) == Some(Shared::Sharded) => {
+            UPLOAD_CHUNKER.clone_into(&mut params.chunker);
+            (params.shard, params.options.shard_size) = (true, SHARED_SHARD_BYTES);
+        }
         Some(Form::Block) | None => {}
     }
     params
@@ -126,14 +187,15 @@ pub fn blocks(number: u64) -> Vec<Block> {
 
 /// Returns the pins that store the content. Those of a sharded file are the shards and their list.
 pub(super) fn parts(number: u64) -> Vec<Part> {
-    if Form::of(number) != Some(Form::Sharded) {
+    let params = add_params(number);
+    if !params.shard {
         return Part::new(blocks(number)).into_iter().collect();
     }
     let mut shards: Vec<Vec<Block>> = Vec::new();
     for block in blocks(number) {
         let fits = |shard: &&mut Vec<Block>| {
             let sizes = shard.iter().chain([&block]).map(|b| b.data.len() as u64);
-            sizes.sum::<u64>() < SHARD_BYTES
+            sizes.sum::<u64>() < params.options.shard_size
         };
         match shards.last_mut().filter(fits) {
             Some(shard) => shard.push(block),
@@ -163,6 +225,17 @@ mod tests {
             parts.map(|part| part.blocks.len()).collect::<Vec<_>>()
         });
         assert_eq!(sizes, [vec![4], vec![3, 3, 3, 3, 3, 1], vec![1]]);
+    }
+
+    #[test]
+    fn sharded_files_of_a_round_share_their_first_shards() {
+        let first = Shared::Sharded.numbers(1).start;
+        let is_shared = |other| {
+            let pairs = parts(first).into_iter().zip(parts(other));
+            pairs.map(|(a, b)| a.root == b.root).collect::<Vec<_>>()
+        };
+        assert_eq!(is_shared(first + 1), [true, true, false, false]);
+        assert_eq!(is_shared(Shared::Sharded.numbers(2).start), [false; 4]);
     }
 
     #[test]
