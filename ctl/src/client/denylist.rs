@@ -19,6 +19,13 @@ impl Client {
         self.post_json("/denylist/add", request).await?.json().await
     }
 
+    /// Denies content, and removes the pins of its CIDs with all claims. Peers before version 0.4.0
+    /// only deny it, and [`DenyResult::unpinned`] is `None`.
+    pub async fn deny_and_unpin(&self, request: &DenyRequest) -> Result<DenyResult, Error> {
+        let response = self.post_json("/denylist/add?unpin=true", request).await?;
+        response.json().await
+    }
+
     /// Removes rules of the cluster.
     pub async fn remove_deny_rules(&self, request: &DenyRequest) -> Result<DenyResult, Error> {
         self.post_json("/denylist/remove", request)

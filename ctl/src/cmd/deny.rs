@@ -10,14 +10,12 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         deny::{
-            DenyCheck, DenyRequest, DenyResult, DenylistInfo, RULES_PER_REQUEST_MAX, rule_lines,
+            DenyCheck, DenyRequest, DenyResult, DenylistInfo, RULES_PER_REQUEST_MAX, denied_cids,
+            rule_lines,
         },
-        input::{clean_value, decode_file},
-        link::ContentLink,
+        input::decode_file,
         query::unescape,
     },
-    content::DAG_PB,
-    id::{Cid, WideCid},
     units::format_count,
 };
 
@@ -46,7 +44,7 @@ pub(crate) enum DenyArgs {
         /// Store this comment with the rules, such as the number of a complaint
         #[arg(long, default_value = "", hide_default_value = true)]
         note: String,
-        /// Remove the pins of the CIDs, too
+        /// Remove the pins of the CIDs, too, also those of live sites and names
         #[arg(long)]
         unpin: bool,
     },
@@ -109,26 +107,20 @@ impl RuleArgs {
     }
 }
 
-/// Returns the CIDs under which a block can be pinned: that of a rule, and its other version.
-fn versions(rule: &str) -> Vec<Cid> {
-    let Ok(ContentLink::Cid(cid)) = clean_value(rule).parse() else {
-        return Vec::new();
-    };
-    let (codec, hash) = (cid.0.codec(), *cid.0.hash());
-    let first = WideCid::new_v0(hash).ok().filter(|_| codec == DAG_PB);
-    let versions = first.into_iter().chain([WideCid::new_v1(codec, hash)]);
-    versions.map(Cid).collect()
-}
-
 impl CommandContext {
     pub(super) async fn deny(&self, command: Option<DenyArgs>) -> Result<ExitReason, CommandError> {
         match command {
             None => return Ok(help(&["deny"])),
             Some(DenyArgs::Add { rules, note, unpin }) => {
                 let rules = rules.read(&note)?;
-                self.encoding.print(&self.set_denied(&rules, true).await?)?;
-                if unpin {
-                    self.unpin_denied(&rules).await?;
+                let result = match unpin {
+                    true => self.deny_and_unpin(&rules).await?,
+                    false => self.set_denied(&rules, true).await?,
+                };
+                self.encoding.print(&result)?;
+                if let Some(removed) = result.unpinned {
+                    eprintln!("pins removed: {removed}");
+                    eprintln!("next: delete their blocks: `ipfs-cluster-ctl ipfs gc`");
                 }
             }
             Some(DenyArgs::Ls) => self.print(self.client.denylist().await)?,
@@ -160,32 +152,55 @@ impl CommandContext {
         denied: bool,
     ) -> Result<DenyResult, Error> {
         let mut changed = 0;
-        for (note, rules) in rules {
-            for rules in rules.chunks(RULES_PER_REQUEST_MAX) {
-                let (rules, note) = (rules.to_vec(), note.clone());
-                let request = DenyRequest { rules, note };
-                let result = match denied {
-                    true => self.client.deny(&request).await?,
-                    false => self.client.remove_deny_rules(&request).await?,
-                };
-                changed += result.changed;
-            }
+        for request in requests(rules) {
+            let result = match denied {
+                true => self.client.deny(&request).await?,
+                false => self.client.remove_deny_rules(&request).await?,
+            };
+            changed += result.changed;
         }
-        Ok(DenyResult { changed })
+        let unpinned = None;
+        Ok(DenyResult { changed, unpinned })
     }
 
-    async fn unpin_denied(&self, rules: &Rules) -> Result<(), Error> {
+    async fn deny_and_unpin(&self, rules: &Rules) -> Result<DenyResult, Error> {
+        let (mut changed, mut removed) = (0, 0);
+        for request in requests(rules) {
+            let result = self.client.deny_and_unpin(&request).await?;
+            changed += result.changed;
+            removed += match result.unpinned {
+                Some(count) => count,
+                None => self.unpin_denied(&request.rules).await?,
+            };
+        }
+        let unpinned = Some(removed);
+        Ok(DenyResult { changed, unpinned })
+    }
+
+    /// Removes the pins through an older peer, whose cluster has no claims. Returns their number.
+    async fn unpin_denied(&self, rules: &[String]) -> Result<u64, Error> {
         let mut removed = 0;
-        for cid in rules.values().flatten().flat_map(|rule| versions(rule)) {
+        for cid in rules.iter().flat_map(|rule| denied_cids(rule)) {
             match self.client.unpin(cid).await {
                 Ok(_) => removed += 1,
                 Err(Error::Api { code: 404, .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        eprintln!("pins removed: {removed}\nnext: delete their blocks: `ipfs-cluster-ctl ipfs gc`");
-        Ok(())
+        Ok(removed)
     }
+}
+
+/// Divides rules into requests.
+fn requests(rules: &Rules) -> impl Iterator<Item = DenyRequest> {
+    rules.iter().flat_map(|(note, rules)| {
+        rules
+            .chunks(RULES_PER_REQUEST_MAX)
+            .map(move |rules| DenyRequest {
+                rules: rules.to_vec(),
+                note: note.clone(),
+            })
+    })
 }
 
 impl Text for DenyResult {

@@ -2,6 +2,9 @@
 //!
 //! Each pin that the command writes has the name of its list in the metadata [`LIST_KEY`]. A list
 //! takes over pins without this key, and never changes or removes the pins of another list.
+//!
+//! The list only concerns the claims of the operator. A pin that other owners keep after a prune is
+//! no failure, because the list is fulfilled.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,11 +13,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::{BulkMode, Consistency};
 use ipfs_cluster_protocol::{
     api::{
-        bulk::{BulkLine, FailedLine},
+        bulk::{BULK_LINES_MAX, BulkLine, FailedLine, KeptLine},
+        claim::PinClaims,
         pin::{Pin, PinOptions},
     },
     id::Cid,
@@ -23,16 +27,19 @@ use ipfs_cluster_protocol::{
     units::format_count,
 };
 use serde::Serialize;
+use serde_json::json;
 
 use super::{
     CommandContext,
-    bulk::{BulkAction, BulkInput, BulkJob, PinSource},
+    bulk::{
+        BulkAction, BulkInput, BulkJob, BulkReport, CONCURRENT_LOOKUPS, PinSource, count_if_any,
+    },
     flags::PlacementFlags,
     list::{Columns, Entry},
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{Text, table::printable},
+    output::{Text, claims::describe_kept, table::printable},
 };
 
 /// Key in the metadata of a pin for the name of its list.
@@ -46,7 +53,7 @@ Examples:
   ipfs-cluster-ctl pin sync --prune --yes pins.txt    Also unpin removed lines, without asking
 
 The metadata `sync-list` of each pin contains the name of its list. --prune only unpins pins of the
-same list. Options that a line lacks keep their values.";
+same list. Content that sites or names need stays. Options that a line lacks keep their values.";
 
 /// Arguments of `pin sync`.
 #[derive(Debug, clap::Args)]
@@ -113,6 +120,8 @@ struct SyncPlan {
     unchanged: u64,
     /// Pins in the file that belong to another list.
     other_lists: u64,
+    /// Pins outside the list that sites, names or other owners keep.
+    other_owners: u64,
     /// Rules and size limit for the lines without their own, as metadata.
     #[serde(skip)]
     placement: BTreeMap<String, String>,
@@ -127,6 +136,11 @@ struct SyncReport {
     /// Whether the changes were made.
     applied: bool,
     failed: Vec<FailedLine>,
+    /// Pins of `remove` that other owners keep after a prune.
+    kept: Vec<KeptLine>,
+    /// Number of such pins, which can exceed the listed ones.
+    #[serde(skip)]
+    kept_count: u64,
 }
 
 impl SyncPlan {
@@ -142,13 +156,24 @@ impl SyncPlan {
         (plan, wanted.collect())
     }
 
-    /// Compares an existing pin with the list.
+    /// Compares an existing pin with the list. If the list contains its CID, the pin has the options
+    /// of the operator.
     fn compare(&mut self, pin: Pin, wanted: &mut WantedPins) {
+        if pin.claims.as_ref().is_some_and(|all| !all.has_operator()) {
+            if !wanted.contains_key(&pin.cid) {
+                self.other_owners += 1;
+            } else if pin.pin_type != PinType::Data {
+                // Only an upload gives the operator a sharded pin.
+                wanted.remove(&pin.cid);
+                self.unchanged += 1;
+            }
+            return;
+        }
         let owner = pin.metadata.as_ref().and_then(|m| m.get(LIST_KEY));
         let is_ours = owner == Some(&self.list);
         match wanted.remove(&pin.cid) {
             None if is_ours => self.remove.push(pin.into()),
-            None => {}
+            None => self.other_owners += u64::from(pin.claims.is_some()),
             Some(_) if owner.is_some() && !is_ours => self.other_lists += 1,
             // A sharded upload keeps its type.
             Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
@@ -214,7 +239,7 @@ impl SyncPlan {
 
 /// Adapts the replication factors of a line to its rules as the cluster does, so that the next run
 /// finds no difference. `of_line` contains 0 for a factor that the line lacks.
-fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
+pub(super) fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
     let current = (pin.replication_factor_min, pin.replication_factor_max);
     // The cluster reports invalid rules with the number of their line.
     if let Some(Ok(options)) = pin.metadata.as_ref().map(PlacementOptions::parse)
@@ -229,6 +254,42 @@ fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
 type WantedPins = HashMap<Cid, (usize, BulkLine)>;
 
 impl SyncReport {
+    fn new(plan: SyncPlan, prune: bool) -> Self {
+        Self {
+            plan,
+            prune,
+            applied: false,
+            failed: Vec::new(),
+            kept: Vec::new(),
+            kept_count: 0,
+        }
+    }
+
+    /// Stores the failed and the kept lines of the last changes.
+    fn set_result(&mut self, sent: BulkReport) {
+        (self.failed, self.kept) = (sent.sum.failed, sent.sum.kept);
+        self.kept_count = sent.kept;
+    }
+
+    /// Returns the lines for the pins that stay after a prune.
+    fn kept_text(&self) -> String {
+        let mut text = String::new();
+        for kept in self.kept.iter().take(PRINTED_CHANGES_MAX) {
+            let _ = writeln!(text, "{}", describe_kept(&kept.cid, &kept.claim));
+        }
+        if let more @ 1.. = self.kept_count.saturating_sub(PRINTED_CHANGES_MAX as u64) {
+            let _ = writeln!(text, "{} more stay pinned", format_count(more));
+        }
+        if self.prune && self.plan.other_owners > 0 {
+            let others = format_count(self.plan.other_owners);
+            let _ = writeln!(
+                text,
+                "{others} pins of sites, names or other owners are not in the list and stay"
+            );
+        }
+        text
+    }
+
     /// Returns the number of changes that the command makes.
     fn changes(&self) -> usize {
         let removed = if self.prune {
@@ -244,12 +305,17 @@ impl Text for SyncReport {
     fn text(&self) -> String {
         let plan = &self.plan;
         let count = |pins: &[PlannedPin]| format_count(pins.len() as u64);
-        let [add, change, remove] = [&plan.add, &plan.change, &plan.remove].map(|pins| count(pins));
+        let [add, change] = [&plan.add, &plan.change].map(|pins| count(pins));
+        let remove = format_count((plan.remove.len() as u64).saturating_sub(self.kept_count));
+        let kept = count_if_any(self.kept_count, "kept by other owners");
         let unchanged = format_count(plan.unchanged);
         if self.applied {
             let removed = if self.prune { &remove } else { "0" };
             let failed = format_count(self.failed.len() as u64);
-            return format!("{add} added, {change} changed, {removed} removed, {failed} failed\n");
+            let stay = self.kept_text();
+            return format!(
+                "{stay}{add} added, {change} changed, {removed} removed{kept}, {failed} failed\n"
+            );
         }
         let mut text = String::new();
         let removed = self.prune.then_some(('-', &plan.remove));
@@ -267,6 +333,7 @@ impl Text for SyncReport {
                 let _ = writeln!(text, "{sign} {} more", format_count(more as u64));
             }
         }
+        text.push_str(&self.kept_text());
         let verb = if self.prune {
             "to remove"
         } else {
@@ -275,7 +342,7 @@ impl Text for SyncReport {
         let list = &plan.list;
         let _ = writeln!(
             text,
-            "list {list:?}: {add} to add, {change} to change, {remove} {verb}, {unchanged} unchanged"
+            "list {list:?}: {add} to add, {change} to change, {remove} {verb}{kept}, {unchanged} unchanged"
         );
         if plan.other_lists > 0 {
             let others = format_count(plan.other_lists);
@@ -303,7 +370,18 @@ impl CommandContext {
             .client
             .allocations_with("all", Consistency::Linearizable);
         let mut existing = existing.await?;
+        let mut shared = Vec::new();
         while let Some(pin) = existing.try_next().await? {
+            match pin.claims.as_ref().is_some_and(PinClaims::has_operator)
+                && wanted.contains_key(&pin.cid)
+            {
+                true => shared.push(pin),
+                false => plan.compare(pin, &mut wanted),
+            }
+        }
+        let own = stream::iter(shared).map(|pin| self.with_own_options(pin));
+        let own: Vec<_> = own.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
+        for pin in own.into_iter().flatten() {
             plan.compare(pin, &mut wanted);
         }
         plan.add_missing(wanted);
@@ -313,12 +391,11 @@ impl CommandContext {
             let hint = "check the file, or confirm with --allow-empty";
             return Err(CommandError::local("reading the list", text).with_hint(hint));
         }
-        let mut report = SyncReport {
-            plan,
-            prune: args.prune,
-            applied: false,
-            failed: Vec::new(),
-        };
+        let mut report = SyncReport::new(plan, args.prune);
+        if args.prune {
+            report.kept = self.kept_after_unpin(&report.plan.remove).await?;
+            report.kept_count = report.kept.len() as u64;
+        }
         if args.dry_run || report.changes() == 0 {
             self.encoding.print(&report)?;
             return Ok(ExitReason::Success);
@@ -328,11 +405,9 @@ impl CommandContext {
         if !args.yes && !confirm()? {
             return Ok(ExitReason::Cancelled);
         }
-        let Some(failed) = self.apply(&report).await? else {
+        if !self.apply(&mut report).await? {
             return Ok(ExitReason::Cancelled);
-        };
-        report.applied = true;
-        report.failed = failed;
+        }
         self.encoding.print(&report)?;
         Ok(match report.failed.is_empty() {
             true => ExitReason::Success,
@@ -340,9 +415,9 @@ impl CommandContext {
         })
     }
 
-    /// Makes the changes. Unpins nothing if another change failed. Returns the failed changes, or
-    /// `None` after an interruption.
-    async fn apply(&self, report: &SyncReport) -> Result<Option<Vec<FailedLine>>, CommandError> {
+    /// Makes the changes, and adds their results to the report. Unpins nothing if another change
+    /// failed. Returns `false` after an interruption.
+    async fn apply(&self, report: &mut SyncReport) -> Result<bool, CommandError> {
         let job = |action| BulkJob {
             action,
             options: PinOptions::default(),
@@ -355,17 +430,42 @@ impl CommandContext {
         let lines = lines.map_err(|e| CommandError::local("writing the pins", e))?;
         let written = PinSource::Entries(lines).into();
         let Some(written) = self.send_changes(&job(BulkAction::Pin), written).await? else {
-            return Ok(None);
+            return Ok(false);
         };
+        report.applied = true;
         if written.failures > 0 || !report.prune {
-            return Ok(Some(written.sum.failed));
+            report.prune = false;
+            report.set_result(written);
+            return Ok(true);
         }
         let removed = BulkInput {
-            targets: plan.remove.iter().map(|pin| pin.cid.to_string()).collect(),
+            targets: Vec::from_iter(report.plan.remove.iter().map(|pin| pin.cid.to_string())),
             source: None,
         };
         let removed = self.send_changes(&job(BulkAction::Unpin), removed).await?;
-        Ok(removed.map(|removed| removed.sum.failed))
+        Ok(removed.map(|sent| report.set_result(sent)).is_some())
+    }
+
+    /// Returns the pins that other owners would keep after an unpin.
+    async fn kept_after_unpin(&self, pins: &[PlannedPin]) -> Result<Vec<KeptLine>, CommandError> {
+        let shared = pins.iter().filter(|planned| planned.pin.claims.is_some());
+        let lines = shared.map(|pin| json!({ "cid": pin.cid, "unpin": true }).to_string());
+        let mode = BulkMode {
+            dry_run: true,
+            ..BulkMode::default()
+        };
+        let (options, mut kept) = (PinOptions::default(), Vec::new());
+        for lines in Vec::from_iter(lines).chunks(BULK_LINES_MAX) {
+            let planned = self
+                .client
+                .change_pins(lines.join("\n").into(), &options, mode);
+            kept.extend(planned.await?.kept);
+        }
+        // The lines of these requests are not those of the file.
+        for pin in &mut kept {
+            pin.line = 0;
+        }
+        Ok(kept)
     }
 }
 
@@ -490,16 +590,12 @@ mod tests {
     #[test]
     fn long_plans_are_shortened() {
         let add = (0..1234).map(|_| existing(0, "n", "").into()).collect();
-        let mut report = SyncReport {
-            plan: SyncPlan {
-                list: "a".to_owned(),
-                add,
-                ..SyncPlan::default()
-            },
-            prune: true,
-            applied: false,
-            failed: Vec::new(),
+        let plan = SyncPlan {
+            list: "a".to_owned(),
+            add,
+            ..SyncPlan::default()
         };
+        let mut report = SyncReport::new(plan, true);
         let text = report.text();
         assert_eq!(text.lines().count(), PRINTED_CHANGES_MAX + 2);
         let end = "+ 1,224 more\nlist \"a\": 1,234 to add, 0 to change, 0 to remove, 0 unchanged\n";

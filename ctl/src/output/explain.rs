@@ -67,6 +67,15 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
             let _ = writeln!(out, "next:  {}", printable(&browsers.hint));
         }
     }
+    for claim in explained.claims.iter().filter(|_| pin.claims.is_some()) {
+        let (role, ending) = (printable(&claim.role), printable(&claim.ending));
+        let _ = writeln!(out, "claim: {role}; to end it, {ending}");
+    }
+    let count = pin.claims.as_ref().map_or(0, |claims| claims.count);
+    if let more @ 1.. = count.saturating_sub(explained.claims.len() as u64) {
+        let (more, cid) = (format_count(more), explained.cid);
+        let _ = writeln!(out, "claim: {more} more: `ipfs-cluster-ctl pin ls {cid}`");
+    }
     out.push('\n');
     out.push_str(&peers(explained, now));
     out

@@ -236,6 +236,24 @@ fn commands_send_requests_and_print_text() {
 }
 
 #[test]
+fn client_unpins_denied_content_on_old_peer() {
+    let mut routes = routes();
+    routes.push((
+        "POST /denylist/add?unpin=true",
+        OK,
+        "{\"changed\":1}".to_owned(),
+    ));
+    let server = StubServer::start(routes);
+    let run = server.run(&["deny", "add", "--unpin", CID]);
+    assert!(run.err.starts_with("pins removed: 1\n"), "{run:?}");
+    let requests = server.requests();
+    assert!(
+        requests[2].starts_with("DELETE /pins/ipfs/bafy"),
+        "{requests:?}"
+    );
+}
+
+#[test]
 fn json_output_format() {
     let server = StubServer::start(routes());
     let version = server.run(&["--enc", "json", "version"]);

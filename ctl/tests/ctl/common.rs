@@ -65,6 +65,13 @@ impl StubServer {
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
                 let head = head(&mut stream);
+                // Closing a socket with unread data would reset the connection.
+                let lines = head.to_ascii_lowercase();
+                let length = lines
+                    .lines()
+                    .find_map(|l| l.strip_prefix("content-length: "));
+                let length = length.and_then(|text| text.parse().ok()).unwrap_or(0);
+                let _ = std::io::copy(&mut (&mut stream).take(length), &mut std::io::sink());
                 let response = response(&routes, &head);
                 recorded_heads.lock().unwrap().push(head);
                 // Some tests close the connection early.

@@ -65,3 +65,29 @@ fn token_or_password_is_sent() {
         assert!(!output.err.contains("secret") && !output.err.contains("password"));
     }
 }
+
+const CID: &str = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
+
+#[test]
+fn weaker_pin_on_old_peer_is_not_safe() {
+    let unchanged = r#"{"lines":1,"applied":0,"unchanged":1,"failed":[]}"#;
+    let pin = format!(r#"{{"cid":"{CID}","replication_factor_min":1,"replication_factor_max":1}}"#);
+    let copies = format!(
+        r#"{{"cid":"{CID}","name":"","state":"enough","copies":1,"required":1,"error":""}}"#
+    );
+    let server = StubServer::start(vec![
+        ("POST /pins?", "200 OK", unchanged.to_owned()),
+        ("GET /allocations/", "200 OK", pin),
+        ("GET /copies?", "200 OK", copies + "\n"),
+    ]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, CID).unwrap();
+    let path = file.path().to_str().unwrap();
+    let import = |copies| server.run(&["import", "--rmin", copies, "--rmax", copies, path]);
+    let (same, more) = (import("1"), import("2"));
+    assert!(same.code == 0 && same.out.contains(" 1 safe"), "{same:?}");
+    assert!(more.code == 2 && more.out.contains(" 0 safe"), "{more:?}");
+    let cause = "fewer copies (1--1 instead of 2--2), and this peer is too old";
+    assert!(more.err.contains(cause), "{more:?}");
+    assert!(server.requests()[0].contains("&if-absent=true&raise=true"));
+}

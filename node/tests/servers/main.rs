@@ -4,6 +4,7 @@
 
 mod add;
 mod bulk;
+mod claims;
 mod events;
 mod health;
 mod library;

@@ -461,6 +461,11 @@ const MISTAKES: &str = r#"
 400 GET /pins/abc/explain
 404 GET /pins/{dir}%2Fnone/explain
 400 GET /pins/{dir}/explain?min-index=x
+400 GET /pins/abc/claims
+404 GET /pins/{file}/claims
+400 GET /pins/{dir}/claims?limit=0
+400 GET /pins/{dir}/claims?cursor=x
+400 POST /pins?raise=x
 400 POST /pins?dry-run=x
 400 POST /pins?replication=x
 400 GET /backup?consistency=x
@@ -504,6 +509,7 @@ const MISTAKES: &str = r#"
 400 POST /backup/names {"name":"{other}","key":{"label":"a","sealed":"%"}}
 400 GET /denylist/check?arg=abc
 400 POST /denylist/add {"rules":["abc"]}
+400 POST /denylist/add?unpin=x {"rules":[]}
 400 POST /denylist/remove []
 400 POST /repair/pause
 400 POST /repair/resume?force=x

@@ -1,12 +1,17 @@
 //! Rules for content that the cluster refuses to serve, fetch and pin.
 
-use ipfs_cluster_core::deny::DenyRule;
+use ipfs_cluster_content::DAG_PB;
+use ipfs_cluster_core::{
+    deny::DenyRule,
+    id::{Cid, WideCid},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
     error::truncate_for_error,
-    input::unquote,
+    input::{clean_value, unquote},
+    link::ContentLink,
     query::{escape_component, unescape},
     time::Time,
 };
@@ -90,6 +95,22 @@ pub struct DenyRequest {
 pub struct DenyResult {
     /// Number of added or removed rules. The other rules needed no change.
     pub changed: u64,
+    /// Number of removed pins. Only present with `unpin=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unpinned: Option<u64>,
+}
+
+/// Returns the CIDs under which denied content can be pinned: both versions of the CID of a rule.
+/// Rules for paths, names and hashes have none.
+#[must_use]
+pub fn denied_cids(rule: &str) -> Vec<Cid> {
+    let Ok(ContentLink::Cid(cid)) = clean_value(rule).parse() else {
+        return Vec::new();
+    };
+    let (codec, hash) = (cid.0.codec(), *cid.0.hash());
+    let first = WideCid::new_v0(hash).ok().filter(|_| codec == DAG_PB);
+    let versions = first.into_iter().chain([WideCid::new_v1(codec, hash)]);
+    versions.map(Cid).collect()
 }
 
 /// Result of a check.

@@ -6,7 +6,7 @@ use ipfs_cluster_core::id::{Cid, PeerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{overview::ReplicaClass, pin::Pin, time::Time};
+use super::{claim::ClaimInfo, overview::ReplicaClass, pin::Pin, time::Time};
 
 /// Progress of a pin, with the cause of missing replicas and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,6 +35,9 @@ pub struct PinExplanation {
     /// Whether web pages can load the content from the peers. `null` if no live peer has the content.
     #[serde(default)]
     pub browsers: Option<BrowserAccess>,
+    /// First 10 claims that keep the pin. `/pins/CID/claims` lists all of them.
+    #[serde(default)]
+    pub claims: Vec<ClaimInfo>,
     /// Peers that should store the content.
     pub peers: Vec<ExplainedPeer>,
     /// Other peers.

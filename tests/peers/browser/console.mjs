@@ -63,6 +63,38 @@ async function checkGatewayPage(page) {
   await content.close()
 }
 
+/** Unpins content that a site keeps, alone and with another pin. Both pins are selected. */
+async function checkOwners(page) {
+  const { cid } = await (await fetch(new URL('/allocations?name=holiday', url))).json()
+  const site = await fetch(new URL('/sites/holiday.test', url), { method: 'POST', body: JSON.stringify({ target: cid }) })
+  assert(site.ok, await site.text())
+  const unpin = async (question, result) => {
+    await click(page, 'Unpin…')
+    await see(page, question)
+    await click(page, 'Unpin')
+    await see(page, result)
+  }
+  const openPage = async (claims) => {
+    await page.goto(`${url}#/pin/${cid}`)
+    await page.getByRole('heading', { name: `Kept as ${claims}` }).waitFor()
+  }
+  await openPage('2 claims')
+  await see(page, 'The live version of holiday.test.')
+  await checkAccessibility(page, 'pin with claims')
+  await unpin('holiday is the live version of holiday.test', '0 pins unpinned, 1 kept by other owners.')
+  await openPage('1 claim')
+  await click(page, 'Undo')
+  await openPage('2 claims')
+  await heading(page, 'holiday')
+
+  assert((await fetch(new URL(`/pins/${cid}`, url), { method: 'DELETE' })).ok)
+  await click(page, 'Unpin…')
+  await see(page, `Failed: cannot unpin ${cid}: it is the live version`)
+  await view(page, 'Pins')
+  await unpin('1 pin cannot be unpinned', '1 pin unpinned, 1 failed: cannot unpin')
+  assert((await fetch(new URL(`/pins/${cid}?name=holiday&replication=2`, url), { method: 'POST' })).ok)
+}
+
 /** Shows as many views as the console does in 10 minutes. The memory of the browser must not grow. */
 async function checkMemory(page) {
   const session = await page.context().newCDPSession(page)
@@ -147,6 +179,7 @@ const tests = {
     await view(page, 'Pins')
     await page.getByLabel('Select all').check()
     await see(page, '2 pins selected')
+    await checkOwners(page)
     await click(page, 'Clear')
     await checkMemory(page)
 

@@ -39,6 +39,7 @@ mod names;
 mod operations;
 mod other_cluster;
 mod overview;
+mod owners;
 mod partition;
 mod pin_files;
 mod pins;

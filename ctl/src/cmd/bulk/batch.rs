@@ -351,6 +351,7 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
         unpin: Value,
         /// Only present in the output of `status`.
         peer_map: Option<IgnoredAny>,
+        claims: Option<IgnoredAny>,
     }
     let invalid = |e: serde_json::Error| InvalidLine::new("", format!("invalid pin: {e}"));
     let pin: PinObject = serde_json::from_slice(&json).map_err(invalid)?;
@@ -371,6 +372,12 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
             let mut status: Map<String, Value> = serde_json::from_slice(&json).map_err(invalid)?;
             status.retain(|key, _| ["cid", "name", "metadata", "origins"].contains(&key.as_str()));
             Value::Object(status).to_string().into_bytes()
+        }
+        // Only a restore uses the claims, and older peers reject the key.
+        BulkAction::Pin | BulkAction::Import if pin.claims.is_some() => {
+            let mut keys: Map<String, Value> = serde_json::from_slice(&json).map_err(invalid)?;
+            keys.remove("claims");
+            Value::Object(keys).to_string().into_bytes()
         }
         // The lines of a request contain no line ends.
         BulkAction::Pin | BulkAction::Import | BulkAction::Restore => json,
@@ -431,7 +438,15 @@ mod tests {
         );
         let status =
             format!("{{\"cid\":\"{CID}\",\"name\":\"x\",\"created\":\"\",\"peer_map\":{{}}}}");
-        assert_eq!(lines(Pin, &status), [object]);
+        assert_eq!(lines(Pin, &status), std::slice::from_ref(&object));
+        let shared = object.replace(
+            '}',
+            r#","claims":{"count":1,"owners":[{"kind":"backup"}]}}"#,
+        );
+        for action in [Pin, BulkAction::Import] {
+            assert_eq!(lines(action, &shared), std::slice::from_ref(&object));
+        }
+        assert_eq!(lines(Restore, &shared), std::slice::from_ref(&shared));
         for (action, text) in [(Restore, CID), (Pin, &removal), (Pin, "{")] {
             assert_eq!(encoded(action, text).1.len(), 1, "{text}");
         }

@@ -5,6 +5,7 @@
 //! line of a CID decides.
 
 mod batch;
+mod raise;
 mod report;
 
 use std::{path::PathBuf, time::Instant};
@@ -27,15 +28,18 @@ use self::{
 };
 pub(super) use self::{
     batch::{BulkInput, PinSource, ServicePins},
-    report::BulkReport,
+    report::{BulkReport, count_if_any},
 };
 use super::{CommandContext, list::Columns};
-use crate::exit::{CommandError, ExitReason};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::claims::describe_kept,
+};
 
 /// Number of requests in flight.
 const CONCURRENT_REQUESTS: usize = 4;
-/// Number of paths of a batch that are resolved concurrently.
-const CONCURRENT_LOOKUPS: usize = 16;
+/// Number of paths or pins that are read concurrently.
+pub(super) const CONCURRENT_LOOKUPS: usize = 16;
 
 /// Flags for many pins.
 #[derive(Debug, clap::Args)]
@@ -84,6 +88,9 @@ impl CommandContext {
         let Some(report) = self.send_changes(&job, input).await? else {
             return Ok(ExitReason::Cancelled);
         };
+        for kept in &report.sum.kept {
+            eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
+        }
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             eprintln!("next: follow the copies with `ipfs-cluster-ctl overview`");
@@ -198,8 +205,15 @@ impl CommandContext {
         if body.is_empty() {
             return Ok(sent);
         }
-        let response = self.client.change_pins(body.into(), &job.options, mode);
-        match response.await {
+        let response = match job.action {
+            BulkAction::Import => self.raise_pins(body.into(), &job.options, mode).await,
+            _ => {
+                self.client
+                    .change_pins(body.into(), &job.options, mode)
+                    .await
+            }
+        };
+        match response {
             Ok(result) => sent.result = result,
             // A restore requires more rights than the other pins.
             Err(e @ Error::Api { .. }) if has_long_names => {

@@ -17,7 +17,7 @@ use crate::{
     output::{Text, table::printable},
 };
 
-/// Maximum number of failed lines in the JSON output. Each of them is also printed to stderr.
+/// Maximum number of failed, and of kept lines in the JSON output. Stderr gets all failed lines.
 const LISTED_FAILURES_MAX: usize = 10_000;
 /// Maximum number of different hints that are printed.
 const HINTS_MAX: usize = 16;
@@ -34,6 +34,9 @@ pub(in crate::cmd) struct BulkReport {
     /// Number of failed lines, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) failures: u64,
+    /// Number of pins that stay after their unpin, which can exceed the listed ones.
+    #[serde(skip)]
+    pub(in crate::cmd) kept: u64,
     #[serde(skip)]
     pub(in crate::cmd) elapsed: Duration,
     /// Binary CIDs of all imported pins.
@@ -47,10 +50,12 @@ impl Text for BulkReport {
             lines,
             applied,
             unchanged,
+            raised,
             ..
         } = &self.sum;
+        let applied = applied.saturating_sub(raised + self.kept);
         let [lines, applied, unchanged, failed] =
-            [*lines, *applied, *unchanged, self.failures].map(format_count);
+            [*lines, applied, *unchanged, self.failures].map(format_count);
         if self.action == BulkAction::Restore && self.mode.dry_run {
             let differ = match self.mode.if_absent {
                 true => "",
@@ -60,8 +65,9 @@ impl Text for BulkReport {
                 0 => String::new(),
                 _ => format!(", {failed} failed"),
             };
+            let weaker = count_if_any(*raised, "have weaker options");
             return format!(
-                "{lines} pins in the file: {applied} are missing from the cluster{differ}, \
+                "{lines} pins in the file: {applied} are missing from the cluster{differ}{weaker}, \
                  {unchanged} are unchanged{failed}.\n"
             );
         }
@@ -73,10 +79,20 @@ impl Text for BulkReport {
         };
         let would = if self.mode.dry_run { "would be " } else { "" };
         let elapsed = format_span(self.elapsed);
+        let raised = count_if_any(*raised, &format!("{would}raised"));
+        let kept = count_if_any(self.kept, &format!("{would}kept by other owners"));
         format!(
-            "{lines} lines: {applied} {would}{verb}, {unchanged} unchanged, {failed} failed \
-             ({elapsed})\n"
+            "{lines} lines: {applied} {would}{verb}{raised}{kept}, {unchanged} unchanged, \
+             {failed} failed ({elapsed})\n"
         )
+    }
+}
+
+/// Returns a further part of a summary, or an empty text for a count of 0.
+pub(in crate::cmd) fn count_if_any(count: u64, words: &str) -> String {
+    match count {
+        0 => String::new(),
+        count => format!(", {} {words}", format_count(count)),
     }
 }
 
@@ -113,6 +129,7 @@ impl Progress {
                 action: job.action,
                 mode: job.mode,
                 failures: 0,
+                kept: 0,
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
@@ -134,7 +151,17 @@ impl Progress {
         sum.lines += result.lines + count(batch.failed.len());
         sum.applied += result.applied;
         sum.unchanged += result.unchanged;
+        sum.raised += result.raised;
+        self.report.kept += count(result.kept.len());
         let mut lines = batch.lines;
+        let room = LISTED_FAILURES_MAX.saturating_sub(sum.kept.len());
+        for mut kept in result.kept.into_iter().take(room) {
+            let at = usize::try_from(kept.line)
+                .ok()
+                .and_then(|n| n.checked_sub(1));
+            kept.line = at.and_then(|at| lines.get(at)).map_or(0, |line| line.0);
+            sum.kept.push(kept);
+        }
         let number_in_file = |failed: FailedLine| {
             let at = usize::try_from(failed.line).unwrap_or(usize::MAX);
             let line = at.checked_sub(1).and_then(|at| lines.get_mut(at));
@@ -245,6 +272,7 @@ mod tests {
                 ..BulkMode::default()
             },
             failures: 1,
+            kept: 0,
             elapsed: Duration::from_millis(29_400),
             imported: Vec::new(),
         };
@@ -257,6 +285,10 @@ mod tests {
             "1,204,113 pins in the file: 1,204,100 are missing from the cluster, 12 are unchanged, \
              1 failed.\n"
         );
+        let mut restored = report(BulkAction::Restore, false);
+        restored.sum.raised = 100;
+        let counts = "1,204,000 restored, 100 raised, 12 unchanged";
+        assert!(restored.text().contains(counts), "{}", restored.text());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! [`source`] finds out what the argument refers to, [`pins`] and [`listing`] list the pins of a
 //! service, [`bulk`](super::bulk) writes them, and [`copies`] checks their copies.
 //!
-//! The command has no state of its own. Existing pins remain unchanged, so a repeated command
+//! The command has no state of its own. Existing pins are only raised, so a repeated command
 //! continues an interrupted one.
 
 mod copies;
@@ -27,7 +27,7 @@ use self::{
 };
 use super::{
     CommandContext,
-    bulk::{BulkAction, BulkInput, BulkJob, BulkReport, PinSource},
+    bulk::{BulkAction, BulkInput, BulkJob, BulkReport, PinSource, count_if_any},
     flags::{PinFlags, optional_duration},
     list::Columns,
 };
@@ -60,7 +60,7 @@ pub(crate) struct ImportArgs {
     /// Use these columns of a table for CID and name: numbers or headings, such as 1,3
     #[arg(long, value_name = "CID,NAME")]
     columns: Option<Columns>,
-    /// Show the number of missing pins without adding them
+    /// Show the numbers of missing and of weaker pins without changing them
     #[arg(long)]
     dry_run: bool,
     /// Wait until no pin is being fetched
@@ -80,7 +80,9 @@ struct ImportReport {
     pins: u64,
     /// Number of new pins. With `--dry-run`, the number of missing pins.
     added: u64,
-    /// Number of pins that existed before.
+    /// Number of existing pins that had weaker options.
+    raised: u64,
+    /// Number of pins that existed before, with at least the wanted options.
     unchanged: u64,
     /// Pins that the cluster rejected.
     failed: Vec<FailedLine>,
@@ -97,7 +99,8 @@ impl ImportReport {
     fn new(report: BulkReport, copies: Option<Copies>) -> Self {
         Self {
             pins: report.sum.lines,
-            added: report.sum.applied,
+            added: report.sum.applied.saturating_sub(report.sum.raised),
+            raised: report.sum.raised,
             unchanged: report.sum.unchanged,
             failed: report.sum.failed,
             copies,
@@ -119,13 +122,14 @@ impl Text for ImportReport {
     fn text(&self) -> String {
         let [pins, added, unchanged, failed] =
             [self.pins, self.added, self.unchanged, self.failures].map(format_count);
-        let verb = match self.copies {
-            Some(_) => "added",
-            None => "missing from the cluster",
+        let (verb, raised) = match self.copies {
+            Some(_) => ("added", "raised"),
+            None => ("missing from the cluster", "with weaker options"),
         };
+        let raised = count_if_any(self.raised, raised);
         let elapsed = &self.elapsed;
         let mut text = format!(
-            "{pins} pins: {added} {verb}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
+            "{pins} pins: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
         );
         let Some(copies) = &self.copies else {
             return text;
@@ -271,6 +275,7 @@ mod tests {
         let mut report = ImportReport {
             pins: 1_003,
             added: 3,
+            raised: 0,
             unchanged: 1_000,
             failed: Vec::new(),
             copies: Some(copies),

@@ -15,7 +15,9 @@ use ipfs_cluster_protocol::{
     limits::ORIGINS_MAX,
     pin::PinType,
 };
-use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
 use serde_json::{Map, Value};
 
 use super::{
@@ -166,6 +168,11 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some(key) = map.next_key::<String>()? {
+            // The claims in a backup belong to one pin, whatever their metadata contains.
+            if key == "claims" {
+                map.next_value::<IgnoredAny>()?;
+                continue;
+            }
             let value = map.next_value_seed(&mut *self)?;
             // Kubo lists pins as `{"Keys": {CID: {"Type": "recursive"}}}`.
             let entry = match (&value, key.parse()) {

@@ -40,7 +40,7 @@
     if (!response.ok) {
       let message = `${response.status} ${response.statusText}`;
       try { ({ message } = JSON.parse(text)); } catch { /* A proxy in front of the API has no JSON body. */ }
-      if (response.status === 409) written = {}; // the cluster was recovered, so the position is of an earlier epoch
+      if (response.status === 409 && method === 'GET') written = {}; // the cluster was recovered, so the position is of an earlier epoch
       throw failure(response.status, message, decodeURIComponent(response.headers.get('x-cluster-hint') ?? ''));
     }
     if (method !== 'GET') remember((name) => response.headers.get(name));
@@ -49,7 +49,7 @@
   }
   const object = async (...options) => (await request(...options)).values[0];
 
-  /** Calls `send` for every item, 8 at a time. Returns the results, and the first error. Only an item that is gone lets the others continue. */
+  /** Calls `send` for every item, 8 at a time. Returns the results, and the first error. Only an item that is gone or refused lets the others continue. */
   async function each(items, send) {
     const done = [], queue = [...items];
     let error;
@@ -57,7 +57,7 @@
       while (queue.length) {
         try { done.push(await send(queue.pop())); } catch (problem) {
           error ??= problem;
-          if (problem.status !== 404) queue.length = 0;
+          if (![404, 409].includes(problem.status)) queue.length = 0;
         }
       }
     }));
@@ -81,6 +81,22 @@
     return pin ? [{ cid, name: pin.name, created: pin.timestamp, size, class: replicas, peer_map: Object.fromEntries(reports) }] : [];
   }
 
+  /** Sends lines of pins. The result counts the lines, and names those that failed and the pins that other owners keep. */
+  async function change(pins, query) {
+    const sum = { applied: 0, unchanged: 0, failed: [], kept: [] }, size = 5000; // a request has at most 10,000 lines and 16 MiB
+    for (let from = 0; from < pins.length; from += size) {
+      const body = pins.slice(from, from + size).map((pin) => `${pin ? JSON.stringify(pin) : ''}\n`).join('');
+      const { applied, unchanged, failed, kept = [] } = await object('POST', '/pins', query, body);
+      sum.applied += applied;
+      sum.unchanged += unchanged;
+      sum.kept.push(...kept);
+      for (const f of failed) sum.failed.push({ ...f, line: f.line + from });
+    }
+    return sum;
+  }
+
+  const claims = (cid, cursor, limit = 20) => request('GET', `/pins/${encodeURIComponent(cid)}/claims`, { ...written, limit, cursor });
+
   globalThis.api = {
     overview: () => object('GET', '/overview'),
 
@@ -100,18 +116,18 @@
     explain,
     /** Returns the copies of a pin when they suffice, or after 5 seconds. */
     waitForCopies: (cids) => object('GET', '/copies', { ...written, cids, wait: '5s' }),
-    /** Pins CIDs, or with `restore` pins that `unpin` returned. The result counts the lines, and names those that failed. */
-    async add(pins, options = {}) {
-      const sum = { applied: 0, unchanged: 0, failed: [] }, size = 5000; // a request has at most 10,000 lines and 16 MiB
-      for (let from = 0; from < pins.length; from += size) {
-        const body = pins.slice(from, from + size).map((pin) => `${pin ? JSON.stringify(pin) : ''}\n`).join('');
-        const { applied, unchanged, failed } = await object('POST', '/pins', { ...options, 'if-absent': true }, body);
-        sum.applied += applied;
-        sum.unchanged += unchanged;
-        for (const f of failed) sum.failed.push({ ...f, line: f.line + from });
-      }
-      return sum;
+    /** Returns one page of the claims on a CID. */
+    claims,
+    /** Returns the pins that the operator has on these CIDs, without the options of other owners. */
+    async ownPins(cids) {
+      const { done } = await each(cids, async (cid) => ({ cid, ...(await claims(cid, '', 1)).values[0] }));
+      return done.filter(({ owner }) => owner?.kind === 'operator').map(({ owner, role, ending, since, ...pin }) => pin);
     },
+    /** Pins CIDs, or with `restore` pins that `unpin` returned. */
+    add: (pins, options = {}) => change(pins, { ...options, 'if-absent': true }),
+    /** Returns what `unpin` would do. */
+    planUnpin: (cids) => change(cids.map((cid) => ({ cid, unpin: true })), { 'dry-run': true }),
+    /** Returns the former pins. A pin with `claims` stays. */
     unpin: (cids) => each(cids, (cid) => object('DELETE', `/pins/${cid}`)),
     retry: (cids) => each(cids, (cid) => object('POST', `/pins/${cid}/recover`)),
     /** Returns, starts (`POST`) or ends (`DELETE`) the verification of a pin, or of all pins. */

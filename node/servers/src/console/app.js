@@ -256,10 +256,12 @@ const views = {
         ${act('retry', 'Retry')}${act('unpin', 'Unpin…')}<button class="plain" data-do="clear">Clear</button></div>`}`];
   },
 
-  async pin(cid) {
+  async pin(cid, query) {
     const [p, events] = await Promise.all([api.explain(cid), api.events({ cid, type: 'pin' })]), { pin } = p;
     if (!pin) throw Object.assign(new Error('The cluster has no pin with this CID.'), { status: 404 });
     pins.set(cid, pin);
+    const { values: claims, cursor } = await api.claims(cid, query.cursor), total = pin.claims?.count ?? 1;
+    const to = (next, label) => html`<a class="button" href="${link(`pin/${cid}`, { cursor: next })}">${label}</a>`;
     const has = (status) => p.peers.some((copy) => copy.status === status), name = pin.name || short(cid);
     const isFailing = p.peers.some((copy) => copy.attempts > 0 && ['fetching', 'waiting', 'queued'].includes(copy.status));
     const status = ([label, level]) => html`<span class="${level}">${label}</span>`;
@@ -279,7 +281,10 @@ const views = {
         <section class="side"><h2>Pin</h2>${facts([['CID', copyable(cid)], ['Size', p.size ? bytes(p.size) : 'not known yet'],
           ['Pinned', time(pin.timestamp)], ['Expires', isSet(pin.expire_at) ? time(pin.expire_at) : 'never'],
           ['Copies', max < 0 ? 'on every peer' : min === max ? max : `${min} to ${max}`], ...metadata])}</section>
-        <section class="rest"><h2>Events</h2>${events.length ? timeline(events, true) : 'None since this peer started.'}</section>
+        <div class="rest"><section><h2>Kept as <small>${count(total, 'claim')}</small></h2>
+          <ul class="names">${claims.map((claim) => html`<li><b>${sentence(claim.role)}</b> To end this claim, ${claim.ending}.</li>`)}</ul>
+          ${(query.cursor || cursor) && html`<nav class="pages" aria-label="Pages">${query.cursor && to('', 'First')} ${cursor && to(cursor, 'More')}</nav>`}</section>
+          <section><h2>Events</h2>${events.length ? timeline(events, true) : 'None since this peer started.'}</section></div>
       </div>`];
   },
 
@@ -370,6 +375,18 @@ function notify(message, undo) {
 
 const notifyError = (error) => notify(html`Failed: ${error.message}. ${nextStep(error.hint)}`);
 
+/** Tells which pins an unpin removes, and why the others stay. */
+function unpinQuestion(cids, { kept, failed }) {
+  const name = (cid) => pins.get(cid)?.name || short(cid);
+  const list = (items, item) => html`<ul class="names">${items.slice(0, 5).map((one) => html`<li>${item(one)}</li>`)}${
+    items.length > 5 && html`<li>and ${number(items.length - 5)} more</li>`}</ul>`;
+  const staying = new Set([...kept, ...failed].map(({ cid }) => cid)), removed = cids.filter((cid) => !staying.has(cid));
+  return html`${removed.length > 0 && html`${list(removed, name)}<p>The peers then delete the content. If no other IPFS node has it, it is lost.</p>`}
+    ${kept.length > 0 && html`<p>Other owners keep ${count(kept.length, 'pin')}:</p>${list(kept, ({ cid, claim }) => `${name(cid)} is ${claim.role}`)}`}
+    ${failed.length > 0 && html`<p>${count(failed.length, 'pin')} cannot be unpinned:</p>${list(failed, ({ message }) => sentence(message))}`}
+    <p class="quiet">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo does not restore those.</p>`;
+}
+
 const actions = {
   ...siteActions,
   ...verifyActions,
@@ -401,21 +418,23 @@ const actions = {
     notify(`Retrying ${count(done.length, 'pin')}.`);
   },
   async unpin({ dataset: { value } }) {
-    const cids = value ? [value] : [...selected], these = count(cids.length, 'pin');
-    const names = cids.slice(0, 5).map((cid) => html`<li>${pins.get(cid)?.name || short(cid)}</li>`);
-    const more = cids.length > 5 && html`<li>and ${number(cids.length - 5)} more</li>`;
-    if (!await openDialog(`Unpin ${these}?`, html`<ul class="names">${names}${more}</ul>
-      <p>The peers then delete the content. If no other IPFS node has it, it is lost.</p>`, 'Unpin', 'danger')) return;
-    const { done, error } = await api.unpin(cids);
+    const cids = value ? [value] : [...selected], plan = await api.planUnpin(cids);
+    if (plan.failed.length === cids.length) throw plan.failed[0];
+    if (!await openDialog(`Unpin ${count(cids.length, 'pin')}?`, unpinQuestion(cids, plan), 'Unpin', 'danger')) return;
+    // For a pin that stays, the response has the options of the other owners.
+    const own = await api.ownPins(plan.kept.map(({ cid }) => cid));
+    const { done, error } = await api.unpin(cids), removed = done.filter((pin) => !pin.claims);
     if (!done.length) throw error;
     done.forEach((pin) => selected.delete(pin.cid));
-    if (value) location.hash = '#/pins';
+    if (value && removed.length) location.hash = '#/pins';
+    const kept = new Set(done.filter((pin) => pin.claims).map((pin) => pin.cid)), ended = [...removed, ...own.filter((pin) => kept.has(pin.cid))];
     // The parts of a sharded upload are gone with its pin.
-    const undo = done.every((pin) => pin.type === 'pin') && (async () => {
-      const { failed } = await api.add(done, { restore: cluster.scope === 'admin' });
+    const undo = ended.length > 0 && done.every((pin) => pin.type === 'pin') && (async () => {
+      const { failed } = await api.add(ended, { restore: cluster.scope === 'admin' });
       if (failed.length) notify(`${count(failed.length, 'pin')} could not be pinned again: ${failed[0].message}.`);
     });
-    notify(`${count(done.length, 'pin')} unpinned${error ? `, ${number(cids.length - done.length)} failed: ${error.message}` : ''}.`, undo);
+    notify(`${count(removed.length, 'pin')} unpinned${kept.size ? `, ${number(kept.size)} kept by other owners` : ''}${
+      error ? `, ${number(cids.length - done.length)} failed: ${error.message}` : ''}.`, undo);
   },
   postpone: ({ dataset: { value } }) => api.cordon(value, '30m'),
   cordon: ({ dataset: { value } }) => api.cordon(value),

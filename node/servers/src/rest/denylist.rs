@@ -17,9 +17,20 @@ pub(super) fn check(request: &ApiRequest) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn set(mut request: ApiRequest, denied: bool) -> Result<Response, ApiError> {
+    let unpin = request.query.bool("unpin", false);
+    let unpin = denied && unpin.map_err(ApiError::bad_request)?;
     let body = request.read_json().await?;
-    let result = rules::set(&request.cluster, body, denied).await?;
+    let result = match unpin {
+        true => rules::deny_and_unpin(&request.cluster, body).await?,
+        false => rules::set(&request.cluster, body, denied).await?,
+    };
     let rules = result.changed;
-    tracing::info!(rules, denied, user = request.user, "denylist changed");
+    tracing::info!(
+        rules,
+        denied,
+        unpin,
+        user = request.user,
+        "denylist changed"
+    );
     ok(&result)
 }

@@ -1,14 +1,18 @@
-//! Selection and paging of `GET /pins` and `GET /allocations`.
+//! Selection and paging of `GET /pins`, `GET /allocations` and the claims of a pin.
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderName, HeaderValue, StatusCode};
-use ipfs_cluster_control::cluster::selection::{ListPage, PinList};
+use ipfs_cluster_control::cluster::{
+    ClusterError,
+    selection::{ListPage, PinList},
+};
 use ipfs_cluster_protocol::{
     api::{
+        claim::ClaimInfo,
         pin::Pin,
-        selection::{CURSOR_HEADER, PageRequest, PinConditions, SelectionError},
+        selection::{CURSOR_HEADER, PAGE_LIMIT_MAX, PageRequest, PinConditions, SelectionError},
         status::{PinTypeFilter, StatusFilter},
     },
     state::query::PinOrder,
@@ -18,7 +22,7 @@ use serde::Serialize;
 use crate::{
     error::ApiError,
     request::ApiRequest,
-    response::{self, Response},
+    response::{self, Response, with_position},
 };
 
 /// Parsed parameters of a list.
@@ -99,6 +103,38 @@ pub(super) async fn allocations(
         next: found.next,
     };
     Ok(page_response(found, &page).await)
+}
+
+/// Lists the claims on a CID: one page, or all of them.
+pub(super) async fn claims(request: ApiRequest) -> Result<Response, ApiError> {
+    let (cid, cluster) = (request.cid().await?, request.cluster.clone());
+    let page = PageRequest::from_query(&request.query).map_err(ApiError::bad_request)?;
+    let position = request.wait_for_consistency().await?;
+    let limit = page.as_ref().map_or(PAGE_LIMIT_MAX, |page| page.limit);
+    let after = page.as_ref().and_then(|page| page.position.clone());
+    let first = cluster.claims(cid, after, limit).await?;
+    let next = first.get(limit - 1).map(|last| last.position.clone());
+    let (cursor, unlisted) = match page {
+        Some(page) => (next.map(|next| page.cursor(&next)), None),
+        None => (None, next),
+    };
+    let further = stream::try_unfold(unlisted, move |after: Option<Vec<u8>>| {
+        let cluster = cluster.clone();
+        async move {
+            if after.is_none() {
+                return Ok::<_, ClusterError>(None);
+            }
+            let claims = cluster.claims(cid, after, limit).await?;
+            let next = claims.get(limit - 1).map(|last| last.position.clone());
+            Ok(Some((claims, next)))
+        }
+    });
+    let pages = stream::iter([Ok(first)]).chain(further);
+    let claims = pages.map_ok(|claims| stream::iter(claims).map(Ok::<_, ClusterError>));
+    let claims = claims.try_flatten().map_ok(ClaimInfo::from).boxed();
+    let response = response::json_lines(claims).await;
+    let response = with_cursor(response, &cursor.unwrap_or_default());
+    Ok(with_position(response, position))
 }
 
 async fn page_response<T>(found: ListPage<T>, page: &PageRequest) -> Response

@@ -27,6 +27,7 @@ use ipfs_cluster_protocol::{
         backup::{RestoreRequest, RestoreResult},
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
+        claim::ClaimInfo,
         content::ContentEntry,
         copies::PinCopies,
         deny::{DenyCheck, DenyRequest, DenyResult, DenylistInfo},
@@ -54,8 +55,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL, PAUSE,
-    PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, UPLOAD, VERIFY, VERSIONS,
+    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL,
+    PAGE, PAUSE, PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, UPLOAD,
+    VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -169,7 +171,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "denyCheck", "Return the list that denies content",
         parameters(&[CONTENT]), json::<DenyCheck>(), errors(&[400]);
     POST "/denylist/add" Admin => denylist::set(r, true).await;
-        "denyAdd", "Refuse content on all peers",
+        "denyAdd", "Refuse content on all peers", parameters(&[DENY]),
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
     POST "/denylist/remove" Admin => denylist::set(r, false).await;
         "denyRemove", "Remove rules of the cluster",
@@ -205,6 +207,10 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/pins/{hash}/explain" Read => pins::explain(r).await;
         "explain", "Explain why a pin is not replicated", parameters(&[READ]),
         json::<PinExplanation>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
+    GET "/pins/{hash}/claims" Read => lists::claims(r).await;
+        "claims", "List the owners that keep a pin, and how their claims end",
+        parameters(&[PAGE, READ]),
+        lines::<ClaimInfo>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
     POST "/pins/{hash}" Pin, like_go => pins::pin(r).await;
         "pin", "Pin a CID",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
@@ -212,10 +218,11 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "pinPath", "Resolve an IPFS path and pin the result",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/pins/{hash}" Pin, like_go => pins::unpin(r).await;
-        "unpin", "Unpin a CID", json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
+        "unpin", "Unpin a CID; status 409 if only other owners have claims",
+        json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     DELETE "/pins/{namespace}/{path}" Pin, like_go => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result",
-        json::<Pin>(), position(), errors(&[400, 404, 500, 503]);
+        json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/copies" Read => pins::copies(r).await;
         "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),
         lines::<PinCopies>(), position(), errors(&[400, 404, 409, 500, 503]);

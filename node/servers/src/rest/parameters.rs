@@ -62,6 +62,15 @@ parameters! {
         "cursor", Text, "Header X-Cluster-Cursor of the previous page. The header is empty after \
             the last page.";
     }
+    /// Paging of claims.
+    PAGE {
+        "limit", Integer, "Maximum number of claims in a page, from 1 to 1000. Default: all claims.";
+        "cursor", Text, "Header X-Cluster-Cursor of the previous page. The header is empty after \
+            the last page.";
+    }
+    DENY {
+        "unpin", Boolean, "Remove the pins of the denied CIDs with all their claims. Default: false.";
+    }
     /// Pins of a verification.
     VERIFY {
         "cids", Text, "At most 100 CIDs, separated by commas. Default: all pins.";
@@ -96,6 +105,8 @@ parameters! {
     /// Effect of a bulk request.
     BULK {
         "if-absent", Boolean, "Leave existing pins unchanged. Default: false.";
+        "raise", Boolean, "Never weaken the options of existing pins, and raise weaker ones, also \
+            with if-absent. Default: false.";
         "dry-run", Boolean, "Report the changes without making them. Default: false.";
         "restore", Boolean, "Keep the allocations, timestamps and requests in the lines, and \
             permit all pin types.";

@@ -161,6 +161,7 @@ impl Cluster {
             hint: explained.hint,
             discovery,
             browsers,
+            claims: Vec::new(),
             peers,
             candidates: candidates.into_iter().map(to_candidate).collect(),
         })

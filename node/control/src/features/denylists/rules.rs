@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::join_all;
 use ipfs_cluster_ipfs::denylist::{Subject, parse_rule};
 use ipfs_cluster_protocol::{
     api::deny::{
         DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
+        denied_cids,
     },
     deny::{DenyChange, DenyRule, RuleHash},
     limits::DENY_NOTE_BYTES_MAX,
@@ -16,6 +18,9 @@ use crate::{
     cluster::{Cluster, ClusterError, RequestError},
     features::Features,
 };
+
+/// Number of CIDs per read of the state, and of concurrent unpins.
+const CIDS_PER_STEP: usize = 256;
 
 /// Returns the rules of the cluster and the lists of this peer.
 pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
@@ -62,5 +67,33 @@ pub async fn set(
     cluster
         .change::<DenyRule>(DenyChange::new(hashes, note))
         .await?;
-    Ok(DenyResult { changed })
+    let unpinned = None;
+    Ok(DenyResult { changed, unpinned })
+}
+
+/// Adds rules, and removes the pins of their CIDs with all claims.
+pub async fn deny_and_unpin(
+    cluster: &Cluster,
+    request: DenyRequest,
+) -> Result<DenyResult, RequestError> {
+    let cids = Vec::from_iter(request.rules.iter().flat_map(|rule| denied_cids(rule)));
+    let mut result = set(cluster, request, true).await?;
+    let mut removed = 0;
+    for cids in cids.chunks(CIDS_PER_STEP) {
+        let cids = cids.to_vec();
+        let pins = cluster.read_state(move |state| query::pins_by_cid(state, &cids));
+        let mut unpins = Vec::new();
+        for pin in pins.await?.into_iter().flatten() {
+            unpins.push(cluster.end_all_claims(pin.spec.cid));
+        }
+        for unpinned in join_all(unpins).await {
+            match unpinned {
+                Ok(_) => removed += 1,
+                Err(ClusterError::NotPinned) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    result.unpinned = Some(removed);
+    Ok(result)
 }

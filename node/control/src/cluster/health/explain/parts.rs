@@ -16,6 +16,9 @@ use crate::{
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
+/// Maximum number of claims in an explanation.
+const CLAIMS_MAX: usize = 10;
+
 impl Cluster {
     /// Explains why a CID is not replicated. Does not need a quorum.
     pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
@@ -31,6 +34,9 @@ impl Cluster {
         if pin_type != PinType::Data && explained.hint == RESTORE_CONTENT {
             RESTORE_SHARDS.clone_into(&mut explained.hint);
         }
+        let read = move |state: &dyn StateRead| query::claims_page(state, &cid, None, CLAIMS_MAX);
+        let claims = self.read_state(read).await?;
+        explained.claims = claims.into_iter().map(Into::into).collect();
         Ok(explained)
     }
 

@@ -1,0 +1,164 @@
+//! Claims in the commands for pins: who keeps a pin, and what the operator has asked for.
+
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{pin::Pin, selection::PAGE_LIMIT_MAX},
+    id::Cid,
+    pin::{PinMode, PinType},
+    placement::RULES_KEY,
+    units::format_count,
+};
+
+use super::CommandContext;
+use crate::{
+    exit::CommandError,
+    output::{
+        claims::{describe_kept, format_factors},
+        format_time,
+    },
+};
+
+/// Maximum number of claims that an unpin prints.
+const PRINTED_CLAIMS_MAX: usize = 10;
+
+/// Returns the result of a read, or `None` if the CID has no pin.
+fn if_pinned<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Api { code: 404, .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl CommandContext {
+    /// Returns the operator's pin of a CID.
+    pub(super) async fn operator_pin(&self, cid: Cid) -> Result<Option<Pin>, Error> {
+        match if_pinned(self.client.allocation(cid).await)? {
+            Some(pin) => self.with_own_options(pin).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Replaces the merged options of a pin by those of the operator. Returns `None` if only others
+    /// keep the pin.
+    pub(super) async fn with_own_options(&self, pin: Pin) -> Result<Option<Pin>, Error> {
+        match &pin.claims {
+            None => return Ok(Some(pin)),
+            Some(claims) if !claims.has_operator() => return Ok(None),
+            Some(_) => {}
+        }
+        let page = if_pinned(self.client.claims(pin.cid, 1, None).await)?;
+        let first = page.and_then(|mut page| page.claims.pop());
+        let own = first.filter(|claim| claim.owner.kind == "operator");
+        Ok(own.map(|own| Pin {
+            replication_factor_min: own.replication_factor_min,
+            replication_factor_max: own.replication_factor_max,
+            name: own.name,
+            mode: own.mode,
+            expire_at: own.expire_at.unwrap_or_default(),
+            metadata: Some(own.metadata).filter(|metadata| !metadata.is_empty()),
+            origins: Some(own.origins),
+            ..pin
+        }))
+    }
+
+    /// Prints all claims on a CID, page by page.
+    pub(super) async fn print_claims(&self, cid: Cid) -> Result<(), CommandError> {
+        let mut cursor: Option<String> = None;
+        loop {
+            let page = self.client.claims(cid, PAGE_LIMIT_MAX, cursor.as_deref());
+            let page = page.await?;
+            for claim in &page.claims {
+                self.encoding.print(claim)?;
+            }
+            cursor = page.cursor;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Tells which of its `count` claims keep a pin after an unpin.
+    pub(super) async fn print_keepers(&self, cid: Cid, count: u64) -> Result<(), Error> {
+        let page = if_pinned(self.client.claims(cid, PRINTED_CLAIMS_MAX, None).await)?;
+        for claim in page.iter().flat_map(|page| &page.claims) {
+            eprintln!("{}", describe_kept(&cid.to_string(), claim));
+        }
+        if count > PRINTED_CLAIMS_MAX as u64 {
+            let count = format_count(count);
+            eprintln!("next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`");
+        }
+        Ok(())
+    }
+}
+
+/// Returns the rules of a pin, if it has any.
+pub(super) fn rules_of(pin: &Pin) -> Option<&str> {
+    let rules = pin.metadata.as_ref()?.get(RULES_KEY)?;
+    Some(rules.as_str()).filter(|rules| !rules.is_empty())
+}
+
+/// Describes the options in which a pin is weaker than another one. Returns `None` without any.
+pub(super) fn weaker_options(pin: &Pin, other: &Pin) -> Option<String> {
+    let mut found = Vec::new();
+    let factors = |pin: &Pin| (pin.replication_factor_min, pin.replication_factor_max);
+    let ((min, max), (other_min, other_max)) = (factors(pin), factors(other));
+    // The factor -1 is the highest.
+    let rank = |factor: i32| u32::try_from(factor).unwrap_or(u32::MAX);
+    if rank(min) < rank(other_min) || rank(max) < rank(other_max) {
+        let (own, other) = (
+            format_factors(min, max),
+            format_factors(other_min, other_max),
+        );
+        found.push(format!("fewer copies ({own} instead of {other})"));
+    }
+    let (end, other_end) = (
+        pin.expire_at.whole_seconds(),
+        other.expire_at.whole_seconds(),
+    );
+    if let Some(at) = end.timestamp()
+        && other_end.timestamp().is_none_or(|other| at < other)
+    {
+        found.push(format!("an expiry ({})", format_time(end)));
+    }
+    if pin.pin_type == PinType::Data && !pin.mode.covers(other.mode) {
+        found.push(format!("the mode {}", PinMode::Direct));
+    }
+    match (rules_of(pin), rules_of(other)) {
+        (None, Some(other)) => found.push(format!("no rules instead of {other}")),
+        (Some(own), Some(other)) if own != other => {
+            found.push(format!("the rules {own} instead of {other}"));
+        }
+        _ => {}
+    }
+    (!found.is_empty()).then(|| found.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pin((min, max): (i32, i32), keys: &str) -> Pin {
+        let json = format!(
+            r#"{{"cid":"QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi","replication_factor_min":{min},"replication_factor_max":{max}{keys}}}"#
+        );
+        serde_json::from_str(&json).unwrap()
+    }
+
+    #[test]
+    fn only_weaker_options_are_described() {
+        let strong = pin((-1, -1), r#","metadata":{"placement-on":"a=b"}"#);
+        let weak = pin(
+            (1, 2),
+            r#","mode":"direct","expire_at":"2030-01-02T03:04:05Z""#,
+        );
+        assert_eq!(
+            weaker_options(&weak, &strong).unwrap(),
+            "fewer copies (1--2 instead of -1), an expiry (2030-01-02 03:04:05), the mode direct, \
+             no rules instead of a=b"
+        );
+        assert_eq!(weaker_options(&strong, &weak), None);
+        assert_eq!(weaker_options(&weak, &weak), None);
+        let earlier = pin((1, 2), r#","expire_at":"2029-01-02T03:04:05Z""#);
+        assert!(weaker_options(&earlier, &weak).is_some());
+    }
+}

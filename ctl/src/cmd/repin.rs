@@ -1,0 +1,108 @@
+//! `pin add` of CIDs that have a pin: keeps their rules, and reports weaker options.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_ctl::client::{Consistency, Error};
+use ipfs_cluster_protocol::{
+    api::{
+        link::ContentLink,
+        pin::{Pin, PinOptions},
+    },
+    placement::RULES_KEY,
+};
+use serde_json::{Map, json};
+use tokio::time::timeout;
+
+use super::{
+    CommandContext,
+    bulk::{BulkInput, BulkJob, CONCURRENT_LOOKUPS, PinSource},
+    claims::{rules_of, weaker_options},
+    list::Entry,
+};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::table::printable,
+};
+
+/// Maximum time for finding the pin of a path. The cluster has the blocks of pinned content.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the requested metadata with the rules of the `former` pin, if these rules stay.
+pub(super) fn with_former_rules(
+    options: &PinOptions,
+    former: &Pin,
+) -> Option<BTreeMap<String, String>> {
+    let rules = rules_of(former).filter(|_| !options.metadata.contains_key(RULES_KEY))?;
+    let text = format!("{} keeps the rules {rules}", former.cid);
+    eprintln!("{}; to remove them, use --on ''", printable(&text));
+    let mut metadata = options.metadata.clone();
+    metadata.insert(RULES_KEY.to_owned(), rules.to_owned());
+    Some(metadata)
+}
+
+impl CommandContext {
+    /// Returns the operator's pin that a new one replaces. Ignores the errors of the peer, because
+    /// the write reports them.
+    pub(super) async fn former_pin(&self, link: &ContentLink) -> Result<Option<Pin>, Error> {
+        let cid = match link {
+            ContentLink::Cid(cid) => *cid,
+            ContentLink::Path(path) => match timeout(RESOLVE_TIMEOUT, self.resolve(path)).await {
+                Ok(Ok(cid)) => cid,
+                _ => return Ok(None),
+            },
+        };
+        match self.operator_pin(cid).await {
+            Err(Error::Api { .. }) => Ok(None),
+            result => result,
+        }
+    }
+
+    /// Warns if the operator's options of a pin are weaker than the `former` ones.
+    pub(super) async fn warn_if_weaker(&self, pin: Pin, former: &Pin) -> Result<(), Error> {
+        let own = self.with_own_options(pin).await?;
+        if let Some(weaker) = own.and_then(|own| weaker_options(&own, former)) {
+            let text = format!("the pin of {} now has {weaker}", former.cid);
+            eprintln!("warning: {}", printable(&text));
+        }
+        Ok(())
+    }
+
+    /// Pins several arguments, which may have pins.
+    pub(super) async fn pin_again(
+        &self,
+        job: BulkJob,
+        arguments: Vec<String>,
+        keeps_rules: bool,
+    ) -> Result<ExitReason, CommandError> {
+        let found = stream::iter(arguments).map(async |target| {
+            let former = match target.parse::<ContentLink>() {
+                Ok(link) => self.former_pin(&link).await?,
+                Err(_) => None,
+            };
+            Ok::<_, Error>((target, former))
+        });
+        let found: Vec<_> = found.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
+        let (mut targets, mut with_rules) = (Vec::new(), Vec::new());
+        for (target, former) in &found {
+            let kept = |pin: &Pin| Some((pin.cid, with_former_rules(&job.options, pin)?));
+            match former.as_ref().filter(|_| keeps_rules).and_then(kept) {
+                Some((cid, metadata)) => {
+                    let keys = Map::from_iter([("metadata".to_owned(), json!(metadata))]);
+                    with_rules.push(Entry::Link(ContentLink::Cid(cid), keys));
+                }
+                None => targets.push(target.clone()),
+            }
+        }
+        let source = Some(PinSource::Entries(with_rules));
+        let exit = self.change_pins(job, BulkInput { targets, source }).await?;
+        let written = Consistency::Index(self.client.last_index());
+        for former in found.iter().filter_map(|(_, former)| former.as_ref()) {
+            // The summary has the result of the writes, also if this read fails.
+            if let Ok(pin) = self.client.allocation_with(former.cid, written).await {
+                self.warn_if_weaker(pin, former).await?;
+            }
+        }
+        Ok(exit)
+    }
+}
