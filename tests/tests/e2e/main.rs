@@ -61,6 +61,7 @@ mod traces;
 mod uploads;
 mod user_pins;
 mod verify;
+mod versions;
 
 use ipfs_cluster_tests::{Cluster, Peer, cluster::loopback_env, run_test};
 

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::{
     add, cat, get, run_test, single_peer,
-    sites::{LIMIT, assert_pages, assert_refused, ctl, until_shown, visit, with_gateways},
+    sites::{LIMIT, assert_pages, assert_refused, ctl, deploy, until_shown, visit, with_gateways},
+    versions::is_pinned,
 };
 
 /// Adds a text and points a key to it. Returns the path of the name.
@@ -276,5 +277,98 @@ fn gateway_accepts_newer_records_of_kept_names() {
         assert_pages(peer, &[(&page, 200, "signed at home")]).await;
         ctl(peer, &["name", "rm", &name]);
         assert_pages(peer, &[(&page, 404, "")]).await;
+    });
+}
+
+#[test]
+fn missing_paths_and_loops_need_force() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let root = deploy(peer, &[("index.html", "home")]).await;
+        let [blog, other] = ["blog", "other"]
+            .map(|label| format!("/ipns/{}", ctl(peer, &["key", "gen", label]).trim()));
+        ctl(
+            peer,
+            &[
+                "name",
+                "publish",
+                "--key=blog",
+                &format!("{root}/index.html"),
+            ],
+        );
+        ctl(peer, &["name", "publish", "--key=other", &blog]);
+        ctl(peer, &["site", "set", "www.test", &other]);
+        assert_refused(
+            peer,
+            &["name", "publish", "--key=blog", "/ipns/blog"],
+            "invalid target",
+        );
+        assert_refused(
+            peer,
+            &["name", "publish", "--key", &blog, &blog],
+            "leads back",
+        );
+        let mistakes = [
+            (&*format!("{root}/dits"), "no link named"),
+            ("/ipns/example.test/dits", "no link named"),
+            (&blog, "leads back"),
+            (&other, "leads back"),
+            ("/ipns/www.test", "leads back"),
+        ];
+        for (target, cause) in mistakes {
+            assert_refused(peer, &["name", "publish", "--key=blog", target], cause);
+            let path = format!("/api/v0/name/publish?key=blog&arg={target}");
+            let response = http::request(peer.proxy_port(), "POST", &path).await;
+            let text = response.unwrap().text();
+            assert!(text.contains(cause), "{target}: {text}");
+        }
+        assert_pages(peer, &[("www.test/", 200, "home")]).await;
+        for (target, cause) in mistakes {
+            let (code, _, err) = peer.ctl(&["name", "publish", "--key=blog", "--force", target]);
+            let is_warning = |line: &str| line.starts_with("warning: ") && line.contains(cause);
+            assert!(code == 0 && err.lines().any(is_warning), "{target}: {err}");
+        }
+    });
+}
+
+#[test]
+fn name_keeps_content_or_reports_it() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        ctl(peer, &["key", "gen", "blog"]);
+        let mut cids = Vec::new();
+        for ttl in ["1h", "1s", "1h"] {
+            let cid = add(peer, "", format!("text {}", cids.len()).as_bytes()).await;
+            ctl(peer, &["name", "publish", "--key=blog", "--ttl", ttl, &cid]);
+            ctl(peer, &["pin", "rm", &cid]);
+            assert_refused(peer, &["pin", "rm", &cid], "the content of the name blog");
+            cids.push(cid);
+        }
+        wait_until("the short TTL ends", LIMIT, || async {
+            let is_gone = !is_pinned(peer, &cids[1]).await;
+            is_gone.then_some(()).ok_or_else(|| "pinned".to_owned())
+        })
+        .await;
+        assert_refused(
+            peer,
+            &["pin", "rm", &cids[0]],
+            "former content of the name blog",
+        );
+
+        ctl(peer, &["deny", "add", &cids[2]]);
+        assert!(ctl(peer, &["name", "ls"]).contains("(denied)"));
+        peer.wait_for_ctl(&["overview"], "content of name blog is denied")
+            .await;
+        ctl(
+            peer,
+            &["name", "publish", "--key=blog", "--force", &cids[1]],
+        );
+        assert!(ctl(peer, &["name", "ls"]).contains("(not pinned)"));
+        peer.wait_for_ctl(&["overview"], "content of name blog is not pinned")
+            .await;
+        ctl(peer, &["key", "rm", "blog", "--force"]);
+        assert!(!is_pinned(peer, &cids[0]).await);
     });
 }

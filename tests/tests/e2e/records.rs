@@ -55,7 +55,7 @@ async fn fill_and_back_up(peer: &Peer, file: &str) -> String {
     succeed(peer, "site set a.test /ipns/b.test");
     succeed(peer, "key gen blog");
     succeed(peer, "deny add /ipns/bad.test /ipns/worse.test");
-    assert!(succeed(peer, &format!("backup {file}")).contains("5 records written"));
+    assert!(succeed(peer, &format!("backup {file}")).contains("6 records written"));
     format!(
         "Authorization: Bearer {}\r\n",
         created["token"].as_str().unwrap()
@@ -93,6 +93,7 @@ fn new_cluster_gets_all_records_of_backup() {
         for unchanged in [
             "0 of 1 tokens",
             "0 of 1 sites",
+            "0 of 1 versions",
             "0 of 1 names",
             "0 of 2 rules",
         ] {
@@ -171,6 +172,7 @@ fn changes_of_records_are_events() {
         let peer = &cluster.peers[0];
         fill_and_back_up(peer, &path(&peer.dir)).await;
         succeed(peer, "site set a.test /ipns/c.test");
+        succeed(peer, "site rollback a.test");
         succeed(peer, "token revoke ci");
         let text = succeed(peer, "events");
         let events = text.lines().filter_map(|line| line.split_once("record."));
@@ -185,10 +187,11 @@ fn changes_of_records_are_events() {
             events.map(|(_, event)| words(event)).collect::<Vec<_>>(),
             [
                 "added token with scope pin",
-                "added site a.test: /ipns/b.test",
+                "added site a.test: /ipns/b.test (version 1)",
                 "added name blog",
                 "added rule of the denylist (2 times)",
-                "changed site a.test: /ipns/c.test",
+                "changed site a.test: /ipns/c.test (version 2)",
+                "changed site a.test: /ipns/b.test (rollback to version 1)",
                 "removed token with scope pin",
             ]
         );

@@ -22,7 +22,7 @@ pub(crate) fn with_gateways(peers: usize) -> Setup {
     )
 }
 
-fn directory(files: &[(&str, &str)]) -> TempDir {
+pub(crate) fn directory(files: &[(&str, &str)]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (name, content) in files {
         let path = dir.path().join(name);
@@ -207,7 +207,7 @@ fn mistakes_leave_site_unchanged_or_are_reported() {
                     .ok_or(problems)
             })
         };
-        ctl(peer, &["pin", "rm", &target]);
+        ctl(peer, &["site", "set", "--force", HOST, &random_cid()]);
         until_problem(true).await;
         assert!(ctl(peer, &["site", "ls"]).contains("(not pinned)"));
         ctl(peer, &["site", "rm", HOST]);
@@ -290,7 +290,6 @@ fn pin_token_changes_only_existing_sites() {
             (admin, "POST", 200),
             (token, "POST", 200),
             (token, "DELETE", 403),
-            (admin, "DELETE", 204),
         ] {
             let body = if method == "POST" {
                 r#"{"target": "bafkqaaa", "force": true}"#
@@ -300,5 +299,39 @@ fn pin_token_changes_only_existing_sites() {
             let response = http::send(port, method, "/sites/a.test", login, body.as_bytes());
             assert_eq!(response.await.unwrap().status, status, "{method} {login}");
         }
+        let send = async |login: &str, method, path, body: &str| {
+            http::send(port, method, path, login, body.as_bytes())
+                .await
+                .unwrap()
+        };
+        let reader = send(
+            admin,
+            "POST",
+            "/tokens",
+            r#"{"name": "r", "scope": "read"}"#,
+        )
+        .await;
+        let reader: serde_json::Value = reader.json().unwrap();
+        let reader = &*format!(
+            "Authorization: Bearer {}\r\n",
+            reader["token"].as_str().unwrap()
+        );
+        send(
+            token,
+            "POST",
+            "/sites/a.test",
+            r#"{"target": "/ipns/b.test"}"#,
+        )
+        .await;
+        for (login, by) in [(token, json!(["ci", "a"])), (reader, json!([null, null]))] {
+            let versions = send(login, "GET", "/sites/a.test/versions", "").await;
+            let versions: serde_json::Value = versions.json().unwrap();
+            assert_eq!(json!([versions[0]["by"], versions[1]["by"]]), by);
+        }
+        for (login, status) in [(reader, 403), (token, 200)] {
+            let rollback = send(login, "POST", "/sites/a.test/rollback?force=true", "").await;
+            assert_eq!(rollback.status, status, "{}", rollback.text());
+        }
+        assert_eq!(send(admin, "DELETE", "/sites/a.test", "").await.status, 204);
     });
 }
