@@ -560,3 +560,32 @@ fn closed_stdout_exits_with_141_silently() {
     let listed = run_with_stdout(writer, &["commands"], &[]);
     assert_eq!((listed.code, listed.err.as_str()), (141, ""));
 }
+
+#[test]
+fn older_peer_gets_no_change_of_versions() {
+    let server = StubServer::start(Vec::new());
+    let site = tempfile::tempdir().unwrap();
+    std::fs::write(site.path().join("index.html"), "home").unwrap();
+    for args in [
+        &[
+            "deploy",
+            "--keep=2",
+            site.path().to_str().unwrap(),
+            "a.test",
+        ][..],
+        &["set", "--keep=2", "a.test", "/ipns/b.test"],
+        &["rm", "--unpin", "a.test"],
+        &["history", "a.test"],
+        &["rollback", "a.test"],
+    ] {
+        let run = server.run(&[&["site"], args].concat());
+        let text = run.out + &run.err;
+        assert!(
+            run.code != 0 && text.contains("too old for versions"),
+            "{args:?}: {text}"
+        );
+    }
+    let requests = server.requests();
+    let is_harmless = |line: &String| line.starts_with("GET ") || line.contains("/rollback?");
+    assert!(requests.iter().all(is_harmless), "{requests:?}");
+}

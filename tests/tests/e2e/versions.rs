@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use ipfs_cluster_tests::{Cluster, Peer};
+use ipfs_cluster_protocol::{
+    api::backup::SavedRecord, records::Kind, site::Site, state::ROW_FORMAT,
+};
+use ipfs_cluster_tests::{Cluster, Peer, http};
 use serde_json::{Value, json};
 
 use crate::{
@@ -178,5 +181,22 @@ fn new_cluster_gets_history_and_claims() {
         for cid in &cids[1..] {
             assert_eq!(owners(new, cid).await, owners(old, cid).await);
         }
+
+        let without_history = Site {
+            host: "old.test".to_owned(),
+            target: format!("/ipfs/{}", cids[3]),
+            ..Site::default()
+        };
+        let record = SavedRecord::new(&Kind::of::<Site>(), &ROW_FORMAT.encode(&without_history));
+        let body = json!({"cluster": "", "records": [record.unwrap()]}).to_string();
+        let restored = http::send(
+            new.rest_port(),
+            "POST",
+            "/backup/records",
+            "",
+            body.as_bytes(),
+        );
+        http::ok(restored.await).unwrap();
+        assert!(ctl(new, &["site", "history", "old.test"]).contains("1 (live)"));
     });
 }
