@@ -194,7 +194,10 @@ impl CommandContext<'_> {
                 ..row.clone()
             };
         }
-        let before = live.map_or(0, |row| match row.spec.holders() {
+        // Other rules may permit fewer peers than the pin has.
+        let is_comparable =
+            |row: &&LiveRow| chosen.is_empty() || row.spec.placement().rules == spec.placement().rules;
+        let before = live.filter(is_comparable).map_or(0, |row| match row.spec.holders() {
             Holders::Everywhere => count(self.members.len()),
             _ => row.target_copies,
         });

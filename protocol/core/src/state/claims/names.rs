@@ -48,7 +48,8 @@ impl CommandContext<'_> {
     }
 
     /// Claims a CID with the present factors and rules of its pin, unless the owner already has a
-    /// lasting claim. Does nothing without a pin. Without `name`, the claim has that of the pin.
+    /// lasting claim with its mode. Does nothing without a pin. Without `name`, the claim has that of
+    /// the pin.
     pub(super) fn claim_pinned(
         &mut self,
         owner: Owner,
@@ -58,7 +59,8 @@ impl CommandContext<'_> {
         let Some((seq, row)) = self.live_row(cid)? else {
             return Ok(());
         };
-        if store::get(self.tx, seq, &owner)?.is_some_and(|claim| claim.spec.expire_at.is_none()) {
+        let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.mode.covers(row.spec.mode);
+        if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {
             return Ok(());
         }
         let mut spec = PinSpec::new(*cid, row.spec.replication);

@@ -1,5 +1,6 @@
 //! Tests of the state machine. [`TestState`] simulates the leader of a cluster.
 
+mod claims;
 mod copies;
 mod events;
 mod format1;
