@@ -195,12 +195,15 @@ impl CommandContext<'_> {
             };
         }
         // Other rules may permit fewer peers than the pin has.
-        let is_comparable =
-            |row: &&LiveRow| chosen.is_empty() || row.spec.placement().rules == spec.placement().rules;
-        let before = live.filter(is_comparable).map_or(0, |row| match row.spec.holders() {
-            Holders::Everywhere => count(self.members.len()),
-            _ => row.target_copies,
-        });
+        let is_comparable = |row: &&LiveRow| {
+            chosen.is_empty() || row.spec.placement().rules == spec.placement().rules
+        };
+        let before = live
+            .filter(is_comparable)
+            .map_or(0, |row| match row.spec.holders() {
+                Holders::Everywhere => count(self.members.len()),
+                _ => row.target_copies,
+            });
         let target_copies = match spec.holders() {
             Holders::Allocated { min, max } => count(chosen.len()).max(before).min(max).max(min),
             Holders::Everywhere | Holders::NoPeer => 0,

@@ -7,7 +7,7 @@ use crate::{
     command::{CommandBatch, ENTRY_FORMAT},
     id::LogIndex,
     limits::ENTRY_BYTES_MAX,
-    state::{MemoryState, apply, check_invariants},
+    state::{EntryResult, MemoryState, apply, check_invariants},
 };
 
 /// Log with one entry per line: index, state hash after the entry, and encoded commands.
@@ -43,15 +43,23 @@ fn check_log(log: &str) {
 /// the fixture of a new version. The logs of released versions never change.
 #[test]
 fn random_log_replays_to_equal_hashes() {
-    let lines = super::random::full_log()
-        .into_iter()
-        .map(|(entry, applied)| {
-            let bytes = hex::encode(ENTRY_FORMAT.encode(&entry));
-            format!("{} {:016x} {bytes}\n", applied.index, applied.hash)
-        });
+    replay(super::random::full_log(), "RECORD_LOG");
+}
+
+/// The same for a log in which all owners claim pins, with `RECORD_CLAIMS_LOG=FILE`.
+#[test]
+fn random_log_of_claims_replays_to_equal_hashes() {
+    replay(super::claims::random::long_log(), "RECORD_CLAIMS_LOG");
+}
+
+fn replay(entries: Vec<(CommandBatch, EntryResult)>, path_variable: &str) {
+    let lines = entries.into_iter().map(|(entry, applied)| {
+        let bytes = hex::encode(ENTRY_FORMAT.encode(&entry));
+        format!("{} {:016x} {bytes}\n", applied.index, applied.hash)
+    });
     let log: String = lines.collect();
     check_log(&log);
-    if let Some(path) = std::env::var_os("RECORD_LOG") {
+    if let Some(path) = std::env::var_os(path_variable) {
         std::fs::write(path, log).unwrap();
     }
 }

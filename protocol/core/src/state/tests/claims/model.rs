@@ -100,7 +100,9 @@ pub(super) struct Model {
 impl Model {
     pub(super) fn claims_on(&self, cid: Cid) -> BTreeMap<Owner, Need> {
         let claims = self.claims.iter().filter(|((on, _), _)| *on == cid);
-        claims.map(|((_, owner), (need, _))| (owner.clone(), *need)).collect()
+        claims
+            .map(|((_, owner), (need, _))| (owner.clone(), *need))
+            .collect()
     }
 
     pub(super) fn cids_of(&self, owner: &Owner) -> Vec<Cid> {
@@ -124,7 +126,11 @@ impl Model {
             Owner::Deployment(_) => u64::MAX,
             _ => self.claims[&(cid, owner.clone())].1,
         };
-        let has_rules = claims.iter().min_by_key(|(owner, _)| age(owner))?.1.has_rules;
+        let has_rules = claims
+            .iter()
+            .min_by_key(|(owner, _)| age(owner))?
+            .1
+            .has_rules;
         claims.into_values().reduce(|all, need| Need {
             has_limit: false,
             ..all.and(need, has_rules)
@@ -146,7 +152,10 @@ impl Model {
         }
         if let Some((owner, need)) = stored {
             self.touched.insert((cid, owner.clone()));
-            self.claims.entry((cid, owner)).or_insert((need, self.now)).0 = need;
+            self.claims
+                .entry((cid, owner))
+                .or_insert((need, self.now))
+                .0 = need;
         }
         let after = self.pin(cid).map(|pin| pin.until(None));
         if before != after {
@@ -158,7 +167,9 @@ impl Model {
     }
 
     fn raise(&mut self, cid: Cid, ended: &[Owner], owner: Owner, wanted: Need) {
-        let need = self.need(cid, &owner).map_or(wanted, |own| own.raised(wanted));
+        let need = self
+            .need(cid, &owner)
+            .map_or(wanted, |own| own.raised(wanted));
         self.change(cid, ended, Some((owner, need)));
     }
 
@@ -190,7 +201,9 @@ impl Model {
             return self.end_owner(&Owner::Update(cid));
         };
         for shard in self.cids_of(&owner) {
-            let need = self.need(shard, &owner).map(|need| Need { factors, ..need });
+            let need = self
+                .need(shard, &owner)
+                .map(|need| Need { factors, ..need });
             self.change(shard, &[], need.map(|need| (owner.clone(), need)));
         }
     }
@@ -213,7 +226,9 @@ impl Model {
                 ended.first()?;
                 self.release(*cid, &ended, None);
             }
-            Command::AddRequest { id, spec, replaces, .. } => self.add_request(*id, spec, *replaces)?,
+            Command::AddRequest {
+                id, spec, replaces, ..
+            } => self.add_request(*id, spec, *replaces)?,
             Command::RemoveRequest { id } => {
                 let (cid, ended) = self.withdraw(PinRequestKey::Id(*id))?;
                 self.release(cid, &ended, None);
@@ -222,13 +237,19 @@ impl Model {
                 let mut expired = BTreeMap::<Cid, Vec<Owner>>::new();
                 for ((cid, owner), (need, _)) in &self.claims {
                     let is_due = need.expiry.is_some_and(|at| at <= self.now);
-                    expired.entry(*cid).or_default().extend(is_due.then(|| owner.clone()));
+                    expired
+                        .entry(*cid)
+                        .or_default()
+                        .extend(is_due.then(|| owner.clone()));
                 }
                 for (cid, owners) in expired {
                     self.change(cid, &owners, None);
                 }
             }
-            Command::SetSite { host, target: Some(target) } => {
+            Command::SetSite {
+                host,
+                target: Some(target),
+            } => {
                 self.deploy(&Deployment::new(host.clone(), target.clone()))?;
             }
             Command::SetSite { host, .. } => self.remove_site(host, false),
@@ -259,23 +280,41 @@ impl Model {
                 self.release(cid, &ended, None);
             }
             ClaimCommand::Abandon(owner) => self.end_owner(owner),
+            ClaimCommand::RefuseDeployment(host, cid) => {
+                self.change(*cid, &[Owner::Deployment(host.clone())], None);
+            }
             ClaimCommand::RenewUpload(upload) => {
                 let owner = Owner::Upload(*upload);
                 for cid in self.cids_of(&owner) {
-                    let need = self.need(cid, &owner)?.until(Some(self.now + TEMPORARY_CLAIM_MS));
+                    let need = self
+                        .need(cid, &owner)?
+                        .until(Some(self.now + TEMPORARY_CLAIM_MS));
                     self.change(cid, &[], Some((owner.clone(), need)));
                 }
             }
-            ClaimCommand::FinishUpload { upload, root, parts } => {
+            ClaimCommand::FinishUpload {
+                upload,
+                root,
+                parts,
+            } => {
                 self.finish_upload(&Owner::Upload(*upload), root, *parts)?;
             }
-            ClaimCommand::AdoptParts { root, parts, complete_at, .. } => {
+            ClaimCommand::AdoptParts {
+                root,
+                parts,
+                complete_at,
+                ..
+            } => {
                 self.adopt(*root, parts, complete_at.is_some_and(|rev| rev > Rev(0)));
             }
             ClaimCommand::FinishAdoption(_) => {}
             ClaimCommand::EndAll(cid) => {
                 self.pin(*cid)?;
-                self.change(*cid, &Vec::from_iter(self.claims_on(*cid).into_keys()), None);
+                self.change(
+                    *cid,
+                    &Vec::from_iter(self.claims_on(*cid).into_keys()),
+                    None,
+                );
             }
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
             ClaimCommand::RollBack { host, version } => {
@@ -292,7 +331,8 @@ impl Model {
     fn set_operator(&mut self, spec: &PinSpec) -> Option<()> {
         let (cid, need) = (spec.cid, Need::of(spec));
         let own = self.need(cid, &Owner::Operator);
-        own.is_none_or(|own| need.is_recursive || !own.is_recursive).then_some(())?;
+        own.is_none_or(|own| need.is_recursive || !own.is_recursive)
+            .then_some(())?;
         self.change(cid, &[], Some((Owner::Operator, need)));
         self.queued.insert(cid);
         Some(())
@@ -303,9 +343,17 @@ impl Model {
         let old = self.old_requests_for(spec.cid);
         let own = self.need(spec.cid, &Owner::Operator);
         self.set_operator(spec)?;
-        for id in old.into_iter().filter(|_| self.has_claims).collect::<Vec<_>>() {
+        for id in old
+            .into_iter()
+            .filter(|_| self.has_claims)
+            .collect::<Vec<_>>()
+        {
             self.old_requests.remove(&id);
-            let need = Need { has_rules: false, has_limit: false, ..own?.until(None) };
+            let need = Need {
+                has_rules: false,
+                has_limit: false,
+                ..own?.until(None)
+            };
             self.change(spec.cid, &[], Some((Owner::Request(id), need)));
         }
         Some(())
@@ -317,10 +365,15 @@ impl Model {
             matches!(owner, Owner::Version(..) | Owner::Name(_)) && need.expiry.is_none()
         };
         match &claim.owner {
-            Owner::Upload(_) | Owner::Deployment(_) => need.expiry = Some(self.now + TEMPORARY_CLAIM_MS),
+            Owner::Upload(_) | Owner::Deployment(_) => {
+                need.expiry = Some(self.now + TEMPORARY_CLAIM_MS)
+            }
             Owner::Backup if self.claims_on(cid).iter().any(is_record) => return Some(()),
             Owner::Request(id) => {
-                self.requests().get(id).is_none_or(|on| *on == cid).then_some(())?;
+                self.requests()
+                    .get(id)
+                    .is_none_or(|on| *on == cid)
+                    .then_some(())?;
                 self.old_requests.remove(id);
             }
             _ => {}
@@ -368,7 +421,9 @@ impl Model {
             PinRequestKey::Id(id) => *requests.get(&id)?,
             PinRequestKey::Cid(cid) => cid,
         };
-        let (old, new): (Vec<_>, Vec<_>) = requests.keys().partition(|id| self.old_requests.remove(id).is_some());
+        let (old, new): (Vec<_>, Vec<_>) = requests
+            .keys()
+            .partition(|id| self.old_requests.remove(id).is_some());
         let mut ended = Vec::new();
         if requests.is_empty() || (!old.is_empty() && self.old_requests_for(cid).is_empty()) {
             self.need(cid, &Owner::Operator)?;
@@ -378,7 +433,12 @@ impl Model {
         Some((cid, ended))
     }
 
-    fn add_request(&mut self, id: PinRequestId, spec: &PinSpec, replaces: Option<PinRequestKey>) -> Option<()> {
+    fn add_request(
+        &mut self,
+        id: PinRequestId,
+        spec: &PinSpec,
+        replaces: Option<PinRequestKey>,
+    ) -> Option<()> {
         (!self.requests().contains_key(&id)).then_some(())?;
         let mut replaced = match replaces {
             Some(key) => Some(self.withdraw(key)?),
@@ -401,8 +461,15 @@ impl Model {
         let (shards, owner) = (self.cids_of(upload), Owner::Root(root.cid));
         (shards.len() as u64 == parts).then_some(())?;
         self.set_operator(root)?;
-        for cid in self.cids_of(&owner).into_iter().chain(shards.clone()).collect::<BTreeSet<_>>() {
-            let need = self.need(cid, upload).map(|need| (owner.clone(), need.until(None)));
+        for cid in self
+            .cids_of(&owner)
+            .into_iter()
+            .chain(shards.clone())
+            .collect::<BTreeSet<_>>()
+        {
+            let need = self
+                .need(cid, upload)
+                .map(|need| (owner.clone(), need.until(None)));
             self.change(cid, &[upload.clone(), owner.clone()], need);
         }
         self.followed.push(root.cid);
@@ -410,10 +477,16 @@ impl Model {
     }
 
     fn adopt(&mut self, root: Cid, parts: &[Cid], is_complete: bool) {
-        let (owner, ended) = (Owner::Root(root), Vec::from_iter(is_complete.then_some(Owner::Operator)));
+        let (owner, ended) = (
+            Owner::Root(root),
+            Vec::from_iter(is_complete.then_some(Owner::Operator)),
+        );
         for cid in parts {
             if let Some((Need { factors, .. }, part)) = self.pin(root).zip(self.pin(*cid)) {
-                let need = self.need(*cid, &owner).unwrap_or(Need { factors, ..part.until(None) });
+                let need = self.need(*cid, &owner).unwrap_or(Need {
+                    factors,
+                    ..part.until(None)
+                });
                 self.change(*cid, &ended, Some((owner.clone(), need)));
             }
         }
@@ -426,7 +499,10 @@ impl Model {
         };
         let is_enough = |own: Need| own.expiry.is_none() && own.is_recursive == pin.is_recursive;
         if self.has_claims && !self.need(cid, &owner).is_some_and(is_enough) {
-            let need = Need { has_limit: false, ..pin.until(None) };
+            let need = Need {
+                has_limit: false,
+                ..pin.until(None)
+            };
             self.change(cid, &[Owner::Backup, owner.clone()], Some((owner, need)));
         }
     }
@@ -450,7 +526,10 @@ impl Model {
             site.versions.insert(site.live, target.clone());
         }
         let live = site.live;
-        let (owner, upload) = (Owner::Version(host.clone(), live), Owner::Deployment(host.clone()));
+        let (owner, upload) = (
+            Owner::Version(host.clone(), live),
+            Owner::Deployment(host.clone()),
+        );
         match root.and_then(|cid| Some((cid, self.need(cid, &upload)?))) {
             Some((cid, need)) => self.raise(cid, &[upload], owner, need.until(None)),
             None => self.claim_pinned(root, owner),
@@ -465,7 +544,13 @@ impl Model {
     }
 
     fn remove_site(&mut self, host: &str, unpin: bool) {
-        for number in self.sites.remove(host).unwrap_or_default().versions.into_keys() {
+        for number in self
+            .sites
+            .remove(host)
+            .unwrap_or_default()
+            .versions
+            .into_keys()
+        {
             let owner = Owner::Version(host.to_owned(), number);
             for cid in self.cids_of(&owner) {
                 let ended = std::slice::from_ref(&owner);
@@ -498,7 +583,9 @@ impl Model {
             let root = name.target.map(|(cid, _)| cid);
             self.claim_pinned(root, owner.clone());
             if let Some((cid, ttl)) = former.filter(|(cid, _)| Some(*cid) != root) {
-                let need = self.need(cid, &owner).map(|need| need.until(Some(self.now + ttl)));
+                let need = self
+                    .need(cid, &owner)
+                    .map(|need| need.until(Some(self.now + ttl)));
                 self.change(cid, &[], need.map(|need| (owner, need)));
             }
         }

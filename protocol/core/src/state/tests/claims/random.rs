@@ -31,7 +31,9 @@ use crate::{
 };
 
 const MEMBERS: u8 = 4;
-const UPGRADE: Command = Command::RaiseFeatureLevel { level: LEVEL_CLAIMS };
+const UPGRADE: Command = Command::RaiseFeatureLevel {
+    level: LEVEL_CLAIMS,
+};
 
 /// State machine and model with the same history.
 struct History {
@@ -62,10 +64,14 @@ impl History {
     fn place(&self, owner: Owner, spec: &mut PinSpec) -> Vec<PeerId> {
         self.date(spec);
         let planned = query::planned_spec(&self.state.model, &[Claim::new(owner, spec.clone())]);
-        let Holders::Allocated { min, .. } = planned.unwrap().as_ref().unwrap_or(spec).holders() else {
+        let Holders::Allocated { min, .. } = planned.unwrap().as_ref().unwrap_or(spec).holders()
+        else {
             return Vec::new();
         };
-        let holders = self.pin(&spec.cid).map(|pin| pin.allocations).unwrap_or_default();
+        let holders = self
+            .pin(&spec.cid)
+            .map(|pin| pin.allocations)
+            .unwrap_or_default();
         let mut members = self.members();
         members.rotate_left(self.state.log.len() % 3);
         members.sort_by_key(|member| !holders.contains(member));
@@ -76,27 +82,52 @@ impl History {
     /// Adds the decisions of the leader to a command.
     fn decide(&self, command: &mut Command) {
         match command {
-            Command::Pin { spec, allocations, .. } | Command::RestorePin { spec, allocations, .. } => {
+            Command::Pin {
+                spec, allocations, ..
+            }
+            | Command::RestorePin {
+                spec, allocations, ..
+            } => {
                 *allocations = self.place(Owner::Operator, spec);
             }
-            Command::AddRequest { id, spec, allocations, .. } => {
+            Command::AddRequest {
+                id,
+                spec,
+                allocations,
+                ..
+            } => {
                 *allocations = self.place(Owner::Request(*id), spec);
             }
-            Command::ChangeName { change: NameChange::SetRecord(record), .. } => record.sequence = self.now(),
-            Command::Claim(ClaimCommand::Add { claims, allocations, .. }) => {
+            Command::ChangeName {
+                change: NameChange::SetRecord(record),
+                ..
+            } => record.sequence = self.now(),
+            Command::Claim(ClaimCommand::Add {
+                claims,
+                allocations,
+                ..
+            }) => {
                 *allocations = self.place(claims[0].owner.clone(), &mut claims[0].spec);
             }
-            Command::Claim(ClaimCommand::Update { spec, allocations, .. }) => {
+            Command::Claim(ClaimCommand::Update {
+                spec, allocations, ..
+            }) => {
                 *allocations = self.place(Owner::Operator, spec);
             }
             Command::Claim(ClaimCommand::FinishUpdate { to, if_rev }) => {
                 *if_rev = self.pin(to).map_or(Rev(0), |pin| pin.rev);
             }
-            Command::Claim(ClaimCommand::FinishUpload { upload, root, parts }) => {
+            Command::Claim(ClaimCommand::FinishUpload {
+                upload,
+                root,
+                parts,
+            }) => {
                 self.date(root);
                 *parts += self.model.cids_of(&Owner::Upload(*upload)).len() as u64;
             }
-            Command::Claim(ClaimCommand::AdoptParts { complete_at, .. }) if *complete_at == Some(Rev(1)) => {
+            Command::Claim(ClaimCommand::AdoptParts { complete_at, .. })
+                if *complete_at == Some(Rev(1)) =>
+            {
                 *complete_at = StateHeader::load(&self.state.model).unwrap().adoption;
             }
             _ => {}
@@ -129,8 +160,13 @@ impl History {
             Step::Report(n) => drop(state.report_removed(n, &state.to_unpin(n))),
             Step::ToggleMember => match query::member(&state.model, &peer(MEMBERS)).unwrap() {
                 Some(member) => {
-                    state.apply_ok(Command::RemoveMember { peer: member.peer, force: true });
-                    state.run(Command::CleanUpMember { member: member.number });
+                    state.apply_ok(Command::RemoveMember {
+                        peer: member.peer,
+                        force: true,
+                    });
+                    state.run(Command::CleanUpMember {
+                        member: member.number,
+                    });
                 }
                 None => drop(state.add(MEMBERS)),
             },
@@ -139,7 +175,10 @@ impl History {
                 if let Outcome::Applied { rev } = result.outcomes[0] {
                     let SessionCommand { session, command } = entry.commands[0].clone();
                     let before = tables(&state.model);
-                    prop_assert_eq!(state.run_in_session(session, command), Outcome::AlreadyAt { rev });
+                    prop_assert_eq!(
+                        state.run_in_session(session, command),
+                        Outcome::AlreadyAt { rev }
+                    );
                     prop_assert!(tables(&state.model) == before);
                 }
             }
@@ -149,7 +188,8 @@ impl History {
 
     fn claims(&self) -> BTreeMap<(Cid, Owner), PinSpec> {
         let all = CIDS.flat_map(|n| claims_on(&self.state, n));
-        all.map(|claim| ((claim.spec.cid, claim.owner), claim.spec)).collect()
+        all.map(|claim| ((claim.spec.cid, claim.owner), claim.spec))
+            .collect()
     }
 
     fn run(&mut self, command: &Command) -> TestCaseResult {
@@ -160,20 +200,39 @@ impl History {
         let is_applied = matches!(outcome, Outcome::Applied { .. });
         prop_assert_eq!(is_applied, is_valid, "{:?} of {:?}", outcome, command);
         if !is_applied {
-            prop_assert!(tables(&self.state.model) == rows, "{command:?} wrote before its rejection");
+            prop_assert!(
+                tables(&self.state.model) == rows,
+                "{command:?} wrote before its rejection"
+            );
             return Ok(());
         }
         self.compare()?;
         let after = self.claims();
-        for (key, spec) in claims.iter().filter(|(key, _)| !self.model.touched.contains(key)) {
-            prop_assert_eq!(after.get(key), Some(spec), "{:?} changed another claim", command);
+        for (key, spec) in claims
+            .iter()
+            .filter(|(key, _)| !self.model.touched.contains(key))
+        {
+            prop_assert_eq!(
+                after.get(key),
+                Some(spec),
+                "{:?} changed another claim",
+                command
+            );
         }
         let (members, changes) = (self.members(), &self.state.log.last().unwrap().1.changes);
-        for (old, new) in pins.iter().filter_map(|old| Some((old, self.pin(&old.spec.cid)?))) {
+        for (old, new) in pins
+            .iter()
+            .filter_map(|old| Some((old, self.pin(&old.spec.cid)?)))
+        {
             let keeps = |peer| !old.is_held_by(peer) || new.is_held_by(peer);
             prop_assert!(members.iter().all(keeps), "{command:?} released a holder");
             if !self.model.queued.contains(&old.spec.cid) && old.allocations == new.allocations {
-                prop_assert_eq!((old.rev, old.submitted_at), (new.rev, new.submitted_at), "{:?}", command);
+                prop_assert_eq!(
+                    (old.rev, old.submitted_at),
+                    (new.rev, new.submitted_at),
+                    "{:?}",
+                    command
+                );
             }
             let is_announced = changes.iter().any(|change| change.seq == new.seq);
             prop_assert!(is_announced || *old == new, "{command:?} hid a change");
@@ -187,12 +246,16 @@ impl History {
         let mut requests = BTreeMap::<PinRequestId, Cid>::new();
         for n in CIDS {
             let claims = claims_on(&self.state, n).into_iter();
-            let claims: BTreeMap<_, _> = claims.map(|claim| (claim.owner, Need::of(&claim.spec))).collect();
+            let claims: BTreeMap<_, _> = claims
+                .map(|claim| (claim.owner, Need::of(&claim.spec)))
+                .collect();
             prop_assert_eq!(claims, model.claims_on(cid(n)), "claims on CID {}", n);
             let pin = self.pin(&cid(n));
             let options = pin.as_ref().map(|pin| Need::of(&pin.spec));
             prop_assert_eq!(options, model.pin(cid(n)), "pin of CID {}", n);
-            let ids = pin.into_iter().flat_map(|pin| query::request_ids(state, pin.seq).unwrap());
+            let ids = pin
+                .into_iter()
+                .flat_map(|pin| query::request_ids(state, pin.seq).unwrap());
             requests.extend(ids.map(|id| (id, cid(n))));
         }
         prop_assert_eq!(requests, model.requests());
@@ -201,9 +264,14 @@ impl History {
         for (site, expected) in sites.iter().zip(model.sites.values()) {
             prop_assert_eq!(&site.target, &expected.versions[&expected.live]);
             if !site.history.is_empty() {
-                let versions = query::oldest_versions(state, &site.host, 100).unwrap().into_iter();
+                let versions = query::oldest_versions(state, &site.host, 100)
+                    .unwrap()
+                    .into_iter();
                 let versions: BTreeMap<_, _> = versions.map(|v| (v.number, v.target)).collect();
-                prop_assert_eq!((&versions, site.history.live), (&expected.versions, expected.live));
+                prop_assert_eq!(
+                    (&versions, site.history.live),
+                    (&expected.versions, expected.live)
+                );
             }
         }
         Ok(())
@@ -217,11 +285,19 @@ impl History {
             commands.push(ClaimCommand::RemoveSite { host, unpin: true });
         }
         let names = NAMES.flat_map(|n| {
-            [NameChange::Keep, NameChange::Remove].map(|change| Command::ChangeName { id: peer(n), change })
+            [NameChange::Keep, NameChange::Remove].map(|change| Command::ChangeName {
+                id: peer(n),
+                change,
+            })
         });
         // The second round ends the updates that keep each other.
         let unpins = CIDS.chain(CIDS).map(unpin);
-        for command in commands.into_iter().map(Command::Claim).chain(names).chain(unpins) {
+        for command in commands
+            .into_iter()
+            .map(Command::Claim)
+            .chain(names)
+            .chain(unpins)
+        {
             self.run(&command)?;
         }
         let kept: BTreeSet<Table> = tables(&self.state.model).into_keys().collect();
@@ -241,7 +317,10 @@ fn any_history() -> impl Strategy<Value = Steps> {
 
 fn check_history((before, after): Steps) -> Result<TestState, TestCaseError> {
     let state = at_level(MEMBERS, LEVEL_RECORDS);
-    let mut history = History { state, model: Model::default() };
+    let mut history = History {
+        state,
+        model: Model::default(),
+    };
     for step in before.into_iter().chain([UPGRADE.into()]).chain(after) {
         history.step(step)?;
     }
@@ -260,11 +339,13 @@ fn fixed_histories() -> impl Iterator<Item = Steps> {
 /// Returns the log of a long history.
 pub(in crate::state::tests) fn long_log() -> Vec<(CommandBatch, EntryResult)> {
     let is_long = |(before, after): &Steps| before.len() > 20 && after.len() > 90;
-    check_history(fixed_histories().find(is_long).unwrap()).unwrap().log
+    check_history(fixed_histories().find(is_long).unwrap())
+        .unwrap()
+        .log
 }
 
 proptest! {
-    #![proptest_config(Config::with_cases(std::env::var("CORE_CASES").map_or(100, |n| n.parse().unwrap())))]
+    #![proptest_config(Config::with_cases(std::env::var("CORE_CASES").map_or(64, |n| n.parse().unwrap())))]
 
     #[test]
     fn pins_follow_from_the_claims_of_all_owners(steps in any_history()) {

@@ -108,7 +108,10 @@ fn of_operator() -> impl Strategy<Value = Command> {
         allocations: Vec::new(),
         if_rev: IfRev::Any,
     };
-    let finish = |to| ClaimCommand::FinishUpdate { to: cid(to), if_rev: Rev(0) };
+    let finish = |to| ClaimCommand::FinishUpdate {
+        to: cid(to),
+        if_rev: Rev(0),
+    };
     prop_oneof![
         6 => with_placement().prop_map(|spec| pin_command(spec, &[], IfRev::Any)),
         8 => CIDS.prop_map(unpin),
@@ -133,12 +136,17 @@ fn of_requests() -> impl Strategy<Value = Command> {
 fn of_sites() -> impl Strategy<Value = Command> {
     let deployment = (any_host(), any_target(), option::of(0..4u64), any::<bool>());
     let deploy = deployment.prop_map(|(host, target, keep, needs_pin)| {
-        ClaimCommand::Deploy(Deployment { keep, needs_pin, ..Deployment::new(host, target) })
+        ClaimCommand::Deploy(Deployment {
+            keep,
+            needs_pin,
+            ..Deployment::new(host, target)
+        })
     });
     let others = prop_oneof![
         5 => deploy,
         2 => (any_host(), 1..5u64).prop_map(|(host, version)| ClaimCommand::RollBack { host, version }),
         1 => (any_host(), any::<bool>()).prop_map(|(host, unpin)| ClaimCommand::RemoveSite { host, unpin }),
+        1 => (any_host(), DATA).prop_map(|(host, n)| ClaimCommand::RefuseDeployment(host, cid(n))),
         1 => any_host().prop_map(|host| ClaimCommand::Abandon(Owner::Deployment(host))),
     ];
     prop_oneof![
@@ -158,19 +166,33 @@ fn of_names() -> impl Strategy<Value = Command> {
             2 | 3 => NameChange::SetKey(name_key(&format!("key{n}"))),
             _ => NameChange::SetRecord(record),
         };
-        Command::ChangeName { id: peer(n), change }
+        Command::ChangeName {
+            id: peer(n),
+            change,
+        }
     })
 }
 
 fn of_shards() -> impl Strategy<Value = Command> {
     // `parts` is the number of lost shards here.
     let finish = (UPLOADS, expiring(ROOTS), 0..8u64).prop_map(|(upload, root, lot)| {
-        ClaimCommand::FinishUpload { upload, root: Box::new(root), parts: u64::from(lot == 0) }
+        ClaimCommand::FinishUpload {
+            upload,
+            root: Box::new(root),
+            parts: u64::from(lot == 0),
+        }
     });
     // The leader replaces revision 1 with the current one. Revision 0 is outdated.
-    let adoption = (ROOTS, vec(SHARDS.prop_map(cid), 1..3), option::of((0..2u64).prop_map(Rev)));
-    let adopt = adoption.prop_map(|(root, parts, complete_at)| {
-        ClaimCommand::AdoptParts { root: cid(root), list: cid(LIST), parts, complete_at }
+    let adoption = (
+        ROOTS,
+        vec(SHARDS.prop_map(cid), 1..3),
+        option::of((0..2u64).prop_map(Rev)),
+    );
+    let adopt = adoption.prop_map(|(root, parts, complete_at)| ClaimCommand::AdoptParts {
+        root: cid(root),
+        list: cid(LIST),
+        parts,
+        complete_at,
     });
     let others = prop_oneof![
         4 => finish,
@@ -189,7 +211,8 @@ fn of_backups() -> impl Strategy<Value = Command> {
     prop_oneof![
         (with_placement(), option::of(REQUESTS)).prop_map(|(spec, id)| restore_pin(spec, id)),
         plain(DATA).prop_map(|spec| add_claim(Owner::Backup, spec)),
-        (REQUESTS, plain(DATA)).prop_map(|(id, spec)| add_claim(Owner::Request(PinRequestId(id)), spec)),
+        (REQUESTS, plain(DATA))
+            .prop_map(|(id, spec)| add_claim(Owner::Request(PinRequestId(id)), spec)),
         (ROOTS, plain(SHARDS)).prop_map(|(root, spec)| add_claim(Owner::Root(cid(root)), spec)),
         (NAMES, plain(DATA)).prop_map(|(n, spec)| {
             let expire_at = Some(Timestamp(9000));
