@@ -206,3 +206,77 @@ impl ClaimInfo {
         Ok(claim)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_core::{pin::PinType, request::PinRequestId, time::Timestamp};
+    use serde_json::json;
+
+    use super::*;
+
+    const CID: &str = "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";
+    const NAME: &str = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA";
+
+    fn pin() -> PinSpec {
+        let mut pin = PinSpec::new(CID.parse().unwrap(), Replication::Everywhere);
+        (pin.pin_type, pin.size, pin.name) = (PinType::Shard, 7, "merged".into());
+        pin
+    }
+
+    fn claim(owner: Owner) -> Claim {
+        let spec = PinSpec {
+            name: "own".into(),
+            replication: Replication::new(2, 3).unwrap(),
+            expire_at: Some(Timestamp(2500)),
+            metadata: [("k".into(), "v".into())].into(),
+            origins: vec![format!("/ip4/127.0.0.1/tcp/1/p2p/{NAME}")],
+            ..pin()
+        };
+        let mut claim = Claim::new(owner, spec);
+        claim.since = Timestamp(1500);
+        claim
+    }
+
+    #[test]
+    fn saved_claims_survive_json() {
+        let mut direct = claim(Owner::Backup);
+        (direct.spec.mode, direct.spec.size) = (PinMode::Direct, 0);
+        let owners = [
+            Owner::Operator,
+            Owner::Name(NAME.parse().unwrap()),
+            Owner::Root(pin().cid),
+            Owner::Upload(u64::MAX),
+            Owner::Deployment("example.org".into()),
+            Owner::Request(PinRequestId(5)),
+        ];
+        for claim in owners.map(claim).into_iter().chain([direct]) {
+            let text = serde_json::to_string(&ClaimInfo::from(&claim)).unwrap();
+            let read: ClaimInfo = serde_json::from_str(&text).unwrap();
+            assert_eq!(read.to_claim(&pin()), Ok(claim));
+        }
+    }
+
+    #[test]
+    fn version_has_its_host_and_number() {
+        let owner = OwnerInfo::from(&Owner::Version("example.org".into(), 2));
+        let expected = json!({"kind": "site", "id": "example.org", "version": 2});
+        assert_eq!(serde_json::to_value(owner).unwrap(), expected);
+    }
+
+    #[test]
+    fn invalid_saved_claims_are_refused() {
+        for (key, value, cause) in [
+            ("owner", json!({"kind": "site", "id": "a.org", "version": 1}), "unknown owner"),
+            ("owner", json!({"kind": "update", "id": CID}), "unknown owner"),
+            ("owner", json!({"kind": "root", "id": "x"}), "unknown owner"),
+            ("replication_factor_min", json!(4), "larger than max"),
+            ("name", json!("n".repeat(20_000)), "too large"),
+        ] {
+            let mut saved = serde_json::to_value(ClaimInfo::from(&claim(Owner::Backup))).unwrap();
+            saved[key] = value;
+            let read: ClaimInfo = serde_json::from_value(saved).unwrap();
+            let error = read.to_claim(&pin()).unwrap_err();
+            assert!(error.starts_with("invalid claim of ") && error.contains(cause), "{error}");
+        }
+    }
+}

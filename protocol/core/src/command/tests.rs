@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Command, CommandBatch, ENTRY_FORMAT, IfRev, Maintenance, Session, SessionCommand};
 use crate::{
+    claim::{Claim, ClaimCommand, Deployment, Owner},
     deny::RuleHash,
     id::{Boot, ClusterId, Epoch, Incarnation, MemberNo, PinSeq, Rev},
     limits::ENTRY_BYTES_MAX,
@@ -19,7 +20,8 @@ use crate::{
 
 /// Returns all variants, with and without their optional fields.
 fn all() -> Vec<Command> {
-    [on_pins(), on_members(), on_requests(), on_operations()].concat()
+    let claims = on_claims().into_iter().map(Command::Claim).collect();
+    [on_pins(), on_members(), on_requests(), on_operations(), claims].concat()
 }
 
 fn labels() -> BTreeMap<String, String> {
@@ -163,6 +165,44 @@ fn on_operations() -> Vec<Command> {
     ]
 }
 
+fn on_claims() -> Vec<ClaimCommand> {
+    let owners = [
+        Owner::Operator,
+        Owner::Version("n".into(), 2),
+        Owner::Name(peer(1)),
+        Owner::Root(cid(1)),
+        Owner::Upload(3),
+        Owner::Deployment("n".into()),
+        Owner::Backup,
+        Owner::Request(PinRequestId(4)),
+        Owner::Update(cid(1)),
+    ];
+    let (host, spec) = (|| "n".to_owned(), || Box::new(spec(1, 1, 1)));
+    let deployment = Deployment::new(host(), "v".into());
+    let others = [
+        ClaimCommand::Add {
+            claims: vec![Claim::new(Owner::Backup, *spec())],
+            allocations: peers(&[1]),
+            if_rev: IfRev::Any,
+            retries: true,
+        },
+        ClaimCommand::Update { from: cid(2), spec: spec(), allocations: peers(&[1]), if_rev: IfRev::Absent },
+        ClaimCommand::FinishUpdate { to: cid(1), if_rev: Rev(2) },
+        ClaimCommand::RemoveRequests(cid(1)),
+        ClaimCommand::RefuseDeployment(host(), cid(1)),
+        ClaimCommand::RenewUpload(3),
+        ClaimCommand::FinishUpload { upload: 3, root: spec(), parts: 4 },
+        ClaimCommand::AdoptParts { root: cid(1), list: cid(2), parts: vec![cid(3)], complete_at: Some(Rev(4)) },
+        ClaimCommand::FinishAdoption(Rev(4)),
+        ClaimCommand::EndAll(cid(1)),
+        ClaimCommand::Deploy(deployment.clone()),
+        ClaimCommand::Deploy(Deployment { by: "b".into(), keep: Some(2), needs_pin: true, number: Some(3), ..deployment }),
+        ClaimCommand::RollBack { host: host(), version: 2 },
+        ClaimCommand::RemoveSite { host: host(), unpin: true },
+    ];
+    owners.map(ClaimCommand::Abandon).into_iter().chain(others).collect()
+}
+
 fn change_name(change: NameChange) -> Command {
     let id = peer(1);
     Command::ChangeName { id, change }
@@ -257,6 +297,29 @@ const FORMS: &[&str] = &[
     "02a16b6368616e67655f6e616d65a2616958221220<1>61636178",
     "02a16a7365745f64656e696564a26168815820<1>616e616e",
     "02a16d6368616e67655f7265636f7264a261740d61635835028258221220<1>a16165a3616c616e61734101616df5",
+    "02a165636c61696da1676162616e646f6e616f",
+    "02a165636c61696da1676162616e646f6ea1617682616e02",
+    "02a165636c61696da1676162616e646f6ea1616e58221220<1>",
+    "02a165636c61696da1676162616e646f6ea16172582401551220<1>",
+    "02a165636c61696da1676162616e646f6ea1617503",
+    "02a165636c61696da1676162616e646f6ea16164616e",
+    "02a165636c61696da1676162616e646f6e6162",
+    "02a165636c61696da1676162616e646f6ea1617104",
+    "02a165636c61696da1676162616e646f6ea16178582401551220<1>",
+    "02a165636c61696da163616464a4616381a3616f61626173a26163582401551220<1>616682010161741bffffffffffffffff61618158221220<1>616963616e796172f5",
+    "02a165636c61696da166757064617465a46166582401551220<2>6173a26163582401551220<1>616682010161618158221220<1>6169626e6f",
+    "02a165636c61696da16d66696e6973685f757064617465a26163582401551220<1>616902",
+    "02a165636c61696da16f72656d6f76655f7265717565737473582401551220<1>",
+    "02a165636c61696da1717265667573655f6465706c6f796d656e7482616e582401551220<1>",
+    "02a165636c61696da16c72656e65775f75706c6f616403",
+    "02a165636c61696da16d66696e6973685f75706c6f6164a36175036173a26163582401551220<1>6166820101616e04",
+    "02a165636c61696da16b61646f70745f7061727473a46172582401551220<1>616c582401551220<2>617081582401551220<3>616504",
+    "02a165636c61696da16f66696e6973685f61646f7074696f6e04",
+    "02a165636c61696da167656e645f616c6c582401551220<1>",
+    "02a165636c61696da1666465706c6f79a66168616e61746176616260616bf66170f4616ef6",
+    "02a165636c61696da1666465706c6f79a66168616e6174617661626162616b026170f5616e03",
+    "02a165636c61696da169726f6c6c5f6261636ba26168616e617602",
+    "02a165636c61696da16b72656d6f76655f73697465a26168616e6175f5",
 ];
 
 #[test]

@@ -24,6 +24,12 @@ fn recorded_changes_of_records_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-9.txt"));
 }
 
+/// The log starts below the level of claims, and mixes all owners afterwards.
+#[test]
+fn recorded_claims_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-11.txt"));
+}
+
 fn check_log(log: &str) {
     let mut state = MemoryState::default();
     for line in log.lines() {

@@ -1,16 +1,20 @@
 //! Tests of the claims.
 
+mod costs;
 mod model;
+mod owners;
 pub(super) mod random;
 mod steps;
+mod transfer;
 
 use std::collections::BTreeMap;
 
-use super::{TestState, cid, peers};
+use super::{TestState, cid, name_key, name_record, peer, peers, spec};
 use crate::{
     claim::{Claim, ClaimCommand, Owner},
     command::{Command, IfRev},
-    id::PinSeq,
+    id::{PeerId, PinSeq},
+    name::NameChange,
     pin::PinSpec,
     request::{PinRequest, PinRequestId, PinRequestKey},
     state::{MemoryState, Row, StateRead, Table, query},
@@ -31,7 +35,7 @@ fn target(n: u8) -> String {
 }
 
 /// Returns the first members, as many as a pin needs.
-fn first_members(spec: &PinSpec) -> Vec<crate::id::PeerId> {
+fn first_members(spec: &PinSpec) -> Vec<PeerId> {
     let min = u8::try_from(spec.replication.min()).unwrap_or(0);
     peers(&Vec::from_iter(1..=min))
 }
@@ -83,4 +87,25 @@ fn tables(state: &MemoryState) -> BTreeMap<Table, Vec<Row>> {
     let mut all = BTreeMap::from(Table::ALL.map(rows));
     all.retain(|table, rows| !rows.is_empty() && !matches!(table, Table::System | Table::Session));
     all
+}
+
+fn owners(cluster: &TestState, n: u8) -> Vec<Owner> {
+    claims_on(cluster, n).into_iter().map(|claim| claim.owner).collect()
+}
+
+fn named(n: u8, name: &str) -> PinSpec {
+    PinSpec { name: name.to_owned(), ..spec(n, 1, 1) }
+}
+
+fn deploy(host: &str, n: u8) -> Command {
+    let (host, target) = (host.to_owned(), Some(target(n)));
+    Command::SetSite { host, target }
+}
+
+/// Publishes a CID under the name `blog`, whose key is in the cluster.
+fn publish(cluster: &mut TestState, n: u8) {
+    let record = name_record(cluster.clock, &target(n), 0);
+    for change in [NameChange::SetKey(name_key("blog")), NameChange::SetRecord(record)] {
+        cluster.apply_ok(Command::ChangeName { id: peer(1), change });
+    }
 }
