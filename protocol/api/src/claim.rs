@@ -266,8 +266,16 @@ mod tests {
     #[test]
     fn invalid_saved_claims_are_refused() {
         for (key, value, cause) in [
-            ("owner", json!({"kind": "site", "id": "a.org", "version": 1}), "unknown owner"),
-            ("owner", json!({"kind": "update", "id": CID}), "unknown owner"),
+            (
+                "owner",
+                json!({"kind": "site", "id": "a.org", "version": 1}),
+                "unknown owner",
+            ),
+            (
+                "owner",
+                json!({"kind": "update", "id": CID}),
+                "unknown owner",
+            ),
             ("owner", json!({"kind": "root", "id": "x"}), "unknown owner"),
             ("replication_factor_min", json!(4), "larger than max"),
             ("name", json!("n".repeat(20_000)), "too large"),
@@ -276,7 +284,10 @@ mod tests {
             saved[key] = value;
             let read: ClaimInfo = serde_json::from_value(saved).unwrap();
             let error = read.to_claim(&pin()).unwrap_err();
-            assert!(error.starts_with("invalid claim of ") && error.contains(cause), "{error}");
+            assert!(
+                error.starts_with("invalid claim of ") && error.contains(cause),
+                "{error}"
+            );
         }
     }
 }

@@ -21,7 +21,14 @@ use crate::{
 /// Returns all variants, with and without their optional fields.
 fn all() -> Vec<Command> {
     let claims = on_claims().into_iter().map(Command::Claim).collect();
-    [on_pins(), on_members(), on_requests(), on_operations(), claims].concat()
+    [
+        on_pins(),
+        on_members(),
+        on_requests(),
+        on_operations(),
+        claims,
+    ]
+    .concat()
 }
 
 fn labels() -> BTreeMap<String, String> {
@@ -186,21 +193,54 @@ fn on_claims() -> Vec<ClaimCommand> {
             if_rev: IfRev::Any,
             retries: true,
         },
-        ClaimCommand::Update { from: cid(2), spec: spec(), allocations: peers(&[1]), if_rev: IfRev::Absent },
-        ClaimCommand::FinishUpdate { to: cid(1), if_rev: Rev(2) },
+        ClaimCommand::Update {
+            from: cid(2),
+            spec: spec(),
+            allocations: peers(&[1]),
+            if_rev: IfRev::Absent,
+        },
+        ClaimCommand::FinishUpdate {
+            to: cid(1),
+            if_rev: Rev(2),
+        },
         ClaimCommand::RemoveRequests(cid(1)),
         ClaimCommand::RefuseDeployment(host(), cid(1)),
         ClaimCommand::RenewUpload(3),
-        ClaimCommand::FinishUpload { upload: 3, root: spec(), parts: 4 },
-        ClaimCommand::AdoptParts { root: cid(1), list: cid(2), parts: vec![cid(3)], complete_at: Some(Rev(4)) },
+        ClaimCommand::FinishUpload {
+            upload: 3,
+            root: spec(),
+            parts: 4,
+        },
+        ClaimCommand::AdoptParts {
+            root: cid(1),
+            list: cid(2),
+            parts: vec![cid(3)],
+            complete_at: Some(Rev(4)),
+        },
         ClaimCommand::FinishAdoption(Rev(4)),
         ClaimCommand::EndAll(cid(1)),
         ClaimCommand::Deploy(deployment.clone()),
-        ClaimCommand::Deploy(Deployment { by: "b".into(), keep: Some(2), needs_pin: true, number: Some(3), ..deployment }),
-        ClaimCommand::RollBack { host: host(), version: 2 },
-        ClaimCommand::RemoveSite { host: host(), unpin: true },
+        ClaimCommand::Deploy(Deployment {
+            by: "b".into(),
+            keep: Some(2),
+            needs_pin: true,
+            number: Some(3),
+            ..deployment
+        }),
+        ClaimCommand::RollBack {
+            host: host(),
+            version: 2,
+        },
+        ClaimCommand::RemoveSite {
+            host: host(),
+            unpin: true,
+        },
     ];
-    owners.map(ClaimCommand::Abandon).into_iter().chain(others).collect()
+    owners
+        .map(ClaimCommand::Abandon)
+        .into_iter()
+        .chain(others)
+        .collect()
 }
 
 fn change_name(change: NameChange) -> Command {

@@ -33,7 +33,10 @@ impl Accesses {
     }
 
     fn written_bytes(&self) -> usize {
-        self.writes.iter().map(|(_, key, value)| key.len() + value.len()).sum()
+        self.writes
+            .iter()
+            .map(|(_, key, value)| key.len() + value.len())
+            .sum()
     }
 }
 
@@ -52,11 +55,23 @@ impl StateRead for CountingTx<'_> {
         self.count(self.0.get(table, key)?, |_| 1)
     }
 
-    fn range(&self, table: Table, from: &[u8], below: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        from: &[u8],
+        below: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Row>, StoreError> {
         self.count(self.0.range(table, from, below, limit)?, Vec::len)
     }
 
-    fn range_back(&self, table: Table, from: &[u8], below: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, StoreError> {
+    fn range_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        below: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Row>, StoreError> {
         self.count(self.0.range_back(table, from, below, limit)?, Vec::len)
     }
 
@@ -72,7 +87,9 @@ impl StateRead for CountingTx<'_> {
 impl StateTx for CountingTx<'_> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         if table != Table::System {
-            self.1.writes.push((Some(table), key.to_vec(), value.to_vec()));
+            self.1
+                .writes
+                .push((Some(table), key.to_vec(), value.to_vec()));
         }
         self.0.put(table, key, value)
     }
@@ -91,12 +108,23 @@ impl StateTx for CountingTx<'_> {
 
 /// Applies a command without the check of the invariants, which reads all rows.
 fn measure(cluster: &mut TestState, command: Command) -> Accesses {
-    let commands = vec![SessionCommand { session: cluster.session(), command }];
+    let commands = vec![SessionCommand {
+        session: cluster.session(),
+        command,
+    }];
     (cluster.index, cluster.clock) = (cluster.index + 1, cluster.clock + 1000);
-    let entry = CommandBatch { time: Timestamp(cluster.clock), commands };
+    let entry = CommandBatch {
+        time: Timestamp(cluster.clock),
+        commands,
+    };
     let mut tx = CountingTx(&mut cluster.model, Accesses::default());
-    let outcomes = apply(&mut tx, LogIndex(cluster.index), &entry).unwrap().outcomes;
-    assert!(matches!(outcomes[..], [Outcome::Applied { .. }]), "{outcomes:?}");
+    let outcomes = apply(&mut tx, LogIndex(cluster.index), &entry)
+        .unwrap()
+        .outcomes;
+    assert!(
+        matches!(outcomes[..], [Outcome::Applied { .. }]),
+        "{outcomes:?}"
+    );
     tx.1
 }
 
@@ -127,9 +155,14 @@ fn ended_claims_leave_no_trace_in_the_pin_of_the_operator() {
     new.apply_ok(add_request(1, spec(1, 1, 1), None));
     new.apply_ok(deploy("a.org", 1));
     assert_eq!(new.get(1).claims.unwrap().count, 3);
-    new.apply_ok(Command::RemoveRequest { id: PinRequestId(1) });
+    new.apply_ok(Command::RemoveRequest {
+        id: PinRequestId(1),
+    });
     let host = "a.org".into();
-    new.apply_ok(Command::Claim(ClaimCommand::RemoveSite { host, unpin: true }));
+    new.apply_ok(Command::Claim(ClaimCommand::RemoveSite {
+        host,
+        unpin: true,
+    }));
     assert_eq!(tables(&old.model), tables(&new.model));
 }
 
@@ -140,14 +173,28 @@ fn measure_claims(cluster: &mut TestState) -> Vec<Accesses> {
     let commands = [
         add_claim(upload.clone(), spec(1, 1, 1)),
         Command::Claim(ClaimCommand::Abandon(upload)),
-        add_claim(Owner::Name(peer(1)), PinSpec { expire_at, ..spec(1, 1, 1) }),
-        Command::RemoveExpired { seq: pin.seq, if_rev: pin.rev },
+        add_claim(
+            Owner::Name(peer(1)),
+            PinSpec {
+                expire_at,
+                ..spec(1, 1, 1)
+            },
+        ),
+        Command::RemoveExpired {
+            seq: pin.seq,
+            if_rev: pin.rev,
+        },
         add_request(1, spec(1, 1, 1), None),
-        Command::RemoveRequest { id: PinRequestId(1) },
+        Command::RemoveRequest {
+            id: PinRequestId(1),
+        },
         pin_command(spec(1, 1, 1), &[1], IfRev::Any),
         unpin(1),
         deploy("a.org", 1),
-        Command::Claim(ClaimCommand::RemoveSite { host: "a.org".into(), unpin: true }),
+        Command::Claim(ClaimCommand::RemoveSite {
+            host: "a.org".into(),
+            unpin: true,
+        }),
     ];
     commands.map(|command| measure(cluster, command)).into()
 }
@@ -172,6 +219,9 @@ fn claim_costs_the_same_among_100_000_others() {
     for (n, (early, late)) in costs[0].iter().zip(&costs[1]).enumerate() {
         assert_eq!(early.counts(), late.counts(), "command {n}");
         // Larger numbers have longer encodings.
-        assert!(late.written_bytes() <= early.written_bytes() + 32, "command {n}");
+        assert!(
+            late.written_bytes() <= early.written_bytes() + 32,
+            "command {n}"
+        );
     }
 }

@@ -90,11 +90,17 @@ fn tables(state: &MemoryState) -> BTreeMap<Table, Vec<Row>> {
 }
 
 fn owners(cluster: &TestState, n: u8) -> Vec<Owner> {
-    claims_on(cluster, n).into_iter().map(|claim| claim.owner).collect()
+    claims_on(cluster, n)
+        .into_iter()
+        .map(|claim| claim.owner)
+        .collect()
 }
 
 fn named(n: u8, name: &str) -> PinSpec {
-    PinSpec { name: name.to_owned(), ..spec(n, 1, 1) }
+    PinSpec {
+        name: name.to_owned(),
+        ..spec(n, 1, 1)
+    }
 }
 
 fn deploy(host: &str, n: u8) -> Command {
@@ -105,7 +111,13 @@ fn deploy(host: &str, n: u8) -> Command {
 /// Publishes a CID under the name `blog`, whose key is in the cluster.
 fn publish(cluster: &mut TestState, n: u8) {
     let record = name_record(cluster.clock, &target(n), 0);
-    for change in [NameChange::SetKey(name_key("blog")), NameChange::SetRecord(record)] {
-        cluster.apply_ok(Command::ChangeName { id: peer(1), change });
+    for change in [
+        NameChange::SetKey(name_key("blog")),
+        NameChange::SetRecord(record),
+    ] {
+        cluster.apply_ok(Command::ChangeName {
+            id: peer(1),
+            change,
+        });
     }
 }

@@ -13,7 +13,10 @@ use crate::{
     pin::{PinMode, PinSpec, PinType},
     placement::RULES_KEY,
     request::PinRequestId,
-    state::{ROW_FORMAT, StateTx, Table, apply, query::{self, PinIndex, PinOrder, UnpinPlan}},
+    state::{
+        ROW_FORMAT, StateTx, Table, apply,
+        query::{self, PinIndex, PinOrder, UnpinPlan},
+    },
     time::Timestamp,
 };
 
@@ -34,7 +37,11 @@ fn refusal(cluster: &mut TestState, n: u8) -> String {
     let rejection = cluster.rejected(unpin(n));
     assert_eq!(rejection, keeper.refusal());
     let start = format!("cannot unpin {}: it is ", cid(n));
-    rejection.to_string().strip_prefix(&start).unwrap().to_owned()
+    rejection
+        .to_string()
+        .strip_prefix(&start)
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
@@ -58,7 +65,10 @@ fn refusals_name_the_site_or_the_name() {
     );
     cluster.clock = 1_999_000;
     let change = NameChange::SetRecord(name_record(u64::MAX, &target(1), 0));
-    cluster.apply_ok(Command::ChangeName { id: peer(1), change });
+    cluster.apply_ok(Command::ChangeName {
+        id: peer(1),
+        change,
+    });
     assert_eq!(
         refusal(&mut cluster, 2),
         r#"the former content of the name blog; wait until 1970-01-01T00:33:20Z or run "key rm blog""#
@@ -68,7 +78,10 @@ fn refusals_name_the_site_or_the_name() {
 #[test]
 fn refusals_name_the_upload_or_the_update() {
     let mut cluster = with_pins(1);
-    let of_type = |n, pin_type| PinSpec { pin_type, ..spec(n, 1, 1) };
+    let of_type = |n, pin_type| PinSpec {
+        pin_type,
+        ..spec(n, 1, 1)
+    };
     cluster.clock = 3_599_000;
     cluster.apply_ok(add_claim(Owner::Upload(7), of_type(2, PinType::Shard)));
     cluster.apply_ok(add_claim(Owner::Deployment("a.org".into()), spec(3, 1, 1)));
@@ -82,27 +95,43 @@ fn refusals_name_the_upload_or_the_update() {
         root: Box::new(of_type(4, PinType::Meta)),
         parts: 1,
     }));
-    assert_eq!(refusal(&mut cluster, 2), format!(r#"a part of {root}; run "pin rm {root}""#));
+    assert_eq!(
+        refusal(&mut cluster, 2),
+        format!(r#"a part of {root}; run "pin rm {root}""#)
+    );
     cluster.apply_ok(Command::Claim(ClaimCommand::Update {
         from: cid(1),
         spec: Box::new(spec(5, 1, 1)),
         allocations: peers(&[1]),
         if_rev: IfRev::Absent,
     }));
-    assert_eq!(query::pending_updates(&cluster.model, None, 9), Ok(vec![new]));
-    assert_eq!(query::pending_updates(&cluster.model, Some(new), 9), Ok(vec![]));
+    assert_eq!(
+        query::pending_updates(&cluster.model, None, 9),
+        Ok(vec![new])
+    );
+    assert_eq!(
+        query::pending_updates(&cluster.model, Some(new), 9),
+        Ok(vec![])
+    );
     assert_eq!(
         refusal(&mut cluster, 1),
-        format!(r#"the predecessor of {new}; wait until that has its copies or run "pin rm {new}""#)
+        format!(
+            r#"the predecessor of {new}; wait until that has its copies or run "pin rm {new}""#
+        )
     );
 }
 
 #[test]
 fn pin_has_the_name_of_the_operator_or_else_of_the_oldest_claim() {
     let mut cluster = with_pins(0);
-    let remove = |id| Command::RemoveRequest { id: PinRequestId(id) };
+    let remove = |id| Command::RemoveRequest {
+        id: PinRequestId(id),
+    };
     for (command, name) in [
-        (add_claim(Owner::Deployment("a.org".into()), spec(1, 1, 1)), ""),
+        (
+            add_claim(Owner::Deployment("a.org".into()), spec(1, 1, 1)),
+            "",
+        ),
         (add_request(9, named(1, "first"), None), "first"),
         (add_request(2, named(1, "second"), None), "first"),
         (deploy("a.org", 1), "first"),
@@ -118,22 +147,36 @@ fn pin_has_the_name_of_the_operator_or_else_of_the_oldest_claim() {
 #[test]
 fn claims_keep_the_type_of_a_pin() {
     let mut cluster = with_pins(1);
-    let shard = PinSpec { pin_type: PinType::Shard, ..spec(1, 1, 1) };
+    let shard = PinSpec {
+        pin_type: PinType::Shard,
+        ..spec(1, 1, 1)
+    };
     cluster.apply_ok(add_claim(Owner::Upload(1), shard.clone()));
     cluster.apply_ok(unpin(1));
     assert_eq!(cluster.get(1).spec.pin_type, PinType::Data);
     let rejection = cluster.rejected(pin_command(shard, &[1], IfRev::Any));
-    assert!(matches!(rejection, Rejection::TypeMismatch { .. }), "{rejection}");
+    assert!(
+        matches!(rejection, Rejection::TypeMismatch { .. }),
+        "{rejection}"
+    );
 }
 
 #[test]
 fn site_and_name_claim_the_whole_content_once_it_is_pinned() {
     let mut cluster = with_pins(0);
     for mode in [PinMode::Direct, PinMode::Recursive] {
-        cluster.pin(PinSpec { mode, ..spec(1, 1, 1) }, &[1]);
+        cluster.pin(
+            PinSpec {
+                mode,
+                ..spec(1, 1, 1)
+            },
+            &[1],
+        );
         cluster.apply_ok(deploy("a.org", 1));
         publish(&mut cluster, 1);
-        let modes = claims_on(&cluster, 1).into_iter().map(|claim| claim.spec.mode);
+        let modes = claims_on(&cluster, 1)
+            .into_iter()
+            .map(|claim| claim.spec.mode);
         assert_eq!(Vec::from_iter(modes), [mode; 3]);
     }
 }
@@ -159,9 +202,14 @@ fn claim_that_raises_the_minimum_needs_enough_holders() {
         if_rev: IfRev::Any,
         replaces: None,
     };
-    assert_eq!(cluster.rejected(request(&[1])), Rejection::TooFewCopies { have: 1, min: 2 });
+    assert_eq!(
+        cluster.rejected(request(&[1])),
+        Rejection::TooFewCopies { have: 1, min: 2 }
+    );
     cluster.apply_ok(request(&[3]));
-    cluster.apply_ok(Command::RemoveRequest { id: PinRequestId(1) });
+    cluster.apply_ok(Command::RemoveRequest {
+        id: PinRequestId(1),
+    });
     let pin = cluster.get(1);
     assert_eq!((pin.target_copies, pin.allocations), (1, peers(&[3, 1])));
 }
@@ -174,11 +222,17 @@ fn pages_contain_each_claim_once() {
     }
     cluster.apply_ok(deploy("a.org", 1));
     let request = |id| Owner::Request(PinRequestId(id));
-    let all = [Owner::Operator, Owner::Version("a.org".into(), 1), request(1), request(2)];
+    let all = [
+        Owner::Operator,
+        Owner::Version("a.org".into(), 1),
+        request(1),
+        request(2),
+    ];
     for limit in 1..=5 {
         let (mut found, mut after) = (Vec::new(), None);
         for _ in 0..=all.len().div_ceil(limit) {
-            let page = query::claims_page(&cluster.model, &cid(1), after.as_deref(), limit).unwrap();
+            let page =
+                query::claims_page(&cluster.model, &cid(1), after.as_deref(), limit).unwrap();
             assert_eq!(page.len(), limit.min(all.len() - found.len()));
             after = page.last().map(|last| last.position.clone());
             found.extend(page.into_iter().map(|described| described.claim.owner));
@@ -219,7 +273,10 @@ fn search_by_name_finds_each_version_once() {
 #[test]
 fn name_without_a_key_claims_nothing() {
     let mut cluster = with_pins(1);
-    let change = |change| Command::ChangeName { id: peer(1), change };
+    let change = |change| Command::ChangeName {
+        id: peer(1),
+        change,
+    };
     cluster.apply_ok(change(NameChange::Keep));
     cluster.apply_ok(change(NameChange::SetRecord(name_record(1, &target(1), 0))));
     assert_eq!(owners(&cluster, 1), [Owner::Operator]);
@@ -230,27 +287,55 @@ fn name_without_a_key_claims_nothing() {
 #[test]
 fn limits_reject_further_claims() {
     let mut cluster = with_pins(0);
-    let add = |claims| Command::Claim(ClaimCommand::Add {
-        claims,
-        allocations: peers(&[1]),
-        if_rev: IfRev::Any,
-        retries: false,
-    });
+    let add = |claims| {
+        Command::Claim(ClaimCommand::Add {
+            claims,
+            allocations: peers(&[1]),
+            if_rev: IfRev::Any,
+            retries: false,
+        })
+    };
     let claim = Claim::new;
-    let factors = (1..).zip(1..).map(|(n, max)| claim(Owner::Upload(n), spec(1, 1, max)));
+    let factors = (1..)
+        .zip(1..)
+        .map(|(n, max)| claim(Owner::Upload(n), spec(1, 1, max)));
     cluster.apply_ok(add(factors.take(CLAIMED_FACTORS_MAX).collect()));
-    let requests = (1..=REQUESTS_PER_PIN_MAX as u64).map(|n| claim(Owner::Request(PinRequestId(n)), spec(2, 1, 1)));
+    let requests = (1..=REQUESTS_PER_PIN_MAX as u64)
+        .map(|n| claim(Owner::Request(PinRequestId(n)), spec(2, 1, 1)));
     cluster.apply_ok(add(requests.collect()));
     let parts = vec![cid(1); ADOPTED_PARTS_MAX + 1];
-    let adopt = ClaimCommand::AdoptParts { root: cid(3), list: cid(4), parts, complete_at: None };
-    let mixed = vec![claim(Owner::Backup, spec(3, 1, 1)), claim(Owner::Upload(0), spec(4, 1, 1))];
+    let adopt = ClaimCommand::AdoptParts {
+        root: cid(3),
+        list: cid(4),
+        parts,
+        complete_at: None,
+    };
+    let mixed = vec![
+        claim(Owner::Backup, spec(3, 1, 1)),
+        claim(Owner::Upload(0), spec(4, 1, 1)),
+    ];
     for (command, text) in [
-        (add_request(999, spec(1, 2, 2), None), "too many different replication factors"),
-        (add_request(999, spec(2, 1, 1), None), "too many requests for one CID"),
+        (
+            add_request(999, spec(1, 2, 2), None),
+            "too many different replication factors",
+        ),
+        (
+            add_request(999, spec(2, 1, 1), None),
+            "too many requests for one CID",
+        ),
         (Command::Claim(adopt), "too many parts"),
-        (add_claim(Owner::Deployment("a".repeat(254)), spec(3, 1, 1)), "invalid host"),
-        (add_claim(Owner::Version("a.org".into(), 1), spec(3, 1, 1)), "cannot add a claim"),
-        (add_claim(Owner::Name(peer(1)), spec(3, 1, 1)), "cannot add a claim"),
+        (
+            add_claim(Owner::Deployment("a".repeat(254)), spec(3, 1, 1)),
+            "invalid host",
+        ),
+        (
+            add_claim(Owner::Version("a.org".into(), 1), spec(3, 1, 1)),
+            "cannot add a claim",
+        ),
+        (
+            add_claim(Owner::Name(peer(1)), spec(3, 1, 1)),
+            "cannot add a claim",
+        ),
         (add(mixed), "the claims have different CIDs"),
     ] {
         let rejection = cluster.rejected(command).to_string();
@@ -265,15 +350,37 @@ fn full_history_accepts_only_deployments_that_shorten_it() {
     let mut site = query::sites(&cluster.model).unwrap().remove(0);
     // Only the count is full, so the test omits the check of the invariants.
     site.history.count = VERSIONS_PER_SITE_MAX;
-    cluster.model.put(Table::Site, b"a.org", &ROW_FORMAT.encode(&site)).unwrap();
-    let commands = [None, Some(VERSIONS_PER_SITE_MAX + 1), Some(VERSIONS_PER_SITE_MAX)].map(|keep| {
-        let deployment = Deployment { keep, ..Deployment::new("a.org".into(), target(2)) };
-        SessionCommand { session: cluster.session(), command: Command::Claim(ClaimCommand::Deploy(deployment)) }
+    cluster
+        .model
+        .put(Table::Site, b"a.org", &ROW_FORMAT.encode(&site))
+        .unwrap();
+    let commands = [
+        None,
+        Some(VERSIONS_PER_SITE_MAX + 1),
+        Some(VERSIONS_PER_SITE_MAX),
+    ]
+    .map(|keep| {
+        let deployment = Deployment {
+            keep,
+            ..Deployment::new("a.org".into(), target(2))
+        };
+        SessionCommand {
+            session: cluster.session(),
+            command: Command::Claim(ClaimCommand::Deploy(deployment)),
+        }
     });
-    let entry = CommandBatch { time: Timestamp(0), commands: commands.into() };
-    let outcomes = apply(&mut cluster.model, LogIndex(99), &entry).unwrap().outcomes;
+    let entry = CommandBatch {
+        time: Timestamp(0),
+        commands: commands.into(),
+    };
+    let outcomes = apply(&mut cluster.model, LogIndex(99), &entry)
+        .unwrap()
+        .outcomes;
     let text = "too many versions of a.org: the limit is 100000; deploy with --keep";
     let refused = Outcome::Rejected(Rejection::LimitExceeded(text.into()));
     assert_eq!(outcomes[..2], [refused.clone(), refused]);
-    assert!(matches!(outcomes[2], Outcome::Applied { .. }), "{outcomes:?}");
+    assert!(
+        matches!(outcomes[2], Outcome::Applied { .. }),
+        "{outcomes:?}"
+    );
 }
