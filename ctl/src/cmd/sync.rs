@@ -4,7 +4,7 @@
 //! takes over pins without this key, and never changes or removes the pins of another list.
 //!
 //! The list only concerns the claims of the operator. A pin that other owners keep after a prune is
-//! no failure, because the list is fulfilled.
+//! not a failure, because the list is fulfilled.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -63,7 +63,7 @@ async function checkGatewayPage(page) {
   await content.close()
 }
 
-/** Unpins content that a site keeps, alone and with another pin. Both pins are selected. */
+/** Unpins content that a site keeps, alone and together with a selected pin. */
 async function checkOwners(page) {
   const { cid } = await (await fetch(new URL('/allocations?name=holiday', url))).json()
   const site = await fetch(new URL('/sites/holiday.test', url), { method: 'POST', body: JSON.stringify({ target: cid }) })
@@ -91,6 +91,8 @@ async function checkOwners(page) {
   await click(page, 'Unpin…')
   await see(page, `Failed: cannot unpin ${cid}: it is the live version`)
   await view(page, 'Pins')
+  await page.getByLabel('Select holiday').check()
+  await see(page, '2 pins selected')
   await unpin('1 pin cannot be unpinned', '1 pin unpinned, 1 failed: cannot unpin')
   assert((await fetch(new URL(`/pins/${cid}?name=holiday&replication=2`, url), { method: 'POST' })).ok)
 }
