@@ -427,7 +427,7 @@ mod tests {
                  denyCheck allocations allocation statusAll status explain contentStat \
                  contentList contentRead overview healthLive healthReady healthCluster graph \
                  alerts bandwidth metrics metricNames repair announcements balance balancePlan \
-                 events prometheus console consoleFile openapi health",
+                 events prometheus console consoleFile openapi health claims",
             ),
             (
                 TokenScope::Pin,

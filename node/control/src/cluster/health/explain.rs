@@ -108,8 +108,7 @@ impl Cluster {
         let (holding, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_holder);
         let all = self.0.leader.candidates().await?;
         let candidates = obstacles(&all, &others, pin.as_ref());
-        let (mut holders, mut peers, mut discovery) = (Vec::new(), Vec::new(), None);
-        let mut browsers = None;
+        let (mut holders, mut peers, mut discovery, mut browsers) = (vec![], vec![], None, None);
         if let Some(pin) = &pin {
             let found = self.discovery(pin, &holding, deadline);
             let attempts = self.attempts(pin, holding.clone(), deadline);
