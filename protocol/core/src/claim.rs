@@ -5,7 +5,7 @@
 //! | replication factors | the highest of all claims; -1 is the highest |
 //! | mode | recursive if one claim is recursive |
 //! | expiry | the latest one, if all claims have one |
-//! | name, metadata, rules | those of the operator, else of the oldest claim |
+//! | name, metadata, rules | those of the operator, else of the oldest claim; with the factor -1, rules have no effect |
 //! | size limit | none if the pin has several claims |
 
 use serde::{Deserialize, Serialize};
@@ -128,8 +128,13 @@ impl Replication {
 }
 
 impl PinSpec {
+    /// Returns whether these options have at least the factors and the mode of others.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.mode.covers(other.mode) && self.replication.join(other.replication) == self.replication
+    }
+
     /// Returns these options, raised where `wanted` asks for more: factors, mode, expiry and size
-    /// limit. Options without rules also get the wanted rules.
+    /// limit. Options without rules also get the wanted rules, unless they ask for all peers.
     #[must_use]
     pub fn raised_to(&self, wanted: &Self) -> Self {
         let mut raised = self.clone();
@@ -145,6 +150,9 @@ impl PinSpec {
             }
             _ => {}
         }
+        if self.replication == Replication::Everywhere {
+            return raised;
+        }
         if let Some(rules) = wanted.metadata.get(RULES_KEY)
             && !self.metadata.contains_key(RULES_KEY)
         {
@@ -153,20 +161,22 @@ impl PinSpec {
                 raised.metadata.remove(RULES_KEY);
             }
         }
-        raised.set_factors([self.replication, wanted.replication]);
+        raised.replication = raised
+            .under_rules(self.replication)
+            .join(raised.under_rules(wanted.replication));
         raised
     }
 
-    /// Sets the lowest factors that fulfill all of these. With rules, -1 means all permitted peers.
-    pub(crate) fn set_factors(&mut self, needs: impl IntoIterator<Item = Replication>) {
-        let mut joined = None;
-        for need in needs {
-            self.replication = need;
-            // Rules that reserve more copies than one claim needs leave that claim as it is.
-            let _ = self.apply_placement();
-            joined = Some(joined.map_or(self.replication, |all| self.replication.join(all)));
-        }
-        self.replication = joined.unwrap_or(self.replication);
+    /// Returns what factors mean under the rules of these options: -1 stands for all permitted peers.
+    #[must_use]
+    pub fn under_rules(&self, replication: Replication) -> Replication {
+        let mut spec = Self {
+            replication,
+            ..self.clone()
+        };
+        // Factors below the reserved copies stay as they are.
+        let _ = spec.apply_placement();
+        spec.replication
     }
 }
 

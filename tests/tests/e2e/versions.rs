@@ -90,9 +90,9 @@ fn history_follows_deployments_rollbacks_and_unpins() {
         assert_eq!(history(peer), "3 1*");
 
         let last = deploy(peer, HOST, 4, &["--keep=2"]).await;
-        assert_eq!(history(peer), "4* 3");
-        assert!(!is_pinned(peer, &cids[0]).await);
-        ctl(peer, &["deny", "add", &cids[2]]);
+        assert_eq!(history(peer), "4* 1", "the last live version stays");
+        assert!(!is_pinned(peer, &cids[2]).await);
+        ctl(peer, &["deny", "add", &cids[0]]);
         assert!(ctl(peer, &["site", "history", HOST]).contains("(denied)"));
         assert_refused(peer, &["site", "rollback", HOST], "denied");
         ctl(peer, &["site", "rollback", "--force", HOST]);
@@ -100,7 +100,7 @@ fn history_follows_deployments_rollbacks_and_unpins() {
         peer.wait_for_ctl(&["overview"], "content of site shop.test is denied")
             .await;
         ctl(peer, &["site", "rm", "--unpin", HOST]);
-        assert!(!is_pinned(peer, &last).await && !is_pinned(peer, &cids[2]).await);
+        assert!(!is_pinned(peer, &last).await && !is_pinned(peer, &cids[0]).await);
     });
 }
 

@@ -20,7 +20,7 @@ pub(super) use self::{
 };
 
 /// Maximum length of a line or of a pin object in bytes.
-pub(super) const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(super) const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of lines before the first CID.
 const START_LINES_MAX: usize = 100;
 /// Types that `ipfs pin ls` prints after each CID.

@@ -102,7 +102,7 @@ impl Targets<'_> {
         let (message, step) = match subject(|f| f.unpinned && !f.denied) {
             Some(content) => (
                 format!("{content} is not pinned, so peers may delete it"),
-                "pin the target again, or change or remove",
+                "pin the target and then set or publish it again, or change or remove",
             ),
             None => (
                 format!("{} is denied", subject(|f| f.denied)?),

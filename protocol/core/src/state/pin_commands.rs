@@ -37,6 +37,9 @@ use crate::{
 /// Maximum number of pins that one cleanup of a removed member changes.
 const CLEANUP_PINS_MAX: usize = 1024;
 
+/// Maximum number of sharded pins that expire in one command. Each takes thousands of parts along.
+const EXPIRED_ROOTS_MAX: usize = 4;
+
 /// State and circumstances of one command.
 pub(crate) struct CommandContext<'a> {
     pub(crate) tx: &'a mut dyn StateTx,
@@ -249,7 +252,18 @@ impl CommandContext<'_> {
             return Err(Rejection::LimitExceeded(text).into());
         }
         let mut removed = Vec::with_capacity(pins.len());
+        let mut roots = 0;
         for (seq, if_rev) in pins {
+            if self.has_claims()
+                && self
+                    .live_pin(*seq, *if_rev)
+                    .is_ok_and(|row| row.spec.pin_type == PinType::Meta)
+            {
+                roots += 1;
+                if roots > EXPIRED_ROOTS_MAX {
+                    continue;
+                }
+            }
             match self.expire(*seq, *if_rev) {
                 Ok(pins) => removed.extend(pins),
                 Err(CommandError::Store(error)) => return Err(error.into()),

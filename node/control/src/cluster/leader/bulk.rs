@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     Leader, NOTHING_TO_WRITE,
-    claims::unchanged,
+    claims::{read_pin, unchanged},
     pin_writes::{check_request, keeps_changing},
 };
 
@@ -46,11 +46,8 @@ impl Leader {
             Err(WriteError::Conflict) => {}
             committed => return Ok(committed?.into()),
         }
-        let current = self.read_state(move |state| query::pin_by_cid(state, &cid));
-        match current
-            .await?
-            .is_some_and(|pin| pin.operator_spec().is_some())
-        {
+        let (current, has_requests) = self.read_state(move |state| read_pin(state, &cid)).await?;
+        match !has_requests && current.is_some_and(|pin| pin.operator_spec().is_some()) {
             true => Ok(NOTHING_TO_WRITE),
             false => Box::pin(self.ensure_claim(session, spec, false, deadline)).await,
         }

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     command::{Command, IfRev, LEVEL_CLAIMS, Session},
     id::{Cid, PeerId},
     limits::PIN_BYTES_MAX,
-    pin::{Pin, PinPhase, PinSpec},
+    pin::{Pin, PinPhase, PinSpec, PinType},
     rpc::{ClaimRequest, WriteError, Written},
     state::{StateHeader, StateRead, StoreError, query},
 };
@@ -23,7 +23,10 @@ pub(super) fn unchanged(pin: Option<&Pin>) -> IfRev {
 }
 
 /// Returns a pin, and whether it ends with earlier requests unless the operator pins it again.
-fn read_pin(state: &dyn StateRead, cid: &Cid) -> Result<(Option<Pin>, bool), StoreError> {
+pub(super) fn read_pin(
+    state: &dyn StateRead,
+    cid: &Cid,
+) -> Result<(Option<Pin>, bool), StoreError> {
     let Some(pin) = query::pin_by_cid(state, cid)? else {
         return Ok((None, false));
     };
@@ -66,6 +69,13 @@ impl Leader {
                     .await
             }
             ClaimRequest::Command(command) => {
+                if let ClaimCommand::EndAll(cid) = command {
+                    let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+                    let root = pin.await?.filter(|pin| pin.spec.pin_type == PinType::Meta);
+                    if let Some(list) = root.and_then(|root| root.spec.related_cid) {
+                        self.prepare_root_unpin(list, deadline).await?;
+                    }
+                }
                 let committed =
                     self.0
                         .consensus
@@ -109,10 +119,11 @@ impl Leader {
             let (current, has_requests) =
                 self.read_state(move |state| read_pin(state, &cid)).await?;
             let mut spec = match current.as_ref().and_then(Pin::operator_spec) {
-                Some(own) if !raises || !has_requests && own.raised_to(&wanted) == *own => {
+                Some(own) if !has_requests && (!raises || own.raised_to(&wanted) == *own) => {
                     return self.nothing_to_write(session).await;
                 }
-                Some(own) => own.raised_to(&wanted),
+                Some(own) if raises => own.raised_to(&wanted),
+                Some(own) => own.clone(),
                 None => check_request(&wanted, &self.0.monitor).map(|()| wanted.clone())?,
             };
             let write = PinWrite::Operator;

@@ -4,7 +4,7 @@ use ipfs_cluster_protocol::{
     claim::{Claim, ClaimCommand, Owner},
     command::{Command, IfRev, LEVEL_REQUESTS, Session},
     id::{Cid, PeerId},
-    pin::{Holders, Pin, PinSpec, PinType},
+    pin::{Holders, Pin, PinSpec, PinType, Replication},
     placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
     rpc::{WriteError, Written},
@@ -133,6 +133,15 @@ impl Leader {
         let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
         if let Some(pin) = same_mode.filter(|_| spec.size == 0) {
             spec.size = pin.spec.size;
+        }
+        // A later owner must not override the rules of the pin with the factor -1.
+        if let Some(pin) = current
+            .as_ref()
+            .filter(|pin| pin.spec.replication != Replication::Everywhere)
+            && spec.replication == Replication::Everywhere
+            && write.owner() != Owner::Operator
+        {
+            spec.replication = pin.spec.under_rules(spec.replication);
         }
         self.admit_placement(spec, deadline).await?;
         spec.placement()

@@ -116,6 +116,18 @@ impl PinChange {
             (_, KnownPin::Unknown) | (Self::RestoreClaims(_), _) => false,
             (Self::Unpin(_), pin) => matches!(pin, KnownPin::Absent),
             (_, KnownPin::Absent | KnownPin::OfOthers) => false,
+            // Otherwise the pin would end with its earlier requests.
+            (
+                _,
+                KnownPin::Exists {
+                    origin: Some(origin),
+                    ..
+                },
+            ) if !origin.requests.is_empty()
+                && !matches!(self, Self::Restore(pin) if !pin.requests.is_empty()) =>
+            {
+                false
+            }
             (Self::Pin(wanted), KnownPin::Exists { spec, .. }) => {
                 if_absent
                     || spec.user_allocations == wanted.user_allocations && has_options(spec, wanted)
@@ -126,14 +138,6 @@ impl PinChange {
                         .as_ref()
                         .is_some_and(|origin| origin.equals(restored))
             }
-            // Otherwise the pin would end with these requests.
-            (
-                Self::Raise(_),
-                KnownPin::Exists {
-                    origin: Some(origin),
-                    ..
-                },
-            ) if !origin.requests.is_empty() => false,
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
                 wanted.is_none_or(|wanted| has_options(spec, &spec.raised_to(wanted)))

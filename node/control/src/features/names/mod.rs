@@ -335,6 +335,10 @@ impl Names {
         let record = Some(record);
         let name = Name { record, ..name };
         self.send(&name).await;
+        // The pin may have ended between the check and the record, which then has no claim.
+        let unpinned = Targets(&self.0).check_pin(&target, false).await.err();
+        let unpinned = unpinned.filter(|error| matches!(error, RequestError::Conflict(_)));
+        let warning = warning.or(unpinned.map(|error| error.to_string()));
         let info = self.describe(&name);
         Ok(NameInfo { warning, ..info })
     }

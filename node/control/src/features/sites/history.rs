@@ -49,7 +49,8 @@ impl Sites {
 
     /// Makes an existing version live, with the checks of a deployment.
     ///
-    /// `version` is a number, a CID or a target. The default is the newest version before the live one.
+    /// `version` is a number, a CID or a target. The default is the version that was live before, or else
+    /// the newest one below the live one.
     pub async fn roll_back(
         &self,
         host: &str,
@@ -79,9 +80,12 @@ impl Sites {
     ) -> Result<Option<Version>, RequestError> {
         let (host, live) = (site.host.clone(), site.history.live);
         let text = text.map(|text| text.trim().to_owned());
+        // After an earlier rollback, the versions in between were bad.
+        let previous = site.history.recent.first().map(|former| former.number);
+        let below = previous.map_or(live, |number| live.min(number + 1));
         let read = move |state: &dyn StateRead| {
             let Some(text) = text else {
-                return Ok(query::newest_versions(state, &host, live, 1)?.pop());
+                return Ok(query::newest_versions(state, &host, below, 1)?.pop());
             };
             match (text.parse(), parse_target(&text)) {
                 (Ok(number), _) => query::version(state, &host, number),

@@ -234,7 +234,8 @@ impl CommandContext<'_> {
                     }
                     requests.extend(row.is_none().then_some(*id));
                 }
-                Owner::Root(_) | Owner::Backup => {}
+                Owner::Root(_) => claim.spec.expire_at = None,
+                Owner::Backup => {}
                 Owner::Name(_) if claim.spec.expire_at.is_some() => {}
                 owner => {
                     let text = format!("cannot add a claim of {owner:?} without its owner");
@@ -397,7 +398,7 @@ fn check_claim(claim: &Claim, cid: &Cid, live: Option<&LiveRow>) -> Result<(), R
         (Owner::Deployment(host), _) if host.len() > HOST_BYTES_MAX => {
             invalid(format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes"))
         }
-        (Owner::Operator | Owner::Request(_), Some(live)) => {
+        (Owner::Operator | Owner::Request(_) | Owner::Deployment(_), Some(live)) => {
             // Only the mode of the same owner cannot become direct.
             let own = live
                 .operator_spec()

@@ -34,7 +34,12 @@ impl CommandContext<'_> {
             return self.end_owner(&owner);
         };
         let root = claimed_root(&name);
-        if let Some(cid) = root {
+        let sequence = |name: &Name| name.record.as_ref().map(|record| record.sequence);
+        let is_published = old.as_ref().and_then(sequence) != sequence(&name);
+        // A renewal must not take over the factors of other owners.
+        if let Some(cid) = root
+            && (is_published || self.claim(&cid, &owner)?.is_none())
+        {
             self.claim_pinned(owner.clone(), &cid, None)?;
         }
         let former = old.and_then(|old| claimed_root(&old).zip(old.record));
@@ -48,7 +53,7 @@ impl CommandContext<'_> {
     }
 
     /// Claims a CID with the present factors and rules of its pin, unless the owner already has a
-    /// lasting claim with its mode. Does nothing without a pin. Without `name`, the claim has that of
+    /// lasting claim with these. Does nothing without a pin. Without `name`, the claim has that of
     /// the pin.
     pub(super) fn claim_pinned(
         &mut self,
@@ -59,7 +64,7 @@ impl CommandContext<'_> {
         let Some((seq, row)) = self.live_row(cid)? else {
             return Ok(());
         };
-        let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.mode.covers(row.spec.mode);
+        let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.covers(&row.spec);
         if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {
             return Ok(());
         }

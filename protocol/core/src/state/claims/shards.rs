@@ -26,7 +26,8 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// Pins the root, and replaces its former parts with those of the upload.
+    /// Pins the root, and gives it the parts of the upload. They replace its former parts, unless the root
+    /// has other owners than the operator.
     pub(super) fn finish_upload(
         &mut self,
         upload: u64,
@@ -49,7 +50,11 @@ impl CommandContext<'_> {
             let upload = std::mem::replace(&mut claim.owner, owner.clone());
             self.change_claims(&cid, ClaimChange::new([upload], [claim]))?;
         }
-        for cid in former {
+        // The new parts may have fewer copies than the other owners of the root need.
+        let is_shared = self
+            .live_row(&root.cid)?
+            .is_some_and(|(_, row)| row.claims.is_some());
+        for cid in former.into_iter().filter(|_| !is_shared) {
             self.change_claims(&cid, ClaimChange::new([owner.clone()], []))?;
         }
         self.effects.followed.push(root.cid);

@@ -146,12 +146,18 @@ impl CommandContext<'_> {
         self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))
     }
 
-    /// Removes the oldest versions that are not live until `keep` are left.
+    /// Removes the oldest versions until `keep` are left. The live one stays, and next the one that it
+    /// has replaced.
     fn keep_versions(&mut self, site: &mut Site, keep: u64) -> Result<(), StoreError> {
         let excess = site.history.count.saturating_sub(keep.max(1));
         let excess = usize::try_from(excess).unwrap_or(usize::MAX);
-        let mut oldest = query::oldest_versions(self.tx, &site.host, excess.saturating_add(1))?;
-        oldest.retain(|version| version.number != site.history.live);
+        let mut oldest = query::oldest_versions(self.tx, &site.host, excess.saturating_add(2))?;
+        let previous = site.history.recent.first().filter(|_| keep > 1);
+        let spared = [
+            Some(site.history.live),
+            previous.map(|former| former.number),
+        ];
+        oldest.retain(|version| !spared.contains(&Some(version.number)));
         for version in oldest.into_iter().take(excess) {
             self.delete_version(site, version.number)?;
             if let Some(cid) = target_root(&version.target) {
@@ -207,10 +213,9 @@ impl CommandContext<'_> {
         };
         for claim in store::of_owner(self.tx, &Owner::Version(host.to_owned(), 0))? {
             let cid = claim.spec.cid;
-            let own = if unpin {
-                None
-            } else {
-                self.operator_claim_for(claim.spec)?
+            let own = match unpin {
+                true => Vec::new(),
+                false => self.operator_claim_for(claim.spec)?,
             };
             self.change_claims(&cid, ClaimChange::new([claim.owner], own))?;
         }
@@ -221,15 +226,17 @@ impl CommandContext<'_> {
         self.effects.records.remove(self.tx, &site)
     }
 
-    /// Returns the claim of the operator that keeps the content of a version as it is.
-    fn operator_claim_for(&self, mut spec: PinSpec) -> Result<Option<Claim>, StoreError> {
-        let Some((_, row)) = self.live_row(&spec.cid)? else {
-            return Ok(None);
+    /// Returns the claim of the operator that keeps the content of a version as it is, and those of
+    /// the requests with which it would otherwise end.
+    fn operator_claim_for(&self, mut spec: PinSpec) -> Result<Vec<Claim>, StoreError> {
+        let Some((seq, row)) = self.live_row(&spec.cid)? else {
+            return Ok(Vec::new());
         };
         spec.pin_type = row.spec.pin_type;
         (spec.related_cid, spec.shard_size) = (row.spec.related_cid, row.spec.shard_size);
-        self.raised_claim(Claim::new(Owner::Operator, spec))
-            .map(Some)
+        let mut claims = self.claims_for_requests(seq, &row)?;
+        claims.push(self.raised_claim(Claim::new(Owner::Operator, spec))?);
+        Ok(claims)
     }
 
     /// Brings back a version of a backup. `change` stores it.

@@ -120,7 +120,7 @@ impl ClaimCounts {
         }
         if self.count() > 1 {
             spec.metadata.remove(MAX_SIZE_KEY);
-            spec.set_factors(needs.map(|(factors, _)| factors));
+            spec.replication = needs.fold(spec.replication, |all, (factors, _)| all.join(factors));
         }
         spec
     }

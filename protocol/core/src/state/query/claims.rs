@@ -285,7 +285,7 @@ pub fn missing_claims<'a>(
     for new in wanted {
         let current = claim(read, &new.spec.cid, &new.owner)?;
         let is_contained = current.is_some_and(|own| own.spec.raised_to(&new.spec) == own.spec);
-        let is_replaced = new.owner == Owner::Backup && has_lasting_record(read, &new.spec.cid)?;
+        let is_replaced = new.owner == Owner::Backup && has_lasting_record(read, &new.spec)?;
         if new.owner.is_temporary() || !(is_contained || is_replaced) {
             missing.push(new);
         }
@@ -293,16 +293,18 @@ pub fn missing_claims<'a>(
     Ok(missing)
 }
 
-/// Returns whether a website or a name keeps a CID.
-fn has_lasting_record(read: &dyn StateRead, cid: &Cid) -> Result<bool, StoreError> {
-    let Some((seq, _)) = rows::live_row_of_cid(read, cid)? else {
+/// Returns whether a website or a name keeps a CID with at least these factors and this mode.
+fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, StoreError> {
+    let Some((seq, _)) = rows::live_row_of_cid(read, &wanted.cid)? else {
         return Ok(false);
     };
-    let names = || store::of_pin(read, seq, &[kind::NAME]);
-    Ok(
-        !store::page(read, seq, &[kind::VERSION], None, 1)?.is_empty()
-            || names()?.iter().any(|claim| claim.spec.expire_at.is_none()),
-    )
+    let versions = store::of_pin(read, seq, &[kind::VERSION])?.into_iter();
+    let specs = versions
+        .chain(store::of_pin(read, seq, &[kind::NAME])?)
+        .map(|claim| claim.spec);
+    let lasting = specs.filter(|spec| spec.expire_at.is_none());
+    let all = lasting.reduce(|all, spec| all.raised_to(&spec));
+    Ok(all.is_some_and(|all| all.covers(wanted)))
 }
 
 /// Returns the claims of a pin for a backup.
@@ -314,7 +316,12 @@ pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>
         return Ok(Vec::new());
     };
     let (mut saved, mut backup) = (Vec::from_iter(store::of_operator(&row)), None::<Claim>);
-    for claim in store::of_pin(read, seq, &[])? {
+    for mut claim in store::of_pin(read, seq, &[])? {
+        // A restore skips the parts of an expired root.
+        if let Owner::Root(root) = &claim.owner {
+            let root = rows::live_row_of_cid(read, root)?;
+            claim.spec.expire_at = root.and_then(|(_, row)| row.spec.expire_at);
+        }
         match (&claim.owner, &mut backup) {
             (Owner::Name(_), _) if claim.spec.expire_at.is_some() => saved.push(claim),
             (Owner::Version(..) | Owner::Name(_) | Owner::Update(_) | Owner::Backup, all) => {

@@ -10,7 +10,7 @@ use crate::{
     pin::{PinMode, PinSpec},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::{PinRequestId, PinRequestKey},
-    site::target_root,
+    site::{OPEN_PAGES_MS, target_root},
 };
 
 const EVERYWHERE: (i32, i32) = (-1, -1);
@@ -61,7 +61,18 @@ impl Need {
     }
 
     fn raised(self, wanted: Self) -> Self {
-        self.and(wanted, self.has_rules || wanted.has_rules)
+        match self.factors {
+            EVERYWHERE => Self {
+                has_rules: self.has_rules,
+                ..self.and(wanted, false)
+            },
+            _ => self.and(wanted, self.has_rules || wanted.has_rules),
+        }
+    }
+
+    fn covers(self, other: Self) -> bool {
+        let both = self.and(other, false);
+        (both.factors, both.is_recursive) == (self.factors, self.is_recursive)
     }
 }
 
@@ -70,6 +81,24 @@ pub(super) struct Site {
     pub(super) versions: BTreeMap<u64, String>,
     pub(super) live: u64,
     last: u64,
+    /// Versions that were live, with the time of their replacement, the latest last.
+    former: Vec<(u64, u64)>,
+}
+
+impl Site {
+    fn switch_to(&mut self, number: u64, now: u64) {
+        if self.live != number {
+            self.former
+                .push((std::mem::replace(&mut self.live, number), now));
+            self.former
+                .retain(|(other, until)| *other != number && now - until < OPEN_PAGES_MS);
+        }
+    }
+
+    fn previous(&self) -> Option<u64> {
+        let mut numbers = self.former.iter().map(|(number, _)| *number);
+        numbers.rfind(|number| self.versions.contains_key(number))
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -133,7 +162,8 @@ impl Model {
             .has_rules;
         claims.into_values().reduce(|all, need| Need {
             has_limit: false,
-            ..all.and(need, has_rules)
+            has_rules,
+            ..all.and(need, false)
         })
     }
 
@@ -320,7 +350,7 @@ impl Model {
             ClaimCommand::RollBack { host, version } => {
                 let site = self.sites.get_mut(host)?;
                 let target = site.versions.get(version)?.clone();
-                site.live = *version;
+                site.switch_to(*version, self.now);
                 self.claim_pinned(target_root(&target), Owner::Version(host.clone(), *version));
             }
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin),
@@ -340,23 +370,25 @@ impl Model {
 
     /// Old requests keep what they had when the operator pins their CID.
     fn add_pin(&mut self, spec: &PinSpec) -> Option<()> {
-        let old = self.old_requests_for(spec.cid);
         let own = self.need(spec.cid, &Owner::Operator);
         self.set_operator(spec)?;
-        for id in old
-            .into_iter()
-            .filter(|_| self.has_claims)
-            .collect::<Vec<_>>()
-        {
+        self.split_requests(spec.cid, own);
+        Some(())
+    }
+
+    fn split_requests(&mut self, cid: Cid, own: Option<Need>) {
+        let Some(own) = own.filter(|_| self.has_claims) else {
+            return;
+        };
+        for id in self.old_requests_for(cid) {
             self.old_requests.remove(&id);
             let need = Need {
                 has_rules: false,
                 has_limit: false,
-                ..own?.until(None)
+                ..own.until(None)
             };
-            self.change(spec.cid, &[], Some((Owner::Request(id), need)));
+            self.change(cid, &[], Some((Owner::Request(id), need)));
         }
-        Some(())
     }
 
     fn add_claim(&mut self, claim: &Claim) -> Option<()> {
@@ -368,7 +400,20 @@ impl Model {
             Owner::Upload(_) | Owner::Deployment(_) => {
                 need.expiry = Some(self.now + TEMPORARY_CLAIM_MS)
             }
-            Owner::Backup if self.claims_on(cid).iter().any(is_record) => return Some(()),
+            Owner::Backup => {
+                let claims = self.claims_on(cid);
+                let records = claims
+                    .iter()
+                    .filter(|claim| is_record(*claim))
+                    .map(|(_, need)| *need);
+                if records
+                    .reduce(Need::raised)
+                    .is_some_and(|all| all.covers(need))
+                {
+                    return Some(());
+                }
+            }
+            Owner::Root(_) => need.expiry = None,
             Owner::Request(id) => {
                 self.requests()
                     .get(id)
@@ -461,9 +506,11 @@ impl Model {
         let (shards, owner) = (self.cids_of(upload), Owner::Root(root.cid));
         (shards.len() as u64 == parts).then_some(())?;
         self.set_operator(root)?;
+        let is_shared = self.claims_on(root.cid).len() > 1;
         for cid in self
             .cids_of(&owner)
             .into_iter()
+            .filter(|_| !is_shared)
             .chain(shards.clone())
             .collect::<BTreeSet<_>>()
         {
@@ -497,7 +544,7 @@ impl Model {
         let Some((cid, pin)) = cid.and_then(|cid| Some((cid, self.pin(cid)?))) else {
             return;
         };
-        let is_enough = |own: Need| own.expiry.is_none() && own.is_recursive == pin.is_recursive;
+        let is_enough = |own: Need| own.expiry.is_none() && own.covers(pin);
         if self.has_claims && !self.need(cid, &owner).is_some_and(is_enough) {
             let need = Need {
                 has_limit: false,
@@ -521,8 +568,9 @@ impl Model {
                 let previous = site.versions.remove(&site.live);
                 site.versions = previous.map(|target| (1, target)).into_iter().collect();
                 site.last = site.versions.len() as u64 + 1;
+                (site.live, site.former) = (site.last - 1, Vec::new());
             }
-            site.live = site.last;
+            site.switch_to(site.last, self.now);
             site.versions.insert(site.live, target.clone());
         }
         let live = site.live;
@@ -534,9 +582,14 @@ impl Model {
             Some((cid, need)) => self.raise(cid, &[upload], owner, need.until(None)),
             None => self.claim_pinned(root, owner),
         }
+        let previous = self.sites[host]
+            .previous()
+            .filter(|_| deployment.keep > Some(1));
         while self.sites[host].versions.len() as u64 > deployment.keep.unwrap_or(u64::MAX).max(1) {
             let versions = &mut self.sites.get_mut(host)?.versions;
-            let oldest = *versions.keys().find(|number| **number != live)?;
+            let oldest = *versions
+                .keys()
+                .find(|number| **number != live && Some(**number) != previous)?;
             versions.remove(&oldest);
             self.end_owner(&Owner::Version(host.clone(), oldest));
         }
@@ -555,7 +608,10 @@ impl Model {
             for cid in self.cids_of(&owner) {
                 let ended = std::slice::from_ref(&owner);
                 match self.need(cid, &owner).filter(|_| !unpin) {
-                    Some(need) => self.raise(cid, ended, Owner::Operator, need),
+                    Some(need) => {
+                        self.split_requests(cid, self.need(cid, &Owner::Operator));
+                        self.raise(cid, ended, Owner::Operator, need);
+                    }
                     None => self.change(cid, ended, None),
                 }
             }
@@ -581,7 +637,10 @@ impl Model {
         }
         if let Some(name) = self.names.get(id).filter(|name| name.has_key) {
             let root = name.target.map(|(cid, _)| cid);
-            self.claim_pinned(root, owner.clone());
+            let has_claim = root.is_some_and(|cid| self.need(cid, &owner).is_some());
+            if matches!(change, NameChange::SetRecord(_)) || !has_claim {
+                self.claim_pinned(root, owner.clone());
+            }
             if let Some((cid, ttl)) = former.filter(|(cid, _)| Some(*cid) != root) {
                 let need = self
                     .need(cid, &owner)

@@ -184,12 +184,44 @@ fn site_and_name_claim_the_whole_content_once_it_is_pinned() {
 #[test]
 fn new_rules_determine_the_number_of_copies() {
     let mut cluster = with_pins(0);
-    cluster.apply_ok(add_request(1, spec(1, -1, -1), None));
+    cluster.pin(spec(1, 1, 3), &[1, 2, 3]);
+    cluster.apply_ok(add_request(1, spec(1, 1, 3), None));
     let mut ruled = spec(1, 1, 3);
     ruled.metadata.insert(RULES_KEY.into(), RULE.into());
     cluster.pin(ruled, &[2]);
     let pin = cluster.get(1);
     assert_eq!((pin.target_copies, pin.allocations), (1, peers(&[2, 1, 3])));
+}
+
+#[test]
+fn later_rules_wait_for_the_end_of_a_claim_on_all_peers() {
+    let mut cluster = with_pins(0);
+    cluster.apply_ok(add_request(1, spec(1, -1, -1), None));
+    let mut ruled = spec(1, 1, 1);
+    ruled.metadata.insert(RULES_KEY.into(), RULE.into());
+    cluster.pin(ruled.clone(), &[2]);
+    assert_eq!(cluster.get(1).spec.replication.min(), -1);
+    let id = PinRequestId(1);
+    cluster.apply_ok(Command::RemoveRequest { id });
+    let pin = cluster.get(1);
+    assert_eq!((pin.spec, pin.allocations), (ruled, peers(&[1, 2, 3])));
+}
+
+#[test]
+fn one_command_expires_few_sharded_pins() {
+    let mut cluster = with_pins(0);
+    for n in 1..=6 {
+        let mut root = spec(n, 1, 1);
+        (root.pin_type, root.expire_at) = (PinType::Meta, Some(Timestamp(cluster.clock)));
+        cluster.pin(root, &[]);
+    }
+    let expired =
+        |cluster: &TestState| query::expired(&cluster.model, Timestamp(cluster.clock), 10).unwrap();
+    for left in [2, 0] {
+        let pins = expired(&cluster);
+        cluster.apply_ok(Command::RemoveExpiredPins { pins });
+        assert_eq!(expired(&cluster).len(), left);
+    }
 }
 
 #[test]
