@@ -187,14 +187,18 @@ fn complete_shards_survive_restarts_and_collections() {
         let shard = lines.try_next().await.unwrap().unwrap();
         assert_eq!(shard.name, "shard-0");
         // Each shard has one peer that does not restart while it receives the blocks.
-        let steps = [(holder, "shard-2"), (other, "shard-6")];
-        for ((n, next), bytes) in steps.into_iter().zip(files[1].chunks(3_000_000)) {
+        let steps = [(holder, 3), (other, 7)];
+        for ((n, shards), bytes) in steps.into_iter().zip(files[1].chunks(3_000_000)) {
             assert_eq!(cluster.peers[n].stop().await, Some(0));
             cluster.restart(n).await;
             cluster.wait_until_connected().await;
             collect_garbage(&cluster.peers[n]).await;
             second_file.write_all(bytes).await.unwrap();
-            while lines.try_next().await.unwrap().unwrap().name != next {}
+            wait_until("next shards", LIMIT, || async {
+                let pinned = all_pins(&cluster.peers[first]).await.len();
+                (pinned >= shards).then_some(()).ok_or(pinned)
+            })
+            .await;
         }
         drop(second_file);
         let lines: Vec<AddedOutput> = lines.try_collect().await.unwrap();
