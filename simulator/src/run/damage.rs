@@ -199,12 +199,17 @@ impl Run {
         (peer, root): (HostId, Cid),
         state: &PeerSnapshot,
     ) -> Result<(), Violation> {
+        let is_whole = self.has_blocks(peer, &self.workload.blocks_of(&root));
         let (Some(pin), Some(copy)) = (
             pin_of(state, &root),
             self.damage.copies.get_mut(&(peer, root)),
         ) else {
             return Ok(());
         };
+        // A repaired copy counts, also if its peer releases and collects it before the next snapshot.
+        if is_whole {
+            copy.keepers.clear();
+        }
         let Holders::Allocated { min, .. } = pin.spec.holders() else {
             return Ok(());
         };
@@ -225,11 +230,7 @@ impl Run {
             .extract_if(.., |host| !holds(host))
             .filter(is_member)
             .collect();
-        if released.is_empty()
-            || !holds(&peer)
-            || pin.allocations.len() > min as usize
-            || self.has_blocks(peer, &self.workload.blocks_of(&root))
-        {
+        if released.is_empty() || !holds(&peer) || pin.allocations.len() > min as usize {
             return Ok(());
         }
         let message = format!(
