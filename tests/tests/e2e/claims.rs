@@ -241,9 +241,17 @@ fn old_content_stays_until_its_successor_has_copies() {
 
 /// Uploads two files with the same first shards. Returns their roots and the second file.
 async fn add_two_versions(peer: &Peer, options: &str) -> ([String; 2], Vec<u8>) {
-    let (bytes, query) = (random_bytes(10_000), format!("{SMALL_SHARDS}&{options}"));
-    let old = add(peer, &query, &bytes[..8000]).await;
-    let new = add(peer, &query, &bytes).await;
+    let (bytes, path) = (
+        random_bytes(10_000),
+        format!("/add?{SMALL_SHARDS}&{options}"),
+    );
+    let upload = async |bytes: &[u8]| {
+        let response = http::upload(peer.rest_port(), &path, bytes).await;
+        let lines = http::ok(response).unwrap().items().unwrap();
+        let root = lines.iter().find(|line| line["name"] == "f").unwrap();
+        root["cid"].as_str().unwrap().to_owned()
+    };
+    let (old, new) = (upload(&bytes[..8000]).await, upload(&bytes).await);
     let pins = all_pins(peer).await;
     assert!(pins.iter().any(|pin| kinds(pin) == ["root", "root"]));
     ([old, new], bytes)

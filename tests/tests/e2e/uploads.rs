@@ -202,7 +202,8 @@ fn complete_shards_survive_restarts_and_collections() {
         }
         drop(second_file);
         let lines: Vec<AddedOutput> = lines.try_collect().await.unwrap();
-        let root = lines.last().unwrap().cid.unwrap();
+        let root = lines.iter().find(|line| line.name.is_empty());
+        let root = root.unwrap().cid.unwrap();
         for (name, bytes) in ["first", "second"].into_iter().zip(files) {
             assert!(cat(&cluster.peers[first], &format!("{root}/{name}")).await == bytes);
         }
