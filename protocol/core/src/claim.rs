@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     command::IfRev,
     id::{Cid, PeerId, Rev},
+    name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestId,
@@ -283,6 +284,15 @@ pub enum ClaimCommand {
         /// Whether the claims of the versions end. Otherwise they go to the operator.
         #[serde(rename = "u")]
         unpin: bool,
+    },
+    /// Replaces the record of a name, unless its target starts with a CID that has no recursive pin.
+    Publish {
+        /// Name of the record.
+        #[serde(rename = "n")]
+        name: PeerId,
+        /// Signed record.
+        #[serde(rename = "r")]
+        record: Box<NameRecord>,
     },
 }
 

@@ -99,7 +99,7 @@ impl<'a> Round<'a> {
         let file = claim.action.claimed();
         let is_unpin = match later.action {
             Action::Unpin { file: unpinned } => Some(unpinned) == file,
-            // The old content of an update stays while nobody has the new one.
+            // The old content of an update stays while no node has the new one.
             Action::Update { from, to } => {
                 Some(from) == file
                     && (Shared::of(to) != Some(Shared::Missing) || self.may_expire(to))

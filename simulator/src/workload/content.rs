@@ -42,7 +42,7 @@ pub(crate) enum Shared {
     Plain,
     /// One of two files with the same first shards. Only clients have them.
     Sharded,
-    /// File that nobody has.
+    /// File that no node has.
     Missing,
 }
 

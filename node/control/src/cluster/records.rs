@@ -54,8 +54,8 @@ impl Cluster {
         self.change_any(WriteRequest::ChangeRecord(encoded)).await
     }
 
-    /// Commits a command for a website, with the results of [`Cluster::change`].
-    pub(crate) async fn change_site(&self, command: ClaimCommand) -> Result<(), RequestError> {
+    /// Commits a command for a website or a name, with the results of [`Cluster::change`].
+    pub(crate) async fn change_owner(&self, command: ClaimCommand) -> Result<(), RequestError> {
         let request = Box::new(ClaimRequest::Command(command));
         self.change_any(WriteRequest::Claim(request)).await
     }

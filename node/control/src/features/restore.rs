@@ -151,7 +151,7 @@ async fn restore_live_version(
     let is_due = !site.restore(current, request.options.overwrite).is_empty();
     if is_due && !request.options.dry_run {
         cluster
-            .change_site(ClaimCommand::Deploy(deployment))
+            .change_owner(ClaimCommand::Deploy(deployment))
             .await?;
     }
     Ok(is_due)

@@ -6,7 +6,7 @@ use crate::{
     world::{Micros, Rng},
 };
 
-/// Interval of the rounds with updates to content that nobody has. Each such pin occupies a worker.
+/// Interval of the rounds with updates to content that no node has. Each such pin occupies a worker.
 const MISSING_EVERY: u64 = 4;
 
 #[derive(Clone, Copy)]

@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
         site::parse_target,
         time::{format_go_duration, parse_go_duration},
     },
+    claim::ClaimCommand,
     command::Rejection,
     content::ipns::{RecordData, format_name},
     id::PeerId,
@@ -320,8 +321,7 @@ impl Names {
             if let Some(current) = current.as_ref().filter(|c| !record.replaces(c)) {
                 return Err(stale_record(current));
             }
-            let change = NameChange::SetRecord(record.clone());
-            let error = match self.write(&name.id, change).await {
+            let error = match self.commit(&name.id, record.clone(), request.force).await {
                 Ok(()) => break record,
                 Err(error @ RequestError::Conflict(_)) => error,
                 Err(error) => return Err(error),
@@ -335,12 +335,24 @@ impl Names {
         let record = Some(record);
         let name = Name { record, ..name };
         self.send(&name).await;
-        // The pin may have ended between the check and the record, which then has no claim.
-        let unpinned = Targets(&self.0).check_pin(&target, false).await.err();
-        let unpinned = unpinned.filter(|error| matches!(error, RequestError::Conflict(_)));
-        let warning = warning.or(unpinned.map(|error| error.to_string()));
         let info = self.describe(&name);
         Ok(NameInfo { warning, ..info })
+    }
+
+    /// Stores a new record. Without `force`, fails if the target has lost its pin since the check.
+    async fn commit(
+        &self,
+        id: &PeerId,
+        record: NameRecord,
+        force: bool,
+    ) -> Result<(), RequestError> {
+        if force || !self.0.has_claims().await? {
+            return self.write(id, NameChange::SetRecord(record)).await;
+        }
+        let (name, record) = (id.clone(), Box::new(record));
+        self.0
+            .change_owner(ClaimCommand::Publish { name, record })
+            .await
     }
 
     fn record(&self, id: &PeerId) -> Option<NameRecord> {

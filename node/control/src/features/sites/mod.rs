@@ -220,7 +220,7 @@ impl Sites {
         let (host, target) = (change.host.clone(), change.target.clone());
         if let Some(version) = change.rollback {
             let command = ClaimCommand::RollBack { host, version };
-            return self.0.change_site(command).await;
+            return self.0.change_owner(command).await;
         }
         if change.keep.is_some() {
             self.require_versions().await?;
@@ -231,7 +231,7 @@ impl Sites {
         let mut deployment = Deployment::new(host, target);
         deployment.by.clone_from(&change.by);
         (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
-        self.0.change_site(ClaimCommand::Deploy(deployment)).await
+        self.0.change_owner(ClaimCommand::Deploy(deployment)).await
     }
 
     /// Releases the upload of a deployment that does not become a version. After an error, the
@@ -246,7 +246,7 @@ impl Sites {
             .read_state(move |state| query::claim(state, &root, &owner));
         if let Ok(Some(_)) = upload.await {
             let command = ClaimCommand::RefuseDeployment(change.host.clone(), root);
-            if let Err(error) = self.0.change_site(command).await {
+            if let Err(error) = self.0.change_owner(command).await {
                 tracing::debug!(%error, "failed to end claim of deployment");
             }
         }
@@ -278,7 +278,7 @@ impl Sites {
         let host = self.require(host).await?.host;
         self.require_versions().await?;
         let command = ClaimCommand::RemoveSite { host, unpin: true };
-        self.0.change_site(command).await
+        self.0.change_owner(command).await
     }
 
     /// Describes the websites whose content the gateways cannot serve.

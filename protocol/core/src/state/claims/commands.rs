@@ -12,7 +12,7 @@ use crate::{
     event::EventType,
     id::{Cid, PeerId, PinSeq},
     limits::{CLAIMED_FACTORS_MAX, HOST_BYTES_MAX},
-    name::Name,
+    name::{Name, NameChange},
     pin::{Holders, PinSpec, PinType},
     records::RecordChange,
     request::{PinRequestId, PinRequestKey},
@@ -97,6 +97,11 @@ impl CommandContext<'_> {
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
+            ClaimCommand::Publish { name, record } => {
+                self.require_pin(&record.target)?;
+                let change = (name.clone(), NameChange::SetRecord(*record.clone()));
+                self.change_record(&RecordChange::new::<Name>(&change))?;
+            }
         }
         Ok(())
     }

@@ -35,18 +35,26 @@ impl CommandContext<'_> {
         Ok(self.site(host)?.ok_or_else(unknown)?)
     }
 
-    pub(crate) fn deploy(&mut self, deployment: &Deployment) -> Result<(), CommandError> {
-        let Deployment {
-            host, target, by, ..
-        } = deployment;
-        check_sizes(host, Some(target))?;
-        if let Some(root) = target_root(target).filter(|_| deployment.needs_pin)
+    /// Fails if a target starts with a CID that has no recursive pin.
+    pub(super) fn require_pin(&self, target: &str) -> Result<(), CommandError> {
+        if let Some(root) = target_root(target)
             && self
                 .live_row(&root)?
                 .is_none_or(|(_, row)| row.spec.mode != PinMode::Recursive)
         {
             let text = format!("cannot serve {target}: the content is not pinned");
             return Err(Rejection::RecordConflict(text).into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn deploy(&mut self, deployment: &Deployment) -> Result<(), CommandError> {
+        let Deployment {
+            host, target, by, ..
+        } = deployment;
+        check_sizes(host, Some(target))?;
+        if deployment.needs_pin {
+            self.require_pin(target)?;
         }
         let old = self.site(host)?;
         Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?;

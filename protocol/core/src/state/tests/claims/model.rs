@@ -354,6 +354,12 @@ impl Model {
                 self.claim_pinned(target_root(&target), Owner::Version(host.clone(), *version));
             }
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin),
+            ClaimCommand::Publish { name, record } => {
+                if let Some(cid) = target_root(&record.target) {
+                    self.pin(cid).filter(|pin| pin.is_recursive)?;
+                }
+                self.change_name(name, &NameChange::SetRecord(*record.clone()))?;
+            }
         }
         Some(())
     }

@@ -303,6 +303,25 @@ fn search_by_name_finds_each_version_once() {
 }
 
 #[test]
+fn publication_fails_if_its_content_has_lost_the_pin() {
+    let mut cluster = with_pins(2);
+    let (id, change) = (peer(1), NameChange::SetKey(name_key("blog")));
+    cluster.apply_ok(Command::ChangeName { id, change });
+    let publication = |n| {
+        let (name, record) = (peer(1), Box::new(name_record(1, &target(n), 0)));
+        Command::Claim(ClaimCommand::Publish { name, record })
+    };
+    cluster.apply_ok(unpin(1));
+    let outcome = cluster.apply(publication(1));
+    assert!(
+        matches!(outcome, Outcome::Rejected(Rejection::RecordConflict(_))),
+        "{outcome:?}"
+    );
+    cluster.apply_ok(publication(2));
+    assert_eq!(owners(&cluster, 2), [Owner::Operator, Owner::Name(peer(1))]);
+}
+
+#[test]
 fn name_without_a_key_claims_nothing() {
     let mut cluster = with_pins(1);
     let change = |change| Command::ChangeName {
