@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     cat,
-    claims::{all_pins, collect_until_gone, delete_request, owners, unpin, wait_for_adoption},
+    claims::{all_pins, collect_until_gone, ctl, delete_request, owners, unpin, wait_for_adoption},
     run_test,
 };
 
@@ -147,13 +147,12 @@ fn data_without_claims_gets_its_owners() {
         wait_for_adoption(peer).await;
         check(peer, &expected).await;
 
-        let sites: Value = read(peer.rest_port(), "/sites").await.json().unwrap();
-        for (number, cid) in (1..).zip(&versions) {
-            let path = format!("/allocations/{cid}");
-            let pin: Value = read(peer.rest_port(), &path).await.json().unwrap();
-            assert_eq!(pin["claims"]["owners"][1]["version"], number, "{pin}");
-        }
-        assert_eq!(sites[0]["target"], format!("/ipfs/{}", versions[1]));
+        let history = ctl(peer, &["site", "history", "blog.test"]);
+        let rows = Vec::from_iter(history.lines().skip(1));
+        assert_eq!(rows.len(), 2, "{history}");
+        assert!(rows[0].starts_with("2 (live)"), "{history}");
+        assert!(rows[0].contains(versions[1]) && rows[1].contains(versions[0]));
+        assert_eq!(owners(peer, versions[0]).await, "operator site");
         for (cid, owner) in [(versions[1], "site"), (named, "name")] {
             assert_eq!(unpin(peer, cid).await.status, 200);
             assert_eq!(unpin(peer, cid).await.status, 409);
