@@ -113,16 +113,18 @@ impl Targets<'_> {
         Some(Cause::new(message, hint))
     }
 
-    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this is
-    /// an error.
+    /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this and
+    /// denied content are errors.
     pub(super) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
         let Some(root) = target_root(target) else {
             return Ok(false);
         };
+        if !force {
+            self.0.ipfs().denylist().check_path(target)?;
+        }
         let pin = self.0.read_state(move |state| recursive_pin(state, &root));
         let unpinned = pin.await?.is_none();
         if unpinned && !force {
-            self.0.ipfs().denylist().check_path(target)?;
             let hint =
                 format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
             return Err(refused(target, "the content is not pinned", &hint));
