@@ -312,7 +312,7 @@ fn publication_fails_if_its_content_has_lost_the_pin() {
         Command::Claim(ClaimCommand::Publish { name, record })
     };
     cluster.apply_ok(unpin(1));
-    let outcome = cluster.apply(publication(1));
+    let outcome = cluster.run(publication(1));
     assert!(
         matches!(outcome, Outcome::Rejected(Rejection::RecordConflict(_))),
         "{outcome:?}"
