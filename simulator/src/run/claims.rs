@@ -207,6 +207,8 @@ impl Run {
             drop(operations);
             match end {
                 Some(Some((_, Outcome::Acknowledged))) => continue,
+                // A node removes nothing while one of its pins lacks blocks that faults have destroyed.
+                Some(Some(_)) if !self.lost_uploads.is_empty() => continue,
                 Some(None) => {}
                 _ => (self.workload).send_action(&self.sim, peer, Action::CollectGarbage),
             }
