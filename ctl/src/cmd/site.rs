@@ -221,7 +221,10 @@ impl CommandContext {
             Some(SiteArgs::Rm { host, unpin }) => {
                 let host = host_argument(&host)?;
                 match unpin {
-                    true => self.client.remove_and_unpin_site(&host).await?,
+                    true => {
+                        self.client.remove_and_unpin_site(&host).await?;
+                        eprintln!("content that also has a pin, a name or another site stays");
+                    }
                     false => self.client.remove_site(&host).await?,
                 }
             }
@@ -306,6 +309,9 @@ impl CommandContext {
             Some(keep) => self.client.set_site_keeping(host, &request, keep).await?,
             None => self.client.set_site(host, &request).await?,
         };
+        if flags.keep.is_some() {
+            eprintln!("versions kept: {}", site.versions);
+        }
         self.print_switch(&site)
     }
 

@@ -53,7 +53,8 @@ Examples:
   ipfs-cluster-ctl pin sync --prune --yes pins.txt    Also unpin removed lines, without asking
 
 The metadata `sync-list` of each pin contains the name of its list. --prune only unpins pins of the
-same list. Content that sites or names need stays. Options that a line lacks keep their values.";
+same list. Live sites and names keep their content; requests and former versions of a site
+end with the pin. Options that a line lacks keep their values.";
 
 /// Arguments of `pin sync`.
 #[derive(Debug, clap::Args)]

@@ -209,6 +209,16 @@ fn old_content_stays_until_its_successor_has_copies() {
         let replaced = add(peer, "no-pin=true", b"replaced").await;
         let request = request_pin(peer, "/pins", &replaced).await;
 
+        let brief = add(peer, "replication=1&expire-in=1h", b"brief").await;
+        let lasting = add(peer, "replication=3&name=lasting", b"lasting").await;
+        let update = format!("/api/v0/pin/update?arg={brief}&arg={lasting}");
+        http::ok(http::request(peer.proxy_port(), "POST", &update).await).unwrap();
+        wait_for_owners(peer, &brief, "").await;
+        let pin = pin_of(peer, &lasting).await.unwrap();
+        assert_eq!(pin["name"], "lasting", "an update only raises a pin: {pin}");
+        assert_eq!(pin["replication_factor_min"], 3, "{pin}");
+        assert_eq!(pin["expire_at"], "0001-01-01T00:00:00Z", "{pin}");
+
         let (successor, block) = missing_block();
         let update = format!("/api/v0/pin/update?arg={updated}&arg={successor}");
         http::ok(http::request(peer.proxy_port(), "POST", &update).await).unwrap();

@@ -207,9 +207,15 @@ fn mistakes_leave_site_unchanged_or_are_reported() {
                     .ok_or(problems)
             })
         };
-        ctl(peer, &["site", "set", "--force", HOST, &random_cid()]);
+        let forced = random_cid();
+        ctl(peer, &["site", "set", "--force", HOST, &forced]);
         until_problem(true).await;
         assert!(ctl(peer, &["site", "ls"]).contains("(not pinned)"));
+        ctl(peer, &["pin", "add", "--no-status", &forced]);
+        peer.wait_for_ctl(&["overview"], "was pinned later").await;
+        ctl(peer, &["site", "set", "--force", HOST, &forced]);
+        ctl(peer, &["pin", "rm", "--no-status", &forced]);
+        assert_refused(peer, &["pin", "rm", &forced], "live version");
         ctl(peer, &["site", "rm", HOST]);
         until_problem(false).await;
         assert_pages(peer, &[("example.test/", 404, "not a site")]).await;

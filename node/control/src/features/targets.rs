@@ -8,11 +8,13 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{parse_target, split_name},
     },
+    claim::Owner,
+    command::LEVEL_CLAIMS,
     id::{Cid, PeerId, Rev},
     name::Name,
     pin::{Pin, PinMode},
     site::{Site, target_root},
-    state::{StateRead, StoreError, query},
+    state::{StateHeader, StateRead, StoreError, query},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -36,9 +38,36 @@ pub(super) struct Faults {
     pub(super) denied: bool,
 }
 
-/// Roots of websites and names, and whether they lack a pin, with the examined revision of the state.
+/// Pin of the root of a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RootPin {
+    Missing,
+    /// The pin is newer than the target, and no website or name has a claim on it.
+    Unclaimed,
+    Kept,
+}
+
+fn examine(state: &dyn StateRead, roots: &[Cid]) -> Result<Vec<(Cid, RootPin)>, StoreError> {
+    let has_claims = StateHeader::load(state)?.feature_level >= LEVEL_CLAIMS;
+    let examine = |root: &Cid| {
+        let Some(pin) = recursive_pin(state, root)? else {
+            return Ok((*root, RootPin::Missing));
+        };
+        // These owners come first.
+        let first = pin.claims.as_ref().and_then(|claims| claims.owners.first());
+        Ok(
+            match matches!(first, Some(Owner::Version(..) | Owner::Name(_))) || !has_claims {
+                true => (*root, RootPin::Kept),
+                false => (*root, RootPin::Unclaimed),
+            },
+        )
+    };
+    roots.iter().map(examine).collect()
+}
+
+/// Roots of websites and names, and their pins, with the examined revision of the state.
 #[derive(Debug, Default)]
-pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, bool>)>);
+pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, RootPin>)>);
 
 /// Returns the pin of a root if it keeps all content below the root.
 pub(super) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
@@ -57,9 +86,18 @@ impl Targets<'_> {
         self.0.ipfs().denylist().check_path(target).is_err()
     }
 
-    /// Returns the faults of targets in their order, also without a quorum. Reads the state only
-    /// after a change.
+    /// Returns the faults of targets in their order, also without a quorum.
     pub(super) async fn faults(&self, targets: &[&str]) -> Result<Vec<Faults>, ClusterError> {
+        let pins = targets.iter().zip(self.root_pins(targets).await?);
+        let faults = pins.map(|(target, pin)| Faults {
+            unpinned: pin == RootPin::Missing,
+            denied: self.is_denied(target),
+        });
+        Ok(faults.collect())
+    }
+
+    /// Returns the pins of targets in their order. Reads the state only after a change.
+    async fn root_pins(&self, targets: &[&str]) -> Result<Vec<RootPin>, ClusterError> {
         let (store, examined) = (self.0.consensus().state(), &Features::of(self.0).roots.0);
         let rev = store.position().rev;
         let mut known = match &*examined.lock() {
@@ -70,45 +108,49 @@ impl Targets<'_> {
         let mut unknown = Vec::from_iter(roots.iter().flatten().copied());
         unknown.retain(|root| !known.contains_key(root));
         if !unknown.is_empty() {
-            let read = store.read(move |state: &dyn StateRead| {
-                let examine = |root: &Cid| Ok((*root, recursive_pin(state, root)?.is_none()));
-                unknown
-                    .iter()
-                    .map(examine)
-                    .collect::<Result<Vec<_>, StoreError>>()
-            });
+            let read = store.read(move |state: &dyn StateRead| examine(state, &unknown));
             known.extend(read.await?);
             *examined.lock() = (rev, known.clone());
         }
-        let faults = targets.iter().zip(roots).map(|(target, root)| Faults {
-            unpinned: root.is_some_and(|root| known.get(&root) == Some(&true)),
-            denied: self.is_denied(target),
-        });
-        Ok(faults.collect())
+        let pin = |root: Option<Cid>| known.get(&root?).copied();
+        Ok(roots
+            .into_iter()
+            .map(|root| pin(root).unwrap_or(RootPin::Kept))
+            .collect())
     }
 
     /// Describes the sites or names whose content has a fault. `owners` are their labels and targets.
     pub(super) async fn problem(&self, noun: &str, owners: &[(&str, &str)]) -> Option<Cause> {
         let targets = Vec::from_iter(owners.iter().map(|(_, target)| *target));
-        let faults = self.faults(&targets).await.ok()?;
-        let subject = |has_fault: fn(&Faults) -> bool| {
-            let mut found = owners.iter().zip(&faults).filter(|(_, f)| has_fault(f));
+        let pins = self.root_pins(&targets).await.ok()?.into_iter();
+        // `None` stands for denied content.
+        let pins = Vec::from_iter(
+            pins.zip(&targets)
+                .map(|(pin, target)| (!self.is_denied(target)).then_some(pin)),
+        );
+        let subject = |fault: Option<RootPin>| {
+            let mut found = owners.iter().zip(&pins).filter(|(_, pin)| **pin == fault);
             let ((first, _), _) = found.next()?;
             Some(match found.count() + 1 {
                 1 => format!("the content of {noun} {first}"),
                 n => format!("the content of {n} {noun}s, such as {first},"),
             })
         };
-        let (message, step) = match subject(|f| f.unpinned && !f.denied) {
-            Some(content) => (
-                format!("{content} is not pinned, so peers may delete it"),
+        let faults = [
+            (
+                Some(RootPin::Missing),
+                "is not pinned, so peers may delete it",
                 "pin the target and then set or publish it again, or change or remove",
             ),
-            None => (
-                format!("{} is denied", subject(|f| f.denied)?),
-                "change or remove",
+            (None, "is denied", "change or remove"),
+            (
+                Some(RootPin::Unclaimed),
+                "was pinned later, so an unpin or an expiry would delete it",
+                "set or publish the same target again for",
             ),
-        };
+        ];
+        let describe = |(fault, text, step)| Some((format!("{} {text}", subject(fault)?), step));
+        let (message, step) = faults.into_iter().find_map(describe)?;
         let hint = format!("{step} the {noun}: ipfs-cluster-ctl {noun} ls");
         Some(Cause::new(message, hint))
     }

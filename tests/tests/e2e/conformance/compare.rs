@@ -245,6 +245,9 @@ impl Comparison {
                 (Some(_), None) if may_lack(parent, key) => {}
                 // The peer ID is unknown if the IPFS node has never been available.
                 (Some(_), None) if key == "ipfs_peer_id" => {}
+                // Go IPFS Cluster has no claims, and its clients ignore the key.
+                (None, Some(_))
+                    if key == "claims" && want.get("type").is_some_and(|kind| kind != "pin") => {}
                 (want, got) => self.note(
                     &at,
                     &want.map_or("nothing".to_owned(), Value::to_string),

@@ -25,6 +25,7 @@ const DEAD: &str = "expired metrics are not listed, and their peers receive no p
 const RETRIED: &str = "failed pins are retried within seconds, so their status changes";
 const FOREIGN: &str = "writes from other websites are rejected";
 const SHORT: &str = "short names of options are accepted, as in Kubo";
+const OWNERS: &str = "the pin of the operator outlives the requests for its CID";
 const KINDS: &str = "`type` is used, as in Kubo";
 
 #[rustfmt::skip]
@@ -87,6 +88,8 @@ const DIFFERENCES: &[Difference] = &[
     ("pinsvc-plain", "add-nocid", 400, "error decoding request body: cid is missing", "Go returns 200 without a body"),
     ("pinsvc-plain", "add-nullcid", 400, "error decoding request body: cid is missing", "Go returns 200 without a body"),
     ("pinsvc-plain", "replace", 202, "\"name\":\"replaced\"", SPEC),
+    ("pinsvc-plain", "get-old-after-replace", 200, "\"status\":\"pinned\"", OWNERS),
+    ("pinsvc-plain", "delete", 202, "", OWNERS),
     ("pinsvc-plain", "replace-bad", 400, "error decoding requestID", STOPS),
     ("pinsvc-plain", "replace-same", 202, "\"status\":\"queued\"", "Go unpins the new pin"),
     ("pinsvc-plain", "delete-D", 202, "", "Go has unpinned it before"),

@@ -87,8 +87,13 @@ impl Leader {
                 .shared_spec(current.as_ref(), Owner::Operator, &pin.spec)
                 .await?;
             let planned = shared.as_ref().unwrap_or(&pin.spec);
+            let allocations = match self.restored_allocations(planned, &pin.allocations).await {
+                // With the claims of others, the pin may need no selection.
+                Err(_) if !std::mem::replace(&mut reads, true) => continue,
+                allocations => allocations?,
+            };
             let command = Command::RestorePin {
-                allocations: self.restored_allocations(planned, &pin.allocations).await?,
+                allocations,
                 spec: pin.spec.clone(),
                 if_rev: unchanged(current.as_ref()),
                 submitted_at: pin.submitted_at,

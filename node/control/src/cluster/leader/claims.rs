@@ -58,8 +58,14 @@ impl Leader {
             }
             ClaimRequest::Replace { from, to } => {
                 let (spec, holders) = self.updated_spec(from, to, deadline).await?;
-                self.pin(session, spec, holders, PinWrite::Replace(from), deadline)
-                    .await
+                self.pin(
+                    session,
+                    spec,
+                    holders,
+                    PinWrite::Update(Some(from)),
+                    deadline,
+                )
+                .await
             }
             ClaimRequest::Restore {
                 claims,

@@ -38,8 +38,9 @@ pub(super) fn keeps_changing(cid: &Cid) -> WriteError {
 #[derive(Debug)]
 pub(super) enum PinWrite {
     Operator,
-    /// The operator pins, and this old content goes when the new content has its copies.
-    Replace(Cid),
+    /// The operator pins new content with the options of the old, which only raise an existing pin.
+    /// With a CID, that old content goes when the new content has its copies.
+    Update(Option<Cid>),
     /// New request of the Pinning Service API, which may replace another one.
     Request(PinRequestId, Option<PinRequestKey>),
     /// Temporary claim of an upload.
@@ -49,7 +50,7 @@ pub(super) enum PinWrite {
 impl PinWrite {
     fn owner(&self) -> Owner {
         match self {
-            Self::Operator | Self::Replace(_) => Owner::Operator,
+            Self::Operator | Self::Update(_) => Owner::Operator,
             Self::Request(id, _) => Owner::Request(*id),
             Self::Upload(owner) => owner.clone(),
         }
@@ -63,7 +64,7 @@ impl PinWrite {
         retries: bool,
     ) -> Command {
         match *self {
-            Self::Operator => Command::Pin {
+            Self::Operator | Self::Update(None) => Command::Pin {
                 spec,
                 allocations,
                 if_rev,
@@ -75,7 +76,7 @@ impl PinWrite {
                 if_rev,
                 replaces,
             },
-            Self::Replace(from) => Command::Claim(ClaimCommand::Update {
+            Self::Update(Some(from)) => Command::Claim(ClaimCommand::Update {
                 from,
                 spec: Box::new(spec),
                 allocations,
@@ -129,6 +130,15 @@ impl Leader {
         write: &PinWrite,
         deadline: Instant,
     ) -> Result<Option<Written>, WriteError> {
+        if let (PinWrite::Update(_), Some(own)) =
+            (write, current.as_ref().and_then(Pin::operator_spec))
+            && own.pin_type == spec.pin_type
+        {
+            *spec = PinSpec {
+                pin_update: spec.pin_update,
+                ..own.raised_to(spec)
+            };
+        }
         // The size is a property of the CID and the mode, so it outlives other changes of the pin.
         let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
         if let Some(pin) = same_mode.filter(|_| spec.size == 0) {
@@ -205,9 +215,14 @@ impl Leader {
                 false => self.select_peers(planned, present, planned.size).await,
             };
         };
-        // The metrics of these peers do not include the new content yet.
-        self.reserve(peers, planned.size);
-        if is_placed || planned.replication == spec.replication {
+        // The metrics of these peers do not include the new content yet. A second reservation for a
+        // shard would take the space of the next ones.
+        if spec.pin_type != PinType::Shard {
+            self.reserve(peers, planned.size);
+        }
+        let is_enough = peers.len() >= usize::try_from(planned.replication.min()).unwrap_or(0);
+        if is_placed || planned.replication == spec.replication && (is_enough || present.is_empty())
+        {
             return self.enforce_rules(planned, peers.to_vec()).await;
         }
         let others = present.iter().filter(|peer| !peers.contains(peer));
@@ -226,14 +241,18 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         let (mut spec, holders) = self.updated_spec(from, to, deadline).await?;
+        // Options of the client replace those of an existing pin, like any other pin.
+        let write = match name.is_empty() && expire_at.is_none() {
+            true => PinWrite::Update(None),
+            false => PinWrite::Operator,
+        };
         if !name.is_empty() {
             spec.name = name;
         }
         if let Some(at) = expire_at.filter(|at| *at > self.0.monitor.corrected_clock()) {
             spec.expire_at = Some(at);
         }
-        self.pin(session, spec, holders, PinWrite::Operator, deadline)
-            .await
+        self.pin(session, spec, holders, write, deadline).await
     }
 
     /// Returns the options and the peers that `to` inherits from `from`.

@@ -104,12 +104,13 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
         Owner::Name(id) => {
             let name: Option<Name> = rows::load(read, Table::Ipns, id.as_bytes())?;
             let label = name.as_ref().and_then(Name::label).unwrap_or(id.as_str());
-            let (age, step) = match claim.spec.expire_at {
-                Some(_) => ("former ", expiry.as_str()),
-                None => ("", "publish other content"),
-            };
-            let role = format!("the {age}content of the name {label}");
-            (role, format!("{step} or run \"key rm {label}\""))
+            match claim.spec.expire_at {
+                Some(_) => (format!("the former content of the name {label}"), expiry),
+                None => (
+                    format!("the content of the name {label}"),
+                    format!("publish other content or run \"key rm --force {label}\""),
+                ),
+            }
         }
         Owner::Root(root) if ends_with_unpin(read, &claim)? => {
             (format!("a part of {root}, which has no pin"), unpin)
@@ -120,7 +121,7 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
         ),
         Owner::Upload(_) => (
             "a part of a running upload".to_owned(),
-            format!("stop the upload or {expiry}"),
+            format!("stop the upload if it still runs, or {expiry}"),
         ),
         Owner::Deployment(host) => (format!("the upload of a deployment to {host}"), expiry),
         Owner::Backup => (
@@ -131,6 +132,9 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
             format!("requested through the Pinning Service API as {id}"),
             format!("delete the request or {unpin}"),
         ),
+        Owner::Update(to) if ends_with_unpin(read, &claim)? => {
+            (format!("the predecessor of {to}"), unpin)
+        }
         Owner::Update(to) => (
             format!("the predecessor of {to}"),
             format!("wait until that has its copies or run \"pin rm {to}\""),

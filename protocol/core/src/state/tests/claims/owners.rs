@@ -61,7 +61,7 @@ fn refusals_name_the_site_or_the_name() {
     );
     assert_eq!(
         refusal(&mut cluster, 2),
-        r#"the content of the name blog; publish other content or run "key rm blog""#
+        r#"the content of the name blog; publish other content or run "key rm --force blog""#
     );
     cluster.clock = 1_999_000;
     let change = NameChange::SetRecord(name_record(u64::MAX, &target(1), 0));
@@ -71,7 +71,7 @@ fn refusals_name_the_site_or_the_name() {
     });
     assert_eq!(
         refusal(&mut cluster, 2),
-        r#"the former content of the name blog; wait until 1970-01-01T00:33:20Z or run "key rm blog""#
+        "the former content of the name blog; wait until 1970-01-01T00:33:20Z"
     );
 }
 
@@ -85,7 +85,7 @@ fn refusals_name_the_upload_or_the_update() {
     cluster.clock = 3_599_000;
     cluster.apply_ok(add_claim(Owner::Upload(7), of_type(2, PinType::Shard)));
     cluster.apply_ok(add_claim(Owner::Deployment("a.org".into()), spec(3, 1, 1)));
-    let expected = "a part of a running upload; stop the upload or wait until 1970-01-01T02:00:00Z";
+    let expected = "a part of a running upload; stop the upload if it still runs, or wait until 1970-01-01T02:00:00Z";
     assert_eq!(refusal(&mut cluster, 2), expected);
     let expected = "the upload of a deployment to a.org; wait until 1970-01-01T02:00:01Z";
     assert_eq!(refusal(&mut cluster, 3), expected);
