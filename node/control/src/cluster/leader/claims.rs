@@ -58,14 +58,8 @@ impl Leader {
             }
             ClaimRequest::Replace { from, to } => {
                 let (spec, holders) = self.updated_spec(from, to, deadline).await?;
-                self.pin(
-                    session,
-                    spec,
-                    holders,
-                    PinWrite::Update(Some(from)),
-                    deadline,
-                )
-                .await
+                self.pin(session, spec, holders, PinWrite::Replace(from), deadline)
+                    .await
             }
             ClaimRequest::Restore {
                 claims,

@@ -39,8 +39,8 @@ pub(super) fn keeps_changing(cid: &Cid) -> WriteError {
 pub(super) enum PinWrite {
     Operator,
     /// The operator pins new content with the options of the old, which only raise an existing pin.
-    /// With a CID, that old content goes when the new content has its copies.
-    Update(Option<Cid>),
+    /// This old content goes when the new content has its copies.
+    Replace(Cid),
     /// New request of the Pinning Service API, which may replace another one.
     Request(PinRequestId, Option<PinRequestKey>),
     /// Temporary claim of an upload.
@@ -50,7 +50,7 @@ pub(super) enum PinWrite {
 impl PinWrite {
     fn owner(&self) -> Owner {
         match self {
-            Self::Operator | Self::Update(_) => Owner::Operator,
+            Self::Operator | Self::Replace(_) => Owner::Operator,
             Self::Request(id, _) => Owner::Request(*id),
             Self::Upload(owner) => owner.clone(),
         }
@@ -64,7 +64,7 @@ impl PinWrite {
         retries: bool,
     ) -> Command {
         match *self {
-            Self::Operator | Self::Update(None) => Command::Pin {
+            Self::Operator => Command::Pin {
                 spec,
                 allocations,
                 if_rev,
@@ -76,7 +76,7 @@ impl PinWrite {
                 if_rev,
                 replaces,
             },
-            Self::Update(Some(from)) => Command::Claim(ClaimCommand::Update {
+            Self::Replace(from) => Command::Claim(ClaimCommand::Update {
                 from,
                 spec: Box::new(spec),
                 allocations,
@@ -130,7 +130,7 @@ impl Leader {
         write: &PinWrite,
         deadline: Instant,
     ) -> Result<Option<Written>, WriteError> {
-        if let (PinWrite::Update(_), Some(own)) =
+        if let (PinWrite::Replace(_), Some(own)) =
             (write, current.as_ref().and_then(Pin::operator_spec))
             && own.pin_type == spec.pin_type
         {
@@ -241,18 +241,14 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         let (mut spec, holders) = self.updated_spec(from, to, deadline).await?;
-        // Options of the client replace those of an existing pin, like any other pin.
-        let write = match name.is_empty() && expire_at.is_none() {
-            true => PinWrite::Update(None),
-            false => PinWrite::Operator,
-        };
         if !name.is_empty() {
             spec.name = name;
         }
         if let Some(at) = expire_at.filter(|at| *at > self.0.monitor.corrected_clock()) {
             spec.expire_at = Some(at);
         }
-        self.pin(session, spec, holders, write, deadline).await
+        self.pin(session, spec, holders, PinWrite::Operator, deadline)
+            .await
     }
 
     /// Returns the options and the peers that `to` inherits from `from`.
