@@ -95,7 +95,7 @@ impl Client {
         self.get_object(Method::GET, &path).await
     }
 
-    /// Serves the version with a number or a CID, by default the newest one before the live one.
+    /// Serves the version with a number or a CID, by default the one that was live before.
     pub async fn roll_back_site(
         &self,
         host: &str,

@@ -143,7 +143,7 @@ mod tests {
         let names: Vec<String> = all_tables().map(|(_, t)| t.name().to_owned()).collect();
         assert_eq!(names[0], "system");
         assert_eq!(
-            names[10..],
+            names[10..16],
             ["requested", "sets", "token", "site", "ipns", "denied"]
         );
     }

@@ -137,7 +137,7 @@ parameters! {
         "before", Integer, "Only versions with a lower number. A short page is the last one.";
     }
     ROLLBACK {
-        "version", Text, "Number or CID. Default: the newest version before the live one.";
+        "version", Text, "Number or CID. Default: the version that was live before, then older ones.";
         "force", Boolean, "Accept content that is not pinned or not available. Default: false.";
     }
     /// Options of a pin.
