@@ -201,7 +201,7 @@ pub enum ClaimCommand {
         #[serde(rename = "r")]
         retries: bool,
     },
-    /// Pins a CID for the operator, and unpins `from` as soon as the new pin has its copies.
+    /// Pins a CID for the operator, whose claim on `from` ends as soon as the new pin has its copies.
     Update {
         /// Old content.
         #[serde(rename = "f")]
@@ -229,7 +229,7 @@ pub enum ClaimCommand {
     RemoveRequests(Cid),
     /// Ends the claims of a temporary owner.
     Abandon(Owner),
-    /// Ends the claim of a refused deployment on its root. Other deployments to the host go on.
+    /// Ends the claim of a refused deployment on its root. Other deployments to the host continue.
     RefuseDeployment(String, Cid),
     /// Extends the claims of an upload.
     RenewUpload(u64),

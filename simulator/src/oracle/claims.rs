@@ -97,17 +97,16 @@ impl<'a> Round<'a> {
 
     fn threat(&self, number: usize, claim: &Operation, later: &Operation) -> Threat {
         let file = claim.action.claimed();
-        let is_unpin = match later.action {
-            Action::Unpin { file: unpinned } => Some(unpinned) == file,
-            // The old content of an update stays while no node has the new one.
-            Action::Update { from, to } => {
-                Some(from) == file
-                    && (Shared::of(to) != Some(Shared::Missing) || self.may_expire(to))
-            }
-            _ => false,
-        };
+        let is_unpin = matches!(later.action, Action::Unpin { file: own } if Some(own) == file);
         let as_operator = || match later.action {
             _ if is_unpin => Threat::End,
+            // The old content of an update stays while no node has the new one.
+            Action::Update { from, to }
+                if Some(from) == file
+                    && (Shared::of(to) != Some(Shared::Missing) || self.may_expire(to)) =>
+            {
+                Threat::End
+            }
             Action::Pin { .. } | Action::Update { .. } if later.action.claimed() == file => {
                 let factors = self.lasting_factors(later.action);
                 factors.map_or(Threat::End, Threat::Factors)
@@ -171,8 +170,8 @@ impl<'a> Round<'a> {
             // A refusal states that nothing of that kind is left.
             Action::Unpin { file: own } => own == file && op.outcome() != Outcome::Unknown,
             _ if !op.is_acknowledged() => false,
-            Action::Update { from, .. } if from == file => true,
             action if is_request => withdraws(action, number),
+            Action::Update { from, .. } if from == file => true,
             Action::Pin { file: own, .. } | Action::Update { to: own, .. } => own == file,
             _ => false,
         })

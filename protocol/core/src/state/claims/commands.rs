@@ -51,9 +51,11 @@ impl CommandContext<'_> {
             } => {
                 let pinned = self.pin(spec, allocations, *if_rev)?;
                 self.effects.changed.extend(pinned);
-                if let Some((seq, row)) = self.live_row(from)?.filter(|_| *from != spec.cid) {
-                    let ended = query::claims::ended_by_unpin(self.tx, seq, &row)?;
-                    self.release(from, ended, Some(spec.cid))?;
+                if let Some(own) = self
+                    .claim(from, &Owner::Operator)?
+                    .filter(|_| *from != spec.cid)
+                {
+                    self.release(from, vec![own], Some(spec.cid))?;
                 }
             }
             ClaimCommand::FinishUpdate { to, if_rev } => {

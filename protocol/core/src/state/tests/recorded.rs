@@ -52,7 +52,7 @@ fn random_log_replays_to_equal_hashes() {
     replay(super::random::full_log(), "RECORD_LOG");
 }
 
-/// The same for a log in which all owners claim pins, with `RECORD_CLAIMS_LOG=FILE`.
+/// Replays a random log in which all owners claim pins, and records it with `RECORD_CLAIMS_LOG=FILE`.
 #[test]
 fn random_log_of_claims_replays_to_equal_hashes() {
     replay(super::claims::random::long_log(), "RECORD_CLAIMS_LOG");

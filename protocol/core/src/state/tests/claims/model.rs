@@ -297,8 +297,8 @@ impl Model {
             ClaimCommand::Add { claims, .. } => self.add_claim(claims.first()?)?,
             ClaimCommand::Update { from, spec, .. } => {
                 self.add_pin(spec)?;
-                if *from != spec.cid {
-                    self.release(*from, &self.ended_by_unpin(*from), Some(spec.cid));
+                if *from != spec.cid && self.need(*from, &Owner::Operator).is_some() {
+                    self.release(*from, &[Owner::Operator], Some(spec.cid));
                 }
             }
             ClaimCommand::FinishUpdate { to, .. } => {
