@@ -51,12 +51,7 @@ impl CommandContext<'_> {
             } => {
                 let pinned = self.pin(spec, allocations, *if_rev)?;
                 self.effects.changed.extend(pinned);
-                if let Some(own) = self
-                    .claim(from, &Owner::Operator)?
-                    .filter(|_| *from != spec.cid)
-                {
-                    self.release(from, vec![own], Some(spec.cid))?;
-                }
+                self.hand_over(from, &spec.cid)?;
             }
             ClaimCommand::FinishUpdate { to, if_rev } => {
                 let live = self.live_row(to)?;
@@ -274,6 +269,14 @@ impl CommandContext<'_> {
             return Err(query::claims::refusal(self.tx, seq)?.into());
         }
         Ok(self.release(&row.spec.cid, ended, None)?)
+    }
+
+    /// Turns the operator's claim on a CID into that of an update.
+    fn hand_over(&mut self, from: &Cid, to: &Cid) -> Result<(), StoreError> {
+        match self.claim(from, &Owner::Operator)?.filter(|_| from != to) {
+            Some(own) => self.release(from, vec![own], Some(*to)),
+            None => Ok(()),
+        }
     }
 
     /// Ends claims on a CID and removes their versions. After an update, a claim with their options
