@@ -163,10 +163,6 @@ impl SyncPlan {
         if pin.claims.as_ref().is_some_and(|all| !all.has_operator()) {
             if !wanted.contains_key(&pin.cid) {
                 self.other_owners += 1;
-            } else if pin.pin_type != PinType::Data {
-                // Only an upload gives the operator a sharded pin.
-                wanted.remove(&pin.cid);
-                self.unchanged += 1;
             }
             return;
         }

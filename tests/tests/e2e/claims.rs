@@ -286,6 +286,12 @@ fn shared_shard_stays_until_its_last_root_ends() {
         ctl(peer, &["site", "rm", "big.test"]);
         assert_eq!(unpin(peer, &new).await.status, 200);
         assert_eq!(owners(peer, &new).await, "name");
+        ctl(
+            peer,
+            &["pin", "add", "--no-status", "--replication=2", &new],
+        );
+        assert_eq!(owners(peer, &new).await, "operator name");
+        assert_eq!(unpin(peer, &new).await.status, 200);
         assert_eq!(all_pins(peer).await.len(), parts);
         ctl(peer, &["ipfs", "gc"]);
         assert!(cat(peer, &new).await == bytes);

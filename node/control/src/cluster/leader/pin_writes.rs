@@ -139,6 +139,16 @@ impl Leader {
                 ..own.raised_to(spec)
             };
         }
+        // The operator can claim a sharded root again that only others keep.
+        if let Some(root) = current
+            .as_ref()
+            .filter(|pin| pin.spec.pin_type == PinType::Meta && pin.operator_spec().is_none())
+            && matches!(write, PinWrite::Operator)
+            && spec.pin_type == PinType::Data
+        {
+            spec.pin_type = PinType::Meta;
+            (spec.related_cid, spec.shard_size) = (root.spec.related_cid, root.spec.shard_size);
+        }
         // The size is a property of the CID and the mode, so it outlives other changes of the pin.
         let same_mode = current.as_ref().filter(|pin| pin.spec.mode == spec.mode);
         if let Some(pin) = same_mode.filter(|_| spec.size == 0) {

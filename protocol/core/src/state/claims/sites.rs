@@ -207,8 +207,14 @@ impl CommandContext<'_> {
         let mut site = self.existing_site(host)?;
         let unknown = || Rejection::UnknownRecord(format!("{host} has no version {number}"));
         let version = query::version(self.tx, host, number)?.ok_or_else(unknown)?;
-        if let Some(cid) = target_root(&version.target) {
-            self.claim_pinned(Owner::Version(host.to_owned(), number), &cid, Some(host))?;
+        let owner = Owner::Version(host.to_owned(), number);
+        // A version keeps the factors with which it was deployed.
+        if let Some(cid) = target_root(&version.target)
+            && self
+                .claim(&cid, &owner)?
+                .is_none_or(|claim| claim.spec.mode != PinMode::Recursive)
+        {
+            self.claim_pinned(owner, &cid, Some(host))?;
         }
         let note = (site.history.live != number).then(|| format!("rollback to version {number}"));
         site.switch_to(&version, self.log_time);

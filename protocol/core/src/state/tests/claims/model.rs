@@ -347,12 +347,7 @@ impl Model {
                 );
             }
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
-            ClaimCommand::RollBack { host, version } => {
-                let site = self.sites.get_mut(host)?;
-                let target = site.versions.get(version)?.clone();
-                site.switch_to(*version, self.now);
-                self.claim_pinned(target_root(&target), Owner::Version(host.clone(), *version));
-            }
+            ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin),
             ClaimCommand::Publish { name, record } => {
                 if let Some(cid) = target_root(&record.target) {
@@ -599,6 +594,16 @@ impl Model {
             versions.remove(&oldest);
             self.end_owner(&Owner::Version(host.clone(), oldest));
         }
+        Some(())
+    }
+
+    fn roll_back(&mut self, host: &str, version: u64) -> Option<()> {
+        let site = self.sites.get_mut(host)?;
+        let target = site.versions.get(&version)?.clone();
+        site.switch_to(version, self.now);
+        let owner = Owner::Version(host.to_owned(), version);
+        let lacks_claim = |cid: &Cid| self.need(*cid, &owner).is_none_or(|own| !own.is_recursive);
+        self.claim_pinned(target_root(&target).filter(lacks_claim), owner);
         Some(())
     }
 
