@@ -30,6 +30,11 @@ async fn start(dir: &Path, secret: &str) -> Vec<Peer> {
         let mut peer = Peer::existing(&name, &dir, loopback_env(&name));
         peer.set_env("CLUSTER_SECRET", secret);
         peer.set_env("CLUSTER_LISTENMULTIADDRESS", &listen);
+        // A stored configuration can name a port that another test uses.
+        peer.set_env(
+            "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS",
+            "/ip4/127.0.0.1/tcp/0",
+        );
         peer.set_env("CLUSTER_EMBEDDED_ROUTING_TYPE", "none");
         peer.set_env("CLUSTER_EMBEDDED_PROVIDE_ENABLED", "false");
         peer.spawn(&bootstrap);
