@@ -6,6 +6,7 @@ use ipfs_cluster_protocol::{
     api::{
         announcements::{AnnouncementProgress, Announcements, PeerAnnouncements},
         explain::DiscoveryStatus,
+        network::Reachability,
     },
     units::{format_count, format_span},
 };
@@ -41,9 +42,7 @@ fn problem(peer: &PeerAnnouncements) -> Option<String> {
     let delay = peer.progress.as_ref().map_or(0, |p| p.delay_seconds);
     let error = printable(&peer.error);
     Some(match peer.status {
-        DiscoveryStatus::NoPublicAddress => {
-            "open the port of the IPFS node in the firewall, or set Addresses.Announce".to_owned()
-        }
+        DiscoveryStatus::NoPublicAddress => Reachability::Unreachable.hint().to_owned(),
         DiscoveryStatus::Unknown => error.to_string(),
         _ if !error.is_empty() => format!("{error}; run `ipfs-cluster-service doctor` there"),
         _ if delay >= DELAY_SECONDS_MIN => format!(

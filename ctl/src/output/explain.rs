@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
+    network,
     table::{Align, Table, peer_label, printable},
     text::Text,
     units,
@@ -78,6 +79,15 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
     }
     out.push('\n');
     out.push_str(&peers(explained, now));
+    let peers = explained.peers.iter();
+    out.push_str(&network::reachability(
+        peers.map(|p| (&p.id, &*p.name, p.reachability)),
+    ));
+    for peer in &explained.peers {
+        if let Some(search) = &peer.search {
+            out.push_str(&network::search(&peer_label(&peer.id, &peer.name), search));
+        }
+    }
     out
 }
 
@@ -106,12 +116,20 @@ fn peers(explained: &PinExplanation, now: Timestamp) -> String {
     let unknown = || UNKNOWN.to_owned();
     for peer in &explained.peers {
         let next = peer.next_attempt.and_then(Time::timestamp);
+        // The providers have their own table.
+        let error = peer
+            .error
+            .as_deref()
+            .map(|error| match error.split_once("; found ") {
+                Some((error, _)) if peer.search.is_some() => error,
+                _ => error,
+            });
         table.row([
             peer_label(&peer.id, &peer.name),
             state(peer, now),
             peer.attempts.map_or_else(unknown, |n| n.to_string()),
             peer.blocks.map_or_else(unknown, format_count),
-            peer.error.as_deref().map_or_else(unknown, printable),
+            error.map_or_else(unknown, printable),
             next.map_or_else(unknown, |at| format!("in {}", span(now, at))),
         ]);
     }

@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
+    network,
     table::{Align, Table, peer_label, printable},
     text::Text,
     units,
@@ -47,6 +48,10 @@ fn render(overview: &Overview, now: Duration, style: Style) -> String {
         quorum(overview)
     );
     out.push_str(&peers(&overview.peers, now, &style));
+    let peers = overview.peers.iter();
+    out.push_str(&network::reachability(
+        peers.map(|p| (&p.id, &*p.name, p.reachability)),
+    ));
     out.push('\n');
     out.push_str(&pins(overview.pins.as_ref()));
     out.push('\n');

@@ -23,9 +23,15 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::{future::join_all, stream::BoxStream};
+use indexmap::IndexMap;
 use ipfs_cluster_protocol::{
-    api::{explain::DiscoveryStatus, peers::SparedBlocks, time::format_go_duration},
+    api::{
+        explain::DiscoveryStatus,
+        network::{ProviderSearch, Reachability},
+        peers::SparedBlocks,
+        time::format_go_duration,
+    },
     content::{
         Block,
         hash::{VerifyError, verify},
@@ -245,6 +251,26 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError>;
 
+    /// Returns the number of concurrent calls of [`Self::fetch_root`] that the node can use. The number
+    /// is 0 for Kubo, and for a node that does not search.
+    fn roots_ahead(&self) -> usize {
+        0
+    }
+
+    /// Finds and stores the root block of a pin, so that [`Self::pin`] starts with a provider. The call
+    /// waits while other searches run.
+    ///
+    /// # Errors
+    /// Returns [`IpfsError::Stalled`] if no node sends the block.
+    async fn fetch_root(&self, _cid: Cid, _origins: &[String]) -> Result<(), IpfsError> {
+        Ok(())
+    }
+
+    /// Returns the results of the latest searches for a block, if the node still knows them.
+    fn provider_search(&self, _cid: &Cid) -> Option<ProviderSearch> {
+        None
+    }
+
     /// Returns whether [`Self::pin_local`] may succeed, because the node has the root block.
     async fn may_pin_local(&self, _cid: Cid) -> bool {
         false
@@ -314,6 +340,19 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
 
     /// Connects the node to a multiaddr with `/p2p/`.
     async fn swarm_connect(&self, address: String) -> Result<(), IpfsError>;
+
+    /// Connects the node to one peer, at all of these multiaddrs with `/p2p/` together.
+    async fn connect_peer(&self, addresses: Vec<String>) -> Result<(), IpfsError> {
+        let results = join_all(addresses.into_iter().map(|a| self.swarm_connect(a))).await;
+        let best = results.into_iter().min_by_key(Result::is_err);
+        best.unwrap_or_else(|| Err(IpfsError::rejected("no address")))
+    }
+
+    /// Returns how other nodes reach this node. Returns `None` for Kubo, and for a node that announces
+    /// nothing.
+    fn reachability(&self) -> Option<Reachability> {
+        None
+    }
 
     /// Returns the connected peers.
     async fn swarm_peers(&self) -> Result<Vec<PeerId>, IpfsError>;
@@ -415,18 +454,28 @@ impl SeenBlocks {
     }
 }
 
-/// Maximum number of origins of a pin that the node connects to.
+/// Maximum number of peers among the origins of a pin that the node connects to.
 const CONNECTED_ORIGINS_MAX: usize = 10;
+
+/// Returns the addresses of each of the first peers among the origins of a pin.
+fn origins_by_peer(origins: &[String]) -> Vec<Vec<String>> {
+    let mut peers = IndexMap::<&str, Vec<String>>::new();
+    for origin in origins {
+        let peer = origin.rsplit_once("/p2p/").map_or(&**origin, |(_, id)| id);
+        peers.entry(peer).or_default().push(origin.clone());
+    }
+    peers.into_values().take(CONNECTED_ORIGINS_MAX).collect()
+}
 
 /// Connects the node to the origins of a pin, in the background. Dropping the returned tasks
 /// cancels them.
 pub fn connect_origins(node: &SharedIpfs, origins: &[String]) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    for origin in origins.iter().take(CONNECTED_ORIGINS_MAX) {
-        let (node, origin) = (node.clone(), origin.clone());
+    for addresses in origins_by_peer(origins) {
+        let node = node.clone();
         tasks.spawn(async move {
-            if let Err(error) = node.swarm_connect(origin.clone()).await {
-                tracing::debug!(%origin, %error, "failed to connect to origin of pin");
+            if let Err(error) = node.connect_peer(addresses.clone()).await {
+                tracing::debug!(?addresses, %error, "failed to connect to origin of pin");
             }
         });
     }

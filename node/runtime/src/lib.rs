@@ -16,4 +16,5 @@ pub mod net;
 pub mod saved_file;
 pub mod spans;
 pub mod stage;
+pub mod turns;
 pub mod worker;

@@ -508,8 +508,8 @@ impl LocalIpfs {
                     pin_timeout: e.pin_timeout,
                     public: e.public_network(),
                 };
-                let embedded =
-                    embedded::start_in_cluster(config, Arc::new(wanted), denylist, env).await?;
+                let (swarm, wanted) = (e.swarm_settings(), Some(Arc::new(wanted) as _));
+                let embedded = embedded::start_with(config, &swarm, wanted, denylist, env).await?;
                 // The peer verifies the pins of the cluster. Only clients of the RPC add other pins.
                 if !e.check_interval.is_zero() && !e.rpc_listen_multiaddress.is_empty() {
                     embedded.start_periodic_checks(e.check_interval);

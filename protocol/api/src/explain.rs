@@ -6,7 +6,13 @@ use ipfs_cluster_core::id::{Cid, PeerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{claim::ClaimInfo, overview::ReplicaClass, pin::Pin, time::Time};
+use super::{
+    claim::ClaimInfo,
+    network::{ProviderSearch, Reachability},
+    overview::ReplicaClass,
+    pin::Pin,
+    time::Time,
+};
 
 /// Progress of a pin, with the cause of missing replicas and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -130,6 +136,12 @@ pub struct ExplainedPeer {
     pub error: Option<String>,
     /// Time of the next attempt after a failure.
     pub next_attempt: Option<Time>,
+    /// Providers that the peer has found, while it lacks the content.
+    #[serde(default)]
+    pub search: Option<ProviderSearch>,
+    /// Way in which other IPFS nodes reach the embedded node of the peer.
+    #[serde(default)]
+    pub reachability: Option<Reachability>,
 }
 
 /// Peer without an allocation of the pin.

@@ -25,6 +25,7 @@ pub mod json;
 pub mod link;
 pub mod maintenance;
 pub mod name;
+pub mod network;
 pub mod overview;
 pub mod peers;
 pub mod pin;

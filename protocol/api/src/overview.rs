@@ -8,7 +8,7 @@ use ipfs_cluster_core::{id::PeerId, token::TokenScope};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{health::RepairReport, time::Time};
+use super::{health::RepairReport, network::Reachability, time::Time};
 
 /// State of the cluster, as the contacted peer knows it. Unknown values are `null`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -73,6 +73,10 @@ pub struct OverviewPeer {
     /// Time since which the peer has hashed each of its copies. `null` if it is unknown.
     #[serde(default)]
     pub verified_at: Option<Time>,
+    /// Way in which other IPFS nodes reach the embedded node of the peer. `null` if the node announces
+    /// nothing.
+    #[serde(default)]
+    pub reachability: Option<Reachability>,
 }
 
 impl OverviewPeer {

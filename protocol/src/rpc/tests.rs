@@ -172,6 +172,7 @@ impl Sample {
             error: self.text.clone(),
             retry_in_ms: self.maybe(self.number),
             pins_ahead: self.maybe(self.number),
+            search: self.maybe(ProviderSearch::default()),
         }
     }
 

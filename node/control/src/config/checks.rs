@@ -70,17 +70,33 @@ pub(super) fn peer_addresses(value: &[Multiaddr]) -> Check {
     require(value.iter().all(valid), instead)
 }
 
-pub(super) fn tcp_addresses(value: &[Multiaddr]) -> Check {
+pub(super) fn connection_manager(value: &str) -> Check {
+    require(
+        ["basic", "none"].contains(&value),
+        "use \"basic\" or \"none\"",
+    )
+}
+
+pub(super) fn high_water(value: &usize) -> Check {
+    require(
+        (1..=100_000).contains(value),
+        "use a number from 1 to 100000",
+    )
+}
+
+pub(super) fn announced_addresses(value: &[Multiaddr]) -> Check {
     let valid = |address: &Multiaddr| {
         let parts: Vec<_> = address.iter().skip(1).collect();
         matches!(
             parts[..],
             [Protocol::Tcp(_)]
+                | [Protocol::Udp(_), Protocol::QuicV1]
                 | [Protocol::Tcp(_), Protocol::Tls, Protocol::Http]
                 | [Protocol::Tcp(_), Protocol::Https]
         )
     };
-    let instead = "use addresses such as /ip4/192.0.2.1/tcp/4001 or /dns4/HOST/tcp/443/tls/http";
+    let instead = "use addresses such as /ip4/192.0.2.1/tcp/4001, /ip4/192.0.2.1/udp/4001/quic-v1 \
+                   or /dns4/HOST/tcp/443/tls/http";
     require(value.iter().all(valid), instead)
 }
 

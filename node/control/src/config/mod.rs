@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ipfs_cluster_ipfs::embedded::PublicNetwork;
+use ipfs_cluster_ipfs::embedded::{PublicNetwork, SwarmSettings};
 use ipfs_cluster_protocol::{limits, pin::Replication, placement::Rules};
 use ipfs_cluster_runtime::env::Disk;
 use multiaddr::{Multiaddr, Protocol};
@@ -139,6 +139,24 @@ impl EmbeddedIpfs {
             },
             lan_dht: self.lan_dht,
         }
+    }
+
+    /// Returns the settings for transports and connections.
+    #[must_use]
+    pub fn swarm_settings(&self) -> SwarmSettings {
+        let mut swarm = SwarmSettings::default();
+        swarm.high_water = self.high_water;
+        swarm.low_water = match self.connection_manager.as_str() {
+            "none" => usize::MAX,
+            _ => self.low_water.min(self.high_water),
+        };
+        swarm.grace_period = self.grace_period;
+        (swarm.quic, swarm.websocket, swarm.relay) = (self.quic, self.websocket, self.relay);
+        swarm.relay_client = self.relay_client;
+        swarm.static_relays = self.static_relays.iter().map(ToString::to_string).collect();
+        swarm.hole_punching = self.hole_punching;
+        swarm.upnp = !self.disable_port_mapping;
+        swarm
     }
 }
 

@@ -316,7 +316,7 @@ section! {
 section! {
     /// IPFS node inside the cluster peer, which replaces Kubo.
     pub struct EmbeddedIpfs {
-        /// Addresses for connections to other IPFS nodes. Only TCP is supported.
+        /// Addresses of TCP and QUIC for other IPFS nodes. Without one of QUIC, it uses the ports of TCP.
         swarm_listen_multiaddress: Vec<Multiaddr> = "/ip4/0.0.0.0/tcp/4001",
         /// Addresses of the Kubo RPC API, which is off by default.
         rpc_listen_multiaddress: Vec<Addr> = [],
@@ -356,9 +356,31 @@ section! {
         "Provide.DHT.MaxWorkers" provide_workers: usize = 16 => positive,
         /// Public addresses to announce instead of the detected addresses. An address that ends in
         /// `/tls/http` replaces that of the gateway.
-        "Addresses.Announce" announce: Vec<Multiaddr> = [] => tcp_addresses,
+        "Addresses.Announce" announce: Vec<Multiaddr> = [] => announced_addresses,
         /// Address ranges in which the node contacts only members and the origins of pins.
         "Swarm.AddrFilters" address_filters: Vec<Multiaddr> = ADDRESS_FILTERS => address_ranges,
+        /// `basic` to close idle connections, or `none` to close them only for new ones.
+        "Swarm.ConnMgr.Type" connection_manager: String = "basic" => connection_manager,
+        /// Number of connections above which the node closes idle ones. Members do not count.
+        "Swarm.ConnMgr.HighWater" high_water: usize = 96 => high_water,
+        /// Number of connections at which the node stops closing idle ones.
+        "Swarm.ConnMgr.LowWater" low_water: usize = 32,
+        /// Time for which a new connection does not count as idle.
+        "Swarm.ConnMgr.GracePeriod" grace_period: Duration = "20s",
+        /// Whether the node dials QUIC and listens for it.
+        "Swarm.Transports.Network.QUIC" quic: bool = true,
+        /// Whether the node dials `ws` and `wss`.
+        "Swarm.Transports.Network.Websocket" websocket: bool = true,
+        /// Whether the node uses relays, to reach other nodes and to be reached.
+        "Swarm.Transports.Network.Relay" relay: bool = true,
+        /// Whether a node without a public address announces the addresses of two relays.
+        "Swarm.RelayClient.Enabled" relay_client: bool = true,
+        /// Addresses of relays that replace those of the public network, ending in /p2p/PEER.
+        "Swarm.RelayClient.StaticRelays" static_relays: Vec<Multiaddr> = [] => peer_addresses,
+        /// Whether the node replaces a connection through a relay by a direct one.
+        "Swarm.EnableHolePunching" hole_punching: bool = true,
+        /// Whether a node that announces pins does not ask its router with UPnP to forward its port.
+        "Swarm.DisableNatPortMap" disable_port_mapping: bool = false,
         /// Whether to download blocks from HTTP gateways that announce them.
         "HTTPRetrieval.Enabled" http_retrieval: bool = true,
         /// Maximum number of concurrent requests to these gateways.
@@ -373,7 +395,7 @@ section! {
     }
 }
 
-/// First peers in the public DHT: the TCP addresses that Kubo uses by default.
+/// First peers in the public DHT, as in Kubo.
 const BOOTSTRAP: &[&str] = &[
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN",
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa",

@@ -21,6 +21,7 @@ use futures::future::BoxFuture;
 use ipfs_cluster_consensus::storage::StateStore;
 use ipfs_cluster_ipfs::{Capacity, Reach, SharedIpfs, embedded::server_url};
 use ipfs_cluster_protocol::{
+    api::network::Reachability,
     gossip::{Metric, MetricVersion, MetricsMessage},
     id::{PeerId, PinSeq},
     limits::{METRICS_PER_PEER_MAX, PING_ADDRESSES_MAX},
@@ -323,6 +324,7 @@ impl Sampler {
                 .announcement_totals()
                 .and_then(|totals| totals.reach),
             verified: *self.verified.borrow(),
+            reachability: self.ipfs.reachability(),
             ..Ping::default()
         };
         // The peer is alive without its IPFS node, and the previous ping must not expire.
@@ -462,6 +464,9 @@ pub struct Ping {
     /// Age of the last pass over all copies of the peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<LastVerified>,
+    /// Way in which other IPFS nodes reach the embedded node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reachability: Option<Reachability>,
 }
 
 /// Problem with a certificate of a peer.

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use super::{
     JobContext, MeasuredSize, RemovalReport,
-    queue::{FIRST_BLOCK_TIMEOUT_MAX, first_block_timeout},
+    queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
 };
 
 /// Interval between two checks whether a fetch without a block has to stop.
@@ -60,8 +60,14 @@ pub(super) struct Job {
     pub(super) failures: u32,
     /// Progress of the job.
     pub(super) received: Arc<ReceivedContent>,
-    /// Whether the job must not fetch anything.
-    pub(super) is_local: bool,
+    pub(super) priority: Priority,
+}
+
+impl Job {
+    /// Returns whether the job must not fetch anything.
+    fn is_local(&self) -> bool {
+        self.priority == Priority::Local
+    }
 }
 
 /// Result of a job.
@@ -113,6 +119,13 @@ impl JobResult {
 
 /// Executes a job. It can be aborted at any point.
 pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
+    match context.wait_for_worker(&job).await {
+        Ok(_worker) => Box::pin(execute(context, job)).await,
+        Err(failed) => failed,
+    }
+}
+
+async fn execute(context: JobContext, job: Job) -> JobResult {
     let Job { seq, member_no, .. } = job;
     let read = context.parts.state.read(move |state| {
         let desired = query::desired_state(state, member_no, seq)?;
@@ -131,7 +144,7 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
         Desired::Nothing => return JobResult::NotNeeded,
     };
     let (ipfs, ledger) = (&context.parts.ipfs, &context.ledger);
-    if job.is_local && (ledger.is_damaged(seq) || !ipfs.may_pin_local(cid).await) {
+    if job.is_local() && (ledger.is_damaged(seq) || !ipfs.may_pin_local(cid).await) {
         return JobResult::BlocksMissing;
     }
     let observed = match context.observe(seq, cid).await {
@@ -148,7 +161,7 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
         ledger.start_hashing(seq);
     }
     let result = match (next_action(&desired, observed), &desired) {
-        (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) if job.is_local => {
+        (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) if job.is_local() => {
             context.pin_local(&job, spec, mode, observed).await
         }
         (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) => {
@@ -185,7 +198,7 @@ impl JobContext {
     async fn complete_pin(&self, job: Job, spec: &PinSpec, observed: Observed) -> JobResult {
         let missing = match self.parts.ipfs.missing_content(spec.cid).await {
             Ok(None) => return JobResult::Pinned,
-            Ok(Some(_)) if job.is_local => return JobResult::BlocksMissing,
+            Ok(Some(_)) if job.is_local() => return JobResult::BlocksMissing,
             Ok(Some(missing)) => missing,
             Err(e) => return JobResult::ipfs_failed(PinPhase::PinError, &e),
         };
@@ -222,7 +235,7 @@ impl JobContext {
 
     /// Shows the attempt in the status table. After a failure, the table keeps the phase until the
     /// next success. The last error stays in any case.
-    fn show_attempt(&self, seq: PinSeq, phase: PinPhase) {
+    pub(super) fn show_attempt(&self, seq: PinSeq, phase: PinPhase) {
         let shown = self.parts.tables.read_own(|own| {
             let (phase, info) = own.phases().get(seq)?;
             Some((phase, info.cloned()))
@@ -311,7 +324,17 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        JobResult::ipfs_failed(phase, &e)
+        self.fetch_failed(phase, &spec.cid, &e)
+    }
+
+    /// Returns the failure of a fetch. If no block has arrived, the error names the providers.
+    pub(super) fn fetch_failed(&self, phase: PinPhase, cid: &Cid, e: &IpfsError) -> JobResult {
+        match (e, self.parts.ipfs.provider_search(cid)) {
+            (IpfsError::Stalled(_), Some(search)) => {
+                JobResult::failed(phase, format!("{e}; {search}"))
+            }
+            _ => JobResult::ipfs_failed(phase, e),
+        }
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.

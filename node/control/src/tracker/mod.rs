@@ -4,6 +4,7 @@
 //!  changes of state    ─▶ scan: desired pins ─▶ status table: queued ─▶ queue
 //!                                                                         │
 //!  status table ◀─ phase ── job: next_action(desired, observed) ◀─────────┘
+//!                            │ workers: is the root available?
 //!                            │ owned_pins: does the cluster own the pin?
 //!                            ▼
 //!                           IPFS node ─▶ cluster::tracker_reports: removed pins, sizes
@@ -26,6 +27,7 @@ mod reconciler;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::{
     path::PathBuf,
@@ -46,7 +48,7 @@ use ipfs_cluster_runtime::env::Env;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::{owned_pins::OwnedPins, reconciler::Reconciler};
+use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};
 
 /// Default of [`TrackerParts::listed_pins_max`].
@@ -204,6 +206,7 @@ pub struct TrackerParts {
 struct JobContext {
     parts: Arc<TrackerParts>,
     owned_pins: OwnedPins,
+    workers: Workers,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
     ledger: Arc<CopyLedger>,
@@ -215,6 +218,7 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
     match OwnedPins::open(&env, path.clone(), parts.cluster).await {
         Ok(owned_pins) => {
             let context = JobContext {
+                workers: Workers::new(parts.config.concurrent_pins),
                 parts: Arc::new(parts),
                 owned_pins,
                 load: inbox.load.subscribe(),

@@ -12,6 +12,9 @@
 //! | repair | older pins without an attempt that this peer received now, because copies are missing | its share; all if there are no new pins |
 //! | backlog | old pins without an attempt that a scan found; from both ends | its share; all if there are no newer pins |
 //! | retry | failed pins, after an increasing delay | its share; half if there are no other pins |
+//!
+//! If the IPFS node [searches ahead](super::workers), its searches count as further workers. Retries
+//! get few of them, because unavailable CIDs would keep the node and the public network busy for ever.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +34,8 @@ const FIRST_BLOCK_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Time in which all waiting pins get a first attempt, within the limits above.
 const FIRST_ATTEMPT_WINDOW: Duration = Duration::from_secs(60);
 
+/// Number of searches for each one that retries may use.
+const SEARCHES_PER_RETRY: usize = 32;
 /// Maximum number of concurrent local attempts.
 const LOCAL_WORKERS: usize = 4;
 
@@ -129,7 +134,7 @@ impl ActiveJobs {
     }
 
     /// Returns the number of workers that may wait for the network.
-    fn pin_jobs(&self) -> usize {
+    pub(super) fn pin_jobs(&self) -> usize {
         let others = [Priority::Unpin, Priority::Local];
         let others = others.into_iter().map(|other| self.with_priority(other));
         self.0.values().sum::<usize>() - others.sum::<usize>()
@@ -140,6 +145,8 @@ impl ActiveJobs {
 #[derive(Debug)]
 pub(super) struct JobQueue {
     max: usize,
+    /// Number of jobs that can run without a worker.
+    searches: usize,
     /// Jobs without an attempt, in the order of their arrival.
     waiting: BTreeMap<JobKind, BTreeMap<u64, PinSeq>>,
     /// Waiting pins without a local attempt.
@@ -161,6 +168,7 @@ impl JobQueue {
     pub(super) fn new(max: usize) -> Self {
         Self {
             max: max.max(1),
+            searches: 0,
             waiting: BTreeMap::new(),
             untried_locally: BTreeMap::new(),
             retries_ready: BTreeMap::new(),
@@ -172,6 +180,10 @@ impl JobQueue {
             newest_unavailable: false,
             took_newest_backlog: false,
         }
+    }
+
+    pub(super) fn with_searches(self, searches: usize) -> Self {
+        Self { searches, ..self }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -333,7 +345,7 @@ impl JobQueue {
         {
             return Some((seq, Priority::Unpin));
         }
-        if busy.pin_jobs() >= workers {
+        if busy.pin_jobs() >= workers + self.searches {
             return None;
         }
         let taken = self.take_pin(busy, workers)?;
@@ -342,6 +354,12 @@ impl JobQueue {
     }
 
     fn take_pin(&mut self, busy: &ActiveJobs, workers: usize) -> Option<(PinSeq, Priority)> {
+        let retries_max = (workers / 2).max(1) + self.searches / SEARCHES_PER_RETRY;
+        let workers = workers + self.searches;
+        let most = |priority| match priority {
+            Priority::Retry => retries_max,
+            _ => workers,
+        };
         let share = (workers / 8).max(1);
         // With few workers, the priorities share their time instead.
         let guaranteed = workers >= 4 || self.pops % 4 == 3;
@@ -351,7 +369,7 @@ impl JobQueue {
                 priorities.rotate_left(usize::try_from(self.pops / 4 % 3).unwrap_or(0));
             }
             for priority in priorities {
-                if busy.with_priority(priority) < share
+                if busy.with_priority(priority) < share.min(most(priority))
                     && let Some(seq) = self.take_from(priority)
                 {
                     return Some((seq, priority));
@@ -364,11 +382,8 @@ impl JobQueue {
         }
         let mut priorities = GUARANTEED.into_iter();
         priorities.find_map(|priority| {
-            let most = match priority {
-                Priority::Retry => (workers / 2).max(1),
-                _ => workers,
-            };
-            let seq = (busy.with_priority(priority) < most).then(|| self.take_from(priority));
+            let is_free = busy.with_priority(priority) < most(priority);
+            let seq = is_free.then(|| self.take_from(priority));
             Some((seq.flatten()?, priority))
         })
     }

@@ -100,7 +100,8 @@ impl Reconciler {
             load: inbox.load,
             start: now,
             member_no: None,
-            queue: JobQueue::new(context.parts.config.max_pin_queue_size),
+            queue: JobQueue::new(context.parts.config.max_pin_queue_size)
+                .with_searches(context.parts.ipfs.roots_ahead()),
             overflow: Overflow::default(),
             tasks: BTreeMap::new(),
             jobs: JoinSet::new(),
@@ -195,10 +196,12 @@ impl Reconciler {
                 self.start_job(member_no, seq, Priority::Local, Some(place));
             }
         }
+        // Jobs without a worker search for their root, or wait.
+        let ahead = self.active_jobs.pin_jobs().saturating_sub(workers);
         let load = Load {
-            queued: self.queue.len() + self.overflow.len(),
-            runnable: self.queue.runnable(),
-            running: self.job_pins.len(),
+            queued: self.queue.len() + self.overflow.len() + ahead,
+            runnable: self.queue.runnable() + ahead,
+            running: self.job_pins.len() - ahead,
         };
         self.load
             .send_if_modified(|old| std::mem::replace(old, load) != load);
@@ -219,7 +222,7 @@ impl Reconciler {
             member_no,
             failures: task.failures,
             received,
-            is_local: priority == Priority::Local,
+            priority,
         };
         let abort = self.jobs.spawn(job::run(self.context.clone(), job));
         self.job_pins.insert(abort.id(), seq);

@@ -27,6 +27,7 @@ mod public;
 mod recent_blocks;
 mod retrieval;
 mod routing;
+mod search_ahead;
 mod store;
 mod swarm;
 #[cfg(test)]
@@ -45,7 +46,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    api::peers::SparedBlocks,
+    api::{
+        network::{ProviderSearch, Reachability},
+        peers::SparedBlocks,
+    },
     content::{Block, hash::check_supported, ipns},
     id::{Cid, PeerId},
     pin::PinMode,
@@ -66,6 +70,7 @@ use self::{
     pin_store::PinStore,
     provide::Announcer,
     routing::{Finder, Routing},
+    search_ahead::SearchAhead,
     store::BlockStore,
     swarm::{IpfsSwarm, KnownServers},
 };
@@ -84,7 +89,7 @@ pub use self::{
     wanted::WantedPins,
 };
 pub use self::{
-    public::{PublicNetwork, RoutingType},
+    public::{PublicNetwork, RoutingType, SwarmSettings},
     store::StoreError,
     swarm::{ConnectedPeer, EntryPoint, PeerIdentity, check_bootstrap, check_routers},
 };
@@ -109,7 +114,7 @@ pub struct EmbeddedConfig {
     /// Directory of the private key, the blocks and the pins. The first start creates the
     /// directory.
     pub directory: PathBuf,
-    /// TCP multiaddrs to listen on.
+    /// Multiaddrs of TCP and QUIC to listen on. Without one of QUIC, it uses the ports of TCP.
     pub listen: Vec<String>,
     /// Maximum size of all blocks in bytes.
     pub storage_max: u64,
@@ -182,6 +187,8 @@ pub struct Embedded {
     pin_checks: PinChecks,
     announcer: Announcer,
     routing: Routing,
+    /// `None` if the node does not use the public network.
+    search_ahead: Option<SearchAhead>,
     denylist: Denylist,
     membership: Membership,
     dht_servers: KnownServers,
@@ -205,7 +212,14 @@ impl fmt::Debug for DirectoryLock {
 
 /// Starts an embedded node without a cluster.
 pub async fn start(config: EmbeddedConfig, env: &Env) -> Result<Arc<Embedded>, EmbeddedError> {
-    start_with(config, None, Denylist::default(), env).await
+    start_with(
+        config,
+        &SwarmSettings::default(),
+        None,
+        Denylist::default(),
+        env,
+    )
+    .await
 }
 
 /// Starts the embedded node of a peer. Garbage collection keeps the pins that the cluster wants.
@@ -215,11 +229,20 @@ pub async fn start_in_cluster(
     denylist: Denylist,
     env: &Env,
 ) -> Result<Arc<Embedded>, EmbeddedError> {
-    start_with(config, Some(wanted), denylist, env).await
+    start_with(
+        config,
+        &SwarmSettings::default(),
+        Some(wanted),
+        denylist,
+        env,
+    )
+    .await
 }
 
-async fn start_with(
+/// Starts an embedded node with other transports and limits. A node in a cluster has wanted pins.
+pub async fn start_with(
     config: EmbeddedConfig,
+    settings: &SwarmSettings,
     wanted: Option<Arc<dyn WantedPins>>,
     denylist: Denylist,
     env: &Env,
@@ -234,10 +257,12 @@ async fn start_with(
         path: config.directory.join("key"),
         why,
     })?;
-    let (swarm, event_loop) = swarm::start(&key, &config.listen, &config.public, env).await?;
+    let (swarm, event_loop) =
+        swarm::start(&key, &config.listen, &config.public, settings, env).await?;
     let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
     let routing = Routing::new(&config.public, swarm.clone(), env);
     let finder = Finder::new(&config.public, &routing, &swarm, env);
+    let search_ahead = finder.clone().map(SearchAhead::new);
     let finder = finder.map(|finder| Arc::new(finder) as _);
     let bitswap = Bitswap::new(
         store.clone(),
@@ -247,6 +272,7 @@ async fn start_with(
     );
     let mut tasks = JoinSet::new();
     tasks.spawn(event_loop.run(Some(bitswap.clone())));
+    tasks.spawn(swarm.clone().traverse_nat(env.clone()));
     let counted = store.clone();
     tasks.spawn(async move { counted.count_blocks_with_retry().await });
     let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
@@ -276,6 +302,7 @@ async fn start_with(
         pin_checks: PinChecks::default(),
         announcer,
         routing,
+        search_ahead,
         denylist,
         membership,
         dht_servers,
@@ -451,6 +478,21 @@ impl IpfsNode for Embedded {
             .map(drop)
     }
 
+    fn roots_ahead(&self) -> usize {
+        search_ahead::PINS_MAX * usize::from(self.search_ahead.is_some())
+    }
+
+    async fn fetch_root(&self, cid: Cid, origins: &[String]) -> Result<(), IpfsError> {
+        match &self.search_ahead {
+            Some(ahead) => Box::pin(ahead.fetch_root(self, cid, origins)).await,
+            None => Ok(()),
+        }
+    }
+
+    fn provider_search(&self, cid: &Cid) -> Option<ProviderSearch> {
+        self.search_ahead.as_ref()?.finder.report(cid)
+    }
+
     async fn may_pin_local(&self, cid: Cid) -> bool {
         matches!(self.has_block(cid).await, Ok(true))
     }
@@ -515,10 +557,20 @@ impl IpfsNode for Embedded {
     }
 
     async fn swarm_connect(&self, address: String) -> Result<(), IpfsError> {
-        let connected = self.swarm.connect(&address).await;
-        self.bitswap
-            .prefer(&connected.map_err(IpfsError::Rejected)?);
+        self.connect_peer(vec![address]).await
+    }
+
+    async fn connect_peer(&self, addresses: Vec<String>) -> Result<(), IpfsError> {
+        let connected = self.swarm.connect(&addresses).await;
+        let (peer, result) = connected.map_err(IpfsError::Rejected)?;
+        let failed = |cause| IpfsError::Rejected(format!("connect {peer} failure: peer {cause}"));
+        result.map_err(failed)?;
+        self.bitswap.prefer(&peer);
         Ok(())
+    }
+
+    fn reachability(&self) -> Option<Reachability> {
+        self.swarm.reachability()
     }
 
     async fn swarm_peers(&self) -> Result<Vec<PeerId>, IpfsError> {

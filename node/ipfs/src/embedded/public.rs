@@ -63,3 +63,47 @@ impl PublicNetwork {
         self.provide && self.routing.uses_dht()
     }
 }
+
+/// Transports and connections of the node. The defaults are those of Kubo.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(clippy::struct_excessive_bools, reason = "each is a key of Kubo")]
+pub struct SwarmSettings {
+    /// Number of connections above which the node closes idle ones. Members do not count.
+    pub high_water: usize,
+    /// Number of connections at which the node stops closing idle ones.
+    pub low_water: usize,
+    /// Time for which a new connection does not count as idle.
+    pub grace_period: Duration,
+    /// Whether the node dials QUIC, and listens for it on each TCP port.
+    pub quic: bool,
+    /// Whether the node dials `ws` and `wss`.
+    pub websocket: bool,
+    /// Whether the node uses relays in either direction.
+    pub relay: bool,
+    /// Whether a node without a public address lets other nodes contact it through relays.
+    pub relay_client: bool,
+    /// Multiaddrs of relays that replace those of the public network, with `/p2p/`.
+    pub static_relays: Vec<String>,
+    /// Whether the node replaces a connection through a relay by a direct one.
+    pub hole_punching: bool,
+    /// Whether a node that announces pins asks its router with UPnP to forward its ports.
+    pub upnp: bool,
+}
+
+impl Default for SwarmSettings {
+    fn default() -> Self {
+        Self {
+            high_water: 96,
+            low_water: 32,
+            grace_period: Duration::from_secs(20),
+            quic: true,
+            websocket: true,
+            relay: true,
+            relay_client: true,
+            static_relays: Vec::new(),
+            hole_punching: true,
+            upnp: true,
+        }
+    }
+}

@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::real;
+use ipfs_cluster_tests::cluster::free_port;
 use ipfs_cluster_tests::import_file;
 use tempfile::TempDir;
 
@@ -379,8 +380,8 @@ async fn taken_port_fails_and_unsupported_address_is_skipped() {
         matches!(error, EmbeddedError::Net(NetError::Listen { .. })),
         "{error}"
     );
-    let quic = "/ip4/127.0.0.1/udp/0/quic-v1".to_string();
-    config.listen = vec![quic.clone()];
+    let unsupported = "/ip4/127.0.0.1/udp/0/quic-v1/webtransport".to_string();
+    config.listen = vec![unsupported.clone()];
     let error = start(config.clone(), &real::env()).await.unwrap_err();
     assert!(
         matches!(
@@ -389,9 +390,36 @@ async fn taken_port_fails_and_unsupported_address_is_skipped() {
         ),
         "{error}"
     );
-    config.listen = vec![quic, "/ip4/127.0.0.1/tcp/0".into()];
+    config.listen = vec![unsupported, "/ip4/127.0.0.1/tcp/0".into()];
     let b = start(config, &real::env()).await.unwrap();
-    assert_eq!(b.addresses().len(), 1);
+    assert!(b.addresses().iter().all(|a| !a.contains("webtransport")));
+}
+
+#[tokio::test]
+async fn quic_on_port_of_tcp_is_reached_among_useless_addresses() {
+    let [here, there] = dirs();
+    let (mut config, port) = (config(here.path()), free_port());
+    config.listen = vec![format!("/ip4/127.0.0.1/tcp/{port}")];
+    let (a, b) = (
+        start(config, &real::env()).await.unwrap(),
+        node(&there).await,
+    );
+    let address = |rest: String| format!("/ip4/127.0.0.1/{rest}/p2p/{}", a.peer_id());
+    let quic = address(format!("udp/{port}/quic-v1"));
+    assert_eq!(
+        a.addresses(),
+        [address(format!("tcp/{port}")), quic.clone()]
+    );
+    let closed = address(format!("tcp/{}", free_port()));
+    let refused = b.swarm_connect(closed.clone()).await.unwrap_err();
+    assert!(
+        refused.to_string().ends_with("refuses connections"),
+        "{refused}"
+    );
+    // A failed address must not end the attempt of a concurrent caller.
+    let (_, connected) = tokio::join!(b.swarm_connect(closed), b.swarm_connect(quic));
+    connected.unwrap();
+    assert!(b.connected_peers()[0].address.ends_with("/quic-v1"));
 }
 
 #[tokio::test]

@@ -19,7 +19,14 @@ use std::{
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use ipfs_cluster_protocol::time::{Timestamp, millis};
-use libp2p::{Transport as _, core::transport::Boxed as BoxedTransport};
+use libp2p::{
+    Multiaddr, PeerId, Transport as _,
+    core::{
+        muxing::StreamMuxerBox,
+        transport::{Boxed as BoxedTransport, timeout::TransportTimeout},
+    },
+    identity::Keypair,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 mod dial_filter;
@@ -27,6 +34,9 @@ pub mod real;
 mod reserve;
 
 pub use self::{dial_filter::DialFilter, reserve::RESERVE_BYTES};
+
+/// Time limit for the first response of a stranger's address, as in Kubo.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the wall-clock time of this peer.
 #[must_use]
@@ -77,14 +87,24 @@ pub trait TransportFactory: Send + Sync {
     /// Creates a transport for addresses such as `/ip4/…/tcp/…` and `/dns/…/tcp/…`.
     fn raw_transport(&self) -> io::Result<BoxedTransport<FuturesByteStream>>;
 
-    /// Creates a transport that dials only allowed addresses. The filter sees the IP addresses of
-    /// host names.
+    /// Creates a transport for strangers, which dials only allowed addresses. The filter sees the IP
+    /// addresses of host names. An address that does not respond fails after 5 seconds.
     fn filtered_transport(
         &self,
         is_allowed: DialFilter,
     ) -> io::Result<BoxedTransport<FuturesByteStream>> {
-        let inner = self.raw_transport()?;
+        let inner = TransportTimeout::with_outgoing_timeout(self.raw_transport()?, DIAL_TIMEOUT);
         Ok(dial_filter::FilteredTransport { inner, is_allowed }.boxed())
+    }
+
+    /// Creates a transport like [`Self::filtered_transport`] for addresses such as
+    /// `/ip4/…/udp/…/quic-v1`. The default implementation has none.
+    fn quic_transport(
+        &self,
+        _key: &Keypair,
+        _is_allowed: DialFilter,
+    ) -> Option<BoxedTransport<(PeerId, StreamMuxerBox)>> {
+        None
     }
 }
 
@@ -366,9 +386,16 @@ pub struct TxtRecords {
     pub ttl: Duration,
 }
 
-/// Finds peers on the same network segment with mDNS.
+/// Finds peers and the router on the same network segment.
 pub trait LocalDiscovery: Send + Sync {
     /// Announces `addresses` under `service`. Returns the multiaddrs with `/p2p/` of other peers.
     /// The stream is empty if the machine does not support mDNS.
     fn discover(&self, service: &str, addresses: Vec<String>) -> BoxStream<'static, String>;
+
+    /// Asks the router with UPnP to forward the ports of these listen addresses, until the stream is
+    /// dropped. Reports after each change whether the router forwards a port. The stream ends if no
+    /// such router responds, as does that of the default implementation.
+    fn forward_ports(&self, _addresses: Vec<Multiaddr>) -> BoxStream<'static, bool> {
+        Box::pin(futures::stream::empty())
+    }
 }

@@ -47,23 +47,32 @@ fn unsupported_reason(address: &Multiaddr, has_secret: bool) -> Option<&'static 
 }
 
 /// Returns whether an address has the form `/ip4|ip6|dns*/…/tcp/PORT`, optionally with `/p2p/…`.
-fn is_plain_tcp(address: &Multiaddr) -> bool {
+#[must_use]
+pub fn is_plain_tcp(address: &Multiaddr) -> bool {
+    matches!(after_host(address)[..], [Protocol::Tcp(_)])
+}
+
+/// Returns whether an address has the form `/ip4|ip6|dns*/…/udp/PORT/quic-v1`, optionally with `/p2p/…`.
+#[must_use]
+pub fn is_quic(address: &Multiaddr) -> bool {
+    matches!(
+        after_host(address)[..],
+        [Protocol::Udp(_), Protocol::QuicV1]
+    )
+}
+
+/// Returns the parts between the host and the peer ID. An address without a host has none.
+fn after_host(address: &Multiaddr) -> Vec<Protocol<'_>> {
+    use Protocol::{Dns, Dns4, Dns6, Ip4, Ip6};
+
     let mut parts = address.iter();
-    let host = matches!(
+    let has_host = matches!(
         parts.next(),
-        Some(
-            Protocol::Ip4(_)
-                | Protocol::Ip6(_)
-                | Protocol::Dns(_)
-                | Protocol::Dns4(_)
-                | Protocol::Dns6(_)
-        )
+        Some(Ip4(_) | Ip6(_) | Dns(_) | Dns4(_) | Dns6(_))
     );
-    host && matches!(parts.next(), Some(Protocol::Tcp(_)))
-        && matches!(
-            (parts.next(), parts.next()),
-            (None, _) | (Some(Protocol::P2p(_)), None)
-        )
+    let mut parts: Vec<_> = parts.filter(|_| has_host).collect();
+    parts.pop_if(|part| matches!(part, Protocol::P2p(_)));
+    parts
 }
 
 /// Returns whether this peer can dial an address.

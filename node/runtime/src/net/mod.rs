@@ -35,6 +35,7 @@ pub mod streams;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transport;
+pub mod websocket;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,9 +60,9 @@ use self::shared::NetState;
 use crate::{member_watch::MemberPublisher, worker::wait_for_value};
 
 pub use self::{
-    addresses::matches_rule,
+    addresses::{is_plain_tcp, is_quic, matches_rule},
     key_pair::{from_libp2p_id, to_libp2p_id},
-    start::listen,
+    start::{listen, listen_on},
 };
 pub use self::{
     error::{DialError, NetError, PublishError, StreamError, StreamOpenError},

@@ -231,7 +231,8 @@ pub async fn listen<B: NetworkBehaviour>(
     Ok(events)
 }
 
-async fn listen_on<B: NetworkBehaviour>(
+/// Listens on one address, and waits until the listener is ready. Collects the events of the swarm.
+pub async fn listen_on<B: NetworkBehaviour>(
     swarm: &mut Swarm<B>,
     address: &Multiaddr,
     env: &Env,

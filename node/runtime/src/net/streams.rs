@@ -86,7 +86,7 @@ pub struct Behaviour<P: 'static> {
     inbound: InboundSender<P>,
     /// Protocols that other peers may open.
     protocols: &'static [P],
-    /// Open connections per peer, oldest first.
+    /// Open connections per peer: those through a relay, then the others from the oldest one.
     connections: BTreeMap<PeerId, Vec<ConnectionId>>,
     pending: VecDeque<ToSwarm<Infallible, StreamRequest<P>>>,
     waker: Option<Waker>,
@@ -161,7 +161,10 @@ impl<P: StreamProtocol> NetworkBehaviour for Behaviour<P> {
         match event {
             FromSwarm::ConnectionEstablished(e) => {
                 let connections = self.connections.entry(e.peer_id).or_default();
-                connections.push(e.connection_id);
+                match e.endpoint.is_relayed() {
+                    true => connections.insert(0, e.connection_id),
+                    false => connections.push(e.connection_id),
+                }
             }
             FromSwarm::ConnectionClosed(e) => {
                 if let Some(connections) = self.connections.get_mut(&e.peer_id) {

@@ -44,7 +44,7 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of peers that receive a request for the names of all members.
 const NAME_SOURCES_MAX: usize = 3;
 /// Maximum size of a list of members, in bytes.
-const OVERVIEW_BYTES_MAX: usize = 1 << 20;
+pub(super) const OVERVIEW_BYTES_MAX: usize = 1 << 20;
 
 /// Peer with its addresses from the peerstore and the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]

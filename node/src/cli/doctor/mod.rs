@@ -28,6 +28,8 @@ const CHECK_FAILED: u8 = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Ok,
+    /// The command cannot check this.
+    Note,
     /// The peer works, but its operator should know.
     Warning,
     /// The peer does not work, or will soon stop working.
@@ -47,6 +49,10 @@ struct Finding {
 impl Finding {
     fn ok(check: &'static str, text: impl Into<String>) -> Self {
         Self::new(check, Outcome::Ok, text, "")
+    }
+
+    fn note(check: &'static str, text: impl Into<String>) -> Self {
+        Self::new(check, Outcome::Note, text, "")
     }
 
     fn warning(check: &'static str, text: impl Into<String>, next: impl Into<String>) -> Self {
@@ -86,6 +92,7 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match self.outcome {
             Outcome::Ok => "ok",
+            Outcome::Note => "note",
             Outcome::Warning => "warn",
             Outcome::Failure => "FAIL",
         };
@@ -178,7 +185,7 @@ impl CommandContext {
         report.add(files::check_owners(&self.config_dir, &config));
         report.add(https::check(&config, &self.env, &process).await);
         report.add([machine::check_ipfs(&config, &self.env, &process).await]);
-        report.add(entry_points::check(&config, &self.env).await);
+        report.add(entry_points::check(&config, &self.env, &process).await);
         report.add(machine::check_ports(&config, &self.env, &process).await);
         report.add(machine::check_exposure(&config));
         report.add([machine::check_repair(&config)]);

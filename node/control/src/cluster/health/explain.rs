@@ -248,6 +248,7 @@ impl Cluster {
         let progress = Progress::new(&self.0.tables, pin, peer, attempts);
         let ping = monitor.last_ping(peer);
         let is_up = monitor.availability(member) != Availability::Down;
+        let reachability = ping.as_ref().and_then(|ping| ping.reachability);
         let ipfs_error = ping.and_then(|ping| ping.ipfs_error).filter(|_| is_up);
         let (status, since) = match (is_up, &ipfs_error) {
             (false, _) => (ReplicaStatus::Down, member.down_since),
@@ -271,7 +272,10 @@ impl Cluster {
             error: error.clone().unwrap_or_default(),
             full_disk: monitor.storage(peer).filter(Storage::is_short),
         };
-        let next_attempt = progress.response.and_then(|known| known.retry_in_ms);
+        let next_attempt = progress
+            .response
+            .as_ref()
+            .and_then(|known| known.retry_in_ms);
         let explained = ExplainedPeer {
             id: peer.clone(),
             name: member.name.clone(),
@@ -281,6 +285,8 @@ impl Cluster {
             blocks,
             error,
             next_attempt: next_attempt.map(|ms| Time::from(now.plus_ms(ms)).whole_seconds()),
+            search: progress.response.and_then(|known| known.search),
+            reachability: reachability.filter(|_| is_up),
         };
         (facts, explained)
     }

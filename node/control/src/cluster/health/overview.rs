@@ -445,6 +445,10 @@ impl Cluster {
             verified_at: ping
                 .as_ref()
                 .and_then(|ping| Some(ping.verified?.at?.into())),
+            reachability: ping
+                .as_ref()
+                .and_then(|ping| ping.reachability)
+                .filter(|_| found.is_up),
             version: ping.and_then(|ping| ping.version),
             free_bytes: found.storage.as_ref().map(|storage| storage.free),
             total_bytes: found.storage.as_ref().and_then(|storage| storage.total),

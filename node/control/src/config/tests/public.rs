@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use ipfs_cluster_ipfs::embedded::{PublicNetwork, RoutingType};
+use ipfs_cluster_ipfs::embedded::{PublicNetwork, RoutingType, SwarmSettings};
 
 use super::*;
 
@@ -56,6 +56,25 @@ fn keys_with_names_of_kubo_are_read() {
 }
 
 #[test]
+fn swarm_keys_are_read_and_have_library_defaults() {
+    let files = Files::initialized(IpfsKind::Embedded);
+    let read = |vars: &EnvVars| match files.load(vars).unwrap().config.ipfs {
+        IpfsConnector::Embedded(embedded) => embedded.swarm_settings(),
+        IpfsConnector::Http(_) => panic!("not an embedded node"),
+    };
+    let mut expected = SwarmSettings::default();
+    assert_eq!(read(&none()), expected);
+    let vars = vars(&[
+        ("CLUSTER_EMBEDDED_SWARM_CONNMGR_HIGHWATER", "20"),
+        ("CLUSTER_EMBEDDED_SWARM_TRANSPORTS_NETWORK_QUIC", "false"),
+        ("CLUSTER_EMBEDDED_SWARM_DISABLENATPORTMAP", "true"),
+    ]);
+    (expected.high_water, expected.low_water) = (20, 20);
+    (expected.quic, expected.upnp) = (false, false);
+    assert_eq!(read(&vars), expected);
+}
+
+#[test]
 fn variables_override_keys_with_dots() {
     let files = Files::initialized(IpfsKind::Embedded);
     let vars = vars(&[
@@ -91,7 +110,7 @@ fn invalid_public_network_keys_are_rejected() {
         ("Provide.DHT.Interval", json!("0s"), "up to 48 hours"),
         (
             "Addresses.Announce",
-            json!(["/ip4/192.0.2.1/udp/1/quic-v1"]),
+            json!(["/ip4/192.0.2.1/udp/1/quic-v1/webtransport"]),
             "/tcp/4001",
         ),
         (
@@ -101,6 +120,13 @@ fn invalid_public_network_keys_are_rejected() {
         ),
         ("Swarm.AddrFilters", json!(["/ip4/10.0.0.0"]), "/ipcidr/8"),
         ("HTTPRetrieval.NumWorkers", json!(0), "above 0"),
+        ("Swarm.ConnMgr.Type", json!("auto"), "\"basic\""),
+        ("Swarm.ConnMgr.HighWater", json!(0), "from 1"),
+        (
+            "Swarm.RelayClient.StaticRelays",
+            json!(["/ip4/192.0.2.1/tcp/1"]),
+            "/p2p/PEER",
+        ),
     ] {
         let files = Files::initialized(IpfsKind::Embedded);
         files.set(&format!("{SECTION}/{key}"), value);

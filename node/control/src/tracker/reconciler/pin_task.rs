@@ -381,7 +381,7 @@ impl Reconciler {
         }
     }
 
-    async fn stored_pin(&self, seq: PinSeq) -> Option<StoredPin> {
+    pub(super) async fn stored_pin(&self, seq: PinSeq) -> Option<StoredPin> {
         let state = &self.context.parts.state;
         state
             .read(move |state| query::stored(state, seq))

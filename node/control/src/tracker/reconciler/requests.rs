@@ -45,7 +45,11 @@ impl Reconciler {
                 self.content_checks.request();
             }
             TrackerRequest::Attempts(seq, reply) => {
-                let _ = reply.send(self.attempts(seq));
+                let mut attempts = self.attempts(seq);
+                if let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await {
+                    attempts.search = self.context.parts.ipfs.provider_search(&pin.spec.cid);
+                }
+                let _ = reply.send(attempts);
                 return;
             }
         }
@@ -85,6 +89,7 @@ impl Reconciler {
                 Some(Place::Behind(_)) | None => None,
             },
             pins_ahead: pins_ahead.and_then(|pins| u64::try_from(pins).ok()),
+            search: None,
         }
     }
 

@@ -7,3 +7,4 @@ mod ownership;
 mod peer;
 mod pins;
 mod queue;
+mod workers;

@@ -25,6 +25,8 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 struct World {
     down: bool,
+    /// Time of each search for a root, if the node searches ahead.
+    search_time: Option<Duration>,
     pins: BTreeMap<Cid, PinMode>,
     /// CIDs without available blocks.
     dead: BTreeSet<Cid>,
@@ -73,6 +75,9 @@ const STALL: Duration = Duration::from_secs(120);
 impl Node {
     pub(super) fn set_down(&self, down: bool) {
         self.0.lock().down = down;
+    }
+    pub(super) fn search_ahead(&self, time: Duration) {
+        self.0.lock().search_time = Some(time);
     }
     pub(super) fn set_dead(&self, cid: Cid) {
         self.0.lock().dead.insert(cid);
@@ -196,6 +201,17 @@ impl IpfsNode for Node {
         progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
         self.fetch(request, progress).await
+    }
+    fn roots_ahead(&self) -> usize {
+        self.0.lock().search_time.map_or(0, |_| 256)
+    }
+    async fn fetch_root(&self, cid: Cid, _: &[String]) -> Result<(), IpfsError> {
+        let time = self.0.lock().search_time.unwrap_or_default();
+        tokio::time::sleep(time).await;
+        match self.0.lock().dead.contains(&cid) {
+            true => Err(IpfsError::Stalled(time)),
+            false => Ok(()),
+        }
     }
     async fn may_pin_local(&self, cid: Cid) -> bool {
         self.0.lock().local.contains(&cid)

@@ -24,6 +24,9 @@ use super::{
 
 /// Number of pending blocks above which a source is busy.
 const BUSY_SOURCE_BLOCKS: usize = 8;
+/// Maximum number of visitors, and of preferred peers besides the members. A busy node meets
+/// hundreds, and would send each question to all of them.
+const RELEVANT_PEERS_MAX: usize = 32;
 
 /// Wantlist entry to send to a peer.
 pub(super) type WantlistUpdate = (PeerId, WantlistEntry);
@@ -61,7 +64,7 @@ pub(super) enum SessionScope {
 /// Condition under which the client asks a connected peer for blocks of any session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Relevance {
-    /// Never. This node connected the peer for a search.
+    /// Never. This node connected the peer for a search, or later peers have taken its place.
     Unrelated,
     /// If no other peer is known to have the block. The peer connected to this node, for example to
     /// deliver the content of a pin.
@@ -75,6 +78,8 @@ struct ConnectedPeer {
     /// Number of blocks that the peer still has to send.
     pending: usize,
     relevance: Relevance,
+    /// Order in which the peers got their relevance.
+    relevant_since: u64,
 }
 
 /// Last message between this node and a peer about a block.
@@ -106,6 +111,7 @@ struct OpenSession {
     scope: SessionScope,
     /// Peers that have blocks of the session.
     sources: BTreeSet<PeerId>,
+    last_sender: Option<PeerId>,
 }
 
 /// Wants of this node.
@@ -117,6 +123,7 @@ pub(super) struct Client {
     wants: BTreeMap<Cid, PendingWant>,
     sessions: BTreeMap<SessionId, OpenSession>,
     last_session: u64,
+    last_relevance: u64,
 }
 
 fn want_entry(cid: Cid, kind: WantKind) -> WantlistEntry {
@@ -134,6 +141,7 @@ impl Client {
         let session = OpenSession {
             scope,
             sources: BTreeSet::new(),
+            last_sender: None,
         };
         self.sessions.insert(id, session);
         id
@@ -145,26 +153,50 @@ impl Client {
 
     /// Adds a peer. `is_incoming` tells whether the peer opened the connection.
     pub(super) fn connected(&mut self, peer: &PeerId, is_incoming: bool) -> Vec<WantlistUpdate> {
-        let relevance = match is_incoming {
-            _ if self.members.contains(peer) => Relevance::Preferred,
-            true => Relevance::Visitor,
-            false => Relevance::Unrelated,
-        };
-        let connected = ConnectedPeer {
+        self.peers.entry(peer.clone()).or_insert(ConnectedPeer {
             pending: 0,
-            relevance,
-        };
-        self.peers.entry(peer.clone()).or_insert(connected);
+            relevance: Relevance::Unrelated,
+            relevant_since: 0,
+        });
+        match is_incoming {
+            _ if self.members.contains(peer) => self.raise(peer, Relevance::Preferred),
+            true => self.raise(peer, Relevance::Visitor),
+            false => return vec![],
+        }
         self.query_open_wants(peer)
     }
 
     /// Asks a peer for blocks of all sessions while it is connected.
     pub(super) fn prefer(&mut self, peer: &PeerId) -> Vec<WantlistUpdate> {
-        let Some(connected) = self.peers.get_mut(peer) else {
+        if !self.peers.contains_key(peer) {
             return vec![];
-        };
-        connected.relevance = Relevance::Preferred;
+        }
+        self.raise(peer, Relevance::Preferred);
         self.query_open_wants(peer)
+    }
+
+    /// Raises or renews the relevance of a peer. If too many peers have it, the earliest one loses it.
+    fn raise(&mut self, peer: &PeerId, relevance: Relevance) {
+        let Some(raised) = self.peers.get_mut(peer) else {
+            return;
+        };
+        self.last_relevance += 1;
+        raised.relevant_since = self.last_relevance;
+        if raised.relevance >= relevance {
+            return;
+        }
+        raised.relevance = relevance;
+        let peers = self.peers.iter_mut();
+        let same = peers.filter(|(id, p)| p.relevance == relevance && !self.members.contains(*id));
+        let same: Vec<_> = same.map(|(_, peer)| peer).collect();
+        let is_full = same.len() > RELEVANT_PEERS_MAX;
+        if let Some(earliest) = same
+            .into_iter()
+            .filter(|_| is_full)
+            .min_by_key(|p| p.relevant_since)
+        {
+            earliest.relevance = Relevance::Unrelated;
+        }
     }
 
     /// Replaces the list of the members' IPFS nodes.
@@ -286,6 +318,19 @@ impl Client {
     /// Returns whether a peer received a request for the block and did not reject it.
     pub(super) fn has_sender(&self, cid: &Cid) -> bool {
         self.wants.get(cid).is_some_and(|w| w.sender.is_some())
+    }
+
+    /// Returns whether all asked peers replied that they lack a wanted block.
+    pub(super) fn is_refused(&self, cid: &Cid) -> bool {
+        self.wants.get(cid).is_some_and(|want| {
+            want.sender.is_none() && want.requested.values().all(|s| *s == PeerWant::DontHave)
+        })
+    }
+
+    /// Returns the peer that sent the latest block of a session, unless it is a member.
+    pub(super) fn last_stranger(&self, session: SessionId) -> Option<PeerId> {
+        let sender = self.sessions.get(&session)?.last_sender.clone();
+        sender.filter(|sender| !self.members.contains(sender))
     }
 
     /// Returns whether all members replied that they lack a wanted block, and no other peer sends
@@ -418,12 +463,11 @@ impl Client {
         if let Some(sender) = &want.sender {
             decrement_pending(&mut self.peers, sender);
         }
-        if let Some(from) = from
-            && let Some(peer) = self.peers.get_mut(from)
-        {
-            peer.relevance = Relevance::Preferred;
+        if let Some(from) = from.filter(|from| self.peers.contains_key(*from)) {
+            self.raise(from, Relevance::Preferred);
             if let Some(session) = self.sessions.get_mut(&want.session) {
                 session.sources.insert(from.clone());
+                session.last_sender = Some(from.clone());
             }
         }
         let others = want.requested.into_keys().filter(|p| Some(p) != from);
@@ -702,6 +746,20 @@ mod tests {
         for n in 2..20 {
             assert_eq!(wanted(&mut client, n, session), [block(0, n)]);
         }
+    }
+
+    #[test]
+    fn only_members_and_latest_strangers_are_queried() {
+        let (mut client, session) = client(1);
+        for n in 1..=100 {
+            client.connected(&peer(n), true);
+            if n <= 50 {
+                client.prefer(&peer(n));
+            }
+        }
+        let expected = (0..1).chain(19..=50).chain(69..=100).map(peer);
+        let asked = wanted(&mut client, 1, session).into_iter().map(|(p, _)| p);
+        assert_eq!(BTreeSet::from_iter(asked), expected.collect());
     }
 
     #[test]

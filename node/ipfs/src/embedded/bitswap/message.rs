@@ -26,7 +26,7 @@ use ipfs_cluster_runtime::env::FuturesByteStream;
 use tokio::time::timeout;
 use unsigned_varint::io::ReadError;
 
-use super::{Version, WANTS_MAX};
+use super::{ALL_WANTS_MAX, Version};
 
 /// Maximum size of a message in bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -34,7 +34,7 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// the same limit.
 pub(super) const WANTS_PER_PEER_MAX: usize = 1024;
 /// Maximum number of blocks in a message. The node never requests more blocks at a time.
-const BLOCKS_PER_MESSAGE_MAX: usize = WANTS_MAX;
+const BLOCKS_PER_MESSAGE_MAX: usize = ALL_WANTS_MAX;
 /// Time after which an incoming stream without messages is closed.
 const IDLE_STREAM_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the transfer of a message.
@@ -78,6 +78,12 @@ pub(super) struct Message {
 }
 
 impl Message {
+    /// Returns whether the message contains or requests blocks. Idle nodes only ask who has one.
+    pub(super) fn moves_blocks(&self) -> bool {
+        let is_request = |entry: &_| matches!(entry, WantlistEntry::Want { kind, .. } if *kind == WantKind::Block);
+        !self.blocks.is_empty() || self.entries.iter().any(is_request)
+    }
+
     /// Decodes a message. Skips unwanted blocks, unknown fields and CIDs, and everything above the
     /// limits.
     pub(super) fn decode(

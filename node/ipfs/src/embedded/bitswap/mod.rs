@@ -51,7 +51,10 @@ use self::{
     server::{Reply, Server},
     session::SessionKind,
 };
-use super::store::BlockStore;
+use super::{
+    search_ahead::{QUESTIONS_MAX, SEARCHES_MAX},
+    store::BlockStore,
+};
 use crate::denylist::Denylist;
 
 pub(super) use self::{peer::StreamOpener, session::Session};
@@ -64,6 +67,15 @@ pub(super) trait ProviderFinder: Send + Sync {
     /// the search.
     fn find(&self, cid: &Cid) -> BoxStream<'static, PeerId>;
 
+    /// Connects the providers that have sent the root of a DAG, and reports them like
+    /// [`Self::find`]. Returns `None` if there are none.
+    fn senders(&self, _root: &Cid) -> Option<BoxStream<'static, PeerId>> {
+        None
+    }
+
+    /// Reports that a peer lacks a wanted block.
+    fn lacks(&self, _cid: &Cid, _peer: &PeerId) {}
+
     /// Returns a verified block from those of these providers that serve HTTP. Returns `None` if
     /// none of them has the block. Dropping the future cancels the requests.
     async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes>;
@@ -74,6 +86,8 @@ const WANTS_MAX: usize = 512;
 /// Number of further blocks for sessions for members, so that unavailable content does not delay
 /// the content of the cluster.
 const MEMBER_WANTS_MAX: usize = 256;
+/// Maximum number of blocks that all sessions request at a time, including the roots of waiting pins.
+const ALL_WANTS_MAX: usize = WANTS_MAX + MEMBER_WANTS_MAX + SEARCHES_MAX + QUESTIONS_MAX;
 /// Time after which the node closes the stream of a peer that does not read its replies.
 const REPLY_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of wantlist entries that are processed at once. Their replies may exceed the
@@ -188,6 +202,11 @@ impl Bitswap {
     /// Opens a session that fails if a block cannot be stored.
     pub(super) fn storing_session(&self) -> Session {
         Session::open(self.0.clone(), SessionKind::Pin)
+    }
+
+    /// Opens a session for the root of a waiting pin. The caller limits the number of such sessions.
+    pub(super) fn root_session(&self) -> Session {
+        Session::open(self.0.clone(), SessionKind::Root)
     }
 
     /// Opens a session that requests blocks from members only. The node holds some of the blocks in
@@ -326,7 +345,14 @@ impl BitswapShared {
         message: Message,
         send_queue: &SendQueue,
     ) -> io::Result<()> {
+        if !message.blocks.is_empty() {
+            self.stream_opener.exchanges_blocks(peer);
+        }
         self.receive_blocks(Some(peer), message.blocks).await;
+        if let Some(finder) = &self.finder {
+            let missing = message.block_presences.iter().filter(|(_, have)| !have);
+            missing.for_each(|(cid, _)| finder.lacks(cid, peer));
+        }
         {
             let mut state = self.state.lock();
             for (cid, have) in message.block_presences {

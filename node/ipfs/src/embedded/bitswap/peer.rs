@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
-    MEMBER_WANTS_MAX, Version, WANTS_MAX,
+    ALL_WANTS_MAX, Version,
     message::{self, MESSAGE_BYTES_MAX, Message, WantlistEntry},
     server::Reply,
 };
@@ -40,7 +40,7 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Time after which an outgoing stream without messages is closed.
 const IDLE_STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 
-const _: () = assert!((WANTS_MAX + MEMBER_WANTS_MAX) * 2 <= ENTRIES_QUEUED_MAX);
+const _: () = assert!(ALL_WANTS_MAX * 2 <= ENTRIES_QUEUED_MAX);
 const _: () = assert!(BLOCK_BYTES_PER_BATCH + BLOCK_BYTES_MAX < MESSAGE_BYTES_MAX);
 
 #[derive(Debug, Default)]
@@ -137,6 +137,9 @@ impl SendQueue {
 #[async_trait]
 pub(in super::super) trait StreamOpener: Send + Sync {
     async fn open(&self, peer: &PeerId) -> io::Result<(Version, FuturesByteStream)>;
+
+    /// Reports that blocks are on their way to or from a peer, so that its connection stays open.
+    fn exchanges_blocks(&self, _peer: &PeerId) {}
 }
 
 /// Sends the queue of a peer. The task runs while the peer is connected.
@@ -160,6 +163,9 @@ pub(super) async fn write_loop(
             }
         }
         let message = build_message(&peer, batch, &store, &queue).await;
+        if message.moves_blocks() {
+            opener.exchanges_blocks(&peer);
+        }
         if let Err(error) = send_message(&peer, &*opener, &mut stream, &message).await {
             // Both sides repeat their requests if a block does not arrive.
             tracing::debug!(%peer, %error, "failed to send bitswap message");

@@ -4,7 +4,7 @@ use std::{
     convert::Infallible,
     fmt,
     future::pending,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
     StreamExt,
-    stream::{BoxStream, FuturesUnordered},
+    stream::{self, BoxStream, FuturesUnordered},
 };
 use ipfs_cluster_protocol::{
     content::{Block, hash::check_supported},
@@ -34,8 +34,13 @@ use crate::{BlockSource, IpfsError, read};
 
 /// Time after which the node searches for providers of a block that no peer has.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
-/// Minimum interval between two searches of a session.
+/// Minimum interval between the starts of two searches of a session.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+/// Time after which a session that started with the sender of its root searches for further providers.
+const MORE_PROVIDERS_DELAY: Duration = Duration::from_secs(10);
+/// Time after a search in which the requests to its providers start, and in which a provider must
+/// send the block.
+const RESPONSE_TIMES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 /// Time after which the node queries other peers for a block.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which HTTP providers compete for a block that a bitswap peer sends. Without the
@@ -50,7 +55,7 @@ const DAMAGED_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a block from members. A member that lost its connection can connect again meanwhile.
 const MEMBER_BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of HTTP providers of a session. New ones replace the oldest.
-const PROVIDERS_MAX: usize = 32;
+const PROVIDERS_MAX: usize = 128;
 
 /// Use of the blocks of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +64,8 @@ pub(super) enum SessionKind {
     Read,
     /// Blocks of a pin. A block that cannot be stored is an error.
     Pin,
+    /// Like [`Self::Pin`], for the root of a pin that waits for a worker.
+    Root,
     /// Blocks for a reader of the cluster's content. They come from members and are not stored.
     Members,
 }
@@ -66,15 +73,19 @@ pub(super) enum SessionKind {
 /// Related blocks. The node first requests a block from the peers that sent earlier blocks of the
 /// session.
 ///
-/// If no peer has a block, the session searches for providers. Those found remain sources for the
-/// other blocks.
+/// If no peer has a block, the session searches for providers of that block and of its first one,
+/// because many nodes announce only roots. Those found remain sources for the other blocks.
 pub(in super::super) struct Session {
     bitswap: Arc<BitswapShared>,
     id: SessionId,
     kind: SessionKind,
     /// Whether a block that no node offers is an error after some time.
     gives_up: bool,
+    /// First requested block.
+    root: OnceLock<Cid>,
     search: Mutex<Search>,
+    /// Has a clone for each running request to HTTP providers.
+    http_requests: Arc<()>,
     /// Providers that the searches found. Some of them may serve HTTP.
     providers: watch::Sender<Vec<PeerId>>,
 }
@@ -83,9 +94,12 @@ pub(in super::super) struct Session {
 struct Search {
     /// Time of the last received block, or of the start of the session.
     last_block: Instant,
+    /// Time of the first missing block, and whether a sender of the root was known.
+    first_miss: Option<(Instant, bool)>,
     last_start: Option<Instant>,
-    /// Adds providers to the session. Dropping the task stops the search.
-    task: JoinSet<()>,
+    first_end: Arc<OnceLock<Instant>>,
+    /// Tasks that add providers to the session. Dropping them stops the search.
+    tasks: JoinSet<()>,
 }
 
 impl fmt::Debug for Session {
@@ -110,7 +124,7 @@ fn closed() -> IpfsError {
 impl Session {
     pub(super) fn open(bitswap: Arc<BitswapShared>, kind: SessionKind) -> Self {
         let scope = match kind {
-            SessionKind::Read | SessionKind::Pin => SessionScope::AllPeers,
+            SessionKind::Read | SessionKind::Pin | SessionKind::Root => SessionScope::AllPeers,
             SessionKind::Members => SessionScope::Members,
         };
         let id = bitswap.state.lock().client.open_session(scope);
@@ -119,11 +133,15 @@ impl Session {
             id,
             kind,
             gives_up: false,
+            root: OnceLock::new(),
             search: Mutex::new(Search {
                 last_block: Instant::now(),
+                first_miss: None,
                 last_start: None,
-                task: JoinSet::new(),
+                first_end: Arc::default(),
+                tasks: JoinSet::new(),
             }),
+            http_requests: Arc::default(),
             providers: watch::Sender::default(),
         }
     }
@@ -144,10 +162,11 @@ impl Session {
     pub(in super::super) async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         check_supported(cid)?;
         self.bitswap.denylist.check_cid(cid)?;
+        let root = self.root.get_or_init(|| *cid);
         let store = &self.bitswap.store;
         let stored = match self.kind {
             SessionKind::Read | SessionKind::Members => store.get_for_client(cid).await,
-            SessionKind::Pin => store.get(cid).await,
+            SessionKind::Pin | SessionKind::Root => store.get(cid).await,
         };
         let is_damaged = match stored {
             Ok(Some(data)) => return Ok(data),
@@ -158,16 +177,17 @@ impl Session {
             }
             Err(error) => return Err(error.into()),
         };
-        let permits = match self.kind {
-            SessionKind::Read | SessionKind::Pin => &self.bitswap.want_permits,
+        let _permit = match self.kind {
+            SessionKind::Root => None,
+            SessionKind::Read | SessionKind::Pin => Some(self.bitswap.want_permits.acquire().await),
             SessionKind::Members => {
                 if let Some(data) = self.bitswap.cache.lock().get(cid) {
                     return Ok(data);
                 }
-                &self.bitswap.member_want_permits
+                Some(self.bitswap.member_want_permits.acquire().await)
             }
         };
-        let _permit = permits.acquire().await.map_err(|_| closed())?;
+        self.use_sender_of_root(root);
         let (waiter, response) = oneshot::channel();
         {
             let mut state = self.bitswap.state.lock();
@@ -191,7 +211,7 @@ impl Session {
         self.search.lock().last_block = Instant::now();
         let ReceivedBlock { data, stored } = received;
         match (self.kind, stored) {
-            (SessionKind::Pin, Err(error)) => return Err(error.into()),
+            (SessionKind::Pin | SessionKind::Root, Err(error)) => return Err(error.into()),
             (SessionKind::Members, _) => {
                 // The block must not keep a larger message in memory.
                 let copy = Bytes::copy_from_slice(&data);
@@ -242,7 +262,7 @@ impl Session {
         };
         sleep(limit - DAMAGED_BLOCK_TIMEOUT).await;
         // A sender can be slow.
-        while self.bitswap.state.lock().client.has_sender(cid) {
+        while self.has_sender(cid) {
             sleep(RETRY_INTERVAL).await;
         }
         let members_lack = self.bitswap.state.lock().client.members_lack(cid);
@@ -268,27 +288,108 @@ impl Session {
                 false => Ok(()),
             };
         }
-        let has_sender = self.bitswap.state.lock().client.has_sender(cid);
-        let Some(finder) = &self.bitswap.finder else {
-            return Ok(());
-        };
+        let has_sender = self.has_sender(cid);
         let mut search = self.search.lock();
         let is_stalled = is_late && search.last_block.elapsed() >= RETRY_INTERVAL;
-        let is_due = search
-            .last_start
-            .is_none_or(|start| start.elapsed() >= SEARCH_INTERVAL);
+        while search.tasks.try_join_next().is_some() {}
+        let is_due = (search.last_start)
+            .is_none_or(|start| start.elapsed() >= SEARCH_INTERVAL && search.tasks.is_empty());
         if is_due && (is_stalled || !has_sender) {
-            search.last_start = Some(Instant::now());
-            // Stops the previous search.
-            search.task = JoinSet::new();
-            search.task.spawn(add_providers(
-                finder.find(cid),
-                self.bitswap.clone(),
-                self.id,
-                self.providers.clone(),
-            ));
+            self.start_search(&mut search, cid);
         }
         Ok(())
+    }
+
+    fn start_search(&self, search: &mut Search, cid: &Cid) {
+        let Some(finder) = &self.bitswap.finder else {
+            return;
+        };
+        let root = self.root.get().filter(|root| *root != cid);
+        let found = root.into_iter().chain([cid]).map(|cid| finder.find(cid));
+        let added = self.add_providers(stream::select_all(found).boxed());
+        let end = search.first_end.clone();
+        search.last_start = Some(Instant::now());
+        search.tasks.spawn(async move {
+            added.await;
+            end.get_or_init(Instant::now);
+        });
+    }
+
+    /// Adds the stranger that has sent the root to the sources. It is the first one that a search has
+    /// reached, so a long transfer also searches for others.
+    fn use_sender_of_root(&self, root: &Cid) {
+        let finder = self.bitswap.finder.as_ref();
+        let Some(finder) = finder.filter(|_| self.kind != SessionKind::Members) else {
+            return;
+        };
+        let mut search = self.search.lock();
+        match search.first_miss {
+            None => {
+                let senders = finder.senders(root);
+                search.first_miss = Some((Instant::now(), senders.is_some()));
+                if let Some(senders) = senders {
+                    search.tasks.spawn(self.add_providers(senders));
+                }
+            }
+            Some((at, true))
+                if search.last_start.is_none() && at.elapsed() >= MORE_PROVIDERS_DELAY =>
+            {
+                self.start_search(&mut search, root);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns the work of adding found providers to the sources.
+    fn add_providers(
+        &self,
+        mut found: BoxStream<'static, PeerId>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (bitswap, session, providers) = (self.bitswap.clone(), self.id, self.providers.clone());
+        async move {
+            while let Some(peer) = found.next().await {
+                let mut state = bitswap.state.lock();
+                let updates = state.client.provider_found(session, &peer);
+                state.queue_updates(updates);
+                drop(state);
+                providers.send_if_modified(|known| {
+                    // The search can report a provider again, for example when it is connected.
+                    let is_new = !known.contains(&peer);
+                    if is_new {
+                        known.truncate(PROVIDERS_MAX - 1);
+                        known.insert(0, peer);
+                    }
+                    is_new
+                });
+            }
+        }
+    }
+
+    /// Returns whether a peer has received a request for a wanted block, and has not rejected it.
+    pub(in super::super) fn has_sender(&self, cid: &Cid) -> bool {
+        self.bitswap.state.lock().client.has_sender(cid)
+    }
+
+    /// Returns whether all asked peers lack a wanted block.
+    pub(in super::super) fn is_refused(&self, cid: &Cid) -> bool {
+        self.bitswap.state.lock().client.is_refused(cid)
+    }
+
+    /// Returns whether a search has ended, and none of its providers sends a wanted block.
+    pub(in super::super) fn has_searched_in_vain(&self, cid: &Cid) -> bool {
+        let is_expected = self.has_sender(cid) || Arc::strong_count(&self.http_requests) > 1;
+        let time = if is_expected {
+            RESPONSE_TIMES.1
+        } else {
+            RESPONSE_TIMES.0
+        };
+        let first_end = self.search.lock().first_end.get().copied();
+        first_end.is_some_and(|end| end.elapsed() >= time)
+    }
+
+    /// Returns the peer that sent the latest block, unless it is a member.
+    pub(in super::super) fn last_stranger(&self) -> Option<PeerId> {
+        self.bitswap.state.lock().client.last_stranger(self.id)
     }
 
     /// Requests a block from the providers that serve HTTP. A received block ends the want, so that
@@ -308,7 +409,8 @@ impl Session {
             if !new.is_empty() {
                 // Slow providers that were found earlier do not delay the new ones.
                 fetches.push(async move {
-                    if self.bitswap.state.lock().client.has_sender(cid) {
+                    let _running = self.http_requests.clone();
+                    if self.has_sender(cid) {
                         sleep(HTTP_DELAY).await;
                     }
                     finder.fetch_over_http(cid, &new).await
@@ -328,35 +430,11 @@ impl Session {
     }
 }
 
-/// Adds the results of a search to the sources of a session.
-async fn add_providers(
-    mut found: BoxStream<'static, PeerId>,
-    bitswap: Arc<BitswapShared>,
-    session: SessionId,
-    providers: watch::Sender<Vec<PeerId>>,
-) {
-    while let Some(peer) = found.next().await {
-        let mut state = bitswap.state.lock();
-        let updates = state.client.provider_found(session, &peer);
-        state.queue_updates(updates);
-        drop(state);
-        providers.send_if_modified(|known| {
-            // The search can report a provider again, for example when it is connected.
-            let is_new = !known.contains(&peer);
-            if is_new {
-                known.truncate(PROVIDERS_MAX - 1);
-                known.insert(0, peer);
-            }
-            is_new
-        });
-    }
-}
-
 #[async_trait]
 impl BlockSource for Session {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         let limit = match self.kind {
-            SessionKind::Read | SessionKind::Pin => BLOCK_TIMEOUT,
+            SessionKind::Read | SessionKind::Pin | SessionKind::Root => BLOCK_TIMEOUT,
             SessionKind::Members => MEMBER_BLOCK_TIMEOUT,
         };
         let fetched = timeout(limit, self.fetch(cid)).await;

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use self::{
-    region::{Key, position},
+    region::Key,
     schedule::{Announcements, Batch, Others, Outcome, Progress, SLICES, Schedule, Share, Sweep},
 };
 use super::{
@@ -36,7 +36,7 @@ use super::{
     members::Membership,
     pin_store::{PinRecord, PinStore},
     store::StoreError,
-    swarm::{Closest, DhtServer, ProvideError},
+    swarm::{Closest, DhtServer, ProvideError, position},
 };
 use crate::{AnnouncementTotals, Reach, denylist::Denylist};
 

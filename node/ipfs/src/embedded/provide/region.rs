@@ -12,11 +12,12 @@ use std::{
 
 use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::id::Cid;
-use sha2::{Digest, Sha256};
 use tokio::task::yield_now;
 
 use super::Dht;
-use crate::embedded::swarm::{Closest, DhtServer, ProvideError, SERVERS_PER_KEY};
+use crate::embedded::swarm::{
+    Closest, DhtServer, LookupError, ProvideError, SERVERS_PER_KEY, position,
+};
 
 /// Number of leading bits that identify a cell, the smallest explored part of the key space. This
 /// is sufficient for 100,000 servers.
@@ -54,12 +55,6 @@ fn target(number: u32) -> [u8; 34] {
     key[..2].copy_from_slice(&[0x12, 32]);
     key[2..6].copy_from_slice(&number.to_be_bytes());
     key
-}
-
-/// Returns the first 64 bits of the place of a multihash or a peer ID in the DHT.
-pub(super) fn position(key: &[u8]) -> u64 {
-    let hash = Sha256::digest(key);
-    hash.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
 fn cell(position: u64) -> usize {
@@ -189,7 +184,7 @@ impl ServerMap {
         let mut left = LOOKUPS_MAX;
         while !lookups.is_empty() {
             let rest = left.checked_sub(lookups.len());
-            left = rest.ok_or(ProvideError::LookupFailed)?;
+            left = rest.ok_or(LookupError::Incomplete)?;
             let results = join_all(lookups.iter().map(|key| dht.closest(key))).await;
             if results.iter().all(Result::is_err)
                 && let Some(Err(error)) = results.first()

@@ -528,9 +528,12 @@ impl Schedule {
             .ready_since
             .map(|ready| oldest.unwrap_or(now).max(ready));
         let is_failing = self.error.as_ref().is_some_and(|(_, n)| *n >= FAILURES_MAX);
+        // Hole punching can fail, so other members do not leave pins to a node behind a relay.
+        let mut direct = addresses.to_vec();
+        direct.retain(|address| !address.ends_with("/p2p-circuit"));
         AnnouncementTotals {
             public_addresses: addresses.len(),
-            reach: Reach::of(addresses).filter(|_| !is_failing),
+            reach: Reach::of(&direct).filter(|_| !is_failing),
             announced: ((pins - pending) as f64 * part).round() as usize,
             pending,
             succeeded: self.succeeded,

@@ -31,7 +31,7 @@ use super::{routing::Provider, swarm::AddressFilter};
 pub use self::server::{is_http_address, server_url};
 
 /// Maximum number of registered providers. A new provider replaces the oldest one.
-const PROVIDERS_MAX: usize = 128;
+const PROVIDERS_MAX: usize = 1024;
 /// Maximum number of servers of a provider.
 const SERVERS_PER_PROVIDER_MAX: usize = 2;
 /// Time after which the next server receives the request for a block, too.
@@ -95,6 +95,11 @@ impl HttpSources {
         }
         providers.insert(provider.id.clone(), servers);
         true
+    }
+
+    /// Returns whether a provider has registered servers.
+    pub(super) fn knows(&self, provider: &PeerId) -> bool {
+        self.0.providers.lock().contains_key(provider)
     }
 
     /// Returns a verified block from the HTTP servers of these providers. Returns `None` if none of

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io};
 use futures::future::BoxFuture;
 use ipfs_cluster_protocol::content::{RAW, hash::build_cid};
 use ipfs_cluster_runtime::env::{Addr, ByteStream};
+use ipfs_cluster_runtime::net::KeyPair;
 use ipfs_cluster_tests::stubs::{
     http_server::{ScriptedConnect, ScriptedServer, Step, chunk, chunked_head, plain},
     peer,
@@ -116,18 +117,22 @@ async fn overloaded_server_gets_requested_pause() {
 async fn oldest_provider_leaves_full_registry() {
     let gateways = Gateways(BTreeMap::new());
     let sources = HttpSources::new(Arc::new(gateways), 4, AddressFilter::new(vec![]));
-    for n in 0..=PROVIDERS_MAX {
+    let all: Vec<PeerId> = (0..=PROVIDERS_MAX)
+        .map(|_| KeyPair::generate().peer_id())
+        .collect();
+    for id in &all {
         let provider = Provider {
-            id: peer(u8::try_from(n).unwrap()),
+            id: id.clone(),
             addresses: vec!["/ip4/127.0.0.1/tcp/80/http".to_owned()],
         };
         assert!(sources.register(&provider));
     }
-    assert!(sources.0.servers(&[peer(0)]).is_empty());
-    let all: Vec<PeerId> = (1..=PROVIDERS_MAX)
-        .map(|n| peer(u8::try_from(n).unwrap()))
-        .collect();
-    assert_eq!(sources.0.servers(&all).len(), 1, "all share one server");
+    assert!(sources.0.servers(&all[..1]).is_empty());
+    assert_eq!(
+        sources.0.servers(&all[1..]).len(),
+        1,
+        "all share one server"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,31 +1,78 @@
 //! Connects the providers of a block for bitswap.
+//!
+//! Many pins have the same providers. All searches therefore share the attempts and their failures.
 
-use std::future::ready;
+use std::{collections::BTreeSet, fmt, future::ready, pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{
-    StreamExt,
-    stream::{self, BoxStream},
+    FutureExt as _, StreamExt as _,
+    channel::mpsc,
+    future::BoxFuture,
+    stream::{self, BoxStream, FuturesUnordered},
 };
-use ipfs_cluster_protocol::id::{Cid, PeerId};
+use hashlink::LruCache;
+use ipfs_cluster_protocol::{
+    api::network::ProviderSearch,
+    id::{Cid, PeerId},
+};
 use ipfs_cluster_runtime::env::Env;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
 
-use super::{PROVIDERS_MAX, Provider, Routing};
+use super::{
+    Provider, Routing,
+    candidates::Candidates,
+    results::{Outcome, SearchResults},
+};
 use crate::embedded::{
     PublicNetwork, RoutingType,
     bitswap::ProviderFinder,
     retrieval::{HttpSources, is_http_address},
-    swarm::IpfsSwarm,
+    swarm::{DialFailure, IpfsSwarm, Path},
 };
 
-/// Finds blocks on the public network.
-#[derive(Debug)]
-pub(in crate::embedded) struct Finder {
+/// Time limit of a search, including its connections.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for which searches do not repeat a failed attempt.
+const FAILURE_TIME: Duration = Duration::from_secs(60);
+/// Number of attempts whose failures the node remembers.
+const FAILURES_MAX: usize = 4096;
+/// Maximum number of providers whose addresses one search looks up.
+const ADDRESS_LOOKUPS_MAX: usize = 32;
+/// Number of HTTP providers that the node asks before a search, because they sent other blocks.
+const RECENT_HTTP_MAX: usize = 4;
+/// Time that these providers have before the search starts.
+const RECENT_HTTP_HEAD_START: Duration = Duration::from_secs(2);
+/// Maximum number of found providers that wait for their session.
+const REPORTED_MAX: usize = 1024;
+
+/// Last failure of an attempt. The lock is held during an attempt.
+type LastFailure = Arc<tokio::sync::Mutex<Option<(Instant, DialFailure)>>>;
+
+/// Finds blocks on the public network. Cheap to clone.
+#[derive(Clone)]
+pub(in crate::embedded) struct Finder(Arc<Shared>);
+
+struct Shared {
     routing: Routing,
     swarm: IpfsSwarm,
     /// `None` if the configuration disables block requests over HTTP.
     http: Option<HttpSources>,
+    recent_http: Mutex<LruCache<PeerId, ()>>,
+    results: Mutex<SearchResults>,
+    /// Attempts by provider. One without addresses stands for the lookup of its addresses.
+    failures: Mutex<LruCache<Provider, LastFailure>>,
+}
+
+impl fmt::Debug for Finder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Finder").finish_non_exhaustive()
+    }
 }
 
 impl Finder {
@@ -44,50 +91,261 @@ impl Finder {
             let filter = swarm.address_filter().clone();
             HttpSources::new(env.connect.clone(), workers, filter)
         });
-        Some(Self {
+        Some(Self(Arc::new(Shared {
             routing: routing.clone(),
             swarm: swarm.clone(),
             http,
-        })
+            recent_http: Mutex::new(LruCache::new(RECENT_HTTP_MAX)),
+            results: Mutex::default(),
+            failures: Mutex::new(LruCache::new(FAILURES_MAX)),
+        })))
+    }
+
+    /// Returns the results of the latest searches for a block.
+    pub(in crate::embedded) fn report(&self, cid: &Cid) -> Option<ProviderSearch> {
+        self.0.results.lock().report(cid)
+    }
+
+    /// Records the result of a connection to an origin of a pin.
+    pub(in crate::embedded) fn origin_dialed(
+        &self,
+        cid: &Cid,
+        origin: &PeerId,
+        result: Result<Path, DialFailure>,
+    ) {
+        self.0.results.lock().set(cid, origin, result.into(), &[]);
+    }
+
+    /// Records that a peer has sent the root of a DAG, so that it gets the requests for the rest.
+    pub(in crate::embedded) fn root_received(&self, root: &Cid, from: &PeerId) {
+        self.0.results.lock().set(root, from, Outcome::Sent, &[]);
     }
 }
 
 #[async_trait]
 impl ProviderFinder for Finder {
     fn find(&self, cid: &Cid) -> BoxStream<'static, PeerId> {
-        let (swarm, http) = (self.swarm.clone(), self.http.clone());
-        let this_node = self.swarm.peer().clone();
-        self.routing
-            .find(cid)
-            .filter(move |provider| ready(provider.id != this_node))
-            .flat_map_unordered(PROVIDERS_MAX, move |provider| {
-                let serves_http = http.as_ref().is_some_and(|http| http.register(&provider));
-                let registered = stream::iter(serves_http.then(|| provider.id.clone()));
-                let connected = stream::once(connect(swarm.clone(), provider));
-                registered.chain(connected.filter_map(ready)).boxed()
-            })
-            .boxed()
+        let (found, providers) = mpsc::channel(REPORTED_MAX);
+        let (shared, cid) = (self.0.clone(), *cid);
+        let search = async move { Search::new(&shared, cid, found).run().await };
+        stream::select(providers, stream::once(search).filter_map(|()| ready(None))).boxed()
+    }
+
+    fn senders(&self, root: &Cid) -> Option<BoxStream<'static, PeerId>> {
+        let senders = self.0.results.lock().senders(root);
+        let connect = |provider: Provider| {
+            let shared = self.0.clone();
+            async move {
+                let serves_http = shared.serves_http(&provider.id);
+                (serves_http || shared.connect(&provider).await.is_ok()).then_some(provider.id)
+            }
+        };
+        let connections: FuturesUnordered<_> = senders.into_iter().map(connect).collect();
+        (!connections.is_empty()).then(|| connections.filter_map(ready).boxed())
+    }
+
+    fn lacks(&self, cid: &Cid, peer: &PeerId) {
+        let mut results = self.0.results.lock();
+        if results.outcome(cid, peer).is_some() {
+            results.set(cid, peer, Outcome::Lacks, &[]);
+        }
     }
 
     async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {
-        self.http.as_ref()?.fetch(cid, providers).await
+        let block = self.0.http.as_ref()?.fetch(cid, providers).await?;
+        let mut results = self.0.results.lock();
+        for provider in providers.iter().filter(|id| self.0.serves_http(id)) {
+            self.0.recent_http.lock().insert(provider.clone(), ());
+            if results.has(cid) {
+                results.set(cid, provider, Outcome::Sent, &[]);
+            }
+        }
+        Some(block)
     }
 }
 
-/// Connects to a provider, unless the provider serves only HTTP.
-async fn connect(swarm: IpfsSwarm, mut provider: Provider) -> Option<PeerId> {
-    let has_addresses = !provider.addresses.is_empty();
-    provider
-        .addresses
-        .retain(|address| !is_http_address(address));
-    if has_addresses && provider.addresses.is_empty() {
-        return None;
+impl Shared {
+    fn serves_http(&self, provider: &PeerId) -> bool {
+        self.http.as_ref().is_some_and(|http| http.knows(provider))
     }
-    match swarm.connect_provider(&provider).await {
-        Ok(()) => Some(provider.id),
-        Err(error) => {
-            tracing::debug!(peer = %provider.id, error, "failed to connect to provider");
-            None
+
+    /// Connects to a provider at its addresses, or at those in the DHT if it has none.
+    async fn connect(&self, provider: &Provider) -> Result<Path, DialFailure> {
+        if self.swarm.is_connected(&provider.id) {
+            return self.swarm.connect_provider(provider).await;
         }
+        let last_failure = {
+            let mut failures = self.failures.lock();
+            let shared = failures.get(provider).cloned().unwrap_or_default();
+            failures.insert(provider.clone(), shared.clone());
+            shared
+        };
+        let mut last_failure = last_failure.lock().await;
+        if let Some((_, failure)) = last_failure.filter(|(at, _)| at.elapsed() < FAILURE_TIME) {
+            return Err(failure);
+        }
+        let is_lookup = provider.addresses.is_empty() && !self.swarm.is_connected(&provider.id);
+        let result = match is_lookup && self.routing.uses_dht {
+            true => self.swarm.connect_by_id(&provider.id).await,
+            false => self.swarm.connect_provider(provider).await,
+        };
+        let failure = result.err().filter(|cause| *cause != DialFailure::OwnLimit);
+        *last_failure = failure.map(|failure| (Instant::now(), failure));
+        result
+    }
+}
+
+/// Attempt of a search that has ended. The lookup of new addresses has no source.
+type Attempt = (Option<usize>, Provider, Result<Path, DialFailure>);
+
+/// Search for the providers of one block.
+struct Search<'a> {
+    finder: &'a Shared,
+    cid: Cid,
+    found: mpsc::Sender<PeerId>,
+    attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
+    connected: BTreeSet<PeerId>,
+    looked_up: BTreeSet<PeerId>,
+    result: Option<Result<(), String>>,
+}
+
+impl Drop for Search<'_> {
+    fn drop(&mut self) {
+        let result = self.result.take();
+        self.finder.results.lock().stopped(&self.cid, result);
+    }
+}
+
+impl<'a> Search<'a> {
+    fn new(finder: &'a Shared, cid: Cid, found: mpsc::Sender<PeerId>) -> Self {
+        finder.results.lock().started(&cid);
+        Self {
+            finder,
+            cid,
+            found,
+            attempts: FuturesUnordered::new(),
+            connected: BTreeSet::new(),
+            looked_up: BTreeSet::new(),
+            result: None,
+        }
+    }
+
+    async fn run(mut self) {
+        let recent = Vec::from_iter(
+            self.finder
+                .recent_http
+                .lock()
+                .iter()
+                .map(|(id, ())| id.clone()),
+        );
+        let head_start = RECENT_HTTP_HEAD_START * u32::from(!recent.is_empty());
+        for provider in recent {
+            let _ = self.found.try_send(provider);
+        }
+        sleep(head_start).await;
+        let result = timeout(SEARCH_TIMEOUT, self.connect_providers()).await;
+        self.result = Some(result.unwrap_or_else(|_| Err("the search timed out".to_owned())));
+    }
+
+    async fn connect_providers(&mut self) -> Result<(), String> {
+        let (finder, cid) = (self.finder, self.cid);
+        let (candidates, listed) = (Mutex::new(Candidates::default()), Notify::new());
+        let on_record = |source: usize, provider: Provider| {
+            let mut results = finder.results.lock();
+            let outcome = results.outcome(&cid, &provider.id);
+            let was_tried = outcome.is_some_and(|outcome| outcome != Outcome::Listed);
+            if provider.id != *finder.swarm.peer()
+                && candidates.lock().add(source, &provider, was_tried)
+            {
+                if outcome.is_none() {
+                    results.set(&cid, &provider.id, Outcome::Listed, &[]);
+                }
+                listed.notify_one();
+            }
+        };
+        let mut sources = pin!(finder.routing.find(&cid, &on_record));
+        let mut result = None;
+        loop {
+            let next = candidates.lock().next();
+            if let Some((source, provider)) = next {
+                if !self.start(source, provider) {
+                    candidates.lock().finish(source, false);
+                }
+                continue;
+            }
+            if let Some(result) = result.take_if(|_| self.attempts.is_empty()) {
+                return result;
+            }
+            tokio::select! {
+                biased;
+                Some((source, provider, dialed)) = self.attempts.next() => {
+                    let is_new = self.finish(provider, dialed);
+                    if let Some(source) = source {
+                        candidates.lock().finish(source, is_new);
+                    }
+                }
+                () = listed.notified() => {}
+                ended = &mut sources, if result.is_none() => result = Some(ended),
+            }
+        }
+    }
+
+    /// Starts to use a provider. Returns whether a connection attempt runs.
+    fn start(&mut self, source: usize, mut provider: Provider) -> bool {
+        if self.connected.contains(&provider.id) {
+            return false;
+        }
+        let http = self.finder.http.as_ref();
+        if http.is_some_and(|http| http.register(&provider)) {
+            self.set(&provider, Outcome::ServesHttp);
+            let _ = self.found.try_send(provider.id.clone());
+            provider.addresses.retain(|a| !is_http_address(a));
+            if provider.addresses.is_empty() {
+                return false;
+            }
+        }
+        self.attempt(Some(source), provider);
+        true
+    }
+
+    fn attempt(&mut self, source: Option<usize>, provider: Provider) {
+        let finder = self.finder;
+        let attempt = async move {
+            let result = finder.connect(&provider).await;
+            (source, provider, result)
+        };
+        self.attempts.push(attempt.boxed());
+    }
+
+    /// Processes the end of an attempt. Returns whether another provider can send blocks now.
+    fn finish(&mut self, mut provider: Provider, result: Result<Path, DialFailure>) -> bool {
+        if self.connected.contains(&provider.id) {
+            return false;
+        }
+        let Err(failure) = result else {
+            self.set(&provider, result.into());
+            self.connected.insert(provider.id.clone());
+            let _ = self.found.try_send(provider.id);
+            return result == Ok(Path::Direct);
+        };
+        let known = self.finder.results.lock().outcome(&self.cid, &provider.id);
+        let says_more = failure != DialFailure::NoAddress || known == Some(Outcome::Listed);
+        if says_more && known != Some(Outcome::ServesHttp) {
+            self.set(&provider, Outcome::Failed(failure));
+        }
+        // The addresses in a record can be two days old.
+        if self.finder.routing.uses_dht
+            && self.looked_up.len() < ADDRESS_LOOKUPS_MAX
+            && self.looked_up.insert(provider.id.clone())
+            && !std::mem::take(&mut provider.addresses).is_empty()
+        {
+            self.attempt(None, provider);
+        }
+        false
+    }
+
+    fn set(&self, provider: &Provider, outcome: Outcome) {
+        let mut results = self.finder.results.lock();
+        results.set(&self.cid, &provider.id, outcome, &provider.addresses);
     }
 }

@@ -2,37 +2,26 @@
 //!
 //! Both answer at the same time, as in Kubo. [`Finder`] connects the found nodes for bitswap.
 
+mod candidates;
 mod finder;
+mod results;
 mod router;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, fmt, future::ready, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
-use futures::{
-    StreamExt,
-    future::join_all,
-    stream::{self, BoxStream},
-};
+use futures::{StreamExt, future::join_all};
 use ipfs_cluster_protocol::id::{Cid, PeerId};
 use ipfs_cluster_runtime::env::Env;
-use tokio::time::sleep;
 
 use self::router::Router;
 use super::{PublicNetwork, swarm::IpfsSwarm};
 
 pub(super) use self::{finder::Finder, router::check_router};
 
-/// Maximum number of providers of a search.
-const PROVIDERS_MAX: usize = 10;
-/// Maximum number of providers from one HTTP router if the DHT is in use. Useless results of a
-/// router thus leave some for the DHT.
-const PROVIDERS_PER_ROUTER_MAX: usize = 5;
-/// Time limit of a search. Most lookups in the public DHT take 10 to 20 s.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Node that has a block.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Provider {
     pub(crate) id: PeerId,
     /// Multiaddrs without `/p2p/`. May be empty.
@@ -73,12 +62,40 @@ impl Routing {
         }
     }
 
-    /// Returns at most 10 providers of a block, each once. The stream ends in bounded time.
-    /// Dropping the stream stops all queries.
-    pub(super) fn find(&self, cid: &Cid) -> BoxStream<'static, Provider> {
-        let routers = self.routers.iter().map(|router| router.find(cid));
-        let dht = self.uses_dht.then(|| self.swarm.find_providers(cid));
-        merge(routers.collect(), dht)
+    /// Reports each record of a provider with the number of its source. Ends in bounded time.
+    ///
+    /// # Errors
+    /// Returns the causes if some sources have failed.
+    async fn find(
+        &self,
+        cid: &Cid,
+        found: &(dyn Fn(usize, Provider) + Sync),
+    ) -> Result<(), String> {
+        let dht = async {
+            let found = |provider| found(0, provider);
+            match self.uses_dht {
+                true => self.swarm.find_providers(cid, &found).await.err(),
+                false => None,
+            }
+        };
+        let routers = self
+            .routers
+            .iter()
+            .zip(1..)
+            .map(|(router, source)| async move {
+                let mut providers = router.find(cid);
+                while let Some(provider) = providers.next().await {
+                    found(source, provider);
+                }
+                None::<String>
+            });
+        let (dht, routers) = tokio::join!(biased; dht, join_all(routers));
+        let errors = dht.map(|error| error.to_string()).into_iter();
+        let errors: Vec<_> = errors.chain(routers.into_iter().flatten()).collect();
+        match errors.is_empty() {
+            true => Ok(()),
+            false => Err(errors.join(", ")),
+        }
     }
 
     /// Returns the records of an IPNS name that the routers have.
@@ -86,24 +103,4 @@ impl Routing {
         let routers = self.routers.iter().map(|router| router.name_record(name));
         join_all(routers).await.into_iter().flatten().collect()
     }
-}
-
-/// Merges the results of one search.
-fn merge(
-    routers: Vec<BoxStream<'static, Provider>>,
-    dht: Option<BoxStream<'static, Provider>>,
-) -> BoxStream<'static, Provider> {
-    let per_router = match dht {
-        Some(_) => PROVIDERS_PER_ROUTER_MAX,
-        None => PROVIDERS_MAX,
-    };
-    let routers = routers
-        .into_iter()
-        .map(|found| found.take(per_router).boxed());
-    let mut seen = BTreeSet::new();
-    stream::select_all(routers.chain(dht))
-        .filter(move |provider| ready(seen.insert(provider.id.clone())))
-        .take(PROVIDERS_MAX)
-        .take_until(sleep(SEARCH_TIMEOUT))
-        .boxed()
 }

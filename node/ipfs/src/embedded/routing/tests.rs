@@ -1,5 +1,7 @@
 //! Tests with scripted HTTP routers.
 
+use std::time::Duration;
+
 use ipfs_cluster_protocol::{
     content::{Block, RAW, hash::build_cid},
     pin::PinMode,
@@ -127,30 +129,6 @@ async fn record_arrives_before_end_of_response() {
     let found = router(&server).find(&cid(1)).next().await;
     assert_eq!(found.map(|provider| provider.id), Some(peer(1)));
     assert!(start.elapsed() < Duration::from_secs(1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn merged_results_are_unique_and_limited() {
-    let found = |ids: std::ops::Range<u8>| stream::iter(ids.map(|n| provider(n, &[]))).boxed();
-    let ids = |merged: BoxStream<'static, Provider>| async {
-        let ids: BTreeSet<PeerId> = merged.map(|provider| provider.id).collect().await;
-        ids
-    };
-    let all = ids(merge(vec![found(0..50)], None)).await;
-    assert_eq!(all.len(), PROVIDERS_MAX);
-    let all = ids(merge(vec![found(0..3), found(2..5)], Some(found(0..5)))).await;
-    assert_eq!(all, (0..5).map(peer).collect());
-    let all = ids(merge(vec![found(0..50)], Some(found(100..103)))).await;
-    let expected = (0..5).chain(100..103).map(peer);
-    assert_eq!(
-        all,
-        expected.collect(),
-        "the router leaves space for the DHT"
-    );
-    let start = Instant::now();
-    let all = ids(merge(vec![found(0..1)], Some(stream::pending().boxed()))).await;
-    assert_eq!(all.len(), 1);
-    assert!(start.elapsed() < SEARCH_TIMEOUT + Duration::from_secs(1));
 }
 
 /// Starts a node that knows only an HTTP router.

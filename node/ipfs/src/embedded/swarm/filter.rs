@@ -31,9 +31,9 @@ impl AddressFilter {
         }))
     }
 
-    /// Allows all addresses of a peer. Returns whether they were filtered before.
-    pub(super) fn exempt(&self, peer: PeerId) -> bool {
-        self.0.exempt.lock().insert(peer)
+    /// Allows all addresses of a peer.
+    pub(super) fn exempt(&self, peer: PeerId) {
+        self.0.exempt.lock().insert(peer);
     }
 
     pub(super) fn end_exemption(&self, peer: &PeerId) {
@@ -109,8 +109,7 @@ mod tests {
         let filter = filter(&["/ip4/10.0.0.0/ipcidr/8"]);
         let (peer, other) = (PeerId::random(), PeerId::random());
         let address = format!("/ip4/10.1.2.3/tcp/1/p2p/{peer}");
-        assert!(filter.exempt(peer));
-        assert!(!filter.exempt(peer));
+        filter.exempt(peer);
         assert!(allows(&filter, &address));
         assert!(!allows(
             &filter,

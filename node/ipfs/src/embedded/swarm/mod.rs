@@ -1,90 +1,84 @@
-//! Swarm of the embedded IPFS node: TCP, noise and yamux, with identify, ping and bitswap streams.
+//! Swarm of the embedded IPFS node, with identify, ping and streams for bitswap and the DHT.
 //!
 //! The swarm has its own key, and the secret of the cluster does not protect it. Without the public
 //! network, it dials only the addresses that `swarm connect` names.
 //!
-//! For the public network, the swarm contains a client of the DHT. Each lookup connects to dozens of
-//! strangers, and idle connections close soon.
+//! ```text
+//!  dht, nat ─▶ dial ─▶ event_loop ─▶ transport    TCP, QUIC, WebSocket, relays
+//!               │          │
+//!               └▶ manager ◀┘                     limits, and idle connections
+//! ```
 //!
 //! **Architecture invariant:** libp2p's types stay in this directory.
 
+mod addresses;
 mod dht;
-mod entry;
+mod dial;
 mod event_loop;
 mod filter;
+mod hole_punching;
+mod manager;
+mod nat;
 mod paced;
 mod peers;
-mod providing;
 mod reachability;
-mod records;
 #[cfg(test)]
 mod tests;
-mod values;
+mod transport;
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::{
-    StreamExt,
-    channel::mpsc as futures_mpsc,
-    stream::{self, BoxStream},
-};
-use ipfs_cluster_protocol::id::{Cid, PeerId};
+use futures::channel::mpsc as futures_mpsc;
+use ipfs_cluster_protocol::id::PeerId;
 use ipfs_cluster_runtime::{
     env::{Env, FuturesByteStream},
     net::{
-        self, KeyPair, NetError,
+        KeyPair, NetError,
         connections::{self, ConnectionLimits},
-        from_libp2p_id,
         streams::{self, StreamError, StreamProtocol},
         to_libp2p_id,
     },
 };
 use libp2p::{
-    Multiaddr, Stream, Swarm, Transport,
-    core::{muxing::StreamMuxerBox, upgrade},
-    identify,
+    Multiaddr, Swarm, identify,
     identity::Keypair,
     kad::PeerInfo,
-    multiaddr::Protocol,
-    noise, ping,
+    ping, relay,
     swarm::{self, NetworkBehaviour, behaviour::toggle::Toggle},
-    yamux,
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 
 use self::{
-    dht::{Dht, FoundServers, LOOKUPS_MAX, Lookup, LookupReply, Lookups, PROVIDERS_MAX},
-    event_loop::{Command, Dial, EventLoop},
-    paced::PacedMuxer,
-    providing::ANNOUNCING_LOOKUPS_MAX,
-    records::DhtProtocol,
+    addresses::{Dialable, parse_peer_address},
+    dht::{DhtProtocol, LookupPermits, ServerTable},
+    event_loop::{Command, EventLoop},
+    manager::Manager,
+    nat::AddressSource,
 };
 use super::{
-    PublicNetwork, RoutingType,
+    PublicNetwork, RoutingType, SwarmSettings,
     bitswap::{StreamOpener, Version},
     is_http_address,
-    routing::Provider,
 };
 
 pub(super) use self::{
-    entry::KnownServers,
+    dht::{Closest, DhtServer, KnownServers, LookupError, ProvideError, SERVERS_PER_KEY, position},
+    dial::DialFailure,
     filter::AddressFilter,
-    providing::{Closest, DhtServer, ProvideError, SERVERS_PER_KEY},
+    manager::Path,
 };
 pub use self::{
-    entry::{EntryPoint, check_bootstrap, check_routers},
+    dht::{EntryPoint, check_bootstrap, check_routers},
     peers::{ConnectedPeer, PeerIdentity},
 };
 
 /// Timeout of a command to the event loop.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for connecting to a peer, including the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after which a connection without streams is closed, unless [`connections`] keeps it open.
 /// Bitswap streams stay open for one minute after the last message.
 const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,18 +86,12 @@ const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const QUEUED_COMMANDS_MAX: usize = 256;
 /// Maximum number of accepted streams that wait for the event loop.
 const ACCEPTED_STREAMS_MAX: usize = 512;
-/// Time for which a connection stays open without streams if a caller named its address, such as
-/// the origin of a pin.
-const NAMED_KEEP_ALIVE: Duration = Duration::from_secs(3600);
-/// Time for which a connection to a provider stays open without streams.
-const PROVIDER_KEEP_ALIVE: Duration = Duration::from_secs(120);
-/// Each incoming connection can take about 1 MiB of queued requests. A lookup in the DHT connects to
-/// dozens of other nodes.
+/// The [`Manager`] limits the number of all connections. Hole punching opens several to one peer.
 const CONNECTION_LIMITS: ConnectionLimits = ConnectionLimits {
-    incoming: 128,
-    outgoing: 384,
-    requested: 512,
-    per_peer: 4,
+    incoming: usize::MAX,
+    outgoing: usize::MAX,
+    requested: usize::MAX,
+    per_peer: 8,
 };
 
 #[derive(Debug, Clone, Copy)]
@@ -138,21 +126,24 @@ impl StreamProtocol for BitswapProtocol {
     }
 }
 
+/// Peers with their addresses.
+type PeerAddresses = Arc<[(libp2p::PeerId, Vec<Multiaddr>)]>;
+
 /// Handle of the swarm. Cheap to clone. The swarm stops with its [`EventLoop`].
 #[derive(Clone)]
 pub(super) struct IpfsSwarm {
     peer: PeerId,
     commands: mpsc::Sender<Command>,
     shared: SharedState,
-    /// Limits the lookups in the DHT. `None` if the DHT is disabled.
-    lookups: Option<Arc<Semaphore>>,
-    /// Limits the lookups for announcements.
-    announcing: Arc<Semaphore>,
-    /// Whether a server responded to the last lookup of servers.
-    is_joined: watch::Sender<bool>,
+    manager: Manager,
+    dialable: Dialable,
+    settings: Arc<SwarmSettings>,
+    address_source: AddressSource,
+    static_relays: PeerAddresses,
+    uses_dht: bool,
+    lookups: Arc<LookupPermits>,
     /// First peers in the DHT. Empty if the DHT is disabled.
     bootstrap: Arc<[(libp2p::PeerId, Multiaddr)]>,
-    filter: AddressFilter,
 }
 
 /// State that the event loop publishes.
@@ -162,21 +153,32 @@ struct SharedState {
     connected: Arc<Mutex<BTreeMap<PeerId, ConnectedPeer>>>,
     /// Addresses at which other nodes reach this node.
     public: Arc<Mutex<Vec<Multiaddr>>>,
+    nat: Arc<Mutex<NatState>>,
+    servers: Arc<Mutex<ServerTable>>,
+    /// Whether a server of the DHT has responded since the last lookup without a response.
+    is_joined: watch::Sender<bool>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct NatState {
+    /// Whether other nodes have failed to connect to all addresses.
+    is_private: bool,
+    /// Whether the router forwards a port because of UPnP.
+    is_forwarded: bool,
+}
+
+impl SharedState {
+    /// Records the response of a DHT server.
+    fn add_server(&self, server: PeerInfo) {
+        self.servers.lock().responded(server);
+        let set = |is_joined: &mut bool| !std::mem::replace(is_joined, true);
+        self.is_joined.send_if_modified(set);
+    }
 }
 
 impl fmt::Debug for IpfsSwarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("IpfsSwarm").field(&self.peer).finish()
-    }
-}
-
-/// Splits a multiaddr that ends in `/p2p/<id>`.
-fn parse_peer_address(text: &str) -> Result<(libp2p::PeerId, Multiaddr), String> {
-    let invalid = |e| format!("failed to parse multiaddr {text:?}: {e}");
-    let mut address: Multiaddr = text.parse().map_err(invalid)?;
-    match address.pop() {
-        Some(Protocol::P2p(peer)) => Ok((peer, address)),
-        _ => Err(format!("multiaddr {text:?} does not end in /p2p/<id>")),
     }
 }
 
@@ -195,112 +197,20 @@ impl IpfsSwarm {
 
     /// Returns the filter of addresses that the node learns on the public network.
     pub(super) fn address_filter(&self) -> &AddressFilter {
-        &self.filter
+        &self.dialable.filter
+    }
+
+    /// Returns whether a peer is connected without a relay.
+    pub(super) fn is_connected(&self, peer: &PeerId) -> bool {
+        self.manager.path(&to_libp2p_id(peer)) == Some(Path::Direct)
     }
 
     pub(super) fn connected_peers(&self) -> Vec<ConnectedPeer> {
         self.shared.connected.lock().values().cloned().collect()
     }
 
-    /// Connects to an address, unless its peer is connected. Returns the peer.
-    pub(super) async fn connect(&self, address: &str) -> Result<PeerId, String> {
-        let (peer, address) = parse_peer_address(address)?;
-        let dial = Dial {
-            peer,
-            addresses: vec![address],
-            is_learned: false,
-            keep_alive: NAMED_KEEP_ALIVE,
-            lookup: None,
-        };
-        let result = self.dial(dial).await;
-        let connected = result.and_then(|()| from_libp2p_id(&peer).ok_or("invalid peer ID".into()));
-        connected.map_err(|why| format!("connect {peer} failure: {why}"))
-    }
-
-    async fn dial(&self, dial: Dial) -> Result<(), String> {
-        let dialed = self.call(|reply| Command::Dial(dial, reply)).await;
-        dialed.unwrap_or_else(|| Err("timed out".into()))
-    }
-
-    /// Searches the DHT for providers of a block. Returns at most 10, each once, in bounded time.
-    /// Some have no address, but [`Self::connect_provider`] can find it. Dropping the stream stops
-    /// the search.
-    pub(super) fn find_providers(&self, cid: &Cid) -> BoxStream<'static, Provider> {
-        let (found, providers) = mpsc::channel(PROVIDERS_MAX);
-        let (swarm, key) = (self.clone(), cid.0.hash().to_bytes());
-        let started = async move {
-            swarm.start_lookup(key, LookupReply::Providers(found)).await;
-            stream::unfold(providers, async |mut providers| {
-                let provider = providers.recv().await?;
-                Some((provider, providers))
-            })
-        };
-        stream::once(started).flatten().boxed()
-    }
-
-    /// Connects to a provider. Searches the DHT for its address if none is known.
-    pub(super) async fn connect_provider(&self, provider: &Provider) -> Result<(), String> {
-        let addresses = provider.addresses.iter().filter_map(|a| a.parse().ok());
-        let addresses: Vec<Multiaddr> = addresses.collect();
-        let is_known =
-            !addresses.is_empty() || self.shared.connected.lock().contains_key(&provider.id);
-        self.dial(Dial {
-            peer: to_libp2p_id(&provider.id),
-            addresses,
-            is_learned: true,
-            keep_alive: PROVIDER_KEEP_ALIVE,
-            lookup: match is_known {
-                true => None,
-                false => self.lookup_permit().await,
-            },
-        })
-        .await
-    }
-
-    /// Waits until a lookup can start. Returns `None` if the DHT is disabled.
-    async fn lookup_permit(&self) -> Option<OwnedSemaphorePermit> {
-        self.lookups.clone()?.acquire_owned().await.ok()
-    }
-
-    async fn start_lookup(&self, key: Vec<u8>, reply: LookupReply) {
-        if let Some(permit) = self.lookup_permit().await {
-            let lookup = Lookup { key, reply, permit };
-            let _ = self.commands.send(Command::StartLookup(lookup)).await;
-        }
-    }
-
-    /// Returns the DHT servers that are closest to a key.
-    async fn closest_servers(&self, key: Vec<u8>) -> FoundServers {
-        let (reply, servers) = oneshot::channel();
-        self.start_lookup(key, LookupReply::Servers(reply)).await;
-        let found = servers.await.unwrap_or_default();
-        self.is_joined.send_replace(!found.servers.is_empty());
-        found
-    }
-
-    /// Connects to a server of the DHT and opens a stream for requests.
-    async fn open_dht(&self, server: PeerInfo) -> Result<Stream, String> {
-        let dial = Dial {
-            peer: server.peer_id,
-            addresses: server.addrs,
-            is_learned: true,
-            keep_alive: Duration::ZERO,
-            lookup: None,
-        };
-        self.dial_dht(dial).await
-    }
-
-    async fn dial_dht(&self, dial: Dial) -> Result<Stream, String> {
-        let peer = dial.peer;
-        self.dial(dial).await?;
-        let opened = self.call(|reply| Command::OpenDht(peer, reply)).await;
-        let opened = opened.unwrap_or(Err(StreamError::TimedOut));
-        let (_, stream) = opened.map_err(|e| e.to_string())?;
-        Ok(stream)
-    }
-
-    /// Returns the addresses at which other nodes reach this node: those of the configuration, or
-    /// those that AutoNAT confirmed. The list is empty if other nodes cannot reach this node.
+    /// Returns the addresses at which other nodes reach this node: those of the configuration,
+    /// those that AutoNAT confirmed, or those of relays. The list is empty if other nodes cannot reach this node.
     pub(super) fn public_addresses(&self) -> Vec<String> {
         let public = self.shared.public.lock();
         public.iter().map(ToString::to_string).collect()
@@ -340,6 +250,10 @@ impl StreamOpener for IpfsSwarm {
         let (protocol, stream) = opened.map_err(io::Error::other)?;
         Ok((protocol.version, Box::new(stream)))
     }
+
+    fn exchanges_blocks(&self, peer: &PeerId) {
+        self.manager.used(&to_libp2p_id(peer));
+    }
 }
 
 #[derive(NetworkBehaviour)]
@@ -349,11 +263,12 @@ struct Behaviour {
     identify: identify::Behaviour,
     ping: ping::Behaviour,
     streams: streams::Behaviour<BitswapProtocol>,
-    dht: Toggle<Dht>,
-    /// Outgoing streams for the own messages to DHT servers.
-    records: streams::Behaviour<DhtProtocol>,
+    /// Outgoing streams to DHT servers.
+    dht: streams::Behaviour<DhtProtocol>,
     /// Disabled if the node announces nothing, or if the configuration contains its addresses.
     reachability: Toggle<reachability::Behaviour>,
+    relay: relay::client::Behaviour,
+    hole_punching: Toggle<hole_punching::Behaviour>,
 }
 
 /// Starts to listen on these addresses. The swarm works as soon as the event loop runs.
@@ -361,45 +276,60 @@ pub(super) async fn start(
     key: &KeyPair,
     listen: &[String],
     public: &PublicNetwork,
+    settings: &SwarmSettings,
     env: &Env,
 ) -> Result<(IpfsSwarm, EventLoop), NetError> {
+    let address_source = match public.announce.iter().all(|a| is_http_address(a)) {
+        false => AddressSource::Configuration,
+        true if public.announces() => AddressSource::AutoNat,
+        true => AddressSource::None,
+    };
     let (accepted, inbound) = futures_mpsc::channel(ACCEPTED_STREAMS_MAX);
-    let filter = AddressFilter::new(parse_addresses("address filter", &public.address_filters)?);
-    let mut swarm = build(key.keypair(), accepted, public, &filter, env)?;
+    let (mut swarm, dialable) = build(
+        key.keypair(),
+        accepted,
+        public,
+        address_source,
+        settings,
+        env,
+    )?;
     let listen = parse_addresses("listen address", listen)?;
-    let startup_events = net::listen(&mut swarm, &listen, false, env).await?;
-    for address in parse_addresses("announced address", &public.announce)? {
-        swarm.add_external_address(address);
-    }
+    let startup_events = transport::listen(&mut swarm, listen, dialable.quic, env).await?;
     let uses_dht = public.routing.uses_dht();
-    let bootstrap = public.bootstrap.iter().filter(|_| uses_dht);
-    let bootstrap = bootstrap.map(|text| parse_peer_address(text).map_err(NetError::InvalidConfig));
-    let bootstrap = bootstrap.collect::<Result<_, _>>()?;
+    let mut static_relays = BTreeMap::<_, Vec<_>>::new();
+    for (relay, address) in parse_peers(&settings.static_relays)? {
+        static_relays.entry(relay).or_default().push(address);
+    }
     let (commands, received) = mpsc::channel(QUEUED_COMMANDS_MAX);
-    let shared = SharedState::default();
-    *shared.listening.lock() = swarm.listeners().cloned().collect();
-    let event_loop = EventLoop {
+    let handle = IpfsSwarm {
+        peer: key.peer_id(),
+        commands,
+        shared: SharedState::default(),
+        manager: Manager::new(settings.clone()),
+        dialable,
+        settings: Arc::new(settings.clone()),
+        address_source,
+        static_relays: static_relays.into_iter().collect(),
+        uses_dht,
+        lookups: Arc::default(),
+        bootstrap: parse_peers(if uses_dht { &public.bootstrap } else { &[] })?.into(),
+    };
+    let mut event_loop = EventLoop {
         swarm,
         commands: received,
         inbound,
         startup_events,
-        shared: shared.clone(),
+        shared: handle.shared.clone(),
+        manager: handle.manager.clone(),
+        dialable: handle.dialable.clone(),
         pending_dials: BTreeMap::new(),
-        filter,
-        lookups: Lookups::default(),
-        dht_protocol: records::protocol(public.lan_dht),
+        reservations: Vec::new(),
+        dht_protocol: dht::protocol(public.lan_dht),
     };
-    event_loop.update_public_addresses();
-    let handle = IpfsSwarm {
-        peer: key.peer_id(),
-        commands,
-        shared,
-        lookups: uses_dht.then(|| Arc::new(Semaphore::new(LOOKUPS_MAX))),
-        announcing: Arc::new(Semaphore::new(ANNOUNCING_LOOKUPS_MAX)),
-        is_joined: watch::Sender::new(false),
-        bootstrap,
-        filter: event_loop.filter.clone(),
-    };
+    event_loop.update_listen_addresses();
+    for address in parse_addresses("announced address", &public.announce)? {
+        event_loop.set_public(address, true);
+    }
     Ok((handle, event_loop))
 }
 
@@ -411,53 +341,47 @@ fn parse_addresses(kind: &str, texts: &[String]) -> Result<Vec<Multiaddr>, NetEr
     texts.iter().map(parse).collect()
 }
 
+fn parse_peers(texts: &[String]) -> Result<Vec<(libp2p::PeerId, Multiaddr)>, NetError> {
+    let parse = |text: &String| parse_peer_address(text).map_err(NetError::InvalidConfig);
+    texts.iter().map(parse).collect()
+}
+
 fn build(
     key: &Keypair,
     accepted: streams::InboundSender<BitswapProtocol>,
     public: &PublicNetwork,
-    filter: &AddressFilter,
+    address_source: AddressSource,
+    settings: &SwarmSettings,
     env: &Env,
-) -> Result<Swarm<Behaviour>, NetError> {
-    let failed = |e: &dyn fmt::Display| NetError::Transport(e.to_string());
-    let noise = noise::Config::new(key).map_err(|e| failed(&e))?;
-    let rules = filter.clone();
-    let is_allowed = Arc::new(move |address: &Multiaddr| rules.allows(address));
-    let pipes = env.transport.filtered_transport(is_allowed);
-    let pipes = pipes.map_err(|e| failed(&e))?;
-    let transport = pipes
-        .upgrade(upgrade::Version::V1Lazy)
-        .authenticate(noise)
-        .multiplex(yamux::Config::default())
-        .timeout(CONNECT_TIMEOUT)
-        .boxed();
-    // `StreamExt` has a method of the same name.
-    let transport = Transport::map(transport, |(peer, muxer), _| {
-        (peer, StreamMuxerBox::new(PacedMuxer(muxer)))
-    });
-    let transport = transport.boxed();
-    let agent = format!("ipfs-cluster-embedded/{}", env!("CARGO_PKG_VERSION"));
+) -> Result<(Swarm<Behaviour>, Dialable), NetError> {
+    let filter = AddressFilter::new(parse_addresses("address filter", &public.address_filters)?);
     let local = key.public().to_peer_id();
-    let uses_dht = public.routing.uses_dht();
+    let (relay_transport, relay) = relay::client::new(local);
+    let (transport, dialable) = transport::build(key, relay_transport, settings, filter, env)?;
+    let agent = format!("ipfs-cluster-embedded/{}", env!("CARGO_PKG_VERSION"));
     // On the public network, other nodes learn no addresses of the local network.
     let identify = identify::Config::new("ipfs/0.1.0".into(), key.public())
-        .with_hide_listen_addrs(public.routing != RoutingType::None);
-    let checks_addresses = public.announces() && public.announce.iter().all(|a| is_http_address(a));
+        .with_hide_listen_addrs(public.routing != RoutingType::None)
+        .with_cache_size(0);
     let behaviour = Behaviour {
         connections: connections::Behaviour::new(CONNECTION_LIMITS),
         identify: identify::Behaviour::new(identify.with_agent_version(agent)),
         ping: ping::Behaviour::default(),
         streams: streams::Behaviour::new(accepted, &PROTOCOLS),
-        dht: uses_dht
-            .then(|| dht::behaviour(local, public.lan_dht))
+        dht: streams::Behaviour::new(futures_mpsc::channel(0).0, &[]),
+        reachability: (address_source == AddressSource::AutoNat)
+            .then(|| reachability::Behaviour::new(dialable.filter.clone()))
             .into(),
-        records: streams::Behaviour::new(futures_mpsc::channel(0).0, &[]),
-        reachability: checks_addresses
-            .then(|| reachability::Behaviour::new(filter.clone()))
+        relay,
+        hole_punching: (settings.relay && settings.hole_punching)
+            .then(|| hole_punching::Behaviour::new(local))
             .into(),
     };
     let config = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE_CONNECTION_TIMEOUT)
+        // All addresses of a peer are dialed together, the most promising ones with a head start.
+        .with_smart_dial()
         // Kubo opens a stream per message; the default of 128 would drop bursts.
         .with_max_negotiating_inbound_streams(1024);
-    Ok(Swarm::new(transport, behaviour, local, config))
+    Ok((Swarm::new(transport, behaviour, local, config), dialable))
 }

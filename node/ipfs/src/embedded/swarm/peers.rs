@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use ipfs_cluster_protocol::id::PeerId;
-use libp2p::{core::ConnectedPoint, identify, multiaddr::Protocol};
+use libp2p::{core::ConnectedPoint, identify};
+
+use super::addresses::without_last_peer;
 
 /// Connected IPFS node.
 #[derive(Debug, Clone)]
 pub struct ConnectedPeer {
     pub peer: PeerId,
-    /// Multiaddr of the first connection, without `/p2p/`.
+    /// Multiaddr of the first direct connection, or else of one through a relay, without `/p2p/`.
     pub address: String,
     /// Whether the peer opened this connection.
     pub is_incoming: bool,
@@ -31,10 +33,7 @@ pub struct PeerIdentity {
 
 impl ConnectedPeer {
     pub(super) fn new(peer: PeerId, endpoint: &ConnectedPoint) -> Self {
-        let mut address = endpoint.get_remote_address().clone();
-        if let Some(Protocol::P2p(_)) = address.iter().last() {
-            address.pop();
-        }
+        let address = without_last_peer(endpoint.get_remote_address().clone());
         Self {
             peer,
             address: address.to_string(),

@@ -1,7 +1,7 @@
 //! Finds out at which addresses other nodes reach this node.
 //!
 //! Other nodes report the IP address of this node. If several report the same one, AutoNAT v2 checks
-//! it together with the listen port: a server connects to the address and proves that the connection
+//! it together with the listen ports: a server connects to the address and proves that the connection
 //! arrives here.
 //!
 //! libp2p's client checks each reported address only once, and remembers all of them. Therefore this
@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use ipfs_cluster_runtime::net::{is_plain_tcp, is_quic};
 use libp2p::{
     Multiaddr, PeerId,
     autonat::v2::client,
@@ -32,6 +33,11 @@ use super::filter::AddressFilter;
 
 /// Interval between two rounds of checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// Delay of the next round after a failure, until the node counts as private.
+const RETRY_DELAY: Duration = Duration::from_secs(6);
+/// Number of failed checks after which a node without a public address counts as private. A single
+/// server can be wrong.
+const PRIVATE_AFTER_FAILURES: u32 = 3;
 /// Number of nodes that must report an IP address.
 const OBSERVERS_MIN: usize = 3;
 /// Number of reports that the node remembers.
@@ -76,12 +82,12 @@ impl Reports {
 struct PublicAddresses(BTreeMap<Multiaddr, u32>);
 
 impl PublicAddresses {
-    /// Adds an address. Returns the previous addresses of the same IP version.
+    /// Adds an address. Returns those with the previous IP address of the same version.
     fn reached(&mut self, address: &Multiaddr) -> Vec<Multiaddr> {
         let version = |a: &Multiaddr| ip_of(a).map(|ip| ip.is_ipv4());
         let (new, mut previous) = (version(address), Vec::new());
         self.0.retain(|other, _| {
-            let keep = other == address || version(other) != new;
+            let keep = ip_of(other) == ip_of(address) || version(other) != new;
             if !keep {
                 previous.push(other.clone());
             }
@@ -121,6 +127,8 @@ pub(super) struct Behaviour {
     listening: ListenAddresses,
     connections: BTreeMap<ConnectionId, PeerId>,
     next_round: Interval,
+    /// Number of failed checks since the last success.
+    failures: u32,
 }
 
 impl Behaviour {
@@ -137,7 +145,18 @@ impl Behaviour {
             listening: ListenAddresses::default(),
             connections: BTreeMap::new(),
             next_round,
+            failures: 0,
         }
+    }
+
+    /// Returns whether other nodes have failed to connect to all addresses.
+    pub(super) fn is_private(&self) -> bool {
+        self.public.0.is_empty() && self.failures >= PRIVATE_AFTER_FAILURES
+    }
+
+    /// Starts the next round of checks.
+    pub(super) fn check_now(&mut self) {
+        self.next_round.reset_immediately();
     }
 
     /// Records the address of this node that a peer sees.
@@ -152,17 +171,14 @@ impl Behaviour {
 
     fn check_reported(&mut self) {
         for ip in self.reports.confirmed() {
-            let listening = self.listening.iter();
-            let same_version =
-                listening.filter(|a| ip_of(a).is_some_and(|l| is_same_version(l, ip)));
-            let ports = same_version.filter_map(|a| {
-                a.iter().find_map(|part| match part {
-                    Protocol::Tcp(port) => Some(port),
-                    _ => None,
-                })
-            });
-            if let Some(port) = ports.min() {
-                self.check(Multiaddr::from(ip).with(Protocol::Tcp(port)));
+            for is_transport in [is_plain_tcp, is_quic] {
+                let listening = self.listening.iter().filter(|a| is_transport(a));
+                let same_version =
+                    listening.filter(|a| ip_of(a).is_some_and(|l| is_same_version(l, ip)));
+                let public = same_version.filter_map(|a| a.replace(0, |_| Some(ip.into())));
+                if let Some(address) = public.min() {
+                    self.check(address);
+                }
             }
         }
     }
@@ -272,11 +288,16 @@ impl NetworkBehaviour for Behaviour {
         match &polled {
             Poll::Ready(ToSwarm::ExternalAddrConfirmed(address)) => {
                 self.expired.extend(self.public.reached(address));
+                self.failures = 0;
             }
-            Poll::Ready(ToSwarm::GenerateEvent(event))
-                if event.result.is_err() && self.public.failed(&event.tested_addr) =>
-            {
-                self.expired.push_back(event.tested_addr.clone());
+            Poll::Ready(ToSwarm::GenerateEvent(event)) if event.result.is_err() => {
+                if self.public.failed(&event.tested_addr) {
+                    self.expired.push_back(event.tested_addr.clone());
+                }
+                self.failures = self.failures.saturating_add(1);
+                if self.public.0.is_empty() && !self.is_private() {
+                    self.next_round.reset_after(RETRY_DELAY);
+                }
             }
             _ => {}
         }
@@ -317,8 +338,9 @@ mod tests {
         let [old, new] = ["/ip4/1.1.1.1/tcp/1", "/ip4/2.2.2.2/tcp/1"].map(address);
         assert!(public.reached(&old).is_empty());
         assert!(public.reached(&address("/ip6/2a00::1/tcp/1")).is_empty());
-        assert!(public.reached(&old).is_empty());
-        assert_eq!(public.reached(&new), [old]);
+        let quic = address("/ip4/1.1.1.1/udp/1/quic-v1");
+        assert!(public.reached(&quic).is_empty());
+        assert_eq!(public.reached(&new), [old, quic]);
         assert_eq!(public.0.len(), 2);
     }
 

@@ -16,12 +16,16 @@ use libp2p::{
     swarm::{NetworkBehaviour, SwarmEvent},
     tcp, yamux,
 };
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::embedded::{
-    Embedded, EmbeddedConfig, PublicNetwork, RoutingType, check_bootstrap, provide::Dht as _,
-    routing::Provider, start,
+use crate::{
+    IpfsNode as _,
+    embedded::{
+        Embedded, EmbeddedConfig, PublicNetwork, RoutingType, check_bootstrap, provide::Dht as _,
+        routing::Provider, start,
+    },
 };
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -76,7 +80,7 @@ fn server() -> Swarm<ServerBehaviour> {
         .unwrap()
         .with_behaviour(|key| {
             let id = key.public().to_peer_id();
-            let config = kad::Config::new(super::dht::protocol_name(false));
+            let config = kad::Config::new(kad::PROTOCOL_NAME);
             let mut dht = kad::Behaviour::with_config(id, MemoryStore::new(id), config);
             dht.set_mode(Some(kad::Mode::Server));
             let identify = identify::Config::new("ipfs/0.1.0".into(), key.public());
@@ -99,7 +103,7 @@ async fn run(mut swarm: Swarm<ServerBehaviour>) {
             info,
             ..
         })) = event
-            && info.protocols.contains(&super::dht::protocol_name(false))
+            && info.protocols.contains(&kad::PROTOCOL_NAME)
         {
             for address in info.listen_addrs {
                 swarm.behaviour_mut().dht.add_address(&peer_id, address);
@@ -157,11 +161,10 @@ impl Node {
     async fn find_provider(&self) -> Provider {
         let swarm = &self.node.swarm;
         let find = async || {
-            swarm
-                .find_providers(&cid())
-                .next()
-                .await
-                .ok_or("no provider")
+            let found = Mutex::new(None);
+            let keep = |provider| *found.lock() = Some(provider);
+            let result = swarm.find_providers(&cid(), &keep).await;
+            found.into_inner().ok_or(format!("{result:?}"))
         };
         wait_until("find provider", LIMIT, find).await
     }
@@ -190,11 +193,8 @@ async fn provider_without_address_is_found_through_dht() {
     let servers = Servers::start(2).await;
     let a = node(&servers, |public, _| public.bootstrap.truncate(1)).await;
     let (_, id) = servers.addresses[1].rsplit_once('/').unwrap();
-    let provider = Provider {
-        id: id.parse::<PeerId>().unwrap(),
-        addresses: vec![],
-    };
-    let connect = || a.node.swarm.connect_provider(&provider);
+    let id = id.parse::<PeerId>().unwrap();
+    let connect = || a.node.swarm.connect_by_id(&id);
     wait_until("connect", LIMIT, connect).await;
 }
 
@@ -218,7 +218,7 @@ async fn filter_applies_only_to_learned_addresses() {
     let learned = a.provider(vec![a.listen.clone()]);
     b.node.swarm.connect_provider(&learned).await.unwrap_err();
     let named = format!("{}/p2p/{}", a.listen, a.node.peer_id());
-    b.node.swarm.connect(&named).await.unwrap();
+    b.node.swarm_connect(named).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,18 @@
-//! Reads TXT records from DNS.
+//! Selects the DNS servers, and reads TXT records.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{
+    fmt, io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Once,
+    time::Duration,
+};
 
 use hickory_resolver::{
     TokioResolver,
-    config::{NameServerConfig, ResolveHosts, ResolverConfig},
+    config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts},
     net::runtime::TokioRuntimeProvider,
     proto::rr::RData,
+    system_conf::read_system_conf,
 };
 
 use crate::env::TxtRecords;
@@ -14,14 +20,40 @@ use crate::env::TxtRecords;
 /// Time after which the resolver repeats a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns the DNS servers and the options of the machine.
+pub(super) fn system_config() -> (ResolverConfig, ResolverOpts) {
+    or_local_server(read_system_conf())
+}
+
+/// Without servers in `resolv.conf`, uses the server on this machine, as libc and Go do.
+fn or_local_server(
+    read: Result<(ResolverConfig, ResolverOpts), impl fmt::Display>,
+) -> (ResolverConfig, ResolverOpts) {
+    static WARNING: Once = Once::new();
+    read.unwrap_or_else(|error| {
+        let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
+        WARNING.call_once(|| {
+            tracing::warn!(
+                %error, server = %local,
+                hint = "add a nameserver to /etc/resolv.conf, and restart the peer",
+                "failed to read DNS configuration, using only local server"
+            );
+        });
+        let config = ResolverConfig::from_name_servers(vec![server(&local)]);
+        (config, ResolverOpts::default())
+    })
+}
+
 /// Looks up a name without a cache, because callers have their own rules for failures.
 pub(super) async fn txt_records(name: String, servers: Vec<SocketAddr>) -> io::Result<TxtRecords> {
-    let mut builder = if servers.is_empty() {
-        TokioResolver::builder_tokio().map_err(io::Error::other)?
+    let (config, options) = if servers.is_empty() {
+        system_config()
     } else {
         let config = ResolverConfig::from_name_servers(servers.iter().map(server).collect());
-        TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
+        (config, ResolverOpts::default())
     };
+    let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let mut builder = builder.with_options(options);
     let options = builder.options_mut();
     options.timeout = QUERY_TIMEOUT;
     options.cache_size = 0;
@@ -51,4 +83,16 @@ fn server(address: &SocketAddr) -> NameServerConfig {
         connection.port = address.port();
     }
     server
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_configuration_selects_local_server() {
+        let (config, _) = or_local_server(Err("no such file"));
+        let servers = config.name_servers().iter().map(|server| server.ip);
+        assert_eq!(Vec::from_iter(servers), [Ipv4Addr::LOCALHOST]);
+    }
 }

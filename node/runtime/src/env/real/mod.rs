@@ -1,8 +1,8 @@
 //! Implements [`Env`] with the sockets, files and threads of the operating system.
 //!
 //! ```text
-//!  transport        p2p       TCP with resolved host names
-//!  discovery        p2p       multicast DNS
+//!  transport        p2p       TCP and QUIC with resolved host names
+//!  discovery        p2p       multicast DNS, UPnP
 //!  disk             disk      files, fsync, flock
 //!  executors        executor  one thread for each executor
 //!  listen, connect  sockets   TCP and Unix sockets

@@ -1,10 +1,12 @@
-//! TCP transport for libp2p, and discovery of peers on the same network segment.
+//! Transports for libp2p, and discovery of peers and the router on the same network segment.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     io,
+    net::{IpAddr, UdpSocket},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::{
@@ -12,50 +14,87 @@ use futures::{
     stream::{self, BoxStream},
 };
 use libp2p::{
-    Multiaddr, PeerId, Transport as _,
-    core::transport::{Boxed, ListenerId},
-    dns::{ResolverConfig, ResolverOpts},
+    Multiaddr, PeerId, Transport,
+    core::{
+        muxing::StreamMuxerBox,
+        transport::{Boxed, ListenerId, timeout::TransportTimeout},
+    },
+    identity::Keypair,
     mdns,
     multiaddr::Protocol,
-    swarm::{FromSwarm, NetworkBehaviour as _, NewListenAddr, ToSwarm},
-    tcp,
+    quic,
+    swarm::{FromSwarm, NetworkBehaviour, NewListenAddr, ToSwarm},
+    tcp, upnp,
 };
 
-use crate::env::{
-    DialFilter, FuturesByteStream, LocalDiscovery, TransportFactory, dial_filter::FilteredTransport,
+use super::dns;
+use crate::{
+    env::{
+        DIAL_TIMEOUT, DialFilter, FuturesByteStream, LocalDiscovery, TransportFactory,
+        dial_filter::FilteredTransport,
+    },
+    net::is_quic,
 };
 
-/// Creates TCP transports that resolve host names.
+/// Interval of the packets that keep a QUIC connection open in routers, as in Kubo.
+const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Time without packets after which a QUIC connection ends, in milliseconds.
+const QUIC_IDLE_TIMEOUT_MS: u32 = 35_000;
+/// Maximum number of unread bytes of a QUIC connection, and of one of its streams. One stream
+/// receives up to 20 MB/s at a round trip of 200 ms.
+const QUIC_WINDOW_BYTES: (u32, u32) = (6 << 20, 4 << 20);
+
+/// Creates transports that resolve host names.
 #[derive(Debug)]
 pub(super) struct TcpTransport;
 
+fn tcp() -> tcp::tokio::Transport {
+    // Nagle's algorithm would delay the small frames of Raft.
+    tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+}
+
+/// Adds the resolver above the filter, so that the filter sees IP addresses.
+fn resolving<T>(inner: T, is_allowed: DialFilter) -> Boxed<T::Output>
+where
+    T: Transport<Error: Send + Sync, Dial: Send, ListenerUpgrade: Send> + Send + Unpin + 'static,
+{
+    let (config, options) = dns::system_config();
+    let filtered = FilteredTransport { inner, is_allowed };
+    libp2p::dns::tokio::Transport::custom(filtered, config, options).boxed()
+}
+
 impl TransportFactory for TcpTransport {
     fn raw_transport(&self) -> io::Result<Boxed<FuturesByteStream>> {
-        self.filtered_transport(Arc::new(|_| true))
+        let pipes = tcp().map(|pipe, _| Box::new(pipe) as FuturesByteStream);
+        Ok(resolving(pipes, Arc::new(|_| true)))
     }
 
     fn filtered_transport(&self, is_allowed: DialFilter) -> io::Result<Boxed<FuturesByteStream>> {
-        // Below the resolver, so that the filter sees IP addresses.
-        let tcp = || FilteredTransport {
-            // Nagle's algorithm would delay the small frames of Raft.
-            inner: tcp::tokio::Transport::new(tcp::Config::default().nodelay(true)),
-            is_allowed: is_allowed.clone(),
-        };
-        let transport = libp2p::dns::tokio::Transport::system(tcp()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to read DNS configuration, using default resolvers");
-            libp2p::dns::tokio::Transport::custom(
-                tcp(),
-                ResolverConfig::default(),
-                ResolverOpts::default(),
-            )
-        });
-        Ok(transport
-            .map(|pipe, _| Box::new(pipe) as FuturesByteStream)
-            .boxed())
+        let pipes = tcp().map(|pipe, _| Box::new(pipe) as FuturesByteStream);
+        // The resolver tries the addresses of a name in turn, so each one has its own time limit.
+        let pipes = TransportTimeout::with_outgoing_timeout(pipes, DIAL_TIMEOUT);
+        Ok(resolving(pipes, is_allowed))
+    }
+
+    fn quic_transport(
+        &self,
+        key: &Keypair,
+        is_allowed: DialFilter,
+    ) -> Option<Boxed<(PeerId, StreamMuxerBox)>> {
+        let mut config = quic::Config::new(key);
+        config.handshake_timeout = DIAL_TIMEOUT;
+        config.keep_alive_interval = QUIC_KEEP_ALIVE;
+        config.max_idle_timeout = QUIC_IDLE_TIMEOUT_MS;
+        (config.max_connection_data, config.max_stream_data) = QUIC_WINDOW_BYTES;
+        let quic = quic::tokio::Transport::new(config);
+        let quic = quic.map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
+        // The resolver would accept the addresses of all other transports, too.
+        let (inner, is_allowed) = (resolving(quic, is_allowed), Arc::new(is_quic));
+        Some(FilteredTransport { inner, is_allowed }.boxed())
     }
 }
 
-/// Runs the mDNS behaviour of libp2p without a swarm.
+/// Runs the behaviours of libp2p for mDNS and UPnP without a swarm.
 ///
 /// IPFS nodes announce themselves under the same name (`_p2p._udp.local`). Connections to them
 /// fail, because they lack the pre-shared key.
@@ -77,6 +116,48 @@ impl LocalDiscovery for Mdns {
             }
         }
     }
+
+    fn forward_ports(&self, mut addresses: Vec<Multiaddr>) -> BoxStream<'static, bool> {
+        // libp2p would also name the addresses of containers and VPNs to the router.
+        let local = address_for_router().ok().map(Protocol::from);
+        addresses.retain(|address| address.iter().next() == local);
+        if addresses.is_empty() {
+            return stream::empty().boxed();
+        }
+        let mut behaviour = upnp::tokio::Behaviour::default();
+        for address in &addresses {
+            report_listener(&mut behaviour, address);
+        }
+        let mut forwarded = BTreeSet::new();
+        let changes = stream::poll_fn(move |cx| {
+            loop {
+                match ready!(behaviour.poll(cx)) {
+                    ToSwarm::ExternalAddrConfirmed(address) => forwarded.insert(address),
+                    ToSwarm::ExternalAddrExpired(address) => forwarded.remove(&address),
+                    ToSwarm::GenerateEvent(
+                        upnp::Event::GatewayNotFound | upnp::Event::NonRoutableGateway,
+                    ) => return Poll::Ready(None),
+                    _ => continue,
+                };
+                return Poll::Ready(Some(!forwarded.is_empty()));
+            }
+        });
+        changes.boxed()
+    }
+}
+
+/// Returns the address from which the search for a router starts. Sends no packet.
+fn address_for_router() -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    socket.connect("239.255.255.250:1900")?;
+    Ok(socket.local_addr()?.ip())
+}
+
+fn report_listener(behaviour: &mut impl NetworkBehaviour, address: &Multiaddr) {
+    behaviour.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
+        listener_id: ListenerId::next(),
+        addr: address,
+    }));
 }
 
 fn peer_id(address: &Multiaddr) -> Option<PeerId> {
@@ -122,10 +203,7 @@ fn discovered_addresses(
             .iter()
             .filter(|part| !matches!(part, Protocol::P2p(_)))
             .collect();
-        behaviour.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
-            listener_id: ListenerId::next(),
-            addr: &bare,
-        }));
+        report_listener(&mut behaviour, &bare);
     }
     let mut search = MdnsStream {
         behaviour,
@@ -148,8 +226,7 @@ mod tests {
 
     async fn next(
         t: &mut Boxed<FuturesByteStream>,
-    ) -> TransportEvent<<Boxed<FuturesByteStream> as libp2p::Transport>::ListenerUpgrade, io::Error>
-    {
+    ) -> TransportEvent<<Boxed<FuturesByteStream> as Transport>::ListenerUpgrade, io::Error> {
         poll_fn(|cx| Pin::new(&mut *t).poll(cx)).await
     }
 

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use ipfs_cluster_protocol::{
-    api::explain::{DiscoveryStatus, PinDiscovery},
+    api::{
+        explain::{DiscoveryStatus, PinDiscovery},
+        network::Reachability,
+    },
     id::Cid,
     rpc::PinAnnouncement,
     units::format_span,
@@ -69,9 +72,7 @@ fn next_step(status: DiscoveryStatus, cid: Cid) -> String {
     let hint = match status {
         DiscoveryStatus::Kubo => return format!("search for it: ipfs routing findprovs {cid}"),
         DiscoveryStatus::Pending => "wait for the next attempt",
-        DiscoveryStatus::NoPublicAddress => {
-            "open the port of the IPFS node in the firewall, or set Addresses.Announce"
-        }
+        DiscoveryStatus::NoPublicAddress => Reachability::Unreachable.hint(),
         DiscoveryStatus::OverLimit => "upgrade these peers",
         DiscoveryStatus::Disabled => {
             "to announce pins, set Routing.Type to autoclient in ipfs_connector.embedded"

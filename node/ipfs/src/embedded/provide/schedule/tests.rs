@@ -3,6 +3,7 @@ use ipfs_cluster_tests::stubs::{cid, peer};
 use tokio::time::advance;
 
 use super::*;
+use crate::embedded::swarm::LookupError;
 
 const HOUR: u64 = 3_600_000;
 const INTERVAL: Duration = Duration::from_secs(22 * 3600);
@@ -131,14 +132,14 @@ async fn failures_pause_announcements_and_withdraw_reach() {
     while pauses.len() < 9 {
         if let Some(batch) = schedule.begin_batch() {
             pauses.push(failed_at.elapsed().as_secs());
-            let failed = outcome(&batch.keys, Some(ProvideError::NotConnected));
+            let failed = outcome(&batch.keys, Some(LookupError::NotConnected.into()));
             schedule.complete_batch(&batch, failed, at(0));
             failed_at = Instant::now();
         }
         advance(PAUSE_MIN).await;
     }
     assert_eq!(pauses, [0, 5, 10, 20, 40, 80, 160, 300, 300]);
-    let expected = Progress::Pending(Some(ProvideError::NotConnected));
+    let expected = Progress::Pending(Some(LookupError::NotConnected.into()));
     assert_eq!(schedule.progress(&key(1), at(0)), expected);
     assert_eq!(schedule.totals(1, &["a".to_owned()], at(0)).reach, None);
 }
@@ -147,7 +148,7 @@ async fn failures_pause_announcements_and_withdraw_reach() {
 async fn failing_slice_does_not_block_others() {
     let mut schedule = swept(&[]);
     let failing = schedule.begin_sweeps(1, at(30)).remove(0);
-    let failed = outcome(&[key(1)], Some(ProvideError::LookupFailed));
+    let failed = outcome(&[key(1)], Some(LookupError::Incomplete.into()));
     schedule.complete_sweep(&failing, failed, Duration::ZERO, at(30));
     assert_eq!(sweep(&mut schedule, at(30)), []);
     advance(PAUSE_MIN).await;

@@ -1,7 +1,4 @@
 //! Finds the servers for provider records, and sends the records.
-//!
-//! libp2p looks up each key, and drops a record if the connection to its server has closed since.
-//! Therefore the node sends the records on its own streams.
 
 use std::{io, time::Duration};
 
@@ -10,19 +7,15 @@ use futures::AsyncWriteExt as _;
 use ipfs_cluster_protocol::id::PeerId;
 use ipfs_cluster_runtime::net::{from_libp2p_id, to_libp2p_id};
 use libp2p::{Multiaddr, kad::PeerInfo};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::{IpfsSwarm, records};
-use crate::embedded::{StoreError, provide::Dht};
+use super::{LookupError, messages};
+use crate::embedded::{
+    StoreError,
+    provide::Dht,
+    swarm::{IpfsSwarm, manager::Purpose},
+};
 
-/// Number of servers that store a record, and that a lookup returns.
-pub(in crate::embedded) const SERVERS_PER_KEY: usize = libp2p::kad::K_VALUE.get();
-/// Maximum number of concurrent lookups for announcements. The others remain for searches.
-pub(super) const ANNOUNCING_LOOKUPS_MAX: usize = 8;
-/// Number of servers that a lookup in a large DHT must reach.
-const RESPONDING_SERVERS_MIN: usize = 5;
-/// Time for which a lookup waits until the node has joined the DHT.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of records after which the node waits for a confirmation. The server thus sets the pace.
 const RECORDS_PER_WINDOW: usize = 256;
 /// Time limit for the first window.
@@ -33,12 +26,9 @@ const TIME_PER_WINDOW: Duration = Duration::from_secs(3);
 /// Error of an announcement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(in crate::embedded) enum ProvideError {
-    /// No DHT server responds.
-    #[error("not connected to the DHT")]
-    NotConnected,
-    /// Too few servers respond to find the closest ones.
-    #[error("lookup in the DHT failed")]
-    LookupFailed,
+    /// The closest servers are unknown.
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
     /// The closest servers did not confirm the records.
     #[error("too few DHT servers accepted the records")]
     NotStored,
@@ -74,18 +64,10 @@ impl Dht for IpfsSwarm {
     }
 
     async fn closest(&self, key: &[u8]) -> Result<Closest, ProvideError> {
-        let mut joined = self.is_joined.subscribe();
-        // After `swarm connect` to a server, only a lookup shows that the node has joined.
-        let _ = timeout(JOIN_TIMEOUT, joined.wait_for(|is_joined| *is_joined)).await;
-        let _permit = self.announcing.acquire().await;
-        let found = self.closest_servers(key.to_vec()).await;
-        let is_small = found.queried < SERVERS_PER_KEY;
-        if found.servers.is_empty() {
-            return Err(ProvideError::NotConnected);
-        }
-        if found.servers.len() < RESPONDING_SERVERS_MIN && !is_small {
-            return Err(ProvideError::LookupFailed);
-        }
+        self.wait_until_joined().await;
+        let _permit = self.lookups.announcements.acquire().await;
+        let found = self.closest_servers(key).await;
+        found.check()?;
         let servers = found.servers.into_iter().filter_map(|server| {
             Some(DhtServer {
                 id: from_libp2p_id(&server.peer_id)?,
@@ -94,7 +76,7 @@ impl Dht for IpfsSwarm {
         });
         Ok(Closest {
             servers: servers.collect(),
-            is_whole_dht: is_small,
+            is_whole_dht: found.is_whole_dht,
         })
     }
 
@@ -116,22 +98,29 @@ impl IpfsSwarm {
         keys: &[&[u8]],
         confirmed: &mut usize,
     ) -> io::Result<()> {
-        let provider = records::provider_field(&self.peer, &self.shared.public.lock());
+        let provider = messages::provider_field(&self.peer, &self.shared.public.lock());
         let provider = provider.ok_or_else(|| io::Error::other("no public address is known"))?;
         let server = PeerInfo {
             peer_id: to_libp2p_id(&server.id),
             addrs: server.addresses.clone(),
         };
-        let mut stream = self.open_dht(server).await.map_err(io::Error::other)?;
+        let hold = self.manager.hold(server.peer_id, Purpose::Dht).await;
+        let opened = self.open_dht(server, false, hold.clone()).await;
+        let mut stream = opened.map_err(io::Error::other)?;
         let mut deadline = Instant::now() + SEND_TIMEOUT;
         let mut messages = Vec::new();
         for window in keys.chunks(RECORDS_PER_WINDOW) {
             messages.clear();
             for key in window {
-                records::put_message(&mut messages, records::ADD_PROVIDER, key, &provider);
+                messages::put_message(&mut messages, messages::ADD_PROVIDER, key, &provider);
             }
-            records::put_message(&mut messages, records::FIND_NODE, self.peer.as_bytes(), &[]);
-            timeout_at(deadline, records::exchange(&mut stream, &messages)).await??;
+            messages::put_message(
+                &mut messages,
+                messages::FIND_NODE,
+                self.peer.as_bytes(),
+                &[],
+            );
+            timeout_at(deadline, messages::exchange(&mut stream, &messages)).await??;
             *confirmed += window.len();
             deadline += TIME_PER_WINDOW;
         }

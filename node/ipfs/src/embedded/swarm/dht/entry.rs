@@ -14,9 +14,9 @@ use futures::{
 use ipfs_cluster_runtime::saved_file::SavedFile;
 use ipfs_cluster_runtime::{
     env::Env,
-    net::{KeyPair, NetError},
+    net::{KeyPair, NetError, is_plain_tcp},
 };
-use libp2p::{Multiaddr, PeerId};
+use libp2p::{Multiaddr, PeerId, kad::PeerInfo};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use tokio::{
@@ -24,12 +24,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    IpfsSwarm,
-    event_loop::{Command, Dial},
-    parse_peer_address, records,
+use super::messages;
+use crate::embedded::{
+    PublicNetwork, SwarmSettings,
+    members::Membership,
+    routing::check_router,
+    swarm::{self, IpfsSwarm, addresses::parse_peer_address},
 };
-use crate::embedded::{PublicNetwork, members::Membership, routing::check_router};
 
 /// Maximum number of saved servers.
 const SERVERS_MAX: usize = 256;
@@ -38,7 +39,7 @@ const ADDRESS_BYTES_MAX: usize = 512;
 /// Number of saved or shared servers that one attempt tries.
 const SERVERS_PER_ATTEMPT: usize = 32;
 /// Time limit for the connection to a server and its response.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after the first failed attempt. The delay doubles with each further one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -76,21 +77,22 @@ impl KnownServers {
         membership: Membership,
         env: Env,
     ) {
-        if swarm.lookups.is_none() {
+        if !swarm.uses_dht {
             return;
         }
         let (file, saved) = SavedFile::open(path, "ipfs-dht-servers", &env).await;
         self.add(saved);
-        let mut joined = swarm.is_joined.subscribe();
+        let mut joined = swarm.shared.is_joined.subscribe();
         let mut delay = RETRY_DELAY_MIN;
         loop {
             if !*joined.borrow() {
                 swarm.join(&self, &membership).await;
             }
-            // The lookup fills the routing table, and notices if all of its servers are gone.
-            let found = swarm.closest_servers(swarm.peer.as_bytes().to_vec()).await;
+            // The lookup notices if all servers are gone. It also lets the servers that are closest to
+            // this node learn its current addresses.
+            let found = swarm.closest_servers(swarm.peer.as_bytes()).await;
             if !found.servers.is_empty() {
-                self.add(swarm.call(Command::ListServers).await.unwrap_or_default());
+                self.add(swarm.latest_servers());
                 file.save(self.list()).await;
                 let lost = async { joined.wait_for(|is_joined| !is_joined).await.is_ok() };
                 if timeout(REFRESH_INTERVAL, lost).await.is_err() {
@@ -114,6 +116,17 @@ fn sample(addresses: &[String]) -> Vec<(PeerId, Multiaddr)> {
 }
 
 impl IpfsSwarm {
+    /// Returns an address of the servers with the latest responses. Members of earlier versions can
+    /// use only those of TCP.
+    fn latest_servers(&self) -> Vec<String> {
+        let servers = self.shared.servers.lock().latest(SERVERS_MAX);
+        let addresses = servers.iter().filter_map(|server| {
+            let address = server.addrs.iter().min_by_key(|a| !is_plain_tcp(a))?;
+            Some(format!("{address}/p2p/{}", server.peer_id))
+        });
+        addresses.collect()
+    }
+
     async fn join(&self, known: &KnownServers, membership: &Membership) {
         if self.reach_any(&self.bootstrap, false).await {
             return;
@@ -132,8 +145,8 @@ impl IpfsSwarm {
         tracing::info!(source, "joined DHT without Bootstrap");
     }
 
-    /// Adds the first server that responds to the routing table. Returns false if none responds.
-    /// The other connections continue, and libp2p adds their servers.
+    /// Adds the first server that responds to the table. Returns false if none responds. The other
+    /// connections continue, and the event loop adds their servers.
     async fn reach_any(&self, servers: &[(PeerId, Multiaddr)], is_learned: bool) -> bool {
         let probe = |(peer, address): &(PeerId, Multiaddr)| {
             let (peer, address) = (*peer, address.clone());
@@ -143,11 +156,9 @@ impl IpfsSwarm {
         while let Some((result, peer, address)) = probes.next().await {
             match result {
                 Ok(()) => {
-                    return self
-                        .commands
-                        .send(Command::AddServer(peer, address))
-                        .await
-                        .is_ok();
+                    let (peer_id, addrs) = (peer, vec![address]);
+                    self.add_server(PeerInfo { peer_id, addrs });
+                    return true;
                 }
                 Err(error) => tracing::debug!(%address, %error, "failed to reach DHT server"),
             }
@@ -158,17 +169,17 @@ impl IpfsSwarm {
     /// Checks that a node responds to a request of the DHT.
     async fn probe(&self, peer: PeerId, address: &Multiaddr, is_learned: bool) -> io::Result<()> {
         let probe = async {
-            let dial = Dial {
-                peer,
-                addresses: vec![address.clone()],
-                is_learned,
-                keep_alive: Duration::ZERO,
-                lookup: None,
-            };
-            let opened = self.dial_dht(dial).await;
-            let (mut stream, mut request) = (opened.map_err(io::Error::other)?, Vec::new());
-            records::put_message(&mut request, records::FIND_NODE, self.peer.as_bytes(), &[]);
-            records::exchange(&mut stream, &request).await?;
+            let (peer_id, addrs) = (peer, vec![address.clone()]);
+            let hold = self.manager.hold_now(peer);
+            let opened = self
+                .open_dht(PeerInfo { peer_id, addrs }, !is_learned, hold.clone())
+                .await;
+            let (mut stream, mut request) = (
+                opened.map_err(|e| io::Error::other(format!("peer {e}")))?,
+                Vec::new(),
+            );
+            messages::put_message(&mut request, messages::FIND_NODE, self.peer.as_bytes(), &[]);
+            messages::exchange(&mut stream, &request).await?;
             let _ = stream.close().await;
             Ok(())
         };
@@ -198,7 +209,8 @@ pub async fn check_bootstrap(
         announce: Vec::new(),
         ..public.clone()
     };
-    let (swarm, event_loop) = super::start(&KeyPair::generate(), &[], &client, env).await?;
+    let (key, settings) = (KeyPair::generate(), SwarmSettings::default());
+    let (swarm, event_loop) = swarm::start(&key, &[], &client, &settings, env).await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(event_loop.run(None));
     let swarm = &swarm;

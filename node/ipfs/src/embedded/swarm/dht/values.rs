@@ -1,7 +1,7 @@
 //! Stores and reads values in the DHT, such as the records of IPNS names.
 //!
 //! A lookup finds the closest servers, and each of them receives one request. The messages contain
-//! only key and value. libp2p would add a publisher and a lifetime, which other servers do not know.
+//! only key and value.
 
 use std::{io, time::Duration};
 
@@ -10,8 +10,14 @@ use ipfs_cluster_protocol::content::protobuf::put_bytes_field;
 use libp2p::kad::PeerInfo;
 use tokio::time::{Instant, timeout_at};
 
-use super::{IpfsSwarm, records};
-use crate::{IpfsError, embedded::Embedded};
+use super::messages;
+use crate::{
+    IpfsError,
+    embedded::{
+        Embedded,
+        swarm::{IpfsSwarm, manager::Purpose},
+    },
+};
 
 /// Maximum size of a value in bytes. Records of IPNS names have at most 10 KiB.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -46,7 +52,7 @@ impl Embedded {
 
 impl IpfsSwarm {
     async fn put_value(&self, key: Vec<u8>, value: Vec<u8>) -> Result<usize, IpfsError> {
-        if self.lookups.is_none() {
+        if !self.uses_dht {
             return Err(IpfsError::rejected("the DHT is disabled"));
         }
         if value.len() > VALUE_BYTES_MAX {
@@ -81,10 +87,16 @@ impl IpfsSwarm {
 
     /// Sends a request to the closest servers. Returns the value in the response of each server.
     async fn ask_closest(&self, kind: u64, key: &[u8], fields: &[u8]) -> Vec<Option<Vec<u8>>> {
-        let lookup = self.closest_servers(key.to_vec());
+        if !self.uses_dht {
+            return Vec::new();
+        }
+        let lookup = async {
+            let _permit = self.lookups.values.acquire().await;
+            self.closest_servers(key).await
+        };
         let servers = timeout_at(Instant::now() + LOOKUP_TIMEOUT, lookup).await;
         let mut request = Vec::new();
-        records::put_message(&mut request, kind, key, fields);
+        messages::put_message(&mut request, kind, key, fields);
         let (request, deadline) = (&request, Instant::now() + REQUESTS_TIMEOUT);
         let ask = |server: PeerInfo| async move {
             let peer = server.peer_id;
@@ -101,8 +113,10 @@ impl IpfsSwarm {
     }
 
     async fn ask(&self, server: PeerInfo, request: &[u8]) -> io::Result<Vec<u8>> {
-        let mut stream = self.open_dht(server).await.map_err(io::Error::other)?;
-        let response = records::exchange(&mut stream, request).await?;
+        let hold = self.manager.hold(server.peer_id, Purpose::Dht).await;
+        let opened = self.open_dht(server, false, hold.clone()).await;
+        let mut stream = opened.map_err(io::Error::other)?;
+        let response = messages::exchange(&mut stream, request).await?;
         let _ = stream.close().await;
         Ok(response)
     }
@@ -110,9 +124,9 @@ impl IpfsSwarm {
 
 /// Returns the value in a message, if the record has this key and an allowed size.
 fn value_in<'a>(message: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
-    let record = records::bytes_field(message, RECORD)?;
-    let value = records::bytes_field(record, 2)?;
-    let is_valid = records::bytes_field(record, 1)? == key && value.len() <= VALUE_BYTES_MAX;
+    let record = messages::bytes_field(message, RECORD)?;
+    let value = messages::bytes_field(record, 2)?;
+    let is_valid = messages::bytes_field(record, 1)? == key && value.len() <= VALUE_BYTES_MAX;
     is_valid.then_some(value)
 }
 

@@ -1,0 +1,65 @@
+//! Tests the tracker with an IPFS node that searches ahead of the workers.
+
+use std::time::Duration;
+
+use ipfs_cluster_protocol::pin::PinPhase;
+use ipfs_cluster_tests::stubs::cid;
+use tokio::time::{Instant, sleep};
+
+use super::peer::Peer;
+
+const SEARCH_TIME: Duration = Duration::from_secs(10);
+
+async fn searching_peer() -> Peer {
+    let mut peer = Peer::start().await;
+    peer.node.search_ahead(SEARCH_TIME);
+    peer.restart();
+    peer
+}
+
+#[tokio::test(start_paused = true)]
+async fn unavailable_roots_take_no_worker() {
+    let (mut peer, started_at) = (searching_peer().await, Instant::now());
+    for n in 1..=200 {
+        if n % 2 == 0 {
+            peer.node.set_dead(cid(n));
+        }
+        peer.pin(n).await;
+    }
+    for n in 1..=200 {
+        let phase = [PinPhase::PinError, PinPhase::Pinned][n as usize % 2];
+        if n % 2 == 1 || n == 200 {
+            peer.until_phase(n, phase).await;
+        }
+        assert_eq!(peer.node.fetches(cid(n)), n as usize % 2);
+        assert!(n == 200 || started_at.elapsed() < 2 * SEARCH_TIME);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn found_pins_share_workers_with_newest_one() {
+    let (mut peer, time) = (searching_peer().await, Duration::from_secs(60));
+    for n in 1..=100 {
+        peer.node.set_slow(cid(n), time);
+        peer.pin(n).await;
+    }
+    sleep(2 * SEARCH_TIME).await;
+    let started: usize = (1..=100).map(|n| peer.node.fetches(cid(n))).sum();
+    assert_eq!((started, peer.tracker.load().queued), (peer.workers, 96));
+    let before = Instant::now();
+    peer.pin(101).await;
+    peer.until_phase(101, PinPhase::Pinned).await;
+    assert!(before.elapsed() < time);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pin_of_user_during_search_stays_foreign() {
+    let mut peer = searching_peer().await;
+    peer.pin(1).await;
+    peer.until_phase(1, PinPhase::Pinning).await;
+    peer.node.user_pins(cid(1));
+    peer.until_phase(1, PinPhase::Pinned).await;
+    peer.unpin(1).await;
+    peer.report().await;
+    assert!(peer.node.holds(cid(1)));
+}

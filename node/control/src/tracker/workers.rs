@@ -1,0 +1,99 @@
+//! Lets a job fetch the root of its pin before it takes a worker.
+//!
+//! A search on the public network takes many seconds and little else. If the IPFS node can search for
+//! many pins at a time, the queue therefore starts more jobs than there are workers. Only jobs with an
+//! available root then wait for a worker, and the parts of the queue take turns.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_protocol::{
+    id::Cid,
+    pin::PinPhase,
+    reconcile::Desired,
+    state::{StateRead, query},
+};
+use ipfs_cluster_runtime::turns::{Turn, Turns};
+
+use super::{
+    JobContext,
+    job::{Job, JobResult},
+    queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority},
+};
+
+/// Number of failures after which even an incomplete search is an error of the pin.
+const INCOMPLETE_SEARCHES_MAX: u32 = 3;
+
+/// Workers for the jobs that have searched ahead. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Workers {
+    all: Turns,
+    /// A retry may have its root and still lack the rest, so retries get only half of the workers.
+    retries: Turns,
+}
+
+/// Worker of a job. Dropping the value passes it on.
+pub(super) type Worker = [Option<Turn>; 2];
+
+impl Workers {
+    pub(super) fn new(count: usize) -> Self {
+        Self {
+            all: Turns::new(count.max(1)),
+            retries: Turns::new((count / 2).max(1)),
+        }
+    }
+
+    async fn take(&self, priority: Priority) -> Worker {
+        let retry = match priority {
+            Priority::Retry => Some(self.retries.take(0).await),
+            _ => None,
+        };
+        let line = match priority {
+            Priority::Newest => Priority::Oldest,
+            other => other,
+        };
+        [retry, Some(self.all.take(line as u64).await)]
+    }
+}
+
+impl JobContext {
+    /// Fetches the root of a new pin, and waits for a worker. Returns at once if the queue has already
+    /// given the job a worker.
+    pub(super) async fn wait_for_worker(&self, job: &Job) -> Result<Worker, JobResult> {
+        let ipfs = &self.parts.ipfs;
+        if ipfs.roots_ahead() == 0 || matches!(job.priority, Priority::Local | Priority::Unpin) {
+            return Ok(Worker::default());
+        }
+        let (seq, member_no) = (job.seq, job.member_no);
+        let read = move |state: &dyn StateRead| query::desired_state(state, member_no, seq);
+        // The job repeats each step that fails here, and reports the error.
+        if let Ok(Desired::Hold { spec, .. }) = self.parts.state.read(read).await
+            && !self.ledger.is_damaged(seq)
+            && !ipfs.may_pin_local(spec.cid).await
+            && matches!(ipfs.pin_mode(spec.cid).await, Ok(None))
+        {
+            self.show_attempt(seq, PinPhase::Pinning);
+            if let Err(IpfsError::Stalled(time)) = ipfs.fetch_root(spec.cid, &spec.origins).await {
+                return Err(self.root_not_found(job, &spec.cid, time));
+            }
+        }
+        Ok(self.workers.take(job.priority).await)
+    }
+
+    fn root_not_found(&self, job: &Job, cid: &Cid, time: Duration) -> JobResult {
+        self.counters.started.fetch_add(1, Ordering::Relaxed);
+        self.counters.failed.fetch_add(1, Ordering::Relaxed);
+        let search = self.parts.ipfs.provider_search(cid);
+        // An incomplete search that ended early for other pins does not show that the content is
+        // unavailable.
+        let is_unavailable = search.is_some_and(|search| search.is_complete())
+            || time >= FIRST_BLOCK_TIMEOUT_MAX
+            || self.load.borrow().runnable == 0
+            || job.failures >= INCOMPLETE_SEARCHES_MAX;
+        let phase = match is_unavailable {
+            true => PinPhase::PinError,
+            false => PinPhase::PinQueued,
+        };
+        self.fetch_failed(phase, cid, &IpfsError::Stalled(time))
+    }
+}

@@ -1,0 +1,157 @@
+//! Fetches the roots of many pins at a time, before the pins get a worker.
+//!
+//! Most of the time for a small pin goes into the search, and a search needs no worker. The node first
+//! asks members, origins and recent providers. It then searches in the order of the keys in the DHT,
+//! so that concurrent searches share their servers and connections.
+
+use std::time::Duration;
+
+use ipfs_cluster_protocol::id::{Cid, PeerId};
+use ipfs_cluster_runtime::turns::Turns;
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use super::{Embedded, bitswap::Session, routing::Finder, swarm::position};
+use crate::{IpfsError, origins_by_peer};
+
+/// Number of pins that may wait for their root. With more pins, neighboring searches share more.
+pub(super) const PINS_MAX: usize = 2048;
+/// Maximum number of concurrent searches.
+pub(super) const SEARCHES_MAX: usize = 256;
+/// Maximum number of roots for which the node asks connected peers at a time.
+pub(super) const QUESTIONS_MAX: usize = 64;
+/// Time in which a connected peer must offer a root. It ends before the session would search.
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
+/// Number of searches up to which each one waits for the whole timeout of a pin, and is repeated.
+const PATIENT_SEARCHES_MAX: usize = 16;
+/// Time for which one of more searches waits for content that may still appear at a member.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Intervals at which a question and a search check whether they are over.
+const CHECK_INTERVALS: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_millis(500));
+
+#[derive(Debug)]
+pub(super) struct SearchAhead {
+    pub(super) finder: Finder,
+    questions: Semaphore,
+    searches: Turns,
+}
+
+impl SearchAhead {
+    pub(super) fn new(finder: Finder) -> Self {
+        Self {
+            finder,
+            questions: Semaphore::new(QUESTIONS_MAX),
+            searches: Turns::new(SEARCHES_MAX),
+        }
+    }
+
+    /// Stores the root of a pin.
+    pub(super) async fn fetch_root(
+        &self,
+        node: &Embedded,
+        cid: Cid,
+        origins: &[String],
+    ) -> Result<(), IpfsError> {
+        node.store.wait_until_indexed().await?;
+        let mut connecting = self.connect(node, cid, origins);
+        let mut origin = None;
+        loop {
+            if self.ask(node, &cid, origin).await? {
+                return Ok(());
+            }
+            origin = next_connected(&mut connecting).await;
+            if origin.is_none() {
+                return self.search(node, &cid).await;
+            }
+        }
+    }
+
+    /// Connects to the origins of a pin. Each task returns its origin if it is connected.
+    fn connect(&self, node: &Embedded, cid: Cid, origins: &[String]) -> JoinSet<Option<PeerId>> {
+        let connect = |addresses: Vec<String>| {
+            let (swarm, finder) = (node.swarm.clone(), self.finder.clone());
+            async move {
+                let (origin, result) = swarm.connect(&addresses).await.ok()?;
+                finder.origin_dialed(&cid, &origin, result);
+                result.is_ok().then_some(origin)
+            }
+        };
+        origins_by_peer(origins).into_iter().map(connect).collect()
+    }
+
+    /// Asks the connected peers that may have a root. Returns whether it has arrived.
+    async fn ask(
+        &self,
+        node: &Embedded,
+        cid: &Cid,
+        origin: Option<PeerId>,
+    ) -> Result<bool, IpfsError> {
+        let _permit = self.questions.acquire().await;
+        if let Some(origin) = origin {
+            node.bitswap.prefer(&origin);
+        }
+        let is_over = |session: &Session, elapsed| {
+            session.is_refused(cid) || elapsed >= QUESTION_TIMEOUT && !session.has_sender(cid)
+        };
+        let given_up = self.fetch(node, cid, CHECK_INTERVALS.0, is_over).await?;
+        Ok(given_up.is_none())
+    }
+
+    async fn search(&self, node: &Embedded, cid: &Cid) -> Result<(), IpfsError> {
+        let place = position(&cid.0.hash().to_bytes());
+        let _turn = self.searches.take(place).await;
+        let is_over = |session: &Session, elapsed| {
+            let is_busy = self.searches.running() > PATIENT_SEARCHES_MAX;
+            (self.searches.waiting() > 0 || is_busy && elapsed >= BUSY_TIMEOUT)
+                && session.has_searched_in_vain(cid)
+        };
+        match self.fetch(node, cid, CHECK_INTERVALS.1, is_over).await? {
+            None => Ok(()),
+            Some(elapsed) => Err(IpfsError::Stalled(Duration::from_secs(elapsed.as_secs()))),
+        }
+    }
+
+    /// Fetches a root within the timeout of a pin. Returns the elapsed time if the caller gives up.
+    async fn fetch(
+        &self,
+        node: &Embedded,
+        cid: &Cid,
+        interval: Duration,
+        is_over: impl Fn(&Session, Duration) -> bool,
+    ) -> Result<Option<Duration>, IpfsError> {
+        let (session, started_at) = (node.bitswap.root_session(), Instant::now());
+        let over = async {
+            loop {
+                sleep(interval).await;
+                match started_at.elapsed() {
+                    elapsed if elapsed >= node.pin_timeout => {
+                        return Err(IpfsError::Stalled(node.pin_timeout));
+                    }
+                    elapsed if is_over(&session, elapsed) => return Ok(Some(elapsed)),
+                    _ => {}
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            fetched = session.fetch(cid) => drop(fetched?),
+            over = over => return over,
+        }
+        if let Some(sender) = session.last_stranger() {
+            self.finder.root_received(cid, &sender);
+        }
+        Ok(None)
+    }
+}
+
+async fn next_connected(connecting: &mut JoinSet<Option<PeerId>>) -> Option<PeerId> {
+    loop {
+        if let Ok(Some(origin)) = connecting.join_next().await? {
+            return Some(origin);
+        }
+    }
+}
