@@ -355,6 +355,12 @@ pub trait Connect: Send + Sync {
     ) -> BoxFuture<'static, io::Result<TxtRecords>> {
         Box::pin(std::future::ready(Ok(TxtRecords::default())))
     }
+
+    /// Returns the proxies for HTTP requests. [`Self::connect`] itself never uses a proxy. The
+    /// default implementation has none.
+    fn proxies(&self) -> Option<&crate::http::proxy::Proxies> {
+        None
+    }
 }
 
 /// TXT records of a name in DNS.

@@ -4,9 +4,12 @@
 //! The clients of Kubo and of the REST API build on this client, which has no knowledge of either.
 //! The pool of hyper-util does not replace that of this client, because it has no limit.
 //!
-//! A request that never reached the server is sent again on a new connection. The client does not
-//! repeat a request that may have reached the server, because the effect of the first attempt is
-//! unknown.
+//! A request that never reached the server is sent again on a new connection. So is a request that
+//! only reads, once, if a reused connection ends without a response. The client repeats no other
+//! request, because the effect of the first attempt is unknown.
+//!
+//! The client decodes no compression. It requests uncompressed content, unless the caller sets
+//! `Accept-Encoding`.
 
 use std::{
     error::Error as StdError,
@@ -18,7 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, Uri, header, uri::PathAndQuery};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header, uri::PathAndQuery};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::{
     body::Incoming,
@@ -32,15 +35,21 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Body, early_response::ServerConnection};
+use super::{
+    Body, early_response::ServerConnection, empty_body, proxy::Proxy, response::compression,
+};
 use crate::env::{Addr, Connect};
 
 /// Default maximum number of concurrent requests to a server.
-const HTTP_CONNECTIONS_MAX: usize = 128;
+pub(super) const HTTP_CONNECTIONS_MAX: usize = 128;
 /// Maximum number of idle connections to a server.
 const HTTP_IDLE_MAX: usize = 16;
 /// Maximum size of the head of a response in bytes.
-const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
+pub(super) const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Default `User-Agent` header.
+pub(super) const USER_AGENT: &str = concat!("ipfs-cluster/", env!("CARGO_PKG_VERSION"));
+/// Content coding without compression.
+const IDENTITY: &str = "identity";
 
 /// Maximum idle time of a reused connection. The HTTP server of Node.js, and thus js-ipfs, closes
 /// idle connections after 5 s.
@@ -48,7 +57,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time until an idle connection accepts another request.
 const READY_TIMEOUT: Duration = Duration::from_millis(20);
 /// Maximum time for opening a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum timeout of a request, with which clocks cannot overflow.
 const HEAD_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -85,11 +94,19 @@ pub enum HttpError {
 #[derive(Clone)]
 pub struct HttpClient(Arc<Pool>);
 
+/// Way to a server.
+pub(super) enum Route {
+    /// The streams lead to the server, directly or through a tunnel.
+    Stream(Arc<dyn Connect>),
+    /// A proxy forwards each request.
+    Forwarded(Proxy),
+}
+
 struct Pool {
-    connect: Arc<dyn Connect>,
+    route: Route,
     addr: Addr,
-    /// Default `Host` header.
-    host: HeaderValue,
+    /// Headers for the requests that lack them.
+    defaults: HeaderMap,
     /// One permit for each concurrent request.
     permits: Arc<Semaphore>,
     /// Idle connections, oldest first.
@@ -116,7 +133,9 @@ impl fmt::Debug for HttpClient {
 }
 
 impl HttpClient {
-    /// Creates a client. The first request opens a connection.
+    /// Creates a client that ignores `HTTP_PROXY`. The first request opens a connection.
+    ///
+    /// [`HttpUrl::client`](super::url::HttpUrl::client) creates the clients of outside services.
     pub fn new(connect: Arc<dyn Connect>, addr: Addr) -> Self {
         Self::with_connections(connect, addr, HTTP_CONNECTIONS_MAX)
     }
@@ -124,14 +143,32 @@ impl HttpClient {
     /// Creates a client with at most `max` concurrent requests. Further ones wait. `usize::MAX`
     /// disables the limit.
     pub fn with_connections(connect: Arc<dyn Connect>, addr: Addr, max: usize) -> Self {
+        Self::with_route(Route::Stream(connect), addr, max, HeaderMap::new())
+    }
+
+    /// Creates a client like [`Self::with_connections`] that sends plain HTTP through a proxy.
+    #[must_use]
+    pub fn with_proxy(proxy: Proxy, addr: Addr, max: usize) -> Self {
+        Self::with_route(Route::Forwarded(proxy), addr, max, HeaderMap::new())
+    }
+
+    /// Creates a client that adds `headers` to the requests that lack them.
+    pub(super) fn with_route(route: Route, addr: Addr, max: usize, headers: HeaderMap) -> Self {
         let host = match &addr {
             Addr::Tcp(..) | Addr::Tls(..) => HeaderValue::from_str(&addr.to_string()).ok(),
             Addr::Unix(_) => None,
         };
+        let host = host.unwrap_or(HeaderValue::from_static("localhost"));
+        let mut defaults = HeaderMap::from_iter([
+            (header::HOST, host),
+            (header::USER_AGENT, HeaderValue::from_static(USER_AGENT)),
+            (header::ACCEPT_ENCODING, HeaderValue::from_static(IDENTITY)),
+        ]);
+        defaults.extend(headers);
         Self(Arc::new(Pool {
-            connect,
+            route,
             addr,
-            host: host.unwrap_or(HeaderValue::from_static("localhost")),
+            defaults,
             permits: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
             idle: Mutex::new(Vec::new()),
         }))
@@ -145,7 +182,7 @@ impl HttpClient {
 
     /// Opens the connection of the next request.
     pub async fn connect(&self) -> Result<(), HttpError> {
-        let (lease, _) = self.0.acquire().await?;
+        let (lease, _) = self.0.acquire(true).await?;
         lease.release();
         Ok(())
     }
@@ -171,17 +208,94 @@ impl HttpClient {
     ) -> Result<Response<ResponseBody>, (HttpError, Option<Request<Body>>)> {
         let pool = &self.0;
         pool.prepare(&mut request);
+        let needs_identity = request.headers()[header::ACCEPT_ENCODING] == IDENTITY;
+        let mut response = match pool.send(request, head_timeout).await {
+            Ok(response) => response,
+            Err((error, mut unsent)) => {
+                // The caller may send the request to another server.
+                if let Some(request) = &mut unsent {
+                    request.headers_mut().remove(header::PROXY_AUTHORIZATION);
+                }
+                return Err((error, unsent));
+            }
+        };
+        let has_content = response.status().is_success() && !response.body().is_end_stream();
+        if needs_identity
+            && has_content
+            && let Some(coding) = compression(response.headers())
+        {
+            let text = format!(
+                "unsupported Content-Encoding {coding}; let the server send uncompressed content"
+            );
+            let addr = pool.addr.clone();
+            return Err((HttpError::Protocol { addr, text }, None));
+        }
+        if let Route::Forwarded(proxy) = &pool.route {
+            response.extensions_mut().insert(proxy.clone());
+        }
+        Ok(response)
+    }
+}
+
+/// Returns a copy of a request that has no body and no effect. `PUT` and `DELETE` are idempotent,
+/// but their second response could report a failure after a success.
+fn copy_if_safe(request: &Request<Body>) -> Option<Request<Body>> {
+    (request.method().is_safe() && request.body().is_end_stream()).then(|| {
+        let mut copy = Request::new(empty_body());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.version_mut() = request.version();
+        *copy.headers_mut() = request.headers().clone();
+        copy
+    })
+}
+
+impl Pool {
+    /// Adds the default headers. Reduces the URI to path and query, unless a proxy needs the host.
+    fn prepare(&self, request: &mut Request<Body>) {
+        let target = request
+            .uri()
+            .path_and_query()
+            .cloned()
+            .unwrap_or(PathAndQuery::from_static("/"));
+        *request.uri_mut() = Uri::from(target.clone());
+        for (name, value) in &self.defaults {
+            let entry = request.headers_mut().entry(name);
+            entry.or_insert_with(|| value.clone());
+        }
+        let Route::Forwarded(proxy) = &self.route else {
+            return;
+        };
+        let host = request.headers()[header::HOST].as_bytes();
+        let url = Uri::builder().scheme("http").authority(host);
+        // The proxy rejects a request with an invalid host.
+        if let Ok(url) = url.path_and_query(target).build() {
+            *request.uri_mut() = url;
+        }
+        if let Some(login) = proxy.login() {
+            let headers = request.headers_mut();
+            headers.insert(header::PROXY_AUTHORIZATION, login);
+        }
+    }
+
+    async fn send(
+        self: &Arc<Self>,
+        mut request: Request<Body>,
+        head_timeout: Duration,
+    ) -> Result<Response<ResponseBody>, (HttpError, Option<Request<Body>>)> {
         let deadline = Instant::now() + head_timeout.min(HEAD_TIMEOUT_MAX);
         let late = |_| HttpError::Timeout {
-            addr: pool.addr.clone(),
+            addr: self.addr.clone(),
             after: head_timeout,
         };
+        let mut may_reuse = true;
         loop {
-            let acquired = timeout_at(deadline, pool.acquire()).await;
+            let acquired = timeout_at(deadline, self.acquire(may_reuse)).await;
             let (mut lease, reused) = match acquired.map_err(late).flatten() {
                 Ok(acquired) => acquired,
                 Err(error) => return Err((error, Some(request))),
             };
+            let copy = reused.then(|| copy_if_safe(&request)).flatten();
             let sent = lease.conn.sender.try_send_request(request);
             let mut failed = match timeout_at(deadline, sent).await {
                 Ok(Ok(response)) => {
@@ -193,36 +307,26 @@ impl HttpClient {
                 Ok(Err(failed)) => failed,
                 Err(elapsed) => return Err((late(elapsed), None)),
             };
-            match failed.take_message() {
+            let (unsent, error) = (failed.take_message(), failed.into_error());
+            match (unsent, copy) {
                 // The server had closed the idle connection before the request.
-                Some(unsent) if reused => request = unsent,
-                unsent => return Err((pool.protocol_error(&failed.into_error()), unsent)),
+                (Some(unsent), _) if reused => request = unsent,
+                // The server closed the idle connection while the request was in flight.
+                (None, Some(copy)) if !error.is_parse() => (request, may_reuse) = (copy, false),
+                (unsent, _) => return Err((self.protocol_error(&error), unsent)),
             }
-        }
-    }
-}
-
-impl Pool {
-    /// Sets the `Host` header, and reduces the URI to path and query.
-    fn prepare(&self, request: &mut Request<Body>) {
-        let target = request
-            .uri()
-            .path_and_query()
-            .cloned()
-            .unwrap_or(PathAndQuery::from_static("/"));
-        *request.uri_mut() = Uri::from(target);
-        if !request.headers().contains_key(header::HOST) {
-            request
-                .headers_mut()
-                .insert(header::HOST, self.host.clone());
         }
     }
 
     /// Returns a connection, and whether it was idle before.
-    async fn acquire(self: &Arc<Self>) -> Result<(Lease, bool), HttpError> {
+    async fn acquire(self: &Arc<Self>, may_reuse: bool) -> Result<(Lease, bool), HttpError> {
         let permit = self.permits.clone().acquire_owned().await;
         let permit = permit.map_err(|e| self.protocol_error(&e))?;
-        let (conn, reused) = match self.take_idle().await {
+        let idle = match may_reuse {
+            true => self.take_idle().await,
+            false => None,
+        };
+        let (conn, reused) = match idle {
             Some(conn) => (conn, true),
             None => (self.open().await?, false),
         };
@@ -251,8 +355,11 @@ impl Pool {
     }
 
     async fn open(&self) -> Result<Connection, HttpError> {
-        let opened = timeout(CONNECT_TIMEOUT, self.connect.connect(self.addr.clone()));
-        let stream = opened
+        let opening = match &self.route {
+            Route::Stream(connect) => connect.connect(self.addr.clone()),
+            Route::Forwarded(proxy) => Box::pin(proxy.connect()),
+        };
+        let stream = timeout(CONNECT_TIMEOUT, opening)
             .await
             .unwrap_or_else(|_| {
                 let text = format!("no response within {CONNECT_TIMEOUT:?}");
@@ -281,7 +388,10 @@ impl Pool {
     fn protocol_error(&self, error: &dyn StdError) -> HttpError {
         HttpError::Protocol {
             addr: self.addr.clone(),
-            text: with_causes(error),
+            text: match &self.route {
+                Route::Stream(_) => with_causes(error),
+                Route::Forwarded(proxy) => format!("{proxy}: {}", with_causes(error)),
+            },
         }
     }
 }

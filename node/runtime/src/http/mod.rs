@@ -4,17 +4,21 @@ pub mod access_log;
 pub mod certificates;
 pub mod client;
 mod connection;
+pub mod dial;
 mod early_response;
 pub mod filter;
 mod http2;
+pub mod proxy;
+pub mod response;
 pub mod server;
 pub mod tls;
 pub mod url;
 
-use std::{convert::Infallible, error::Error as StdError, time::Duration};
+use std::{convert::Infallible, error::Error as StdError, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
+use futures::{Stream, TryStreamExt};
+use http_body_util::{BodyDataStream, BodyExt, Empty, Full, combinators::UnsyncBoxBody};
 
 /// Error of a request body or response body.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
@@ -47,32 +51,39 @@ pub enum BodyError {
     #[error("incomplete response after {0:?}")]
     Late(Duration),
     /// The connection failed.
-    #[error("{0}")]
+    #[error("{}", client::with_causes(&**.0))]
     Failed(BoxError),
+}
+
+/// Joins the chunks of a response. Fails with `too_large` as soon as they exceed `bytes_max`.
+///
+/// All clients read whole responses with this function. Those with frames or trailers in their
+/// protocol pass the decoded chunks, and the others call [`read_body`].
+pub async fn read_limited<E>(
+    chunks: impl Stream<Item = Result<Bytes, E>>,
+    bytes_max: usize,
+    too_large: impl FnOnce() -> E,
+) -> Result<Vec<u8>, E> {
+    let (mut chunks, mut content) = (pin!(chunks), Vec::new());
+    while let Some(chunk) = chunks.try_next().await? {
+        if chunk.len() > bytes_max - content.len() {
+            return Err(too_large());
+        }
+        content.extend_from_slice(&chunk);
+    }
+    // Callers keep the content, and count only its length.
+    content.shrink_to_fit();
+    Ok(content)
 }
 
 /// Reads the whole body of a response, up to a size in bytes and within a time.
 pub async fn read_body(
-    mut body: client::ResponseBody,
+    body: client::ResponseBody,
     bytes_max: usize,
     limit: Duration,
 ) -> Result<Vec<u8>, BodyError> {
-    let read = async {
-        let mut content = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let data = frame
-                .map_err(|e| BodyError::Failed(e.into()))?
-                .into_data()
-                .unwrap_or_default();
-            if data.len() > bytes_max - content.len() {
-                return Err(BodyError::TooLarge(bytes_max));
-            }
-            content.extend_from_slice(&data);
-        }
-        // Callers keep the content, and count only its length.
-        content.shrink_to_fit();
-        Ok(content)
-    };
+    let chunks = BodyDataStream::new(body).map_err(|e| BodyError::Failed(e.into()));
+    let read = read_limited(chunks, bytes_max, || BodyError::TooLarge(bytes_max));
     let read = tokio::time::timeout(limit, read).await;
     read.unwrap_or(Err(BodyError::Late(limit)))
 }

@@ -33,6 +33,7 @@ use tokio_rustls::{
 use super::{
     certificates::{CertificateFiles, Certificates},
     connection::HEAD_BYTES_MAX,
+    proxy::Proxy,
 };
 use crate::env::{Addr, ByteStream, Connect};
 
@@ -151,10 +152,12 @@ async fn reject_plain_http(mut stream: ByteStream) {
     let _ = timeout(DRAIN_TIMEOUT, rejection).await;
 }
 
-/// Connects to servers with TLS.
+/// Connects to servers with TLS, through the [`Proxy`] for HTTPS if a server has one.
+#[derive(Clone)]
 pub struct TlsConnect {
     connect: Arc<dyn Connect>,
     connector: TlsConnector,
+    uses_proxy: bool,
 }
 
 impl fmt::Debug for TlsConnect {
@@ -199,7 +202,24 @@ impl TlsConnect {
         Ok(Self {
             connect,
             connector: TlsConnector::from(Arc::new(config)),
+            uses_proxy: true,
         })
+    }
+
+    /// Connects directly to all servers.
+    #[must_use]
+    pub fn without_proxy(mut self) -> Self {
+        self.uses_proxy = false;
+        self
+    }
+
+    /// Performs the handshake with a server.
+    pub(super) async fn secure(&self, addr: Addr, stream: ByteStream) -> io::Result<ByteStream> {
+        let Addr::Tcp(host, _) = addr else {
+            return Err(io::Error::other("HTTPS requires a TCP address"));
+        };
+        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        Ok(Box::new(self.connector.connect(name, stream).await?))
     }
 }
 
@@ -303,14 +323,13 @@ impl ServerCertVerifier for TrustedCertificates {
 
 impl Connect for TlsConnect {
     fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
-        let (opening, connector) = (self.connect.connect(addr.clone()), self.connector.clone());
+        let tls = self.clone();
         async move {
-            let Addr::Tcp(host, _) = addr else {
-                return Err(io::Error::other("HTTPS requires a TCP address"));
+            let stream = match Proxy::for_https(&tls.connect, &addr) {
+                Some(proxy) if tls.uses_proxy => proxy.tunnel(&addr).await?,
+                _ => tls.connect.connect(addr.clone()).await?,
             };
-            let name = ServerName::try_from(host).map_err(io::Error::other)?;
-            let stream = connector.connect(name, opening.await?).await?;
-            Ok(Box::new(stream) as ByteStream)
+            tls.secure(addr, stream).await
         }
         .boxed()
     }

@@ -3,4 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 mod http_client;
+mod http_proxy;
+mod http_url;
 mod row_file;

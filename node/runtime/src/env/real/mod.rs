@@ -22,7 +22,7 @@ mod sockets;
 
 use std::sync::Arc;
 
-use super::Env;
+use super::{Connect, Env};
 
 pub use self::lock_holder::lock_holder;
 pub use self::machine::{
@@ -38,7 +38,13 @@ pub fn env() -> Env {
         disk: Arc::new(disk::FileSystem),
         executors: Arc::new(executor::ThreadExecutors),
         listen: Arc::new(sockets::Sockets),
-        connect: Arc::new(sockets::Sockets),
+        connect: connect(),
         discovery: Arc::new(p2p::Mdns),
     }
+}
+
+/// Returns the outgoing connections of this machine, for programs that need no other interface.
+#[must_use]
+pub fn connect() -> Arc<dyn Connect> {
+    Arc::new(sockets::Sockets)
 }

@@ -4,16 +4,28 @@ use std::{
     fs, io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream, lookup_host};
 
-use crate::env::{Addr, ByteStream, Connect, Listen, Listener, TxtRecords};
+use crate::{
+    env::{Addr, ByteStream, Connect, Listen, Listener, TxtRecords},
+    http::{
+        dial::{alternate_families, first_connection},
+        proxy::Proxies,
+    },
+};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
+
+/// Proxies in the environment of this process.
+static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
+    Proxies::from_variables(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()))
+});
 
 /// Sockets of the operating system.
 #[derive(Debug)]
@@ -46,7 +58,9 @@ impl Connect for Sockets {
         async move {
             Ok(match addr {
                 Addr::Tcp(host, port) | Addr::Tls(host, port) => {
-                    let stream = TcpStream::connect((lookup_name(&host), port)).await?;
+                    let found = lookup_host((lookup_name(&host), port)).await?.collect();
+                    let addresses = alternate_families(found);
+                    let stream = first_connection(addresses, TcpStream::connect).await?;
                     stream.set_nodelay(true)?;
                     Box::new(stream) as ByteStream
                 }
@@ -70,6 +84,10 @@ impl Connect for Sockets {
         servers: Vec<SocketAddr>,
     ) -> BoxFuture<'static, io::Result<TxtRecords>> {
         super::dns::txt_records(name, servers).boxed()
+    }
+
+    fn proxies(&self) -> Option<&Proxies> {
+        Some(&PROXIES)
     }
 }
 
