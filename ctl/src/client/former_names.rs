@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
     content::unixfs::Attributes,
     id::Cid,
 };
+use ipfs_cluster_runtime::http::proxy::Proxy;
 use libp2p::core::transport::Boxed;
 use tokio::io::AsyncRead;
 
@@ -80,6 +81,10 @@ impl Sockets {
 impl Connector for Sockets {
     fn connect(&self, target: &Target) -> BoxFuture<'static, io::Result<ByteStream>> {
         self.0.connect(target)
+    }
+
+    fn forward_proxy(&self, target: &Target) -> Option<Proxy> {
+        self.0.forward_proxy(target)
     }
 }
 

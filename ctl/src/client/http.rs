@@ -21,6 +21,7 @@ use ipfs_cluster_runtime::{
         Body,
         client::{HttpClient, HttpError, ResponseBody, with_causes},
         empty_body, full_body,
+        response::is_redirect,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -34,6 +35,10 @@ use super::{
 
 /// Header with the log index of a write.
 const INDEX_HEADER: &str = "X-Cluster-Index";
+/// Header `User-Agent` of all requests.
+const USER_AGENT: &str = concat!("ipfs-cluster-ctl/", env!("CARGO_PKG_VERSION"));
+/// Maximum number of redirects that a request follows.
+const REDIRECTS_MAX: usize = 9;
 
 /// User of a protected API.
 #[derive(Clone)]
@@ -240,6 +245,8 @@ impl Client {
     }
 
     /// Sends a request and waits for the headers of the response, which can be an error.
+    ///
+    /// A GET request follows redirects within its server. Other servers must not get the credentials.
     pub(super) async fn exchange(
         &self,
         method: Method,
@@ -247,6 +254,32 @@ impl Client {
         content_type: Option<&str>,
         body: Body,
     ) -> Result<ApiResponse, Error> {
+        let redirects = if method == Method::GET {
+            REDIRECTS_MAX
+        } else {
+            0
+        };
+        let (mut server, mut response) = self.send_once(method, path, content_type, body).await?;
+        let mut path = path.to_owned();
+        for _ in 0..redirects {
+            let Some(next) = server.redirected_path(&path, &response) else {
+                break;
+            };
+            path = next;
+            let sent = self.send_once(Method::GET, &path, None, empty_body());
+            (server, response) = sent.await?;
+        }
+        Ok(ApiResponse::new(self.clone(), server.clone(), response))
+    }
+
+    /// Sends a request to the first reachable server.
+    async fn send_once(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: Option<&str>,
+        body: Body,
+    ) -> Result<(&Server, Response<ResponseBody>), Error> {
         self.log_text(&format!("{method} {path}"));
         let mut request = self.request(method, path, content_type, body)?;
         let mut last = None;
@@ -255,7 +288,8 @@ impl Client {
                 Ok(response) => {
                     self.0.reached.store(index, Ordering::Relaxed);
                     self.record_index(&response);
-                    return Ok(ApiResponse::new(self.clone(), server.clone(), response));
+                    self.log_text(&response.status().to_string());
+                    return Ok((server, response));
                 }
                 Err((error, None)) => return Err(error),
                 // The request never reached this server.
@@ -278,7 +312,7 @@ impl Client {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(header::USER_AGENT, "ipfs-cluster-ctl")
+            .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, FULL_DUPLEX)
             .header(STREAM_HEADER, FRAMES);
         if let Some(kind) = content_type {
@@ -309,8 +343,20 @@ impl Server {
         let connect = Arc::new(TargetConnect(connector.clone(), target.clone()));
         // Only for debug output: `TargetConnect` knows the target.
         let addr = Addr::Tcp(target.authority(), 0);
-        let http = HttpClient::with_connections(connect, addr, connections_max);
+        let http = match connector.forward_proxy(&target) {
+            Some(proxy) => HttpClient::with_proxy(proxy, addr, connections_max),
+            None => HttpClient::with_connections(connect, addr, connections_max),
+        };
         Self { target, http }
+    }
+
+    /// Returns the path and the query of a redirect to this server.
+    fn redirected_path(&self, path: &str, response: &Response<ResponseBody>) -> Option<String> {
+        let location = response.headers().get(header::LOCATION);
+        let location = location.filter(|_| is_redirect(response.status()))?;
+        let url = self.target.url(path)?;
+        let next = url.redirect(location.to_str().ok()?).ok()?;
+        next.has_origin_of(&url).then(|| next.path().to_owned())
     }
 
     /// Sends a request and waits for the headers of the response. Returns an unsent request with
@@ -320,7 +366,7 @@ impl Server {
         mut request: Request<Body>,
         timeout: Option<Duration>,
     ) -> Result<Response<ResponseBody>, (Error, Option<Request<Body>>)> {
-        match HeaderValue::from_str(&self.target.authority()) {
+        match HeaderValue::from_str(&self.target.host_header()) {
             Ok(host) => request.headers_mut().insert(header::HOST, host),
             Err(e) => return Err((self.broken(&e), Some(request))),
         };
@@ -369,8 +415,8 @@ impl Connection {
     /// generators.
     pub async fn post(&mut self, path: &str) -> Result<(u16, Bytes), Error> {
         let server = &self.0;
-        let request = Request::post(path).body(empty_body());
-        let request = request.map_err(|e| server.broken(&e))?;
+        let request = Request::post(path).header(header::USER_AGENT, USER_AGENT);
+        let request = request.body(empty_body()).map_err(|e| server.broken(&e))?;
         let response = server.send(request, None).await.map_err(|(e, _)| e)?;
         let status = response.status().as_u16();
         let body = response.into_body().collect().await;

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use http::{
-    Method,
-    header::{LOCATION, RETRY_AFTER},
-};
+use http::{Method, header::LOCATION};
 use ipfs_cluster_protocol::api::pinning_service::ErrorResponse;
-use ipfs_cluster_runtime::http::empty_body;
+use ipfs_cluster_runtime::http::{empty_body, response::retry_after};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{
@@ -98,12 +95,10 @@ impl ServiceClient {
             };
             return Err(error.into());
         }
-        let retry_after = response.header(RETRY_AFTER.as_str());
-        // The other form of the header is a date, which depends on the clock of the service.
-        let retry_after = retry_after.and_then(|text| text.trim().parse().ok());
+        let retry_after = retry_after(response.headers());
         response.checked().await.map_err(|error| ServiceError {
             error: with_reason(error),
-            retry_after: retry_after.map(Duration::from_secs),
+            retry_after,
         })
     }
 }

@@ -20,6 +20,8 @@ fn import(
 fn errors_of_the_source_name_the_next_step() {
     let moved = "301 Moved Permanently\r\nLocation: https://a.example/psa";
     let limited = "429 Too Many Requests\r\nRetry-After: 7200";
+    let dated = "503 Busy\r\nDate: Sun, 06 Nov 1994 08:00:00 GMT\r\n\
+                 Retry-After: Sun, 06 Nov 1994 11:00:00 GMT";
     for (status, body, message, next) in [
         (
             moved,
@@ -45,6 +47,8 @@ fn errors_of_the_source_name_the_next_step() {
             "responded with status 429",
             "repeat the command after 2h",
         ),
+        (dated, "", "status 503", "repeat the command after 3h"),
+        ("200 OK\r\nContent-Encoding: br", "x", "Encoding br", ""),
         ("200 OK", "<html>", "invalid response", ""),
     ] {
         let (output, _) = import(status, body, "");

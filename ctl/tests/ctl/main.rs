@@ -6,4 +6,5 @@ mod client;
 mod commands;
 mod common;
 mod import;
+mod proxy;
 mod tls;

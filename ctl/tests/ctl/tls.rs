@@ -22,7 +22,10 @@ fn secured() -> (u16, tempfile::NamedTempFile) {
     secured_with(&["localhost", "127.0.0.1"], rcgen::IsCa::NoCa)
 }
 
-fn secured_with(names: &[&str], is_authority: rcgen::IsCa) -> (u16, tempfile::NamedTempFile) {
+pub(crate) fn secured_with(
+    names: &[&str],
+    is_authority: rcgen::IsCa,
+) -> (u16, tempfile::NamedTempFile) {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let key_pair = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(names).unwrap();

@@ -170,7 +170,9 @@ impl Service {
             };
             let is_response = matches!(error.error, Error::Api { .. });
             self.has_responded |= is_response;
-            let wait = error.retry_after.unwrap_or(delay);
+            // A service that always responds with `Retry-After: 0` must not cause a busy loop.
+            let at_least = delay - FIRST_RETRY_DELAY;
+            let wait = error.retry_after.map_or(delay, |wait| wait.max(at_least));
             let is_late = started_at.elapsed().saturating_add(wait) > ATTEMPTS_TIMEOUT;
             if !error.is_temporary() || !self.has_responded || is_late {
                 return Err(error);
@@ -199,6 +201,11 @@ impl Service {
     /// Returns the error of a request with the next step.
     pub(super) fn describe(&self, failed: &ServiceError) -> CommandError {
         let hint = match &failed.error {
+            // The other hints of these errors concern the API of the cluster.
+            Error::Connect { hint, .. }
+            | Error::Api {
+                hint: Some(hint), ..
+            } if hint.contains("NO_PROXY") && failed.retry_after.is_none() => hint.clone(),
             Error::Api {
                 code: 401 | 403, ..
             } => format!("set the token of the service in {TOKEN_VARIABLE}, or use --token-file"),
