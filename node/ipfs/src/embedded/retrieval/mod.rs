@@ -60,13 +60,19 @@ impl fmt::Debug for HttpSources {
 impl HttpSources {
     /// Sends at most `workers` requests at a time.
     pub(super) fn new(connect: Arc<dyn Connect>, workers: usize, filter: AddressFilter) -> Self {
-        let http: Arc<dyn Connect> = Arc::new(FilteredConnect { connect, filter });
-        let https = TlsConnect::with_system_roots(http.clone());
+        let filtered = |is_https| {
+            Arc::new(FilteredConnect {
+                connect: connect.clone(),
+                filter: filter.clone(),
+                is_https,
+            })
+        };
+        let https = TlsConnect::with_system_roots(filtered(true));
         let https = https.inspect_err(|error| {
             tracing::warn!(error, "failed to enable block requests over HTTPS");
         });
         Self(Arc::new(Sources {
-            http,
+            http: filtered(false),
             https: https.ok().map(|https| Arc::new(https) as Arc<dyn Connect>),
             workers: Semaphore::new(workers),
             providers: Mutex::default(),

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{Request, StatusCode, header};
 use ipfs_cluster_protocol::{content::hash::verify, id::Cid, limits::BLOCK_BYTES_MAX};
 use ipfs_cluster_runtime::{
     env::Connect,
@@ -11,6 +11,7 @@ use ipfs_cluster_runtime::{
         BodyError,
         client::{HttpClient, ResponseBody},
         empty_body, read_body,
+        response::retry_after,
         url::HttpUrl,
     },
 };
@@ -173,19 +174,25 @@ impl Server {
 
     async fn request(&self, cid: &Cid) -> Outcome {
         let request = Request::get(format!("/ipfs/{cid}?format=raw"))
+            .header(header::HOST, self.url.host_header())
             .header(header::ACCEPT, "application/vnd.ipld.raw")
             .header(header::USER_AGENT, USER_AGENT)
             .body(empty_body());
         let Ok(request) = request else {
             return Outcome::Missing;
         };
-        let Ok(response) = self.client.request(request, HEAD_TIMEOUT).await else {
-            return Outcome::Failed(None);
+        let response = match self.client.request(request, HEAD_TIMEOUT).await {
+            Ok(response) => response,
+            Err(error) => {
+                tracing::debug!(%error, "failed to request block over HTTP");
+                return Outcome::Failed(None);
+            }
         };
         match response.status() {
             StatusCode::OK => read_block(cid, response.into_body()).await,
-            StatusCode::TOO_MANY_REQUESTS => Outcome::Failed(retry_after(&response)),
-            status if status.is_server_error() => Outcome::Failed(retry_after(&response)),
+            status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+                Outcome::Failed(retry_after(response.headers()))
+            }
             // Redirects could lead to any host.
             _ => Outcome::Missing,
         }
@@ -198,12 +205,6 @@ async fn read_block(cid: &Cid, body: ResponseBody) -> Outcome {
         Ok(_) | Err(BodyError::TooLarge(_)) => Outcome::Invalid,
         _ => Outcome::Failed(None),
     }
-}
-
-fn retry_after(response: &Response<ResponseBody>) -> Option<Duration> {
-    let seconds = response.headers().get(header::RETRY_AFTER)?;
-    let seconds = seconds.to_str().ok()?.trim().parse().ok()?;
-    Some(Duration::from_secs(seconds))
 }
 
 #[cfg(test)]

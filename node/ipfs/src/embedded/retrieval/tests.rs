@@ -1,10 +1,13 @@
 //! Tests with scripted gateways.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, future::pending, io, net::IpAddr};
 
 use futures::future::BoxFuture;
 use ipfs_cluster_protocol::content::{RAW, hash::build_cid};
-use ipfs_cluster_runtime::env::{Addr, ByteStream};
+use ipfs_cluster_runtime::{
+    env::{Addr, ByteStream},
+    http::proxy::Proxies,
+};
 use ipfs_cluster_tests::stubs::{
     http_server::{ScriptedConnect, ScriptedServer, Step, chunk, chunked_head, plain},
     peer,
@@ -102,13 +105,16 @@ async fn slow_server_delays_block_by_two_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_server_gets_requested_pause() {
-    let busy = b"HTTP/1.1 503 X\r\nRetry-After: 60\r\nContent-Length: 0\r\n\r\n";
-    let server = ScriptedServer::new(|_| vec![Step::Send(busy.to_vec())]);
-    let (sources, providers) = sources(&[&server]);
-    for (wait, requests) in [(0, 1), (59, 1), (2, 2)] {
-        tokio::time::sleep(Duration::from_secs(wait)).await;
-        assert_eq!(sources.fetch(&hello(), &providers).await, None);
-        assert_eq!(server.requests().len(), requests, "after {wait} s");
+    let date = "Sun, 06 Nov 1994 08:01:00 GMT\r\nDate: Sun, 06 Nov 1994 08:00:00 GMT";
+    for delay in ["60", date] {
+        let busy = format!("HTTP/1.1 503 X\r\nRetry-After: {delay}\r\nContent-Length: 0\r\n\r\n");
+        let server = ScriptedServer::new(move |_| vec![Step::Send(busy.clone().into())]);
+        let (sources, providers) = sources(&[&server]);
+        for (wait, requests) in [(0, 1), (59, 1), (2, 2)] {
+            tokio::time::sleep(Duration::from_secs(wait)).await;
+            assert_eq!(sources.fetch(&hello(), &providers).await, None);
+            assert_eq!(server.requests().len(), requests, "after {wait} s");
+        }
     }
 }
 
@@ -143,4 +149,76 @@ async fn filtered_address_receives_no_request() {
     assert!(sources.register(&provider));
     assert_eq!(sources.fetch(&hello(), &[peer(1)]).await, None);
     assert!(server.requests().is_empty());
+}
+
+/// Network in memory with a proxy. A name lists its IP addresses, separated by `_`.
+struct ProxiedNetwork {
+    proxies: Proxies,
+    proxy: Arc<ScriptedServer>,
+    direct: Mutex<Vec<String>>,
+}
+
+impl Connect for ProxiedNetwork {
+    fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
+        match addr.to_string().as_str() {
+            "proxy.test:80" => {}
+            "192.0.2.99:443" => return Box::pin(pending()),
+            server => self.direct.lock().push(server.to_owned()),
+        }
+        ScriptedConnect(self.proxy.clone()).connect(addr)
+    }
+
+    fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        let ips = host.trim_end_matches(".test").split('_').map(str::parse);
+        let ips = ips.collect::<Result<_, _>>().map_err(io::Error::other);
+        Box::pin(async { ips })
+    }
+
+    fn proxies(&self) -> Option<&Proxies> {
+        Some(&self.proxies)
+    }
+}
+
+/// Connects for HTTPS. Returns the targets of the tunnels and of the direct connections.
+async fn connect_with_proxy(host: &str, ranges: &[&str], no_proxy: &str) -> [Vec<String>; 2] {
+    let network = Arc::new(ProxiedNetwork {
+        proxies: Proxies::from_variables(|name| match name {
+            "HTTPS_PROXY" => Some("proxy.test".to_owned()),
+            "NO_PROXY" => Some(no_proxy.to_owned()),
+            _ => None,
+        }),
+        proxy: ScriptedServer::new(|_| vec![Step::Send(b"HTTP/1.1 200 X\r\n\r\n".to_vec())]),
+        direct: Mutex::default(),
+    });
+    let connect = FilteredConnect {
+        connect: network.clone(),
+        filter: AddressFilter::new(ranges.iter().map(|r| r.parse().unwrap()).collect()),
+        is_https: true,
+    };
+    assert!(connect.proxies().is_none());
+    let _ = connect.connect(Addr::Tcp(host.to_owned(), 443)).await;
+    [network.proxy.targets(), network.direct.lock().clone()]
+}
+
+#[tokio::test(start_paused = true)]
+async fn proxy_receives_only_checked_addresses() {
+    let private = ["/ip4/10.0.0.0/ipcidr/8"];
+    let connections = connect_with_proxy("10.0.0.1_192.0.2.1.test", &private, "").await;
+    assert_eq!(connections, [vec!["192.0.2.1:443"], vec![]]);
+    for host in ["10.0.0.1", "10.0.0.1.test", "127.0.0.1", "unknown.test"] {
+        let connections = connect_with_proxy(host, &private, "").await;
+        assert!(connections.iter().all(Vec::is_empty), "{connections:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn proxy_resolves_names_without_filter() {
+    let connections = connect_with_proxy("unknown.test", &[], "").await;
+    assert_eq!(connections, [vec!["unknown.test:443"], vec![]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn direct_connection_skips_silent_first_address() {
+    let connections = connect_with_proxy("192.0.2.99_192.0.2.1.test", &[], ".test").await;
+    assert_eq!(connections, [vec![], vec!["192.0.2.1:443"]]);
 }

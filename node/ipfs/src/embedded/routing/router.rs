@@ -1,4 +1,6 @@
 //! Client of the Routing V1 API over HTTP.
+//!
+//! The client follows no redirects, because a router is a third party that could name any host.
 
 use std::{future::ready, io, sync::Arc, time::Duration};
 
@@ -18,6 +20,7 @@ use ipfs_cluster_runtime::{
     http::{
         client::{HttpClient, ResponseBody},
         empty_body, read_body,
+        response::{Pause, describe, has_media_type},
         url::HttpUrl,
     },
 };
@@ -34,10 +37,12 @@ use crate::embedded::USER_AGENT;
 
 /// Time limit of a query, including the body of the response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum size of a response in bytes. The client ignores the rest.
-const RESPONSE_BYTES_MAX: u64 = 1024 * 1024;
+/// Maximum accepted value of `Retry-After`.
+const PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Maximum size of a response in bytes. The client ignores the rest of a stream.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of addresses of a provider.
-const ADDRESSES_MAX: usize = 16;
+const ADDRESSES_MAX: usize = 32;
 /// Protocols over which this node can fetch blocks.
 const PROTOCOLS: [&str; 2] = ["transport-bitswap", "transport-ipfs-gateway-http"];
 /// Media types of a list of providers.
@@ -45,9 +50,11 @@ const PROVIDER_TYPES: &str = "application/x-ndjson, application/json";
 /// CID of the empty file, which tests of HTTP routers request.
 const PROBED_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
 
-/// HTTP router.
+/// HTTP router. Clones share the connections and the pause.
+#[derive(Clone)]
 pub(super) struct Router {
     client: HttpClient,
+    pause: Arc<Pause>,
     /// Path before the CID.
     path: String,
 }
@@ -76,6 +83,7 @@ impl Router {
         let url = HttpUrl::parse(url)?;
         Ok(Self {
             client: url.client(connect)?,
+            pause: Arc::new(Pause::new(PAUSE_MAX)),
             path: url.path().trim_end_matches('/').to_owned(),
         })
     }
@@ -84,8 +92,8 @@ impl Router {
     pub(super) fn find(&self, cid: &Cid) -> BoxStream<'static, Provider> {
         let protocols = PROTOCOLS.join(",");
         let target = format!("{}/{cid}?filter-protocols=unknown,{protocols}", self.path);
-        let client = self.client.clone();
-        stream::once(async move { query(&client, &target).await })
+        let router = self.clone();
+        stream::once(async move { router.query(&target).await })
             .filter_map(|response| {
                 let log = |error: &_| tracing::debug!(%error, "failed to query HTTP router");
                 ready(response.inspect_err(log).ok())
@@ -99,11 +107,39 @@ impl Router {
     pub(super) async fn name_record(&self, name: &PeerId) -> Option<Vec<u8>> {
         let api = self.path.strip_suffix("/providers")?;
         let target = format!("{api}/ipns/{}", ipns::format_name(name));
-        let response = get(&self.client, &target, ipns::MEDIA_TYPE).await.ok()?;
+        let response = self.get(&target, ipns::MEDIA_TYPE).await.ok()?;
         let body = (response.status() == StatusCode::OK).then(|| response.into_body())?;
         read_body(body, IPNS_RECORD_BYTES_MAX, QUERY_TIMEOUT)
             .await
             .ok()
+    }
+
+    /// Sends a request, unless the router has requested a pause. Fails for an unexpected status.
+    async fn get(&self, target: &str, accept: &str) -> io::Result<Response<ResponseBody>> {
+        self.pause.check().map_err(io::Error::other)?;
+        let request = Request::get(target)
+            .header(header::ACCEPT, accept)
+            .header(header::USER_AGENT, USER_AGENT)
+            .body(empty_body())
+            .map_err(io::Error::other)?;
+        let response = self.client.request(request, QUERY_TIMEOUT).await;
+        let response = response.map_err(io::Error::other)?;
+        self.pause.observe(&response);
+        match response.status() {
+            StatusCode::OK | StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => Ok(response),
+            _ => Err(io::Error::other(describe(&response))),
+        }
+    }
+
+    async fn query(&self, target: &str) -> io::Result<BoxStream<'static, Provider>> {
+        let (head, body) = self.get(target, PROVIDER_TYPES).await?.into_parts();
+        if head.status != StatusCode::OK {
+            return Ok(stream::empty().boxed());
+        }
+        match has_media_type(&head.headers, "application/json") {
+            true => document(body).await,
+            false => Ok(lines(reader(body))),
+        }
     }
 }
 
@@ -114,55 +150,19 @@ pub(in crate::embedded) async fn check_router(
 ) -> Result<(), String> {
     let router = Router::new(url, connect)?;
     let target = format!("{}/{PROBED_CID}", router.path);
-    let response = get(&router.client, &target, PROVIDER_TYPES).await;
-    match response.map_err(|e| e.to_string())?.status() {
-        StatusCode::OK | StatusCode::NOT_FOUND => Ok(()),
-        status => Err(format!("response {status}")),
-    }
-}
-
-async fn get(
-    client: &HttpClient,
-    target: &str,
-    accept: &str,
-) -> io::Result<Response<ResponseBody>> {
-    let request = Request::get(target)
-        .header(header::ACCEPT, accept)
-        .header(header::USER_AGENT, USER_AGENT)
-        .body(empty_body())
-        .map_err(io::Error::other)?;
-    let response = client.request(request, QUERY_TIMEOUT).await;
-    response.map_err(io::Error::other)
-}
-
-async fn query(client: &HttpClient, target: &str) -> io::Result<BoxStream<'static, Provider>> {
-    let response = get(client, target, PROVIDER_TYPES).await?;
-    match response.status() {
-        StatusCode::OK => {}
-        StatusCode::NOT_FOUND => return Ok(stream::empty().boxed()),
-        // The client follows no redirects.
-        status => return Err(io::Error::other(format!("response {status} from router"))),
-    }
-    let content_type = response.headers().get(header::CONTENT_TYPE);
-    let is_document =
-        content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
-    let body = reader(response.into_body());
-    match is_document {
-        true => document(body).await,
-        false => Ok(lines(body)),
-    }
+    let response = router.get(&target, PROVIDER_TYPES).await;
+    response.map(drop).map_err(|e| e.to_string())
 }
 
 fn reader(body: ResponseBody) -> impl AsyncRead + Send + Unpin + 'static {
     let body = BodyDataStream::new(body).map_err(io::Error::other);
-    StreamReader::new(body).take(RESPONSE_BYTES_MAX)
+    StreamReader::new(body).take(RESPONSE_BYTES_MAX as u64)
 }
 
 /// Reads a JSON document.
-async fn document(mut body: impl AsyncRead + Unpin) -> io::Result<BoxStream<'static, Provider>> {
-    let mut text = Vec::new();
-    body.read_to_end(&mut text).await?;
-    let document: Document = serde_json::from_slice(&text)?;
+async fn document(body: ResponseBody) -> io::Result<BoxStream<'static, Provider>> {
+    let text = read_body(body, RESPONSE_BYTES_MAX, QUERY_TIMEOUT).await;
+    let document: Document = serde_json::from_slice(&text.map_err(io::Error::other)?)?;
     let records = document.providers.unwrap_or_default().into_iter();
     let records = records.filter_map(|record| serde_json::from_value(record).ok());
     Ok(stream::iter(records.filter_map(provider)).boxed())
@@ -196,23 +196,81 @@ fn provider(record: Record) -> Option<Provider> {
     let usable = addresses
         .iter()
         .filter_map(|address| usable_address(address));
-    let usable: Vec<String> = usable.take(ADDRESSES_MAX).collect();
+    let mut usable: Vec<Multiaddr> = usable.collect();
+    // A provider has several addresses for each relay, which must not displace its own.
+    usable.sort_by_key(|address| address.iter().any(|part| part == Protocol::P2pCircuit));
+    usable.truncate(ADDRESSES_MAX);
     // A provider without addresses can be found in the DHT, but one with only unusable ones cannot.
     let is_reachable = addresses.is_empty() || !usable.is_empty();
     is_reachable.then_some(Provider {
         id,
-        addresses: usable,
+        addresses: usable.iter().map(Multiaddr::to_string).collect(),
     })
 }
 
-/// Returns a multiaddr without the peer ID, unless the address leads through a relay.
-fn usable_address(address: &str) -> Option<String> {
+/// Returns a multiaddr without the final peer ID. The address of a relay keeps the ID of the relay.
+fn usable_address(address: &str) -> Option<Multiaddr> {
     let mut address: Multiaddr = address.parse().ok()?;
-    if address.iter().any(|part| part == Protocol::P2pCircuit) {
-        return None;
-    }
     if matches!(address.iter().last(), Some(Protocol::P2p(_))) {
         address.pop();
     }
-    (!address.is_empty()).then(|| address.to_string())
+    (!address.is_empty()).then_some(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_tests::stubs::{
+        cid,
+        http_server::{ScriptedConnect, ScriptedServer, Step},
+        peer,
+    };
+    use serde_json::json;
+
+    use super::*;
+
+    const URL: &str = "http://u:p@router.test/routing/v1/providers";
+
+    /// Returns a router with one response. `head` is a status and header lines.
+    fn serve(head: &str, body: &str) -> (Arc<ScriptedServer>, Arc<dyn Connect>) {
+        let length = body.len();
+        let response = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\n\r\n{body}");
+        let server = ScriptedServer::new(move |_| vec![Step::Send(response.clone().into())]);
+        (server.clone(), Arc::new(ScriptedConnect(server)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_addresses_follow_direct_ones() {
+        let direct = "/ip4/192.0.2.1/udp/1/quic-v1";
+        let relay = |port| format!("/ip4/192.0.2.9/tcp/{port}/p2p/{}/p2p-circuit", peer(9));
+        let addresses = (0..40).map(relay).chain([direct.to_owned()]);
+        let addresses = Vec::from_iter(addresses.map(|a| format!("{a}/p2p/{}", peer(1))));
+        let body = json!({"Providers": [{"ID": peer(1).to_string(), "Addrs": addresses}]});
+        let head = "200 X\r\nContent-Type: Application/JSON; charset=utf-8";
+        let (server, connect) = serve(head, &body.to_string());
+        let router = Router::new(URL, &connect).unwrap();
+        let found = router.find(&cid(1)).next().await.unwrap();
+        let expected = [direct.to_owned()].into_iter().chain((0..31).map(relay));
+        assert_eq!(found.addresses, Vec::from_iter(expected));
+        let headers = &server.requests()[0].headers;
+        assert_eq!(headers["host"], "router.test");
+        assert_eq!(headers["authorization"], "Basic dTpw");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_router_gets_bounded_pause() {
+        let (server, connect) = serve("429 X\r\nRetry-After: 86400", "");
+        let router = Router::new(URL, &connect).unwrap();
+        for (seconds, requests) in [(0, 1), (599, 1), (1, 2)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            assert_eq!(router.find(&cid(1)).count().await, 0);
+            assert_eq!(server.requests().len(), requests, "after {seconds} s");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn check_names_new_location_of_router() {
+        let (_, connect) = serve("308 X\r\nLocation: https://new.test/r", "");
+        let error = check_router(URL, &connect).await.unwrap_err();
+        assert!(error.contains("https://new.test/r"), "{error}");
+    }
 }
