@@ -15,7 +15,10 @@ use ipfs_cluster_control::config::{
     self, Config, ConfigError, EnvVars, LoadedConfig, settings::Settings, source,
 };
 use ipfs_cluster_protocol::api::hint::with_hint;
-use ipfs_cluster_runtime::env::{Disk, Env, real};
+use ipfs_cluster_runtime::{
+    env::{Disk, Env, real},
+    http::url::without_login,
+};
 
 use self::removal::Removal;
 use crate::PeerError;
@@ -54,6 +57,7 @@ pub async fn load(
         return settings.load(dir, disk, vars, None);
     };
     let fetched = source::fetch(&env.connect, &url).await?;
+    let url = without_login(&url);
     let mut loaded = settings.load(dir, disk, vars, Some((&url, &fetched)))?;
     let note = format!("fetched service.json from {url}");
     loaded.notes.push(note);

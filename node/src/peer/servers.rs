@@ -259,7 +259,8 @@ async fn serve_embedded_ipfs(
 fn proxy_target(proxy: &Proxy, env: &Env) -> Result<HttpClient, StartError> {
     let mut connect = env.connect.clone();
     if proxy.node_https {
-        let secured = TlsConnect::with_system_roots(connect);
+        // The IPFS node is a part of this peer, and not an outside service.
+        let secured = TlsConnect::with_system_roots(connect).map(TlsConnect::without_proxy);
         connect = Arc::new(
             secured
                 .map_err(|why| StartError::Config(format!("api.ipfsproxy.node_https: {why}")))?,

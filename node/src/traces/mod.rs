@@ -2,16 +2,22 @@
 
 mod sender;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use http::Request;
-use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_control::config::{EnvVars, TraceExport};
 use ipfs_cluster_protocol::id::PeerId;
 use ipfs_cluster_runtime::{
     env::Connect,
-    http::{client::HttpClient, full_body, url::HttpUrl},
+    http::{
+        client::HttpClient,
+        full_body,
+        proxy::Proxy,
+        read_body,
+        response::{Pause, describe},
+        url::{HttpUrl, without_login},
+    },
     spans::TARGET,
 };
 use opentelemetry::{KeyValue, trace::TracerProvider};
@@ -21,7 +27,6 @@ use opentelemetry_sdk::{
     Resource,
     trace::{Sampler, SdkTracerProvider},
 };
-use tokio::time::timeout;
 use tracing::{Level, Subscriber};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
@@ -29,6 +34,8 @@ use self::sender::{RESPONSE_TIMEOUT, SpanSender};
 
 /// Maximum size of a response of the collector in bytes.
 const COLLECTOR_RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum accepted value of `Retry-After`.
+const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 /// Standard environment variables. They override `service.json`.
 const TRACES_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
@@ -62,15 +69,20 @@ impl Exporter {
         if !config.enable_tracing {
             return Ok(None);
         }
-        let url = endpoint(config, vars);
+        let configured = endpoint(config, vars);
+        let url = without_login(&configured);
         let failed = |reason: String| ExportError {
             url: url.clone(),
             reason,
         };
-        let collector = HttpUrl::parse(&url).map_err(failed)?;
+        let collector = HttpUrl::parse(&configured).map_err(failed)?;
+        let client = CollectorClient {
+            http: collector.client(connect).map_err(failed)?,
+            pause: Pause::new(PAUSE_MAX),
+        };
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(CollectorClient(collector.client(connect).map_err(failed)?))
+            .with_http_client(client)
             .with_endpoint(&url)
             .with_timeout(RESPONSE_TIMEOUT)
             // Retries would delay newer spans, which are equally useful.
@@ -137,7 +149,10 @@ fn resource(config: &TraceExport, vars: &EnvVars, peer: &PeerId) -> Resource {
 
 /// Adapter from the HTTP client of the peer to the interface of OpenTelemetry.
 #[derive(Debug)]
-struct CollectorClient(HttpClient);
+struct CollectorClient {
+    http: HttpClient,
+    pause: Pause,
+}
 
 impl opentelemetry_http::HttpClient for CollectorClient {
     fn send_bytes<'a, 'b>(
@@ -149,14 +164,17 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         Self: 'b,
     {
         async move {
-            let response = self
-                .0
-                .request(request.map(full_body), RESPONSE_TIMEOUT)
-                .await?;
+            self.pause.check()?;
+            let response = self.http.request(request.map(full_body), RESPONSE_TIMEOUT);
+            let response = response.await?;
+            self.pause.observe(&response);
+            // The error of the library would not name the proxy.
+            if !response.status().is_success() && response.extensions().get::<Proxy>().is_some() {
+                return Err(describe(&response).into());
+            }
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, COLLECTOR_RESPONSE_BYTES_MAX);
-            let body = timeout(RESPONSE_TIMEOUT, body.collect()).await??;
-            Ok(Response::from_parts(head, body.to_bytes()))
+            let body = read_body(body, COLLECTOR_RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT).await?;
+            Ok(Response::from_parts(head, body.into()))
         }
         .boxed()
     }
@@ -164,7 +182,25 @@ impl opentelemetry_http::HttpClient for CollectorClient {
 
 #[cfg(test)]
 mod tests {
+    use ipfs_cluster_tests::stubs::http_server::{ScriptedConnect, ScriptedServer, Step, addr};
+    use opentelemetry_http::HttpClient as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_collector_gets_requested_pause() {
+        let busy = b"HTTP/1.1 429 X\r\nRetry-After: 60\r\nContent-Length: 0\r\n\r\n";
+        let server = ScriptedServer::new(|_| vec![Step::Send(busy.to_vec())]);
+        let client = CollectorClient {
+            http: HttpClient::new(Arc::new(ScriptedConnect(server.clone())), addr()),
+            pause: Pause::new(PAUSE_MAX),
+        };
+        for (seconds, requests) in [(0, 1), (59, 1), (1, 2)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            let _ = client.send_bytes(Request::default()).await;
+            assert_eq!(server.requests().len(), requests, "after {seconds} s");
+        }
+    }
 
     #[test]
     fn otel_variables_override_configured_endpoint() {

@@ -165,6 +165,37 @@ fn missing_file_prevents_start() {
 }
 
 #[test]
+fn downloads_use_the_proxies() {
+    run_test(async {
+        let cid = random_cid();
+        let list = cid.clone();
+        let proxy = Server::start(move |request| {
+            let (status, body) = match request.path.as_str() {
+                "http://lists.invalid/a.deny" => (200, list.as_str()),
+                "lists.invalid:443" => (403, ""),
+                _ => (502, ""),
+            };
+            let len = body.len();
+            format!("HTTP/1.1 {status} X\r\nContent-Length: {len}\r\n\r\n{body}").into_bytes()
+        });
+        let proxy = proxy.await;
+        let dir = tempfile::tempdir().unwrap();
+        let mut peer = single_peer(dir.path());
+        for variable in ["HTTP_PROXY", "HTTPS_PROXY"] {
+            peer.set_env(variable, &format!("u:secret@127.0.0.1:{}", proxy.port()));
+        }
+        let urls = "http://lists.invalid/a.deny,https://lists.invalid/b.deny";
+        peer.set_env("CLUSTER_DENYLISTS", urls);
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        peer.wait_for_ctl(&["deny", "check", &cid], "denied").await;
+        let refusal = "in HTTPS_PROXY: response 403";
+        peer.wait_for_ctl(&["overview"], refusal).await;
+        assert!(!peer.log().contains("u:secret"), "{}", peer.log());
+    });
+}
+
+#[test]
 fn download_keeps_last_good_list() {
     run_test(async {
         let cids = [random_cid(), random_cid(), random_cid()];

@@ -8,6 +8,7 @@
 use std::{io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use futures::stream;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::BodyExt;
 use ipfs_cluster_protocol::limits::JSON_BODY_BYTES_MAX;
@@ -15,7 +16,7 @@ use ipfs_cluster_runtime::{
     http::{
         Body,
         client::{HttpClient, HttpError, ResponseBody, with_causes},
-        empty_body,
+        empty_body, read_limited,
     },
     spans,
 };
@@ -266,17 +267,15 @@ impl RpcResponse {
     }
 
     /// Returns the whole body, which must not exceed `max` bytes.
-    pub(super) async fn bytes(mut self, max: usize, timeout: Duration) -> Result<Bytes, IpfsError> {
+    pub(super) async fn bytes(self, max: usize, timeout: Duration) -> Result<Bytes, IpfsError> {
         let deadline = Instant::now() + timeout;
-        let mut all = BytesMut::new();
-        while let Some(chunk) = self.next_chunk(deadline).await? {
-            if all.len() + chunk.len() > max {
-                let text = format!("{}: response exceeds {max} bytes", self.request);
-                return Err(IpfsError::Rejected(text));
-            }
-            all.extend_from_slice(&chunk);
-        }
-        Ok(all.freeze())
+        let request = self.request.clone();
+        let too_large = || IpfsError::Rejected(format!("{request}: response exceeds {max} bytes"));
+        let chunks = stream::try_unfold(self, |mut response| async move {
+            let chunk = response.next_chunk(deadline).await?;
+            Ok(chunk.map(|chunk| (chunk, response)))
+        });
+        Ok(read_limited(chunks, max, too_large).await?.into())
     }
 
     /// Decodes the body as lines of JSON.

@@ -11,7 +11,11 @@ use ipfs_cluster_ipfs::denylist::RuleList;
 use ipfs_cluster_protocol::{limits::CONFIG_BYTES_MAX, time::Timestamp};
 use ipfs_cluster_runtime::{
     env::{Connect, Disk, Env, wall_clock},
-    http::{read_body, url::HttpUrl},
+    http::{
+        read_body,
+        response::{Pause, describe},
+        url::HttpUrl,
+    },
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -43,6 +47,7 @@ pub(super) struct Download {
     rules: usize,
     /// Time and error of a version that the peer did not apply.
     refused: Option<(Timestamp, UpdateError)>,
+    pause: Pause,
 }
 
 /// Returns whether the file was written. A full disk must not prevent new rules.
@@ -65,6 +70,7 @@ impl Download {
             checked: None,
             rules: 0,
             refused: None,
+            pause: Pause::new(Duration::from_millis(REFRESH_MS)),
         }
     }
 
@@ -130,19 +136,52 @@ impl Download {
 
     /// Returns the list, or `None` if it is unchanged, and its ETag.
     async fn get(&self) -> Result<(Option<Vec<u8>>, Option<String>), String> {
+        self.pause.check()?;
         let known = self.checked.as_ref().and_then(|last| last.etag.clone());
         let condition = known.as_deref().and_then(|t| HeaderValue::from_str(t).ok());
         let headers = HeaderMap::from_iter(condition.map(|tag| (header::IF_NONE_MATCH, tag)));
         let response = self.url.get(&self.connect, &headers, RESPONSE_TIMEOUT);
-        let (head, body) = response.await?.into_parts();
-        match head.status {
+        let response = response.await?;
+        self.pause.observe(&response);
+        match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_MODIFIED if known.is_some() => return Ok((None, known)),
-            status => return Err(format!("response {status}")),
+            _ => return Err(describe(&response)),
         }
+        let (head, body) = response.into_parts();
         let file = read_body(body, LIST_BYTES_MAX as usize, BODY_TIMEOUT).await;
         let file = file.map_err(|e| e.to_string())?;
         let etag = head.headers.get(header::ETAG).and_then(|t| t.to_str().ok());
         Ok((Some(file), etag.map(str::to_owned)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_runtime::env::real;
+    use ipfs_cluster_tests::stubs::http_server::{ScriptedConnect, ScriptedServer, Step};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_server_gets_requested_pause() {
+        let busy = b"HTTP/1.1 429 X\r\nRetry-After: 3600\r\nContent-Length: 0\r\n\r\n";
+        let server = ScriptedServer::new(|_| vec![Step::Send(busy.to_vec())]);
+        let env = Env {
+            connect: Arc::new(ScriptedConnect(server.clone())),
+            ..real::env()
+        };
+        let disk = ListDisk {
+            disk: env.disk.clone(),
+            executor: env.executors.serial_executor("denylist"),
+        };
+        let url = HttpUrl::parse("http://lists.test/a.deny").unwrap();
+        let download = Download::new(url, String::new(), Path::new("unused"), &env, disk);
+        for (seconds, requests) in [(0, 1), (3599, 1), (1, 2)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            let error = download.get().await.unwrap_err();
+            assert_eq!(error, "response 429 Too Many Requests");
+            assert_eq!(server.requests().len(), requests, "after {seconds} s");
+        }
     }
 }
