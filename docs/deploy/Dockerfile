@@ -1,7 +1,7 @@
 # Runs a peer with an embedded IPFS node in a container. Build and start it in the root of a clone:
 #
 #   docker build -f docs/deploy/Dockerfile -t ipfs-cluster .
-#   docker run -d -v cluster:/data/ipfs-cluster -p 4001:4001 -p 9096:9096 -e CLUSTER_SECRET=… ipfs-cluster
+#   docker run -d -v cluster:/data/ipfs-cluster -p 4001:4001 -p 4001:4001/udp -p 9096:9096 -e CLUSTER_SECRET=… ipfs-cluster
 #
 # The first start writes the CLUSTER_* variables into the configuration. Later starts override the configuration with
 # these variables.
@@ -24,9 +24,9 @@ ENV IPFS_CLUSTER_PATH=/data/ipfs-cluster
 ENV CLUSTER_API_HEALTHLISTENMULTIADDRESS=/ip4/0.0.0.0/tcp/9098
 USER 1000:1000
 VOLUME /data/ipfs-cluster
-# Connections of IPFS nodes, connections between peers, and health checks. The APIs listen on the loopback address of the
-# container.
-EXPOSE 4001 9096 9098
+# Connections of IPFS nodes over TCP and QUIC, connections between peers, and health checks. The APIs listen on the
+# loopback address of the container.
+EXPOSE 4001 4001/udp 9096 9098
 HEALTHCHECK --interval=30s --timeout=5s --start-period=60s CMD ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9098/health/live"]
 ENTRYPOINT ["/usr/local/bin/entrypoint.sh"]
 CMD ["daemon"]

@@ -10,6 +10,10 @@
 #     CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/9094
 #     CLUSTER_API_BASICAUTHCREDENTIALS: USER:PASSWORD
 #   ports: ["127.0.0.1:9094:9094"]
+#
+# To let other IPFS nodes download from cluster0, add:
+#
+#   ports: ["4001:4001", "4001:4001/udp"]
 
 x-cluster: &cluster
   image: ipfs-cluster

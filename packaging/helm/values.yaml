@@ -23,7 +23,7 @@ storage:
   # The default is the default class of the cluster.
   className: ""
 
-# Port of each Kubernetes node on which other IPFS nodes reach the embedded node. 0 to not open a port.
+# TCP and UDP port of each Kubernetes node on which other IPFS nodes reach the embedded node. 0 to not open a port.
 ipfsHostPort: 0
 
 # Whether to serve the content of the cluster at port 8080 of the service, without login.

@@ -1,9 +1,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "name" . }}
-  labels: {{- include "labels" . | nindent 4 }}
+  name: {{ include "ipfs-cluster.name" . }}
+  labels: {{- include "ipfs-cluster.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "selector" . | nindent 6 }}
+    matchLabels: {{- include "ipfs-cluster.selector" . | nindent 6 }}

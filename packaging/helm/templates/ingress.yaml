@@ -1,6 +1,6 @@
 {{- with .Values.ingress }}
 {{- if .enabled }}
-{{- $name := include "name" $ }}
+{{- $name := include "ipfs-cluster.name" $ }}
 {{- $hosts := dict }}
 {{- range $port, $host := .hosts }}
 {{- if $host }}
@@ -17,20 +17,20 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: {{ $name }}
-  labels: {{- include "labels" $ | nindent 4 }}
+  labels: {{- include "ipfs-cluster.labels" $ | nindent 4 }}
   {{- with .annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "ipfs-cluster.strings" . | nindent 4 }}
   {{- end }}
 spec:
   {{- with .className }}
-  ingressClassName: {{ . }}
+  ingressClassName: {{ quote . }}
   {{- end }}
   tls:
-    - secretName: {{ .tlsSecret }}
+    - secretName: {{ quote .tlsSecret }}
       hosts: {{- values $hosts | sortAlpha | toYaml | nindent 8 }}
   rules:
     {{- range $port, $host := $hosts }}
-    - host: {{ $host }}
+    - host: {{ quote $host }}
       http:
         paths:
           - path: /

@@ -1,11 +1,11 @@
 {{- if not .Values.existingSecret }}
-{{- $name := include "name" . }}
+{{- $name := include "ipfs-cluster.name" . }}
 {{- $old := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
-  labels: {{- include "labels" . | nindent 4 }}
+  labels: {{- include "ipfs-cluster.labels" . | nindent 4 }}
   annotations:
     # The volumes remain, too. A new installation with the same name continues the cluster.
     helm.sh/resource-policy: keep

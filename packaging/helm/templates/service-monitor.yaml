@@ -2,16 +2,16 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ include "name" . }}
+  name: {{ include "ipfs-cluster.name" . }}
   labels:
-    {{- include "labels" . | nindent 4 }}
+    {{- include "ipfs-cluster.labels" . | nindent 4 }}
     {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "ipfs-cluster.strings" . | nindent 4 }}
     {{- end }}
 spec:
   selector:
     matchLabels:
-      {{- include "selector" . | nindent 6 }}
+      {{- include "ipfs-cluster.selector" . | nindent 6 }}
       app.kubernetes.io/component: peers
   endpoints:
     - port: metrics

@@ -1,20 +1,27 @@
-{{- $name := include "name" . }}
+{{- $name := include "ipfs-cluster.name" . }}
 {{- $address := printf "/dns4/%s-%%s.%s-peers.%s.svc/tcp/9096" $name $name .Release.Namespace }}
+{{- /* The node announces the port on which it listens, so that port equals the one of the host. */}}
+{{- $config := include "ipfs-cluster.strings" .Values.config | fromYaml }}
+{{- $swarm := $config.CLUSTER_EMBEDDED_SWARMLISTENMULTIADDRESS | default (printf "/ip4/0.0.0.0/tcp/%d" (.Values.ipfsHostPort | default 4001 | int)) }}
+{{- $ipfsPort := regexFind "/tcp/[0-9]+" $swarm | trimPrefix "/tcp/" | int | default 4001 }}
+{{- if or (has $ipfsPort (list 8888 9094 9095 9096 9097 9098)) (and .Values.gateway (eq $ipfsPort 8080)) }}
+{{- fail (printf "the peer already uses port %d; set another ipfsHostPort" $ipfsPort) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {{- include "labels" . | nindent 4 }}
+  labels: {{- include "ipfs-cluster.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ int .Values.replicas }}
   serviceName: {{ $name }}-peers
   # After a stop of all peers, each one needs others to become ready.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "selector" . | nindent 6 }}
+    matchLabels: {{- include "ipfs-cluster.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "labels" . | nindent 8 }}
+      labels: {{- include "ipfs-cluster.labels" . | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -27,11 +34,14 @@ spec:
         fsGroup: 1000
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+        {{- if lt $ipfsPort 1024 }}
+        sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "{{ $ipfsPort }}"}]
+        {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
+      nodeSelector: {{- include "ipfs-cluster.strings" . | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
@@ -42,7 +52,7 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{- include "selector" $ | nindent 14 }}
+            matchLabels: {{- include "ipfs-cluster.selector" $ | nindent 14 }}
         {{- end }}
       containers:
         - name: peer
@@ -55,9 +65,9 @@ spec:
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: {{ include "secret" . }}, key: cluster-secret}}
+              valueFrom: {secretKeyRef: {name: {{ include "ipfs-cluster.secret" . | quote }}, key: cluster-secret}}
             - name: CLUSTER_API_BASICAUTHCREDENTIALS
-              valueFrom: {secretKeyRef: {name: {{ include "secret" . }}, key: credentials}}
+              valueFrom: {secretKeyRef: {name: {{ include "ipfs-cluster.secret" . | quote }}, key: credentials}}
             # Login of ipfs-cluster-ctl in the container.
             - name: CLUSTER_CREDENTIALS
               value: $(CLUSTER_API_BASICAUTHCREDENTIALS)
@@ -66,25 +76,26 @@ spec:
             # The same peers for any number of replicas, so that a change does not restart them.
             - name: IPFS_CLUSTER_PEERS
               value: {{ printf $address "0" }},{{ printf $address "1" }},{{ printf $address "2" }}
-            {{- $config := dict
+            {{- $defaults := dict
               "CLUSTER_MDNSINTERVAL" "0s"
               "CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/9094"
               "CLUSTER_PINSVCAPI_HTTPLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/9097"
               "CLUSTER_METRICS_ENABLESTATS" "true"
               "CLUSTER_METRICS_PROMETHEUSENDPOINT" "/ip4/0.0.0.0/tcp/8888"
-              "CLUSTER_EMBEDDED_STORAGEMAXBYTES" (include "storageBytes" .)
+              "CLUSTER_EMBEDDED_SWARMLISTENMULTIADDRESS" $swarm
+              "CLUSTER_EMBEDDED_STORAGEMAXBYTES" (include "ipfs-cluster.storageBytes" .)
               "CLUSTER_TAGS_TAGS" "zone:$(ZONE)"
               "CLUSTER_BALANCED_ALLOCATEBY" "tag:zone,freespace"
             }}
             {{- if .Values.gateway }}
-            {{- $_ := set $config "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/8080" }}
+            {{- $_ := set $defaults "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/8080" }}
             {{- with .Values.ingress.hosts.gateway }}
-            {{- $_ := set $config "CLUSTER_CONSOLE_GATEWAY" (printf "https://%s" .) }}
+            {{- $_ := set $defaults "CLUSTER_CONSOLE_GATEWAY" (printf "https://%s" .) }}
             {{- end }}
             {{- end }}
-            {{- range $key, $value := merge (deepCopy .Values.config) $config }}
+            {{- range $key, $value := merge $config $defaults }}
             - name: {{ $key }}
-              value: {{ $value | toString | quote }}
+              value: {{ quote $value }}
             {{- end }}
           ports:
             - {name: api, containerPort: 9094}
@@ -92,11 +103,14 @@ spec:
             - {name: pinning, containerPort: 9097}
             - {name: health, containerPort: 9098}
             - {name: metrics, containerPort: 8888}
-            - name: ipfs
-              containerPort: 4001
-              {{- with .Values.ipfsHostPort }}
-              hostPort: {{ . }}
+            {{- range $port, $protocol := dict "ipfs" "TCP" "ipfs-quic" "UDP" }}
+            - name: {{ $port }}
+              protocol: {{ $protocol }}
+              containerPort: {{ $ipfsPort }}
+              {{- with $.Values.ipfsHostPort }}
+              hostPort: {{ int . }}
               {{- end }}
+            {{- end }}
             {{- if .Values.gateway }}
             - {name: gateway, containerPort: 8080}
             {{- end }}
@@ -128,7 +142,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
