@@ -21,6 +21,8 @@ use super::{
 pub const MEDIA_TYPE: &str = "application/vnd.ipfs.ipns-record";
 /// Start of the signed bytes.
 const SIGNATURE_PREFIX: &[u8] = b"ipns-signature:";
+/// Time for which clients may cache a record without a TTL, as the specification suggests.
+const DEFAULT_TTL: Duration = Duration::from_secs(300);
 
 // Numbers of the fields. The fields up to `TTL` are unsigned copies for the first version of IPNS.
 const VALUE: u64 = 1;
@@ -164,39 +166,60 @@ pub fn decode(record: &[u8]) -> Result<DecodedRecord<'_>, RecordError> {
     };
     let data = ipld::decode(DAG_CBOR, signed).map_err(invalid)?;
     let missing = |key| invalid(format!("field {key} is missing or invalid"));
-    let text = |key| match data.get(key) {
-        Some(Ipld::Bytes(bytes)) => str::from_utf8(bytes).map_err(|_| missing(key)),
+    let bytes = |key| match data.get(key) {
+        Some(Ipld::Bytes(bytes)) => Ok(bytes.as_slice()),
         _ => Err(missing(key)),
     };
+    // Go writes these unsigned numbers as signed ones, so those from 2^63 on are negative.
     let number = |key| match data.get(key) {
-        Some(Ipld::Integer(value)) => u64::try_from(*value).map_err(|_| missing(key)),
+        Some(Ipld::Integer(value)) => u64::try_from(*value)
+            .or_else(|_| i64::try_from(*value).map(i64::cast_unsigned))
+            .map_err(|_| missing(key)),
         _ => Err(missing(key)),
     };
-    let (target, validity) = (text("Value")?, text("Validity")?);
-    let (sequence, ttl) = (number("Sequence")?, number("TTL")?);
+    let (value, validity, sequence) = (bytes("Value")?, bytes("Validity")?, number("Sequence")?);
+    let ttl = match data.get("TTL") {
+        None | Some(Ipld::Null) => None,
+        Some(_) => Some(number("TTL")?),
+    };
     if number("ValidityType")? != 0 {
         return Err(missing("ValidityType"));
     }
     let has_copies = fields.bytes(SIGNATURE_V1).or(fields.bytes(VALUE)).is_some();
     let copies = [VALUE, VALIDITY].map(|field| fields.bytes(field).unwrap_or_default());
     let numbers = [VALIDITY_TYPE, SEQUENCE, TTL].map(|field| fields.number(field));
-    let expected = [target.as_bytes(), validity.as_bytes()];
-    if has_copies && (copies, numbers) != (expected, [0, sequence, ttl]) {
+    if has_copies && (copies, numbers) != ([value, validity], [0, sequence, ttl.unwrap_or(0)]) {
         return Err(invalid(
             "the fields of version 1 differ from the signed ones",
         ));
     }
+    let validity = str::from_utf8(validity).map_err(|_| missing("Validity"))?;
     Ok(DecodedRecord {
         data: RecordData {
-            target: target.to_owned(),
+            target: target_of(value).ok_or_else(|| missing("Value"))?,
             sequence,
             valid_until: validity.parse().map_err(invalid)?,
-            ttl: Duration::from_nanos(ttl),
+            // A negative duration of Go forbids caching.
+            ttl: ttl.map_or(DEFAULT_TTL, |nanos| {
+                Duration::from_nanos(nanos.cast_signed().max(0).cast_unsigned())
+            }),
         },
         public_key: fields.bytes(PUBLIC_KEY),
         message: [SIGNATURE_PREFIX, signed].concat(),
         signature,
     })
+}
+
+/// Returns the path for the value of a record. Early publishers wrote a binary CID.
+fn target_of(value: &[u8]) -> Option<String> {
+    match Cid::from_bytes(value) {
+        Ok(cid) if cid.0.codec() == LIBP2P_KEY => {
+            let name = multibase::encode(Base::Base36Lower, value);
+            Some(format!("/ipns/{name}"))
+        }
+        Ok(cid) => Some(format!("/ipfs/{cid}")),
+        Err(_) => str::from_utf8(value).ok().map(str::to_owned),
+    }
 }
 
 #[cfg(test)]
@@ -232,6 +255,74 @@ mod tests {
         let mut record = encoded();
         put_varint_field(&mut record, SEQUENCE, 8);
         assert!(decode(&record).unwrap_err().0.contains("version 1"));
+    }
+
+    /// Returns a record of version 2 in which one signed field is replaced or missing.
+    fn with_field(key: &str, value: Option<Ipld>) -> Vec<u8> {
+        let original = encoded();
+        let signed = Fields::read(&original).unwrap().bytes(DATA).unwrap();
+        let Ok(Ipld::Map(mut fields)) = ipld::decode(DAG_CBOR, signed) else {
+            panic!("the data is no map");
+        };
+        fields.retain(|(other, _)| other != key);
+        fields.extend(value.map(|value| (key.to_owned(), value)));
+        let (mut record, signed) = (Vec::new(), ipld::encode(DAG_CBOR, &Ipld::Map(fields)));
+        put_bytes_field(&mut record, SIGNATURE, &[9]);
+        put_bytes_field(&mut record, DATA, &signed.unwrap());
+        record
+    }
+
+    fn add_copies(record: &mut Vec<u8>, value: &[u8]) {
+        put_bytes_field(record, VALUE, value);
+        put_bytes_field(record, VALIDITY, data().valid_until.to_string().as_bytes());
+        put_varint_field(record, SEQUENCE, 7);
+    }
+
+    #[test]
+    fn missing_ttl_has_default() {
+        for ttl in [None, Some(Ipld::Null)] {
+            let mut record = with_field("TTL", ttl);
+            assert_eq!(decode(&record).unwrap().data.ttl, DEFAULT_TTL);
+            add_copies(&mut record, b"/ipfs/bafkqaaa");
+            assert_eq!(decode(&record).unwrap().data.ttl, DEFAULT_TTL);
+            put_varint_field(&mut record, TTL, 1);
+            assert!(decode(&record).unwrap_err().0.contains("version 1"));
+        }
+    }
+
+    #[test]
+    fn binary_cid_becomes_path() {
+        for target in [
+            "/ipfs/bafkqaaa",
+            "/ipfs/QmWEekX7EZLUd9VXRNMRXW3LXe4F6x7mB8oPxY5XLptrBq",
+            "/ipfs/bafkreih25dih6ug3xtj73vswccw423b56ilrwmnos4cbwhrceudopdp5sq",
+            "/ipns/k51qzi5uqu5dlkw8pxuw9qmqayfdeh4kfebhmreauqdc6a7c3y7d5i9fi8mk9w",
+        ] {
+            let value = target[6..].parse::<Cid>().unwrap().to_bytes();
+            let mut record = with_field("Value", Some(Ipld::Bytes(value.clone())));
+            assert_eq!(decode(&record).unwrap().data.target, target);
+            add_copies(&mut record, &value);
+            put_varint_field(&mut record, TTL, 300_000_000_000);
+            assert_eq!(decode(&record).unwrap().data.target, target);
+        }
+        assert!(decode(&with_field("Value", Some(Ipld::Bytes(vec![0xff])))).is_err());
+    }
+
+    #[test]
+    fn negative_numbers_have_meaning_of_go() {
+        let decoded = |key| decode(&with_field(key, Some(Ipld::Integer(-1)))).map(|r| r.data);
+        assert_eq!(decoded("Sequence").unwrap().sequence, u64::MAX);
+        assert_eq!(decoded("TTL").unwrap().ttl, Duration::ZERO);
+        assert!(decoded("ValidityType").is_err());
+    }
+
+    #[test]
+    fn other_fields_are_required_or_ignored() {
+        for key in ["Value", "Validity", "ValidityType", "Sequence"] {
+            assert!(decode(&with_field(key, None)).is_err(), "{key}");
+        }
+        let extended = with_field("_own", Some(Ipld::List(vec![Ipld::Bool(true)])));
+        assert_eq!(decode(&extended).unwrap().data, data());
     }
 
     #[test]
