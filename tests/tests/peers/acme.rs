@@ -1,26 +1,33 @@
 //! Orders certificates from Pebble. The names end in `.localhost`, so peers send no DNS queries.
 
-use std::{fs, future::ready, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet, fs, future::ready, os::unix::fs::PermissionsExt, path::PathBuf, slice,
+    time::Duration,
+};
 
+use ipfs_cluster_protocol::units::format_span;
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup, cluster::free_port, http, run_test, util::tls_fixture, wait_until,
 };
+use sha2::{Digest, Sha256};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
 };
 
 use crate::{
+    acme_proxy::{DOWNLOAD, FINALIZE, Fault, ORDER, RATE_LIMIT, RENEWAL_INFO},
     https::https_port,
     pebble::{BLOCKED, Pebble},
 };
 
 const LIMIT: Duration = Duration::from_secs(180);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 const DOMAIN: &str = "cluster.localhost";
 const SITE: &str = "blog.localhost";
 const ORDERING: &str = "ordering certificate";
 const RECEIVED: &str = "received certificate from authority";
+const UNAVAILABLE: Fault = Fault::Respond(503, "<html>maintenance</html>");
 
 /// State of the load balancer behind all names.
 #[derive(Default)]
@@ -84,7 +91,7 @@ async fn start(peers: usize, lifetime: Duration) -> (Cluster, Pebble, watch::Sen
         .with_env("CLUSTER_TLS_DOMAIN", DOMAIN)
         .with_env("CLUSTER_TLS_ACME", "true")
         .with_env("CLUSTER_TLS_ACMEEMAIL", "admin@example.org")
-        .with_env("CLUSTER_TLS_ACMEDIRECTORY", &pebble.directory)
+        .with_env("CLUSTER_TLS_ACMEDIRECTORY", &pebble.proxy.directory)
         .with_env(
             "CLUSTER_TLS_ACMECAFILE",
             tls_fixture("authority.crt").to_str().unwrap(),
@@ -188,7 +195,7 @@ pub(crate) fn renewal() {
 
 pub(crate) fn sites() {
     run_test(async {
-        let (mut cluster, pebble, _balancer) = start(3, DAY).await;
+        let (mut cluster, pebble, _balancer) = start(3, LIFETIME).await;
         set_site(&cluster.peers[1], SITE).await;
         let issued = shared_certificate(&mut cluster, &pebble, SITE, &[]).await;
         let (peer, host) = (&cluster.peers[2], format!("Host: {SITE}\r\n"));
@@ -225,7 +232,7 @@ pub(crate) fn sites() {
 
 pub(crate) fn failures() {
     run_test(async {
-        let (mut cluster, pebble, balancer) = start(1, DAY).await;
+        let (mut cluster, pebble, balancer) = start(1, LIFETIME).await;
         shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
 
         // Only the authority reaches the name. After some failed checks, the peer orders anyway.
@@ -257,5 +264,173 @@ pub(crate) fn failures() {
             metrics.find("{code=\"certificate\"} 0").ok_or(metrics)
         })
         .await;
+    });
+}
+
+/// Waits until a peer has logged a message about a name a number of times.
+async fn wait_for_log(peer: &Peer, message: &str, name: &str, count: usize) {
+    wait_until(message, LIMIT, || {
+        let found = logged(slice::from_ref(peer), message, name);
+        ready(
+            (found >= count)
+                .then_some(())
+                .ok_or_else(|| peer.log_tail()),
+        )
+    })
+    .await;
+}
+
+/// Lets the authority ask for the renewal of a certificate after all three peers have had other advice.
+async fn revoke(pebble: &Pebble, number: usize) {
+    let path = wait_until("requests for renewal information", LIMIT, || {
+        let mut paths = pebble.proxy.state.lock().paths.clone();
+        paths.retain(|path| path.contains(RENEWAL_INFO));
+        let newest = paths.last().cloned().unwrap_or_default();
+        let requests = paths.iter().filter(|path| **path == newest).count();
+        let is_known = requests == 3 && BTreeSet::from_iter(paths).len() == number + 1;
+        ready(is_known.then_some(newest).ok_or("too few requests"))
+    });
+    let past =
+        r#"{"suggestedWindow":{"start":"2020-01-01T00:00:00Z","end":"2020-01-02T00:00:00Z"}}"#;
+    let fault = (path.await, Fault::Respond(200, past));
+    pebble.proxy.state.lock().always = Some(fault);
+}
+
+pub(crate) fn revocation() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(3, LIFETIME).await;
+        let mut current = shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        // The authority accepts `replaces` only from the first peer, which has ordered the certificate.
+        // The peer keeps its account with another email address.
+        cluster.peers[0].set_env("CLUSTER_TLS_ACMEEMAIL", "other@example.org");
+        for number in 0..2 {
+            revoke(&pebble, number).await;
+            cluster.peers[number].stop().await;
+            cluster.restart(number).await;
+            current = shared_certificate(&mut cluster, &pebble, DOMAIN, &current).await;
+            assert_eq!(pebble.issued(), number + 2);
+            assert_eq!(pebble.logged("is a replacement of"), 1);
+        }
+        assert_eq!(logged(&cluster.peers, "failed to get", DOMAIN), 0);
+    });
+}
+
+pub(crate) fn passing_errors() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(2, LIFETIME).await;
+        shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        let nonce = Fault::Respond(400, r#"{"type":"urn:ietf:params:acme:error:badNonce"}"#);
+        let unknown = Fault::Respond(404, r#"{"type":"urn:ietf:params:acme:error:malformed"}"#);
+        let garbage = Fault::Respond(200, "garbage");
+        let cases = [
+            vec![(FINALIZE, UNAVAILABLE), (FINALIZE, Fault::LoseResponse)],
+            vec![(FINALIZE, Fault::LoseResponse), (ORDER, unknown)],
+            vec![(DOWNLOAD, UNAVAILABLE), (DOWNLOAD, garbage)],
+            vec![(DOWNLOAD, nonce); 3],
+        ];
+        for (number, faults) in cases.into_iter().enumerate() {
+            pebble.proxy.state.lock().once = faults.into();
+            let site = format!("site{number}.localhost");
+            set_site(&cluster.peers[0], &site).await;
+            shared_certificate(&mut cluster, &pebble, &site, &[]).await;
+            assert!(pebble.proxy.state.lock().once.is_empty());
+            assert_eq!(pebble.issued(), number + 2);
+        }
+    });
+}
+
+pub(crate) fn crash() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(3, LIFETIME).await;
+        shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        pebble.proxy.state.lock().always = Some((DOWNLOAD.to_owned(), UNAVAILABLE));
+        set_site(&cluster.peers[0], SITE).await;
+        let ordering = wait_until("failed download", LIMIT, || {
+            let has_failed = |peer: &Peer| peer.log().contains("responds with status 503");
+            ready(
+                cluster
+                    .peers
+                    .iter()
+                    .position(has_failed)
+                    .ok_or("no failure"),
+            )
+        });
+        let ordering = ordering.await;
+        cluster.peers[ordering].kill();
+        pebble.proxy.state.lock().always = None;
+        for number in cluster.running() {
+            wait_for_log(&cluster.peers[number], "waiting for silent member", SITE, 1).await;
+        }
+        cluster.restart(ordering).await;
+        shared_certificate(&mut cluster, &pebble, SITE, &[]).await;
+        assert_eq!(pebble.issued(), 2);
+    });
+}
+
+pub(crate) fn disk_errors() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(1, LIFETIME).await;
+        shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        // A directory in place of its temporary file fails each write, also for root.
+        let hash: Vec<_> = Sha256::digest(SITE)
+            .iter()
+            .map(|b| format!("{b:02x}"))
+            .collect();
+        let order = hash.concat() + ".order";
+        let blocks = [format!("{order}.new"), format!("{SITE}.pem.new")];
+        let blocks = blocks.map(|name| stored_file(&cluster.peers[0], &name));
+        blocks.iter().for_each(|dir| fs::create_dir(dir).unwrap());
+        set_site(&cluster.peers[0], SITE).await;
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "failed to store the order")
+            .await;
+        assert_eq!(pebble.issued(), 1);
+
+        let mut served = Vec::new();
+        for block in blocks {
+            cluster.peers[0].kill();
+            fs::remove_dir(block).unwrap();
+            cluster.restart(0).await;
+            served.push(shared_certificate(&mut cluster, &pebble, SITE, &[]).await);
+            wait_for_log(&cluster.peers[0], RECEIVED, SITE, served.len()).await;
+        }
+        assert!(served[0] == served[1] && pebble.issued() == 2);
+        let exists = |name: &str| stored_file(&cluster.peers[0], name).exists();
+        assert!(exists(&format!("{SITE}.pem")) && !exists(&order));
+    });
+}
+
+pub(crate) fn without_renewal_information() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(1, Duration::from_secs(20)).await;
+        let first = shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        cluster.peers[0].kill();
+        let url = |path| pebble.proxy.directory.replace("/dir", path);
+        let directory = serde_json::json!({
+            "newNonce": url("/nonce-plz"),
+            "newAccount": url("/sign-me-up"),
+            "newOrder": url("/order-plz"),
+        });
+        let fault = Fault::Respond(200, directory.to_string().leak());
+        pebble.proxy.state.lock().always = Some(("/dir".to_owned(), fault));
+        let received = logged(&cluster.peers, RECEIVED, DOMAIN);
+        cluster.restart(0).await;
+        wait_for_log(&cluster.peers[0], RECEIVED, DOMAIN, received + 1).await;
+        shared_certificate(&mut cluster, &pebble, DOMAIN, &first).await;
+        assert_eq!(logged(&cluster.peers, "failed to get", DOMAIN), 0);
+    });
+}
+
+pub(crate) fn rate_limit() {
+    run_test(async {
+        let (mut cluster, pebble, _balancer) = start(1, LIFETIME).await;
+        shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
+        pebble.proxy.state.lock().always = Some(("/order-plz".to_owned(), Fault::Limit));
+        let peer = &cluster.peers[0];
+        set_site(peer, SITE).await;
+        peer.wait_for_ctl(&["overview"], "too many certificates")
+            .await;
+        let delay = format!(r#""retry_in":"{}""#, format_span(RATE_LIMIT));
+        wait_for_log(peer, &delay, SITE, 1).await;
     });
 }

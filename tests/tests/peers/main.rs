@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
 mod acme;
+mod acme_proxy;
 mod announcements;
 mod clients;
 mod console;
@@ -211,6 +212,28 @@ const TESTS: &[(&str, &str, fn())] = &[
     ),
     ("acme_secures_new_sites", PEBBLE, acme::sites),
     ("acme_reports_failures_and_recovers", PEBBLE, acme::failures),
+    (
+        "acme_replaces_revoked_certificate",
+        PEBBLE,
+        acme::revocation,
+    ),
+    (
+        "acme_errors_cost_no_certificate",
+        PEBBLE,
+        acme::passing_errors,
+    ),
+    ("acme_waits_for_rate_limit", PEBBLE, acme::rate_limit),
+    (
+        "acme_renews_without_renewal_information",
+        PEBBLE,
+        acme::without_renewal_information,
+    ),
+    ("acme_crash_costs_no_certificate", PEBBLE, acme::crash),
+    (
+        "acme_disk_errors_cost_no_certificate",
+        PEBBLE,
+        acme::disk_errors,
+    ),
 ];
 
 fn main() -> ExitCode {

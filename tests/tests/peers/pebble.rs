@@ -26,7 +26,7 @@ use tokio_rustls::{
     },
 };
 
-use crate::PEBBLE;
+use crate::{PEBBLE, acme_proxy::Proxy};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Name for which the authority rejects orders.
@@ -35,7 +35,7 @@ pub(crate) const BLOCKED: &str = "blocked.localhost";
 pub(crate) struct Pebble {
     processes: Vec<Child>,
     dir: TempDir,
-    pub(crate) directory: String,
+    pub(crate) proxy: Proxy,
     /// Root of the issued certificates in PEM format.
     root: Vec<u8>,
 }
@@ -57,7 +57,7 @@ impl Pebble {
         let mut pebble = Self {
             processes: Vec::new(),
             dir: tempfile::tempdir().unwrap(),
-            directory: format!("https://{}/dir", local(acme)),
+            proxy: Proxy::start(acme).await,
             root: Vec::new(),
         };
         let config = json!({ "pebble": {
@@ -105,13 +105,28 @@ impl Pebble {
         pebble
     }
 
+    /// Returns the number of log messages with a text.
+    pub(crate) fn logged(&self, text: &str) -> usize {
+        let log = fs::read_to_string(self.dir.path().join("pebble")).unwrap();
+        log.matches(text).count()
+    }
+
+    /// Returns the number of issued certificates.
+    pub(crate) fn issued(&self) -> usize {
+        self.logged("Issued certificate serial")
+    }
+
     /// Connects to a port on loopback that must have a valid certificate of this authority.
     pub(crate) async fn connect(&self, port: u16, name: &str) -> io::Result<TlsStream<TcpStream>> {
         connect(&self.root, port, name).await
     }
 }
 
-async fn connect(root: &[u8], port: u16, name: &str) -> io::Result<TlsStream<TcpStream>> {
+pub(crate) async fn connect(
+    root: &[u8],
+    port: u16,
+    name: &str,
+) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_slice(root).unwrap())

@@ -4,7 +4,7 @@
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::future::join_all;
 use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{AcmeRequest, RpcRequest, RpcResponse},
@@ -28,7 +28,7 @@ const CHALLENGES_MAX: usize = 1024;
 /// Maximum size of a token and its response in bytes.
 const CHALLENGE_BYTES_MAX: usize = 1024;
 /// Maximum number of IP addresses of a name that a check tries.
-const ADDRESSES_MAX: usize = 8;
+const ADDRESSES_MAX: usize = 64;
 /// Timeout of a DNS lookup, and of a request to a member or its gateway.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -93,47 +93,88 @@ pub(super) enum CheckError {
     Unreachable(String),
 }
 
-/// Tries an own challenge, because authorities limit the number of failed ones.
+/// Tries an own challenge, because authorities limit the number of failed ones. Returns the errors
+/// of the addresses that fail, if another address works.
 pub(super) async fn check(
     cluster: &Cluster,
     connect: &Arc<dyn Connect>,
     name: &str,
     port: u16,
-) -> Result<(), CheckError> {
+) -> Result<Vec<String>, CheckError> {
     let resolved = timeout(REQUEST_TIMEOUT, connect.resolve(name.to_owned())).await;
     let addresses = resolved.unwrap_or_else(|late| Err(late.into()));
     let addresses = addresses.map_err(|e| CheckError::NoAddress(e.to_string()))?;
     let [token, expected] = rand::random::<[[u8; 16]; 2]>().map(hex::encode);
     publish(cluster, &token, &expected).await;
     let url = HttpUrl::parse(&format!("http://{name}:{port}{CHALLENGE_PATH}{token}"));
-    let (url, expected) = (&url.map_err(CheckError::NoAddress)?, &expected);
-    let request = |ip: IpAddr| async move {
+    let url = url.map_err(CheckError::NoAddress)?;
+    request_all(connect, addresses, port, &url, &expected).await
+}
+
+/// Requests a challenge at each address, because the authority may select any of them.
+async fn request_all(
+    connect: &Arc<dyn Connect>,
+    mut addresses: Vec<IpAddr>,
+    port: u16,
+    url: &HttpUrl,
+    expected: &str,
+) -> Result<Vec<String>, CheckError> {
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses.truncate(ADDRESSES_MAX);
+    let requests = addresses.iter().map(|ip| async move {
         let client = HttpClient::new(connect.clone(), Addr::Tcp(ip.to_string(), port));
-        match get(&client, url, REQUEST_TIMEOUT).await? == *expected {
-            true => Ok(()),
-            false => Err(format!("another server responds at {}", client.addr())),
+        match get(&client, url, REQUEST_TIMEOUT).await {
+            Ok(body) if body == expected => None,
+            Ok(_) => Some(format!("another server responds at {}", client.addr())),
+            Err(error) => Some(error),
         }
-    };
-    let mut requests: FuturesUnordered<_> = addresses
-        .into_iter()
-        .take(ADDRESSES_MAX)
-        .map(request)
-        .collect();
-    let mut errors = Vec::new();
-    while let Some(result) = requests.next().await {
-        match result {
-            Ok(()) => return Ok(()),
-            Err(error) => errors.push(error),
-        }
+    });
+    let errors: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+    match errors.len() < addresses.len() {
+        true => Ok(errors),
+        false => Err(CheckError::Unreachable(errors.join(", "))),
     }
-    errors.sort_unstable();
-    errors.dedup();
-    Err(CheckError::Unreachable(errors.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
+    use futures::future::BoxFuture;
+    use ipfs_cluster_runtime::env::{ByteStream, real};
+    use ipfs_cluster_tests::server::Server;
+
     use super::*;
+
+    /// Refuses all addresses except 127.0.0.1, without a packet.
+    struct OnlyLoopback;
+
+    impl Connect for OnlyLoopback {
+        fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
+            match addr.host_and_port() {
+                Some(("127.0.0.1", _)) => real::env().connect.connect(addr),
+                _ => Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) }),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn dead_addresses_are_named() {
+        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+        let server = Server::start(|_| response.to_vec()).await;
+        let connect: Arc<dyn Connect> = Arc::new(OnlyLoopback);
+        let url = HttpUrl::parse("http://a.test/").unwrap();
+        let all = ["2001:db8::1", "127.0.0.1", "192.0.2.1"].map(|ip| ip.parse().unwrap());
+        let check = |expected| request_all(&connect, all.to_vec(), server.port(), &url, expected);
+        let dead = check("ok").await.unwrap();
+        assert!(
+            matches!(&dead[..], [a, b] if a.contains("192.0.2.1") && b.contains("2001:db8::1")),
+            "{dead:?}"
+        );
+        let error = check("other").await.unwrap_err().to_string();
+        assert!(error.contains("another server responds at 127.0.0.1"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn challenges_are_bounded_and_expire() {

@@ -1,16 +1,20 @@
 //! Certificates of a peer, and the HTTPS address of its gateway.
 //!
-//! A certificate comes from files or from an ACME authority. `renewal` decides which member orders a
-//! certificate, `authority` sends the order, `challenges` proves the control of the name, and `store`
+//! A certificate comes from files or from an ACME authority. `schedule` decides when and by which
+//! member a certificate is ordered, with the `advice` of the authority. `renewal` runs the attempts,
+//! `authority` sends an order over `transport`, `challenges` proves the control of the name, and `store`
 //! keeps the result.
 //!
 //! **Invariant:** private keys are only in files of the peers and on their connections, never in the
 //! Raft log.
 
+mod advice;
 mod authority;
 mod challenges;
 mod renewal;
+mod schedule;
 mod store;
+mod transport;
 
 use std::{
     fmt,
