@@ -27,6 +27,7 @@ const DOMAIN: &str = "cluster.localhost";
 const SITE: &str = "blog.localhost";
 const ORDERING: &str = "ordering certificate";
 const RECEIVED: &str = "received certificate from authority";
+const FAILED: &str = "failed to get certificate";
 const UNAVAILABLE: Fault = Fault::Respond(503, "<html>maintenance</html>");
 
 /// State of the load balancer behind all names.
@@ -144,10 +145,7 @@ fn logged(peers: &[Peer], message: &str, name: &str) -> usize {
 
 fn is_ordering(peer: &Peer) -> bool {
     let log = peer.log();
-    log.rfind(ORDERING)
-        > log
-            .rfind(RECEIVED)
-            .max(log.rfind("failed to get certificate"))
+    log.rfind(ORDERING) > log.rfind(RECEIVED).max(log.rfind(FAILED))
 }
 
 async fn set_site(peer: &Peer, host: &str) {
@@ -300,18 +298,24 @@ pub(crate) fn revocation() {
     run_test(async {
         let (mut cluster, pebble, _balancer) = start(3, LIFETIME).await;
         let mut current = shared_certificate(&mut cluster, &pebble, DOMAIN, &[]).await;
-        // The authority accepts `replaces` only from the first peer, which has ordered the certificate.
-        // The peer keeps its account with another email address.
-        cluster.peers[0].set_env("CLUSTER_TLS_ACMEEMAIL", "other@example.org");
-        for number in 0..2 {
+        let owner = wait_until("peer that has ordered", LIMIT, || {
+            let has_ordered = |peer: &Peer| peer.log().contains(RECEIVED);
+            ready(cluster.peers.iter().position(has_ordered).ok_or("none"))
+        });
+        // The authority accepts `replaces` only from the account that has ordered the certificate.
+        // The peer keeps that account with another email address.
+        let owner = owner.await;
+        cluster.peers[owner].set_env("CLUSTER_TLS_ACMEEMAIL", "other@example.org");
+        let failures = logged(&cluster.peers, FAILED, DOMAIN);
+        for (number, peer) in [owner, (owner + 1) % 3].into_iter().enumerate() {
             revoke(&pebble, number).await;
-            cluster.peers[number].stop().await;
-            cluster.restart(number).await;
+            cluster.peers[peer].stop().await;
+            cluster.restart(peer).await;
             current = shared_certificate(&mut cluster, &pebble, DOMAIN, &current).await;
             assert_eq!(pebble.issued(), number + 2);
             assert_eq!(pebble.logged("is a replacement of"), 1);
         }
-        assert_eq!(logged(&cluster.peers, "failed to get", DOMAIN), 0);
+        assert_eq!(logged(&cluster.peers, FAILED, DOMAIN), failures);
     });
 }
 
@@ -417,7 +421,7 @@ pub(crate) fn without_renewal_information() {
         cluster.restart(0).await;
         wait_for_log(&cluster.peers[0], RECEIVED, DOMAIN, received + 1).await;
         shared_certificate(&mut cluster, &pebble, DOMAIN, &first).await;
-        assert_eq!(logged(&cluster.peers, "failed to get", DOMAIN), 0);
+        assert_eq!(logged(&cluster.peers, FAILED, DOMAIN), 0);
     });
 }
 
