@@ -57,7 +57,7 @@ fn records_of_many_pins_reach_closest_servers() {
     const PINS: u32 = 100_000;
     Internet::test((0, 0), |internet| {
         let dht = internet.dht.clone();
-        let home = async move |env: Env| {
+        let home = move |env: Env| async move {
             let private = node(4001, PublicNetwork::default(), &env).await;
             add_pins(&private, 0..PINS).boxed().await;
             private.shutdown().await;
@@ -76,7 +76,7 @@ fn records_of_many_pins_reach_closest_servers() {
 fn records_of_new_pins_reach_closest_servers() {
     Internet::test((0, 0), |internet| {
         let dht = internet.dht.clone();
-        let home = async move |env: Env| {
+        let home = move |env: Env| async move {
             let node = node(4001, public_network(&dht), &env).await;
             records_in_place(&node, &dht).await;
             add_pins(&node, 0..60).boxed().await;

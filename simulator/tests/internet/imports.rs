@@ -101,7 +101,7 @@ fn with_peer<F: Future<Output = ()> + Send + 'static>(
     set("Routing.DelegatedRouters", Vec::new());
     set("Swarm.AddrFilters", FILTERS.map(str::to_owned).into());
     set("Addresses.Announce", vec![address(HOME, 4001).to_string()]);
-    let home = async move |env: Env| {
+    let home = move |env: Env| async move {
         let dir = Path::new("/cluster");
         settings.init(dir, &*env.disk, IpfsKind::Embedded).unwrap();
         let loaded = settings.load(dir, &*env.disk, &EnvVars::new(), None);

@@ -65,7 +65,7 @@ fn new_visitor_downloads_next_to_idle_ones() {
             };
             async { drop(tokio::spawn(visits)) }.boxed()
         };
-        let home = async move |env: Env| {
+        let home = move |env: Env| async move {
             let (node, started_at) = (node(4001, PublicNetwork::default(), &env).await, now());
             let (cid, data) = (build_cid(1, RAW, 0x12, 32, b"x").unwrap(), "x".into());
             node.block_put(vec![Block { cid, data }]).await.unwrap();

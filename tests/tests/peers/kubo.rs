@@ -41,6 +41,14 @@ impl KuboDaemon {
         Self::start(|config| config["Routing"]["Type"] = json!("none"))
     }
 
+    /// Starts a node that other nodes reach only over WebSocket.
+    pub(crate) fn with_websocket() -> Self {
+        Self::start(|config| {
+            config["Routing"]["Type"] = json!("none");
+            config["Addresses"]["Swarm"] = json!(["/ip4/127.0.0.1/tcp/0/ws"]);
+        })
+    }
+
     /// Starts a server of the DHT for local networks. Its gateway is an HTTP router.
     pub(crate) fn dht_server() -> Self {
         Self::start(|config| {

@@ -1,7 +1,7 @@
 //! Tests with programs of others: clients of the APIs, a browser, and other IPFS implementations.
 //!
 //! `tests/peers/install` installs the programs. Tests without their program are ignored. If
-//! `REQUIRE_FOREIGN_PEERS` is set, they fail, except those with [`KUBO`].
+//! `REQUIRE_FOREIGN_PEERS` is set, they fail, except those with an [`OPTIONAL`] file.
 
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
@@ -18,6 +18,8 @@ mod kubo;
 mod kubo_cli;
 mod libkubo;
 mod names;
+mod namespaces;
+mod nat;
 mod nginx;
 mod pebble;
 mod public_network;
@@ -56,6 +58,13 @@ const PEBBLE: &str = "target/peers/pebble/pebble";
 const PYTHON: &str = "target/peers/py/bin/python";
 /// Current version of Kubo. Its installation requires micromamba or conda.
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
+/// Files that some machines cannot have.
+const OPTIONAL: [&str; 4] = [
+    KUBO,
+    names::FAKETIME,
+    namespaces::NAMESPACES,
+    namespaces::UPNP,
+];
 
 /// Name, required file, and function of each test.
 const TESTS: &[(&str, &str, fn())] = &[
@@ -192,6 +201,26 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         announcements::lost_entry_point,
     ),
+    (
+        "pin_arrives_over_secure_websocket",
+        KUBO,
+        public_network::secure_websocket,
+    ),
+    (
+        "peer_fetches_whatever_kubo_fetches",
+        namespaces::NAMESPACES,
+        nat::fetch_like_kubo,
+    ),
+    (
+        "kubo_fetches_from_peer_behind_nat",
+        namespaces::NAMESPACES,
+        nat::kubo_fetches_through_nat,
+    ),
+    (
+        "kubo_fetches_over_quic_and_upnp",
+        namespaces::UPNP,
+        nat::kubo_fetches_directly,
+    ),
     ("https_serves_kubo_with_http2", KUBO, https::kubo),
     (
         "acme_renews_after_ordering_peer_dies",
@@ -246,7 +275,7 @@ fn main() -> ExitCode {
             Ok(())
         };
         Trial::test(name, run)
-            .with_ignored_flag(!installed && (!required || [KUBO, names::FAKETIME].contains(&file)))
+            .with_ignored_flag(!installed && (!required || OPTIONAL.contains(&file)))
     };
     let trials = TESTS.iter().copied().map(trial).collect();
     let mut arguments = Arguments::from_args();

@@ -1,15 +1,30 @@
 //! Exchanges files with foreign nodes that are not connected to the cluster. They find each other
 //! through the DHT or an HTTP router.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use ipfs_cluster_ipfs::IpfsNode;
+use ipfs_cluster_protocol::content::options::ImportOptions;
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup,
     cluster::{free_port, loopback_env},
-    http, random_bytes, until_status, wait_until,
+    http, import_file, random_bytes, until_status,
+    util::{tcp_port, tls_fixture},
+    wait_until,
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        ServerConfig,
+        crypto::ring,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    },
+};
 
 use crate::{foreign::ForeignNode, kubo::KuboDaemon, read, run_test};
 
@@ -172,5 +187,46 @@ pub(crate) fn search_through_kubo() {
         assert!(doctor().unwrap().contains("ok    routers   1 of 1"));
         drop(router);
         assert!(doctor().unwrap().contains("warn  routers   0 of 1"));
+    });
+}
+
+/// Accepts TLS for `localhost`, and forwards the connections to a port.
+async fn end_tls(listener: TcpListener, port: u16) {
+    let chain = CertificateDer::pem_file_iter(tls_fixture("node.crt")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(tls_fixture("node.key")).unwrap();
+    let config = ServerConfig::builder_with_provider(ring::default_provider().into());
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = config
+        .with_no_client_auth()
+        .with_single_cert(chain.flatten().collect(), key);
+    let tls = TlsAcceptor::from(Arc::new(config.unwrap()));
+    while let Ok((client, _)) = listener.accept().await {
+        if let Ok(mut client) = tls.accept(client).await {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    }
+}
+
+pub(crate) fn secure_websocket() {
+    run_test(async {
+        let (kubo, data) = (KuboDaemon::with_websocket(), random_bytes(FILE_BYTES));
+        let (root, blocks) = import_file(&data.clone().into(), &ImportOptions::default());
+        kubo.client().block_put(blocks).await.unwrap();
+        let node = kubo.client().id().await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(end_tls(listener, tcp_port(&node.addresses[0])));
+
+        let (dir, mut vars) = (tempfile::tempdir().unwrap(), loopback_env("cluster"));
+        let authority = tls_fixture("authority.crt").display().to_string();
+        vars.push(("SSL_CERT_FILE".to_owned(), authority));
+        let mut peer = Peer::init("cluster", dir.path(), vars);
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        let origin = format!("/dns4/localhost/tcp/{port}/wss/p2p/{}", node.id);
+        let path = format!("/pins/{}?origins={origin}", root.cid);
+        http::ok(peer.request("POST", &path).await).unwrap();
+        until_status(peer.rest_port(), &root.cid.to_string(), "pinned", 1).await;
     });
 }

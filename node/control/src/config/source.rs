@@ -9,7 +9,11 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ipfs_cluster_protocol::{api::input::decode_file, limits};
 use ipfs_cluster_runtime::{
     env::{Connect, Disk},
-    http::{read_body, url::HttpUrl},
+    http::{
+        read_body,
+        response::describe,
+        url::{HttpUrl, without_login},
+    },
 };
 use serde_json::{Map, Value};
 
@@ -45,7 +49,7 @@ pub fn read_source(dir: &Path, disk: &dyn Disk) -> Result<Option<String>, Config
 /// Checks the URL of a configuration without a request.
 pub(super) fn validate_url(url: &str) -> Result<(), ConfigError> {
     let parsed = HttpUrl::parse(url).map_err(|why| ConfigError::Source {
-        url: url.to_owned(),
+        url: without_login(url),
         why,
     });
     parsed.map(drop)
@@ -54,7 +58,7 @@ pub(super) fn validate_url(url: &str) -> Result<(), ConfigError> {
 /// Fetches a configuration. Follows redirects.
 pub async fn fetch(connect: &Arc<dyn Connect>, url: &str) -> Result<Vec<u8>, ConfigError> {
     get(url, connect).await.map_err(|why| ConfigError::Source {
-        url: url.to_owned(),
+        url: without_login(url),
         why,
     })
 }
@@ -66,9 +70,8 @@ async fn get(url: &str, connect: &Arc<dyn Connect>) -> Result<Vec<u8>, String> {
         HeaderMap::from_iter([(header::ACCEPT, accept)]),
     );
     let response = url.get(connect, &headers, RESPONSE_TIMEOUT).await?;
-    let status = response.status();
-    if status != StatusCode::OK {
-        return Err(format!("response {status}"));
+    if response.status() != StatusCode::OK {
+        return Err(describe(&response));
     }
     let limit = usize::try_from(limits::CONFIG_BYTES_MAX).unwrap_or(usize::MAX);
     let body = read_body(response.into_body(), limit, RESPONSE_TIMEOUT);

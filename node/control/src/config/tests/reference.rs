@@ -16,6 +16,7 @@ the section `api.restapi`. Dots become underscores, as in `CLUSTER_EMBEDDED_ROUT
 items of a list by commas, and write objects as `KEY:VALUE,KEY:VALUE`.
 
 An empty variable empties a list, and has no effect on other keys. The log warns about unknown variables that start with `CLUSTER_`.
+`HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select a [proxy](operations.md#reach-the-web-through-a-proxy).
 
 - **Durations** have the units `ms`, `s`, `m`, `h`, `d` and `w`, as in `\"1h30m\"`.
 - **Addresses** are multiaddrs, such as `/ip4/127.0.0.1/tcp/9094`, `/dns4/example.org/tcp/9094` or `/unix/run/api.sock`.

@@ -1,9 +1,6 @@
 //! HTTP requests to an ACME authority.
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
@@ -11,8 +8,8 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use instant_acme::{BodyWrapper, BytesResponse, Error};
 use ipfs_cluster_runtime::{
-    env::{Connect, wall_clock},
-    http::{Body, client::HttpClient, empty_body, url::HttpUrl},
+    env::Connect,
+    http::{Body, client::HttpClient, empty_body, response::retry_after, url::HttpUrl},
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -72,8 +69,8 @@ impl Transport {
         let client = HttpClient::new(self.connect.clone(), url.addr());
         let mut response = send(&client, &url, request, REQUEST_TIMEOUT).await?;
         let (status, headers) = (Some(response.status()), response.headers_mut());
-        let delay = headers.remove(header::RETRY_AFTER);
-        let retry_after = delay.and_then(|value| parse_retry_after(value.to_str().ok()?));
+        let retry_after = retry_after(headers).map(|delay| delay.min(RETRY_AFTER_MAX));
+        headers.remove(header::RETRY_AFTER);
         headers.extend(retry_after.map(|d| (header::RETRY_AFTER, d.as_secs().max(1).into())));
         *self.last.lock() = LastResponse {
             status,
@@ -116,34 +113,9 @@ fn has_nonce_url(directory: &[u8]) -> bool {
         .is_some_and(|url| HttpUrl::parse(url).is_ok())
 }
 
-/// Parses a number of seconds or a date.
-fn parse_retry_after(text: &str) -> Option<Duration> {
-    let delay = match text.parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => httpdate::parse_http_date(text)
-            .ok()?
-            .duration_since(UNIX_EPOCH + Duration::from_millis(wall_clock().0))
-            .ok()?,
-    };
-    Some(delay.min(RETRY_AFTER_MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_after_is_parsed_and_bounded() {
-        for (text, delay) in [
-            ("90", Some(Duration::from_secs(90))),
-            ("18446744073709551615", Some(RETRY_AFTER_MAX)),
-            ("Fri, 31 Dec 9999 23:59:59 GMT", Some(RETRY_AFTER_MAX)),
-            ("Thu, 01 Jan 1970 00:00:00 GMT", None),
-            ("soon", None),
-        ] {
-            assert_eq!(parse_retry_after(text), delay, "{text}");
-        }
-    }
 
     #[test]
     fn directory_needs_valid_url_for_nonces() {

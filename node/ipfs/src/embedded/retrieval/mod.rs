@@ -108,6 +108,12 @@ impl HttpSources {
         self.0.providers.lock().contains_key(provider)
     }
 
+    /// Returns whether a provider is worth a request without a record.
+    pub(super) fn is_promising(&self, provider: &PeerId) -> bool {
+        let servers = self.0.servers(std::slice::from_ref(provider));
+        servers.iter().any(|server| server.is_promising())
+    }
+
     /// Returns a verified block from the HTTP servers of these providers. Returns `None` if none of
     /// them has the block. Dropping the future cancels the requests.
     pub(super) async fn fetch(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {

@@ -22,7 +22,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use crate::embedded::USER_AGENT;
 
 /// Maximum number of concurrent requests to a server.
-const REQUESTS_PER_SERVER_MAX: usize = 4;
+const REQUESTS_PER_SERVER_MAX: usize = 8;
 /// Time limit for the head of a response, including the connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the body of a response.
@@ -115,8 +115,9 @@ impl Health {
                 if self.misses < MISSES_MAX {
                     return;
                 }
+                // An import can have a long row of CIDs that the server has deleted.
                 self.misses = 0;
-                PAUSE_MAX
+                PAUSE_MIN
             }
             Outcome::Failed(requested) => {
                 self.failures = self.failures.saturating_add(1);
@@ -145,6 +146,12 @@ impl Server {
     pub(super) fn is_paused(&self) -> bool {
         let paused_until = self.health.lock().paused_until;
         paused_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns whether few requests have failed since the last block.
+    pub(super) fn is_promising(&self) -> bool {
+        let health = self.health.lock();
+        health.failures == 0 && health.misses < MISSES_MAX / 4
     }
 
     /// Returns the number of requests that the server can receive at once.

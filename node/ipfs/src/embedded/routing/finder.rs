@@ -169,6 +169,19 @@ impl Shared {
         self.http.as_ref().is_some_and(|http| http.knows(provider))
     }
 
+    /// Returns the HTTP providers that may have a block because they have sent others.
+    fn promising_http(&self) -> Vec<PeerId> {
+        let is_promising =
+            |id: &&PeerId| self.http.as_ref().is_some_and(|http| http.is_promising(id));
+        let recent = self.recent_http.lock();
+        recent
+            .iter()
+            .map(|(id, ())| id)
+            .filter(is_promising)
+            .cloned()
+            .collect()
+    }
+
     /// Connects to a provider at its addresses, or at those in the DHT if it has none.
     async fn connect(&self, provider: &Provider) -> Result<Path, DialFailure> {
         if self.swarm.is_connected(&provider.id) {
@@ -231,13 +244,7 @@ impl<'a> Search<'a> {
     }
 
     async fn run(mut self) {
-        let recent = Vec::from_iter(
-            self.finder
-                .recent_http
-                .lock()
-                .iter()
-                .map(|(id, ())| id.clone()),
-        );
+        let recent = self.finder.promising_http();
         let head_start = RECENT_HTTP_HEAD_START * u32::from(!recent.is_empty());
         for provider in recent {
             let _ = self.found.try_send(provider);

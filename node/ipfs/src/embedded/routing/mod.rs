@@ -11,9 +11,9 @@ mod tests;
 
 use std::{fmt, sync::Arc};
 
-use futures::{StreamExt, future::join_all};
+use futures::future::join_all;
 use ipfs_cluster_protocol::id::{Cid, PeerId};
-use ipfs_cluster_runtime::env::Env;
+use ipfs_cluster_runtime::{env::Env, http::url::without_login};
 
 use self::router::Router;
 use super::{PublicNetwork, swarm::IpfsSwarm};
@@ -51,7 +51,7 @@ impl Routing {
         let routers = urls.iter().filter_map(|url| {
             let router = Router::new(url, &env.connect);
             let router = router.inspect_err(|error| {
-                tracing::warn!(url, error, "failed to use HTTP router");
+                tracing::warn!(url = without_login(url), error, "failed to use HTTP router");
             });
             router.ok()
         });
@@ -78,20 +78,14 @@ impl Routing {
                 false => None,
             }
         };
-        let routers = self
-            .routers
-            .iter()
-            .zip(1..)
-            .map(|(router, source)| async move {
-                let mut providers = router.find(cid);
-                while let Some(provider) = providers.next().await {
-                    found(source, provider);
-                }
-                None::<String>
-            });
+        let routers = self.routers.iter().zip(1..);
+        let routers =
+            routers.map(|(router, n)| router.find(cid, move |provider| found(n, provider)));
         let (dht, routers) = tokio::join!(biased; dht, join_all(routers));
         let errors = dht.map(|error| error.to_string()).into_iter();
-        let errors: Vec<_> = errors.chain(routers.into_iter().flatten()).collect();
+        let errors: Vec<_> = errors
+            .chain(routers.into_iter().filter_map(Result::err))
+            .collect();
         match errors.is_empty() {
             true => Ok(()),
             false => Err(errors.join(", ")),

@@ -2,12 +2,9 @@
 //!
 //! The client follows no redirects, because a router is a third party that could name any host.
 
-use std::{future::ready, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use futures::{
-    StreamExt, TryStreamExt,
-    stream::{self, BoxStream},
-};
+use futures::TryStreamExt;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::BodyDataStream;
 use ipfs_cluster_protocol::{
@@ -27,8 +24,8 @@ use ipfs_cluster_runtime::{
 use multiaddr::{Multiaddr, Protocol};
 use serde::Deserialize;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
-    time::sleep,
+    io::{AsyncBufReadExt, AsyncReadExt, BufReader},
+    time::timeout,
 };
 use tokio_util::io::StreamReader;
 
@@ -36,7 +33,7 @@ use super::Provider;
 use crate::embedded::USER_AGENT;
 
 /// Time limit of a query, including the body of the response.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum accepted value of `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Maximum size of a response in bytes. The client ignores the rest of a stream.
@@ -50,11 +47,10 @@ const PROVIDER_TYPES: &str = "application/x-ndjson, application/json";
 /// CID of the empty file, which tests of HTTP routers request.
 const PROBED_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
 
-/// HTTP router. Clones share the connections and the pause.
-#[derive(Clone)]
+/// HTTP router.
 pub(super) struct Router {
     client: HttpClient,
-    pause: Arc<Pause>,
+    pause: Pause,
     /// Path before the CID.
     path: String,
 }
@@ -83,24 +79,33 @@ impl Router {
         let url = HttpUrl::parse(url)?;
         Ok(Self {
             client: url.client(connect)?,
-            pause: Arc::new(Pause::new(PAUSE_MAX)),
+            pause: Pause::new(PAUSE_MAX),
             path: url.path().trim_end_matches('/').to_owned(),
         })
     }
 
-    /// Returns the providers of a block. An unreachable router returns none.
-    pub(super) fn find(&self, cid: &Cid) -> BoxStream<'static, Provider> {
+    /// Reports the providers of a block as they arrive.
+    pub(super) async fn find(
+        &self,
+        cid: &Cid,
+        mut found: impl FnMut(Provider),
+    ) -> Result<(), String> {
         let protocols = PROTOCOLS.join(",");
         let target = format!("{}/{cid}?filter-protocols=unknown,{protocols}", self.path);
-        let router = self.clone();
-        stream::once(async move { router.query(&target).await })
-            .filter_map(|response| {
-                let log = |error: &_| tracing::debug!(%error, "failed to query HTTP router");
-                ready(response.inspect_err(log).ok())
-            })
+        let query = async {
+            let (head, body) = self.get(&target, PROVIDER_TYPES).await?.into_parts();
+            match head.status {
+                StatusCode::OK if has_media_type(&head.headers, "application/json") => {
+                    read_document(body, &mut found).await
+                }
+                StatusCode::OK => read_lines(body, &mut found).await,
+                _ => Ok(()),
+            }
+        };
+        let result = timeout(QUERY_TIMEOUT, query).await.map_err(io::Error::from);
+        result
             .flatten()
-            .take_until(sleep(QUERY_TIMEOUT))
-            .boxed()
+            .map_err(|error| format!("router {}: {error}", self.client.addr()))
     }
 
     /// Returns the record of an IPNS name. An unreachable router returns none.
@@ -130,17 +135,6 @@ impl Router {
             _ => Err(io::Error::other(describe(&response))),
         }
     }
-
-    async fn query(&self, target: &str) -> io::Result<BoxStream<'static, Provider>> {
-        let (head, body) = self.get(target, PROVIDER_TYPES).await?.into_parts();
-        if head.status != StatusCode::OK {
-            return Ok(stream::empty().boxed());
-        }
-        match has_media_type(&head.headers, "application/json") {
-            true => document(body).await,
-            false => Ok(lines(reader(body))),
-        }
-    }
 }
 
 /// Checks that a router responds to a query.
@@ -154,33 +148,25 @@ pub(in crate::embedded) async fn check_router(
     response.map(drop).map_err(|e| e.to_string())
 }
 
-fn reader(body: ResponseBody) -> impl AsyncRead + Send + Unpin + 'static {
-    let body = BodyDataStream::new(body).map_err(io::Error::other);
-    StreamReader::new(body).take(RESPONSE_BYTES_MAX as u64)
-}
-
-/// Reads a JSON document.
-async fn document(body: ResponseBody) -> io::Result<BoxStream<'static, Provider>> {
+async fn read_document(body: ResponseBody, found: impl FnMut(Provider)) -> io::Result<()> {
     let text = read_body(body, RESPONSE_BYTES_MAX, QUERY_TIMEOUT).await;
     let document: Document = serde_json::from_slice(&text.map_err(io::Error::other)?)?;
     let records = document.providers.unwrap_or_default().into_iter();
     let records = records.filter_map(|record| serde_json::from_value(record).ok());
-    Ok(stream::iter(records.filter_map(provider)).boxed())
+    records.filter_map(provider).for_each(found);
+    Ok(())
 }
 
 /// Reads one record per line. Skips lines that are not records of providers.
-fn lines(body: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, Provider> {
-    let next = |mut body: BufReader<_>| async move {
-        let mut line = Vec::new();
-        while let Ok(1..) = body.read_until(b'\n', &mut line).await {
-            if let Some(provider) = serde_json::from_slice(&line).ok().and_then(provider) {
-                return Some((provider, body));
-            }
-            line.clear();
+async fn read_lines(body: ResponseBody, mut found: impl FnMut(Provider)) -> io::Result<()> {
+    let body = StreamReader::new(BodyDataStream::new(body).map_err(io::Error::other));
+    let mut lines = BufReader::new(body.take(RESPONSE_BYTES_MAX as u64)).split(b'\n');
+    while let Some(line) = lines.next_segment().await? {
+        if let Some(provider) = serde_json::from_slice(&line).ok().and_then(provider) {
+            found(provider);
         }
-        None
-    };
-    stream::unfold(BufReader::new(body), next).boxed()
+    }
+    Ok(())
 }
 
 /// Converts a record. Returns `None` if this node cannot fetch from the provider.
@@ -248,9 +234,13 @@ mod tests {
         let head = "200 X\r\nContent-Type: Application/JSON; charset=utf-8";
         let (server, connect) = serve(head, &body.to_string());
         let router = Router::new(URL, &connect).unwrap();
-        let found = router.find(&cid(1)).next().await.unwrap();
+        let mut found = Vec::new();
+        router
+            .find(&cid(1), |provider| found = provider.addresses)
+            .await
+            .unwrap();
         let expected = [direct.to_owned()].into_iter().chain((0..31).map(relay));
-        assert_eq!(found.addresses, Vec::from_iter(expected));
+        assert_eq!(found, Vec::from_iter(expected));
         let headers = &server.requests()[0].headers;
         assert_eq!(headers["host"], "router.test");
         assert_eq!(headers["authorization"], "Basic dTpw");
@@ -262,7 +252,11 @@ mod tests {
         let router = Router::new(URL, &connect).unwrap();
         for (seconds, requests) in [(0, 1), (599, 1), (1, 2)] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            assert_eq!(router.find(&cid(1)).count().await, 0);
+            let error = router.find(&cid(1), drop).await.unwrap_err();
+            assert!(
+                error.starts_with("router router.test:80: ") && error.contains("429"),
+                "{error}"
+            );
             assert_eq!(server.requests().len(), requests, "after {seconds} s");
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ipfs_cluster_protocol::{
-    content::{Block, RAW, hash::build_cid},
+    content::{Block, RAW, hash::build_cid, options::ImportOptions},
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::{Connect, real};
@@ -12,6 +12,7 @@ use ipfs_cluster_tests::stubs::{
     http_server::{ScriptedConnect, ScriptedServer, Step, chunk, chunked_head, end, plain},
     peer,
 };
+use ipfs_cluster_tests::{import_file, random_bytes};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -72,6 +73,7 @@ async fn usable_records_become_providers() {
     ];
     let expected = [
         provider(1, &[tcp]),
+        provider(3, &[&relay]),
         provider(4, &["/dns/a.example/tcp/443/https"]),
         provider(5, &[]),
     ];
@@ -82,7 +84,11 @@ async fn usable_records_become_providers() {
         ("application/json; charset=utf-8", document),
     ] {
         let server = ScriptedServer::new(move |_| response(content_type, &body));
-        let found: Vec<Provider> = router(&server).find(&cid(1)).collect().await;
+        let mut found = Vec::new();
+        router(&server)
+            .find(&cid(1), |p| found.push(p))
+            .await
+            .unwrap();
         assert_eq!(found, expected, "{content_type}");
         let target = &server.requests()[0].target;
         let path = format!("/routing/v1/providers/{}?", cid(1));
@@ -111,9 +117,12 @@ async fn hostile_router_costs_bounded_time_and_memory() {
     for (n, script) in scripts.into_iter().enumerate() {
         let server = ScriptedServer::new(move |_| script.clone());
         let start = Instant::now();
-        let found: Vec<Provider> = router(&server).find(&cid(1)).collect().await;
-        assert!(found.is_empty());
-        assert!(start.elapsed() < Duration::from_secs(16), "script {n}");
+        let result = router(&server)
+            .find(&cid(1), |p| panic!("found {p:?}"))
+            .await;
+        // The client ignores the rest of a long stream.
+        assert_eq!(result.is_ok(), n == 4, "script {n}: {result:?}");
+        assert!(start.elapsed() < Duration::from_secs(31), "script {n}");
         assert_eq!(server.requests().len(), 1, "script {n}");
     }
 }
@@ -126,9 +135,10 @@ async fn record_arrives_before_end_of_response() {
         vec![lines_head(), chunk(&line), wait, end(None)]
     });
     let start = Instant::now();
-    let found = router(&server).find(&cid(1)).next().await;
-    assert_eq!(found.map(|provider| provider.id), Some(peer(1)));
-    assert!(start.elapsed() < Duration::from_secs(1));
+    let mut found = Vec::new();
+    let keep = |provider: Provider| found.push((provider.id, start.elapsed().as_secs()));
+    router(&server).find(&cid(1), keep).await.unwrap();
+    assert_eq!(found, [(peer(1), 0)]);
 }
 
 /// Starts a node that knows only an HTTP router.
@@ -186,6 +196,58 @@ async fn pin_fetches_block_from_http_gateway() {
     let node = node(&dir, &server).await;
     pin(&node, cid).await;
     assert!(node.swarm_peers().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn gateway_of_one_pin_serves_next_ones_without_search() {
+    let dir = tempfile::tempdir().unwrap();
+    let cids = ["a", "b", "c"].map(|text| build_cid(1, RAW, 0x12, 32, text.as_bytes()).unwrap());
+    let record = record(
+        1,
+        "transport-ipfs-gateway-http",
+        "/ip4/127.0.0.1/tcp/8080/http",
+    );
+    let server = ScriptedServer::new(move |request| {
+        let is_block = |cid: &Cid| request.target.starts_with(&format!("/ipfs/{cid}"));
+        match cids.iter().position(is_block) {
+            Some(n) => plain(200, ["a", "b", "c"][n]),
+            None => response("application/x-ndjson", &record),
+        }
+    });
+    let node = node(&dir, &server).await;
+    for cid in cids {
+        node.fetch_root(cid, &[]).await.unwrap();
+        assert!(node.may_pin_local(cid).await);
+    }
+    let searches = server
+        .requests()
+        .into_iter()
+        .filter(|r| r.target.starts_with("/routing"));
+    assert_eq!(searches.count(), 1);
+}
+
+#[tokio::test]
+async fn missing_leaf_is_found_through_record_of_root() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let provider = embedded_node(dirs[0].path()).await;
+    let (root, blocks) = import_file(&random_bytes(600_000).into(), &ImportOptions::default());
+    provider.block_put(blocks.clone()).await.unwrap();
+    let record = record_of(
+        provider.peer_id(),
+        "transport-bitswap",
+        &provider.addresses()[0],
+    );
+    let router =
+        ScriptedServer::new(
+            move |request| match request.target.contains(&root.cid.to_string()) {
+                true => response("application/x-ndjson", &record),
+                false => plain(404, ""),
+            },
+        );
+    let node = node(&dirs[1], &router).await;
+    let first = blocks.into_iter().filter(|block| block.cid == root.cid);
+    node.block_put(first.collect()).await.unwrap();
+    pin(&node, root.cid).await;
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use futures::{
 use ipfs_cluster_runtime::saved_file::SavedFile;
 use ipfs_cluster_runtime::{
     env::Env,
+    http::url::without_login,
     net::{KeyPair, NetError, is_plain_tcp},
 };
 use libp2p::{Multiaddr, PeerId, kad::PeerInfo};
@@ -231,7 +232,7 @@ pub async fn check_routers(public: &PublicNetwork, env: &Env) -> Vec<EntryPoint>
     let urls = urls.filter(|_| public.routing.uses_routers());
     let checks = urls.map(|url| async move {
         EntryPoint {
-            address: url.clone(),
+            address: without_login(url),
             error: check_router(url, &env.connect).await.err(),
         }
     });
