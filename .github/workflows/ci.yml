@@ -18,4 +18,6 @@ jobs:
             ~/.cargo/registry
           key: ci-${{ github.sha }}
           restore-keys: ci-
+      # The tests with NAT need user namespaces.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run

@@ -122,28 +122,34 @@ impl Dht {
     /// Starts the servers of a host.
     pub(crate) fn spawn(self: &Arc<Self>, host: HostId, env: &Env) {
         for n in (0..LIVE_SERVERS).filter(|n| self.servers[*n].host == Some(host)) {
-            let (dht, (accepted, mut inbound)) = (self.clone(), mpsc::channel(64));
-            let mut swarm = swarm(
-                &self.servers[n].key,
-                accepted,
-                &[Named("/ipfs/kad/1.0.0")],
-                env,
-            );
-            swarm.listen_on(self.servers[n].address.clone()).unwrap();
+            let (dht, env) = (self.clone(), env.clone());
             tokio::spawn(async move {
                 loop {
-                    tokio::select! {
-                        biased;
-                        Some(InboundStream { stream, .. }) = inbound.next() => {
-                            tokio::spawn(dht.clone().serve(n, stream));
-                        }
-                        event = swarm.select_next_some() => {
-                            let is_new = matches!(event, SwarmEvent::ConnectionEstablished { .. });
-                            dht.connections.fetch_add(is_new.into(), Relaxed);
-                        }
-                    }
+                    dht.run_until_idle(n, &env).await;
                 }
             });
+        }
+    }
+
+    /// Runs a server until its last connection closes. A used swarm would keep its buffers, and these
+    /// would count as memory of the tested node.
+    async fn run_until_idle(self: &Arc<Self>, n: usize, env: &Env) {
+        let (server, (accepted, mut inbound)) = (&self.servers[n], mpsc::channel(64));
+        let mut swarm = swarm(&server.key, accepted, &[Named("/ipfs/kad/1.0.0")], env);
+        swarm.listen_on(server.address.clone()).unwrap();
+        loop {
+            tokio::select! {
+                biased;
+                Some(InboundStream { stream, .. }) = inbound.next() => {
+                    tokio::spawn(self.clone().serve(n, stream));
+                }
+                event = swarm.select_next_some() => if let SwarmEvent::ConnectionClosed { .. } = event {
+                    self.connections.fetch_add(1, Relaxed);
+                    if swarm.network_info().connection_counters().num_connections() == 0 {
+                        return;
+                    }
+                },
+            }
         }
     }
 

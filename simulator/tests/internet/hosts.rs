@@ -109,7 +109,7 @@ impl Internet {
         let growth = HEAP.peak_usage() - before;
         let connections = &self.dht.connections;
         println!(
-            "{} MB, {connections:?} connections to servers",
+            "{} MB, {connections:?} closed connections to servers",
             growth / 1_000_000
         );
         assert!(growth < HEAP_BYTES_MAX);

@@ -94,11 +94,11 @@ fn with_peer<F: Future<Output = ()> + Send + 'static>(
     test: impl FnOnce(Cluster) -> F + Send + 'static,
 ) {
     let (dht, mut settings) = (internet.dht.clone(), Settings::default());
+    settings.set("ipfs_connector.embedded.Routing.Type", "dhtclient");
     let mut set = |key: &str, value: Vec<String>| {
         settings.set(&format!("ipfs_connector.embedded.{key}"), value);
     };
     set("Bootstrap", dht.bootstrap());
-    set("Routing.DelegatedRouters", Vec::new());
     set("Swarm.AddrFilters", FILTERS.map(str::to_owned).into());
     set("Addresses.Announce", vec![address(HOME, 4001).to_string()]);
     let home = move |env: Env| async move {

@@ -18,7 +18,7 @@ use crate::{
     namespaces::{Host, Internet, Process},
 };
 
-const LIMIT: Duration = Duration::from_secs(180);
+const LIMIT: Duration = Duration::from_secs(150);
 /// Size of a file in bytes. A relay of Kubo ends a connection after 128 KiB.
 const FILE_BYTES: usize = 700_000;
 const TCP: &str = "/ip4/0.0.0.0/tcp/4001";
@@ -168,13 +168,20 @@ impl Servers {
         )
     }
 
-    fn kubo_behind_nat(&self) -> Kubo {
+    fn kubo_behind_nat(&self, has_quic: bool) -> Kubo {
         let settings = json!({
             "Internal.Libp2pForceReachability": "private",
-            "Swarm.RelayClient.StaticRelays": self.addresses[..2],
+            // With several addresses of one relay, Kubo waits three minutes for further relays.
+            "Swarm.RelayClient.StaticRelays": self.addresses[..1],
+            "Swarm.Transports.Network.QUIC": has_quic,
         });
-        let host = self.internet.host_behind_nat();
-        let kubo = Kubo::start(host, &[TCP, QUIC], &self.addresses, &settings);
+        let listen = &[TCP, QUIC][..=usize::from(has_quic)];
+        let kubo = Kubo::start(
+            self.internet.host_behind_nat(),
+            listen,
+            &self.addresses,
+            &settings,
+        );
         until("relay of Kubo", || {
             containing(kubo.run(&["id"])?, "/p2p-circuit")
         });
@@ -268,9 +275,9 @@ pub(crate) fn fetch_like_kubo() {
     let providers = [
         servers.public_kubo(&[QUIC]),
         servers.public_kubo(&["/ip4/0.0.0.0/tcp/4001/ws"]),
-        servers.kubo_behind_nat(),
+        servers.kubo_behind_nat(true),
     ];
-    let kubo = servers.kubo_behind_nat();
+    let kubo = servers.kubo_behind_nat(true);
     let hosts = [internet.public_host(), internet.host_behind_nat()];
     let peers = hosts.map(|host| Peer::start(host, &servers, &json!({})));
     for provider in &providers {
@@ -294,12 +301,12 @@ pub(crate) fn kubo_fetches_through_nat() {
     let without_quic = json!({"Swarm.Transports.Network.QUIC": false});
     let peers = [json!({}), without_quic]
         .map(|settings| Peer::start(servers.internet.host_behind_nat(), &servers, &settings));
-    let kubos = [servers.public_kubo(&[TCP, QUIC]), servers.kubo_behind_nat()];
     let way = "reachable through a relay and hole punching";
-    for (peer, kubo) in peers
-        .iter()
-        .flat_map(|peer| kubos.iter().map(move |kubo| (peer, kubo)))
-    {
+    for (peer, kubo) in [
+        (&peers[0], servers.public_kubo(&[TCP, QUIC])),
+        (&peers[0], servers.kubo_behind_nat(true)),
+        (&peers[1], servers.kubo_behind_nat(false)),
+    ] {
         kubo.fetch(&peer.provide(way));
     }
     // The peer replaces relays that are gone.

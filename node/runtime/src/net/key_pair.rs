@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
     content::protobuf::{put_bytes_field, put_varint_field},
     id::PeerId,
 };
-use libp2p::identity::{Keypair, PublicKey};
+use libp2p::identity::{KeyType, Keypair, PublicKey};
 use tokio_rustls::rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
 
 /// Object identifier of Ed25519 keys.
@@ -41,9 +41,15 @@ impl KeyPair {
     /// Decodes an Ed25519 or RSA key in libp2p's protobuf format.
     pub fn from_protobuf(private_key: &[u8]) -> Result<Self, InvalidKey> {
         let decoded = Keypair::from_protobuf_encoding(private_key);
-        decoded.map(Self).map_err(|e| InvalidKey {
-            reason: e.to_string(),
-        })
+        let reason = match decoded {
+            Ok(key) if matches!(key.key_type(), KeyType::Ed25519 | KeyType::RSA) => {
+                return Ok(Self(key));
+            }
+            // Members of earlier versions could not use such a key.
+            Ok(key) => format!("keys of the type {} are not supported", key.key_type()),
+            Err(e) => e.to_string(),
+        };
+        Err(InvalidKey { reason })
     }
 
     /// Encodes an Ed25519 key in libp2p's protobuf format. Returns `None` for other keys.
@@ -80,7 +86,7 @@ fn inline_public_key(id: &PeerId) -> Option<&[u8]> {
     id.as_bytes().strip_prefix(&[0])?.get(1..)
 }
 
-/// Checks that the key of an ID has signed a message. RSA needs the public key.
+/// Checks that the key of an ID has signed a message. RSA and ECDSA need the public key.
 pub fn verify_signature(
     id: &PeerId,
     public_key: Option<&[u8]>,
@@ -89,7 +95,7 @@ pub fn verify_signature(
 ) -> Result<(), String> {
     let key = public_key.or(inline_public_key(id));
     let key = PublicKey::try_decode_protobuf(key.ok_or("the public key is missing")?);
-    let key = key.map_err(|_| "the public key is neither Ed25519 nor RSA")?;
+    let key = key.map_err(|_| "the public key is invalid")?;
     match key.to_peer_id() == to_libp2p_id(id) && key.verify(message, signature) {
         true => Ok(()),
         false => Err("the signature does not belong to the name".to_owned()),
@@ -148,6 +154,16 @@ pub fn to_libp2p_id(peer: &PeerId) -> libp2p::PeerId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn signatures_of_all_key_types_are_verified() {
+        for key in [Keypair::generate_secp256k1(), Keypair::generate_ecdsa()] {
+            let (encoded, key) = (key.to_protobuf_encoding().unwrap(), KeyPair(key));
+            let (public, signature) = (key.separate_public_key(), key.sign(b"text").unwrap());
+            verify_signature(&key.peer_id(), public.as_deref(), b"text", &signature).unwrap();
+            assert!(KeyPair::from_protobuf(&encoded).is_err());
+        }
+    }
 
     #[test]
     fn key_pair_survives_protobuf_round_trip() {

@@ -38,8 +38,12 @@ use crate::embedded::{
 
 /// Time limit of a search, including its connections.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time for which searches do not repeat a failed attempt.
+/// Time for which searches do not repeat a failed connection.
 const FAILURE_TIME: Duration = Duration::from_secs(60);
+/// Time for which searches do not repeat a lookup of addresses, which takes dozens of connections.
+const LOOKUP_FAILURE_TIME: Duration = Duration::from_secs(300);
+/// Time in which a provider may connect, or another one send the block, without such a lookup.
+const LOOKUP_DELAY: Duration = Duration::from_secs(2);
 /// Number of attempts whose failures the node remembers.
 const FAILURES_MAX: usize = 4096;
 /// Maximum number of providers whose addresses one search looks up.
@@ -51,7 +55,7 @@ const RECENT_HTTP_HEAD_START: Duration = Duration::from_secs(2);
 /// Maximum number of found providers that wait for their session.
 const REPORTED_MAX: usize = 1024;
 
-/// Last failure of an attempt. The lock is held during an attempt.
+/// Last failure of an attempt, with the time of the next one. The lock is held during an attempt.
 type LastFailure = Arc<tokio::sync::Mutex<Option<(Instant, DialFailure)>>>;
 
 /// Finds blocks on the public network. Cheap to clone.
@@ -194,16 +198,23 @@ impl Shared {
             shared
         };
         let mut last_failure = last_failure.lock().await;
-        if let Some((_, failure)) = last_failure.filter(|(at, _)| at.elapsed() < FAILURE_TIME) {
+        if let Some((_, failure)) = last_failure.filter(|(until, _)| Instant::now() < *until) {
             return Err(failure);
         }
-        let is_lookup = provider.addresses.is_empty() && !self.swarm.is_connected(&provider.id);
-        let result = match is_lookup && self.routing.uses_dht {
-            true => self.swarm.connect_by_id(&provider.id).await,
-            false => self.swarm.connect_provider(provider).await,
+        let is_lookup = provider.addresses.is_empty() && self.routing.uses_dht;
+        if is_lookup {
+            sleep(LOOKUP_DELAY).await;
+        }
+        let (result, pause) = match is_lookup && !self.swarm.is_connected(&provider.id) {
+            true => (
+                self.swarm.connect_by_id(&provider.id).await,
+                LOOKUP_FAILURE_TIME,
+            ),
+            false => (self.swarm.connect_provider(provider).await, FAILURE_TIME),
         };
-        let failure = result.err().filter(|cause| *cause != DialFailure::OwnLimit);
-        *last_failure = failure.map(|failure| (Instant::now(), failure));
+        let is_own = |cause| matches!(cause, DialFailure::OwnLimit | DialFailure::LookupFailed);
+        let failure = result.err().filter(|cause| !is_own(*cause));
+        *last_failure = failure.map(|failure| (Instant::now() + pause, failure));
         result
     }
 }
@@ -218,7 +229,7 @@ struct Search<'a> {
     found: mpsc::Sender<PeerId>,
     attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
     connected: BTreeSet<PeerId>,
-    looked_up: BTreeSet<PeerId>,
+    lookups: usize,
     result: Option<Result<(), String>>,
 }
 
@@ -238,7 +249,7 @@ impl<'a> Search<'a> {
             found,
             attempts: FuturesUnordered::new(),
             connected: BTreeSet::new(),
-            looked_up: BTreeSet::new(),
+            lookups: 0,
             result: None,
         }
     }
@@ -311,6 +322,13 @@ impl<'a> Search<'a> {
                 return false;
             }
         }
+        // The addresses in a record can be two days old.
+        let may_look_up = self.finder.routing.uses_dht && self.lookups < ADDRESS_LOOKUPS_MAX;
+        if may_look_up && !provider.addresses.is_empty() {
+            self.lookups += 1;
+            let (id, addresses) = (provider.id.clone(), Vec::new());
+            self.attempt(None, Provider { id, addresses });
+        }
         self.attempt(Some(source), provider);
         true
     }
@@ -325,7 +343,7 @@ impl<'a> Search<'a> {
     }
 
     /// Processes the end of an attempt. Returns whether another provider can send blocks now.
-    fn finish(&mut self, mut provider: Provider, result: Result<Path, DialFailure>) -> bool {
+    fn finish(&mut self, provider: Provider, result: Result<Path, DialFailure>) -> bool {
         if self.connected.contains(&provider.id) {
             return false;
         }
@@ -336,17 +354,9 @@ impl<'a> Search<'a> {
             return result == Ok(Path::Direct);
         };
         let known = self.finder.results.lock().outcome(&self.cid, &provider.id);
-        let says_more = failure != DialFailure::NoAddress || known == Some(Outcome::Listed);
+        let says_more = failure > DialFailure::LookupFailed || known == Some(Outcome::Listed);
         if says_more && known != Some(Outcome::ServesHttp) {
             self.set(&provider, Outcome::Failed(failure));
-        }
-        // The addresses in a record can be two days old.
-        if self.finder.routing.uses_dht
-            && self.looked_up.len() < ADDRESS_LOOKUPS_MAX
-            && self.looked_up.insert(provider.id.clone())
-            && !std::mem::take(&mut provider.addresses).is_empty()
-        {
-            self.attempt(None, provider);
         }
         false
     }

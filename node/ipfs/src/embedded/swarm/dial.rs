@@ -42,6 +42,8 @@ const PENDING_ADDRESSES_MAX: usize = 64;
 pub(in crate::embedded) enum DialFailure {
     #[error("has no known address")]
     NoAddress,
+    #[error("has no known address, because the lookup failed")]
+    LookupFailed,
     #[error("offers no transport of this node")]
     Unsupported,
     #[error("has only addresses in Swarm.AddrFilters")]

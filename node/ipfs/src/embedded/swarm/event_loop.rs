@@ -35,6 +35,7 @@ use super::{
     dial::{Dial, DialReply, PendingDial},
     manager::{Manager, Path},
     peers::ConnectedPeer,
+    reachability,
 };
 use crate::embedded::bitswap::Bitswap;
 
@@ -303,37 +304,39 @@ impl EventLoop {
                 }
                 Err(_) => {}
             },
-            BehaviourEvent::Reachability(_) => self.update_public_addresses(),
+            BehaviourEvent::Reachability(()) => self.update_public_addresses(),
             _ => {}
         }
     }
 
     fn identified(&mut self, peer_id: PeerId, id: ConnectionId, info: identify::Info) {
         let mut connections = self.manager.connections(&peer_id).into_iter();
-        let direct = connections.find(|c| c.id == id && c.path == Path::Direct);
-        let behaviour = self.swarm.behaviour_mut();
-        if let Some(reachability) = behaviour.reachability.as_mut().filter(|_| direct.is_some()) {
-            reachability.reported(peer_id, &info.observed_addr);
+        if let Some(direct) = connections.find(|c| c.id == id && c.path == Path::Direct) {
+            if let Some(reachability) = self.swarm.behaviour_mut().reachability.as_mut() {
+                reachability.reported(peer_id, &info.observed_addr);
+            }
+            if let Some(address) = direct.dialed {
+                self.identified_at(peer_id, address, &info);
+            }
         }
-        let is_outgoing = direct.is_some_and(|connection| !connection.is_incoming);
-        if let Some(hole_punching) = behaviour.hole_punching.as_mut().filter(|_| is_outgoing) {
+        self.update_peer(&peer_id, |peer| peer.identity = Some(info.into()));
+    }
+
+    /// Uses the information of a peer that this node has reached at an address.
+    fn identified_at(&mut self, peer_id: PeerId, address: Multiaddr, info: &identify::Info) {
+        let offers = |protocol: &str| info.protocols.iter().any(|name| name.as_ref() == protocol);
+        let behaviour = self.swarm.behaviour_mut();
+        if let Some(hole_punching) = behaviour.hole_punching.as_mut() {
             // `identify` replaces the port that a router has chosen by the listen port.
             hole_punching.add_address(&info.observed_addr);
         }
-        let [dht] = self.dht_protocol;
-        let is_server = info
-            .protocols
-            .iter()
-            .any(|name| name.as_ref() == dht.name());
-        let mut address = None;
-        self.update_peer(&peer_id, |peer| {
-            address = peer.address.parse().ok().filter(|_| !peer.is_incoming);
-            peer.identity = Some(info.into());
-        });
-        // After `swarm connect` to a server, the node is in its DHT.
-        if let Some(address) = address.filter(|_| is_server && is_outgoing)
-            && !self.shared.servers.lock().contains(&peer_id)
+        if let Some(checks) = behaviour.reachability.as_mut()
+            && offers(reachability::PROTOCOL)
         {
+            checks.add_server(peer_id, address.clone());
+        }
+        // After `swarm connect` to a server, the node is in its DHT.
+        if offers(self.dht_protocol[0].name()) && !self.shared.servers.lock().contains(&peer_id) {
             let addrs = vec![address];
             self.shared.add_server(PeerInfo { peer_id, addrs });
         }

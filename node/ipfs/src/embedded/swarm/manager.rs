@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
-use libp2p::{PeerId, core::ConnectedPoint, swarm::ConnectionId};
+use libp2p::{Multiaddr, PeerId, core::ConnectedPoint, swarm::ConnectionId};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
 
+use super::addresses::without_last_peer;
 use crate::embedded::SwarmSettings;
 
 /// Maximum number of incoming connections, unless the high water mark is above. Each one can take
@@ -79,11 +80,12 @@ struct Usage {
     leased_until: Instant,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) path: Path,
-    pub(super) is_incoming: bool,
+    /// Address of the peer, or `None` if the connection is incoming.
+    pub(super) dialed: Option<Multiaddr>,
     opened_at: Instant,
 }
 
@@ -160,7 +162,14 @@ impl Manager {
     }
 
     pub(super) fn path(&self, peer: &PeerId) -> Option<Path> {
-        self.connections(peer).iter().map(|c| c.path).max()
+        let state = self.0.state.lock();
+        state
+            .peers
+            .get(peer)?
+            .connections
+            .iter()
+            .map(|c| c.path)
+            .max()
     }
 
     pub(super) async fn wait_until_direct(&self, peer: &PeerId) {
@@ -218,7 +227,8 @@ impl Manager {
         usage.connections.push(Connection {
             id,
             path,
-            is_incoming,
+            dialed: (!is_incoming)
+                .then(|| without_last_peer(endpoint.get_remote_address().clone())),
             opened_at: now,
         });
         // A relay ends its connection without warning, and the messages on it would be lost.
@@ -228,7 +238,7 @@ impl Manager {
         let same_kind = || {
             state
                 .limited()
-                .filter(|(.., c)| c.is_incoming == is_incoming)
+                .filter(|(.., c)| c.dialed.is_none() == is_incoming)
         };
         if same_kind().count() > max.max(self.0.settings.high_water) {
             let others = same_kind().filter(|(peer, _, c)| c.id != id && !state.is_held(peer));
@@ -308,7 +318,6 @@ impl State {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
-    use libp2p::Multiaddr;
     use tokio::time::advance;
 
     use super::*;

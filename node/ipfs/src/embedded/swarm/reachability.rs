@@ -5,13 +5,15 @@
 //! arrives here.
 //!
 //! libp2p's client checks each reported address only once, and remembers all of them. Therefore this
-//! module selects the addresses, and replaces the client before each round of checks.
+//! module selects the addresses, and replaces the client before each round of checks. The client also gives
+//! up before a server reports that a router drops its packets, so a check without a result has failed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     mem,
     net::IpAddr,
-    task::{Context, Poll},
+    pin::Pin,
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -25,19 +27,24 @@ use libp2p::{
         ConnectionDenied, ConnectionId, FromSwarm, ListenAddresses, NetworkBehaviour,
         NewExternalAddrCandidate, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
         behaviour::ConnectionEstablished,
+        dial_opts::{DialOpts, PeerCondition},
     },
 };
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use rand::seq::IteratorRandom as _;
+use tokio::time::{Interval, MissedTickBehavior, Sleep, interval, sleep};
 
 use super::filter::AddressFilter;
 
 /// Interval between two rounds of checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
-/// Delay of the next round after a failure, until the node counts as private.
-const RETRY_DELAY: Duration = Duration::from_secs(6);
-/// Number of failed checks after which a node without a public address counts as private. A single
-/// server can be wrong.
-const PRIVATE_AFTER_FAILURES: u32 = 3;
+/// Time after the first request of a round in which the client asks up to three servers.
+const ROUND_TIME: Duration = Duration::from_secs(25);
+/// Number of rounds that follow a failed one at once after a start, because a server can be wrong.
+const EARLY_ROUNDS_MAX: u32 = 2;
+/// Protocol of the servers.
+pub(super) const PROTOCOL: &str = "/libp2p/autonat/2/dial-request";
+/// Number of servers that the node remembers, and that each round connects.
+const SERVERS_MAX: (usize, usize) = (32, 3);
 /// Number of nodes that must report an IP address.
 const OBSERVERS_MIN: usize = 3;
 /// Number of reports that the node remembers.
@@ -121,14 +128,19 @@ pub(super) struct Behaviour {
     filter: AddressFilter,
     reports: Reports,
     public: PublicAddresses,
-    /// Addresses that the current client checks.
-    checked: BTreeSet<Multiaddr>,
-    expired: VecDeque<Multiaddr>,
+    /// Addresses of this round, and whether their check is over.
+    checked: BTreeMap<Multiaddr, bool>,
+    /// End of this round, after its first request.
+    round_end: Option<Pin<Box<Sleep>>>,
+    /// Servers with their addresses, the latest one last.
+    servers: VecDeque<(PeerId, Multiaddr)>,
+    actions: VecDeque<ToSwarm<(), THandlerInEvent<client::Behaviour>>>,
     listening: ListenAddresses,
     connections: BTreeMap<ConnectionId, PeerId>,
     next_round: Interval,
-    /// Number of failed checks since the last success.
-    failures: u32,
+    early_rounds: u32,
+    /// Whether a round has ended.
+    has_result: bool,
 }
 
 impl Behaviour {
@@ -140,23 +152,34 @@ impl Behaviour {
             filter,
             reports: Reports::default(),
             public: PublicAddresses::default(),
-            checked: BTreeSet::new(),
-            expired: VecDeque::new(),
+            checked: BTreeMap::new(),
+            round_end: None,
+            servers: VecDeque::new(),
+            actions: VecDeque::new(),
             listening: ListenAddresses::default(),
             connections: BTreeMap::new(),
             next_round,
-            failures: 0,
+            early_rounds: 0,
+            has_result: false,
         }
     }
 
     /// Returns whether other nodes have failed to connect to all addresses.
     pub(super) fn is_private(&self) -> bool {
-        self.public.0.is_empty() && self.failures >= PRIVATE_AFTER_FAILURES
+        self.public.0.is_empty() && self.has_result
     }
 
     /// Starts the next round of checks.
     pub(super) fn check_now(&mut self) {
         self.next_round.reset_immediately();
+    }
+
+    pub(super) fn add_server(&mut self, peer: PeerId, address: Multiaddr) {
+        self.servers.retain(|(other, _)| *other != peer);
+        self.servers.push_back((peer, address));
+        if self.servers.len() > SERVERS_MAX.0 {
+            self.servers.pop_front();
+        }
     }
 
     /// Records the address of this node that a peer sees.
@@ -184,15 +207,16 @@ impl Behaviour {
     }
 
     fn check(&mut self, address: Multiaddr) {
-        if self.checked.len() < ADDRESSES_PER_ROUND_MAX && self.checked.insert(address.clone()) {
+        if self.checked.len() < ADDRESSES_PER_ROUND_MAX && !self.checked.contains_key(&address) {
+            self.checked.insert(address.clone(), false);
             let candidate = NewExternalAddrCandidate { addr: &address };
             self.client
                 .on_swarm_event(FromSwarm::NewExternalAddrCandidate(candidate));
         }
     }
 
-    fn start_round(&mut self) {
-        self.client = client::Behaviour::default();
+    fn replace_client(&mut self) {
+        (self.client, self.round_end) = (client::Behaviour::default(), None);
         for (id, peer) in &self.connections {
             // The client reads only the IDs.
             let endpoint = ConnectedPoint::Listener {
@@ -209,12 +233,63 @@ impl Behaviour {
             self.client
                 .on_swarm_event(FromSwarm::ConnectionEstablished(event));
         }
-        mem::take(&mut self.checked);
+    }
+
+    fn start_round(&mut self) {
+        self.replace_client();
+        self.checked.clear();
+        // The client learns only from a new connection that its peer is a server.
+        for (peer, address) in self
+            .servers
+            .iter()
+            .choose_multiple(&mut rand::rng(), SERVERS_MAX.1)
+        {
+            let options = DialOpts::peer_id(*peer).condition(PeerCondition::Always);
+            let opts = options.addresses(vec![address.clone()]).build();
+            self.actions.push_back(ToSwarm::Dial { opts });
+        }
         let public: Vec<_> = self.public.0.keys().cloned().collect();
         for address in public {
             self.check(address);
         }
         self.check_reported();
+    }
+
+    /// Records a reached address. With one of TCP, that of QUIC becomes public, too. Kubo refuses to
+    /// check UDP until it has dialed many nodes, and a wrong address only delays a client by 250 ms.
+    fn reached(&mut self, address: &Multiaddr) {
+        let is_sibling = |other: &&Multiaddr| {
+            is_plain_tcp(address) && is_quic(other) && ip_of(other) == ip_of(address)
+        };
+        let sibling = self.checked.keys().find(is_sibling).cloned();
+        self.actions
+            .extend(sibling.clone().map(ToSwarm::ExternalAddrConfirmed));
+        for address in sibling.into_iter().chain([address.clone()]) {
+            let previous = self.public.reached(&address).into_iter();
+            self.actions
+                .extend(previous.map(ToSwarm::ExternalAddrExpired));
+            self.checked.insert(address, true);
+        }
+    }
+
+    /// Counts a failure for each address that no server has reached.
+    fn end_round(&mut self) {
+        self.replace_client();
+        self.has_result = true;
+        let mut has_failure = false;
+        for (address, is_over) in &mut self.checked {
+            if !mem::replace(is_over, true) {
+                has_failure = true;
+                if self.public.failed(address) {
+                    self.actions
+                        .push_back(ToSwarm::ExternalAddrExpired(address.clone()));
+                }
+            }
+        }
+        if has_failure && self.early_rounds < EARLY_ROUNDS_MAX {
+            self.early_rounds += 1;
+            self.check_now();
+        }
     }
 }
 
@@ -224,7 +299,8 @@ fn is_same_version(a: IpAddr, b: IpAddr) -> bool {
 
 impl NetworkBehaviour for Behaviour {
     type ConnectionHandler = THandler<client::Behaviour>;
-    type ToSwarm = client::Event;
+    /// A check or a round has ended.
+    type ToSwarm = ();
 
     fn handle_established_inbound_connection(
         &mut self,
@@ -274,34 +350,31 @@ impl NetworkBehaviour for Behaviour {
         self.client.on_connection_handler_event(peer, id, event);
     }
 
-    fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<ToSwarm<client::Event, THandlerInEvent<Self>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<(), THandlerInEvent<Self>>> {
         while self.next_round.poll_tick(cx).is_ready() {
             self.start_round();
         }
-        if let Some(address) = self.expired.pop_front() {
-            return Poll::Ready(ToSwarm::ExternalAddrExpired(address));
+        if self
+            .round_end
+            .as_mut()
+            .is_some_and(|end| end.as_mut().poll(cx).is_ready())
+        {
+            self.end_round();
+            return Poll::Ready(ToSwarm::GenerateEvent(()));
         }
-        let polled = self.client.poll(cx);
-        match &polled {
-            Poll::Ready(ToSwarm::ExternalAddrConfirmed(address)) => {
-                self.expired.extend(self.public.reached(address));
-                self.failures = 0;
-            }
-            Poll::Ready(ToSwarm::GenerateEvent(event)) if event.result.is_err() => {
-                if self.public.failed(&event.tested_addr) {
-                    self.expired.push_back(event.tested_addr.clone());
-                }
-                self.failures = self.failures.saturating_add(1);
-                if self.public.0.is_empty() && !self.is_private() {
-                    self.next_round.reset_after(RETRY_DELAY);
-                }
+        if let Some(action) = self.actions.pop_front() {
+            return Poll::Ready(action);
+        }
+        let action = ready!(self.client.poll(cx));
+        match &action {
+            ToSwarm::ExternalAddrConfirmed(address) => self.reached(address),
+            ToSwarm::NotifyHandler { .. } => {
+                self.round_end
+                    .get_or_insert_with(|| Box::pin(sleep(ROUND_TIME)));
             }
             _ => {}
         }
-        polled
+        Poll::Ready(action.map_out(drop))
     }
 }
 

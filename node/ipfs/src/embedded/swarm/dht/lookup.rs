@@ -33,7 +33,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 /// Number of servers that a lookup asks concurrently, as in Kubo. Slow ones do not count.
 const CONCURRENT_REQUESTS: usize = 10;
 /// Number of closest servers among which the lookup replaces slow ones.
-const WINDOW: usize = 2 * SERVERS_PER_KEY;
+const WINDOW: usize = SERVERS_PER_KEY + CONCURRENT_REQUESTS;
 /// Maximum number of requests of a lookup.
 const REQUESTS_MAX: usize = 256;
 /// Maximum number of servers that a lookup remembers without a request.
@@ -126,7 +126,8 @@ impl IpfsSwarm {
     ) -> Result<Vec<u8>, DialFailure> {
         let _turn = hold.requests.acquire().await;
         let asked = async {
-            let mut stream = self.open_dht(server, false, hold.clone()).await?;
+            // Thousands of requests wait for their response, and need this memory no longer.
+            let mut stream = self.open_dht(server, false, hold.clone()).boxed().await?;
             let response = messages::exchange(&mut stream, request).await;
             let _ = stream.close().await;
             response.map_err(|_| DialFailure::Handshake)

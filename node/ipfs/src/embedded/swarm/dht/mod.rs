@@ -155,8 +155,8 @@ impl IpfsSwarm {
                     let _ = sender.try_send(new);
                 }
             };
-            self.lookup(FIND_NODE, id.as_bytes(), &mut on_response)
-                .await;
+            let lookup = self.lookup(FIND_NODE, id.as_bytes(), &mut on_response);
+            lookup.await.check()
         };
         let dials = async {
             let dials = lists.map(|addresses| self.dial_provider(to_libp2p_id(id), addresses));
@@ -174,7 +174,10 @@ impl IpfsSwarm {
         tokio::select! {
             biased;
             result = &mut dials => result,
-            () = lookup => dials.await,
+            looked_up = lookup => dials.await.map_err(|failure| match looked_up {
+                Err(_) if failure == DialFailure::NoAddress => DialFailure::LookupFailed,
+                _ => failure,
+            }),
         }
     }
 
