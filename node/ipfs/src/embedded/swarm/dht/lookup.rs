@@ -109,10 +109,7 @@ impl IpfsSwarm {
             lost: 0,
             is_cut_short: false,
         };
-        let known = self.shared.servers.lock().closest(lookup.center, WINDOW);
-        for server in known {
-            lookup.add(server, true);
-        }
+        lookup.add_known();
         let is_late = timeout(LOOKUP_TIMEOUT, lookup.run(on_response)).await;
         lookup.finish(is_late.is_err())
     }
@@ -147,10 +144,26 @@ impl Lookup<'_> {
         });
     }
 
+    fn add_known(&mut self) {
+        let known = self
+            .swarm
+            .shared
+            .servers
+            .lock()
+            .closest(self.center, WINDOW);
+        for server in known {
+            self.add(server, true);
+        }
+    }
+
     async fn run(&mut self, on_response: &mut (dyn FnMut(&[u8]) + Send)) {
         while let Some(next_check) = self.start_requests() {
             let Ok(Some((distance, step))) = timeout_at(next_check, self.running.next()).await
             else {
+                // After a start, all lookups wait for the same few servers until one learns others.
+                if self.candidates.len() < WINDOW {
+                    self.add_known();
+                }
                 continue;
             };
             match step {
