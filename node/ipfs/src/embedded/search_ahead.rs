@@ -29,7 +29,7 @@ const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
 const PATIENT_SEARCHES_MAX: usize = 16;
 /// Time for which one of more searches waits for content that may still appear at a member.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Intervals at which a question and a search check whether they are over.
+/// Intervals at which a query and a search check whether they are over.
 const CHECK_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 

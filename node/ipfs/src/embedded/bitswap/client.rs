@@ -25,7 +25,7 @@ use super::{
 /// Number of pending blocks above which a source is busy.
 const BUSY_SOURCE_BLOCKS: usize = 8;
 /// Maximum number of visitors, and of preferred peers besides the members. A busy node meets
-/// hundreds, and would send each question to all of them.
+/// hundreds, and would send each query to all of them.
 const RELEVANT_PEERS_MAX: usize = 32;
 
 /// Wantlist entry to send to a peer.

@@ -138,7 +138,7 @@ impl SendQueue {
 pub(in super::super) trait StreamOpener: Send + Sync {
     async fn open(&self, peer: &PeerId) -> io::Result<(Version, FuturesByteStream)>;
 
-    /// Reports that blocks are on their way to or from a peer, so that its connection stays open.
+    /// Reports that blocks are in flight to or from a peer, so that its connection stays open.
     fn exchanges_blocks(&self, _peer: &PeerId) {}
 }
 

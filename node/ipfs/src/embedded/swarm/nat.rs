@@ -25,7 +25,7 @@ const UNCHECKED_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time between two requests to a relay of the configuration, and to one of the public network.
 const RELAY_PAUSES: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(600));
 /// Number of relays whose last request the node remembers.
-const ASKED_RELAYS_MAX: usize = 1024;
+const TRIED_RELAYS_MAX: usize = 1024;
 /// Interval of the lookups that connect further servers while the node lacks relays.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the searches for a router with UPnP.
@@ -99,7 +99,7 @@ impl IpfsSwarm {
         }
         let (started_at, mut searched_at) = (Instant::now(), Instant::now());
         let (mut reservations, mut relays) = (FuturesUnordered::new(), Vec::new());
-        let mut asked = LruCache::new(ASKED_RELAYS_MAX);
+        let mut asked = LruCache::new(TRIED_RELAYS_MAX);
         loop {
             while let Ok(Some(ended)) = timeout(CHECK_INTERVAL, next(&mut reservations)).await {
                 relays.retain(|relay| *relay != ended);
@@ -149,7 +149,7 @@ impl IpfsSwarm {
         let relays = connected.values().filter_map(|peer| {
             let mut protocols = peer.identity.as_ref()?.protocols.iter();
             let is_relay = protocols.any(|name| name == relay::HOP_PROTOCOL_NAME.as_ref());
-            // The address of an incoming connection is no listen address.
+            // The address of an incoming connection is not a listen address.
             let address = peer
                 .address
                 .parse()

@@ -25,7 +25,7 @@ pub(super) fn system_config() -> (ResolverConfig, ResolverOpts) {
     or_local_server(read_system_conf())
 }
 
-/// Without servers in `resolv.conf`, uses the server on this machine, as libc and Go do.
+/// Uses the server on this machine if `resolv.conf` names none, as libc and Go do.
 fn or_local_server(
     read: Result<(ResolverConfig, ResolverOpts), impl fmt::Display>,
 ) -> (ResolverConfig, ResolverOpts) {

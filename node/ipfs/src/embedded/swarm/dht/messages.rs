@@ -122,7 +122,7 @@ pub(super) async fn exchange(stream: &mut Stream, messages: &[u8]) -> io::Result
     if len > RESPONSE_BYTES_MAX {
         return Err(io::Error::other(format!("response has {len} bytes")));
     }
-    // The length alone takes no memory.
+    // Only received bytes take memory.
     let mut response = Vec::new();
     match stream.take(len as u64).read_to_end(&mut response).await? == len {
         true => Ok(response),

@@ -55,7 +55,7 @@ const ADDRESS_LISTS_MAX: usize = 4;
 
 /// Limits of the concurrent lookups. One kind does not delay the others.
 pub(super) struct LookupPermits {
-    /// For the searches ahead of the pins, and for some readers.
+    /// Permits for the searches ahead of the pins, and for some readers.
     providers: Semaphore,
     addresses: Semaphore,
     announcements: Semaphore,
