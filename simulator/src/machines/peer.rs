@@ -280,7 +280,7 @@ impl PeerProgram {
             start_empty: !self.cluster.other_cluster_addresses.is_empty(),
             ..StartOptions::default()
         };
-        let mut running = peer::start(config, env, options)
+        let mut running = Box::pin(peer::start(config, env, options))
             .await
             .map_err(|e| e.to_string())?;
         self.running.put(Some(PeerHandles {

@@ -121,11 +121,11 @@ impl JobResult {
 pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
     match context.wait_for_worker(&job).await {
         Ok(_worker) => Box::pin(execute(context, job)).await,
-        Err(failed) => failed,
+        Err(result) => result,
     }
 }
 
-async fn execute(context: JobContext, job: Job) -> JobResult {
+pub(super) async fn execute(context: JobContext, job: Job) -> JobResult {
     let Job { seq, member_no, .. } = job;
     let read = context.parts.state.read(move |state| {
         let desired = query::desired_state(state, member_no, seq)?;

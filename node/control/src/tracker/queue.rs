@@ -37,7 +37,7 @@ const FIRST_ATTEMPT_WINDOW: Duration = Duration::from_secs(60);
 /// Number of searches for each one that retries may use.
 const SEARCHES_PER_RETRY: usize = 32;
 /// Maximum number of concurrent local attempts.
-const LOCAL_WORKERS: usize = 4;
+pub(super) const LOCAL_WORKERS: usize = 4;
 
 /// Part of the queue that a running job came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

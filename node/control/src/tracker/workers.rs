@@ -17,8 +17,8 @@ use ipfs_cluster_runtime::turns::{Turn, Turns};
 
 use super::{
     JobContext,
-    job::{Job, JobResult},
-    queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority},
+    job::{self, Job, JobResult},
+    queue::{FIRST_BLOCK_TIMEOUT_MAX, LOCAL_WORKERS, Priority},
 };
 
 /// Number of failures after which even an incomplete search is an error of the pin.
@@ -30,6 +30,8 @@ pub(super) struct Workers {
     all: Turns,
     /// A retry may have its root and still lack the rest, so retries get only half of the workers.
     retries: Turns,
+    /// Workers for attempts that fetch nothing.
+    local: Turns,
 }
 
 /// Worker of a job. Dropping the value passes it on.
@@ -40,6 +42,7 @@ impl Workers {
         Self {
             all: Turns::new(count.max(1)),
             retries: Turns::new((count / 2).max(1)),
+            local: Turns::new(LOCAL_WORKERS),
         }
     }
 
@@ -58,7 +61,7 @@ impl Workers {
 
 impl JobContext {
     /// Fetches the root of a new pin, and waits for a worker. Returns at once if the queue has already
-    /// given the job a worker.
+    /// given the job a worker. Returns the result of a job that ends without one.
     pub(super) async fn wait_for_worker(&self, job: &Job) -> Result<Worker, JobResult> {
         let ipfs = &self.parts.ipfs;
         if ipfs.roots_ahead() == 0 || matches!(job.priority, Priority::Local | Priority::Unpin) {
@@ -69,15 +72,31 @@ impl JobContext {
         // The job repeats each step that fails here, and reports the error.
         if let Ok(Desired::Hold { spec, .. }) = self.parts.state.read(read).await
             && !self.ledger.is_damaged(seq)
-            && !ipfs.may_pin_local(spec.cid).await
-            && matches!(ipfs.pin_mode(spec.cid).await, Ok(None))
         {
-            self.show_attempt(seq, PinPhase::Pinning);
-            if let Err(IpfsError::Stalled(time)) = ipfs.fetch_root(spec.cid, &spec.origins).await {
-                return Err(self.root_not_found(job, &spec.cid, time));
+            if ipfs.may_pin_local(spec.cid).await {
+                self.try_locally(job).await?;
+            } else if matches!(ipfs.pin_mode(spec.cid).await, Ok(None)) {
+                self.show_attempt(seq, PinPhase::Pinning);
+                let fetched = ipfs.fetch_root(spec.cid, &spec.origins).await;
+                if let Err(IpfsError::Stalled(time)) = fetched {
+                    return Err(self.root_not_found(job, &spec.cid, time));
+                }
             }
         }
         Ok(self.workers.take(job.priority).await)
+    }
+
+    /// Ends a job whose blocks are all stored, so that an upload does not wait behind downloads.
+    async fn try_locally(&self, job: &Job) -> Result<(), JobResult> {
+        let _turn = self.workers.local.take(0).await;
+        let local = Job {
+            priority: Priority::Local,
+            ..job.clone()
+        };
+        match Box::pin(job::execute(self.clone(), local)).await {
+            JobResult::BlocksMissing => Ok(()),
+            result => Err(result),
+        }
     }
 
     fn root_not_found(&self, job: &Job, cid: &Cid, time: Duration) -> JobResult {

@@ -277,11 +277,8 @@ pub async fn start_with(
     tasks.spawn(async move { counted.count_blocks_with_retry().await });
     let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
     let path = config.directory.join("dht-servers");
-    tasks.spawn(
-        dht_servers
-            .clone()
-            .run(swarm.clone(), path, membership.clone(), env.clone()),
-    );
+    let known = dht_servers.clone();
+    tasks.spawn(known.run(swarm.clone(), path, membership.clone(), env.clone()));
     let announcer = Announcer::open(
         config.directory.join("announced"),
         &config.public,

@@ -25,6 +25,8 @@ pub(super) const SEARCHES_MAX: usize = 256;
 pub(super) const QUESTIONS_MAX: usize = 64;
 /// Time in which a connected peer must offer a root. It ends before the session would search.
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
+/// Time in which a peer that has offered a root must send it or another block.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of searches up to which each one waits for the whole timeout of a pin, and is repeated.
 const PATIENT_SEARCHES_MAX: usize = 16;
 /// Time for which one of more searches waits for content that may still appear at a member.
@@ -95,7 +97,9 @@ impl SearchAhead {
             node.bitswap.prefer(&origin);
         }
         let is_over = |session: &Session, elapsed| {
-            session.is_refused(cid) || elapsed >= QUESTION_TIMEOUT && !session.has_sender(cid)
+            session.is_refused(cid)
+                || elapsed >= QUESTION_TIMEOUT && !session.has_sender(cid)
+                || elapsed >= OFFER_TIMEOUT && !session.is_sender_busy(cid, OFFER_TIMEOUT)
         };
         let given_up = self.fetch(node, cid, CHECK_INTERVALS.0, is_over).await?;
         Ok(given_up.is_none())

@@ -17,7 +17,10 @@ use libp2p::{
     core::transport::{Boxed, DialOpts, ListenerId, TransportError, TransportEvent},
     multiaddr::Protocol,
 };
-use soketto::handshake::{Client, ServerResponse};
+use soketto::{
+    connection::{Builder, Mode},
+    handshake::{Client, ServerResponse},
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_rustls::{
     TlsConnector,
@@ -30,6 +33,8 @@ use crate::{env::FuturesByteStream, http::tls::TrustedCertificates};
 /// Maximum size of a received message in bytes. libp2p sends one frame of Noise in each message,
 /// which has at most 64 KiB.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the response to the handshake in bytes.
+const HANDSHAKE_BYTES_MAX: u64 = 16 << 10;
 /// Size of the buffers between the connection and its user, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Time after which a server that does not read loses its connection.
@@ -101,7 +106,9 @@ impl Endpoint {
             true => format!("[{}]:{}", self.host, self.port),
             false => format!("{}:{}", self.host, self.port),
         };
-        let mut client = Client::new(pipe, &authority, &self.path);
+        let (mut reader, mut writer) = tokio::io::split(pipe.compat());
+        let limited = tokio::io::join((&mut reader).take(HANDSHAKE_BYTES_MAX), &mut writer);
+        let mut client = Client::new(limited.compat(), &authority, &self.path);
         match client.handshake().await.map_err(io::Error::other)? {
             ServerResponse::Accepted { .. } => {}
             ServerResponse::Redirect { status_code, .. }
@@ -109,14 +116,18 @@ impl Endpoint {
                 return Err(io::Error::other(format!("response {status_code}")));
             }
         }
+        let received = client.take_buffer();
+        drop(client);
+        let mut socket = Builder::new(reader.unsplit(writer).into_inner(), Mode::Client);
+        socket.set_buffer(received);
         let (user, own) = tokio::io::duplex(BUFFER_BYTES);
-        tokio::spawn(forward(client.into_builder(), own));
+        tokio::spawn(forward(socket, own));
         Ok(Box::new(user.compat()))
     }
 }
 
 /// Copies bytes between the messages of a connection and its user, until one of them ends.
-async fn forward(mut socket: soketto::connection::Builder<FuturesByteStream>, user: DuplexStream) {
+async fn forward(mut socket: Builder<FuturesByteStream>, user: DuplexStream) {
     socket.set_max_frame_size(MESSAGE_BYTES_MAX);
     socket.set_max_message_size(MESSAGE_BYTES_MAX);
     let (mut sender, mut receiver) = socket.finish();
@@ -236,6 +247,17 @@ mod tests {
         for other in ["", "/tls/http", "/ws/p2p-circuit", "/x-parity-ws/%2F%0D%0A"] {
             assert_eq!(parse(&format!("{ip}{other}")), None, "{other}");
         }
+    }
+
+    #[tokio::test]
+    async fn endless_header_ends_handshake() {
+        let (near, far) = tokio::io::duplex(1024);
+        let endpoint = Endpoint::parse(&"/ip4/1.2.3.4/tcp/1/ws".parse().unwrap()).unwrap();
+        let response = format!("HTTP/1.1 101 OK\r\nA: {}", "a".repeat(1 << 20));
+        let mut far = far.compat();
+        let sent = far.write_all(response.as_bytes());
+        let (client, sent) = tokio::join!(endpoint.connect(Box::new(near.compat())), sent);
+        assert!(client.is_err() && sent.is_err());
     }
 
     #[tokio::test]

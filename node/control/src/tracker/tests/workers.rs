@@ -53,6 +53,21 @@ async fn found_pins_share_workers_with_newest_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn upload_does_not_wait_behind_downloads() {
+    let (mut peer, time) = (searching_peer().await, Duration::from_secs(60));
+    for n in 1..=10 {
+        peer.node.set_slow(cid(n), time);
+        peer.pin(n).await;
+    }
+    sleep(2 * SEARCH_TIME).await;
+    let before = Instant::now();
+    peer.node.store(cid(11));
+    peer.pin(11).await;
+    peer.until_phase(11, PinPhase::Pinned).await;
+    assert!(before.elapsed() < SEARCH_TIME);
+}
+
+#[tokio::test(start_paused = true)]
 async fn pin_of_user_during_search_stays_foreign() {
     let mut peer = searching_peer().await;
     peer.pin(1).await;

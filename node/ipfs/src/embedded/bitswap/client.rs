@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::id::{Cid, PeerId};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     super::StoreError,
@@ -77,6 +77,8 @@ enum Relevance {
 struct ConnectedPeer {
     /// Number of blocks that the peer still has to send.
     pending: usize,
+    /// Time at which the peer last sent a wanted block.
+    last_block: Option<Instant>,
     relevance: Relevance,
     /// Order in which the peers got their relevance.
     relevant_since: u64,
@@ -155,6 +157,7 @@ impl Client {
     pub(super) fn connected(&mut self, peer: &PeerId, is_incoming: bool) -> Vec<WantlistUpdate> {
         self.peers.entry(peer.clone()).or_insert(ConnectedPeer {
             pending: 0,
+            last_block: None,
             relevance: Relevance::Unrelated,
             relevant_since: 0,
         });
@@ -320,6 +323,12 @@ impl Client {
         self.wants.get(cid).is_some_and(|w| w.sender.is_some())
     }
 
+    /// Returns when the sender of a wanted block last sent another one.
+    pub(super) fn last_block_of_sender(&self, cid: &Cid) -> Option<Instant> {
+        let sender = self.wants.get(cid)?.sender.as_ref()?;
+        self.peers.get(sender)?.last_block
+    }
+
     /// Returns whether all asked peers replied that they lack a wanted block.
     pub(super) fn is_refused(&self, cid: &Cid) -> bool {
         self.wants.get(cid).is_some_and(|want| {
@@ -465,6 +474,9 @@ impl Client {
         }
         if let Some(from) = from.filter(|from| self.peers.contains_key(*from)) {
             self.raise(from, Relevance::Preferred);
+            self.peers
+                .entry(from.clone())
+                .and_modify(|peer| peer.last_block = Some(Instant::now()));
             if let Some(session) = self.sessions.get_mut(&want.session) {
                 session.sources.insert(from.clone());
                 session.last_sender = Some(from.clone());

@@ -78,10 +78,10 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// Returns whether the message contains or requests blocks. Idle nodes only ask who has one.
-    pub(super) fn moves_blocks(&self) -> bool {
+    /// Returns whether the message requests blocks. Idle nodes only ask who has one.
+    pub(super) fn requests_blocks(&self) -> bool {
         let is_request = |entry: &_| matches!(entry, WantlistEntry::Want { kind, .. } if *kind == WantKind::Block);
-        !self.blocks.is_empty() || self.entries.iter().any(is_request)
+        self.entries.iter().any(is_request)
     }
 
     /// Decodes a message. Skips unwanted blocks, unknown fields and CIDs, and everything above the

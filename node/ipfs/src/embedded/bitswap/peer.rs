@@ -140,6 +140,9 @@ pub(in super::super) trait StreamOpener: Send + Sync {
 
     /// Reports that blocks are in flight to or from a peer, so that its connection stays open.
     fn exchanges_blocks(&self, _peer: &PeerId) {}
+
+    /// Reports a request for blocks. It does not show that the connection still works.
+    fn expects_blocks(&self, _peer: &PeerId) {}
 }
 
 /// Sends the queue of a peer. The task runs while the peer is connected.
@@ -163,8 +166,10 @@ pub(super) async fn write_loop(
             }
         }
         let message = build_message(&peer, batch, &store, &queue).await;
-        if message.moves_blocks() {
+        if !message.blocks.is_empty() {
             opener.exchanges_blocks(&peer);
+        } else if message.requests_blocks() {
+            opener.expects_blocks(&peer);
         }
         if let Err(error) = send_message(&peer, &*opener, &mut stream, &message).await {
             // Both sides repeat their requests if a block does not arrive.

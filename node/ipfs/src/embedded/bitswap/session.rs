@@ -370,6 +370,13 @@ impl Session {
         self.bitswap.state.lock().client.has_sender(cid)
     }
 
+    /// Returns whether the sender of a wanted block has sent another one within this time. On a slow
+    /// link, the block then waits behind others.
+    pub(in super::super) fn is_sender_busy(&self, cid: &Cid, time: Duration) -> bool {
+        let last_block = self.bitswap.state.lock().client.last_block_of_sender(cid);
+        last_block.is_some_and(|at| at.elapsed() < time)
+    }
+
     /// Returns whether all asked peers lack a wanted block.
     pub(in super::super) fn is_refused(&self, cid: &Cid) -> bool {
         self.bitswap.state.lock().client.is_refused(cid)
@@ -384,7 +391,7 @@ impl Session {
             RESPONSE_TIMES.0
         };
         let first_end = self.search.lock().first_end.get().copied();
-        first_end.is_some_and(|end| end.elapsed() >= time)
+        first_end.is_some_and(|end| end.elapsed() >= time) && !self.is_sender_busy(cid, time)
     }
 
     /// Returns the peer that sent the latest block, unless it is a member.

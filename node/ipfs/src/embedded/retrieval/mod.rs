@@ -111,15 +111,15 @@ impl HttpSources {
     /// Returns whether a provider is worth a request without a record.
     pub(super) fn is_promising(&self, provider: &PeerId) -> bool {
         let servers = self.0.servers(std::slice::from_ref(provider));
-        servers.iter().any(|server| server.is_promising())
+        servers.iter().any(|(_, server)| server.is_promising())
     }
 
-    /// Returns a verified block from the HTTP servers of these providers. Returns `None` if none of
-    /// them has the block. Dropping the future cancels the requests.
-    pub(super) async fn fetch(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {
+    /// Returns a verified block from the HTTP servers of these providers, and its sender. Returns `None`
+    /// if none of them has the block. Dropping the future cancels the requests.
+    pub(super) async fn fetch(&self, cid: &Cid, providers: &[PeerId]) -> Option<(PeerId, Bytes)> {
         let mut requests = FuturesUnordered::new();
-        for server in self.0.servers(providers) {
-            requests.push(server.fetch(cid, &self.0.workers));
+        for (provider, server) in self.0.servers(providers) {
+            requests.push(async { Some((provider, server.fetch(cid, &self.0.workers).await?)) });
             let response = timeout(NEXT_SERVER_DELAY, requests.next()).await;
             if let Ok(Some(Some(block))) = response {
                 return Some(block);
@@ -144,16 +144,18 @@ impl Sources {
     }
 
     /// Returns the available servers of these providers, those with the fewest requests first.
-    fn servers(&self, providers: &[PeerId]) -> Vec<Arc<Server>> {
+    fn servers(&self, providers: &[PeerId]) -> Vec<(PeerId, Arc<Server>)> {
         let known = self.providers.lock();
-        let mut servers: Vec<Arc<Server>> = Vec::new();
-        for server in providers.iter().filter_map(|id| known.get(id)).flatten() {
-            let is_new = !servers.iter().any(|other| Arc::ptr_eq(other, server));
-            if is_new && !server.is_paused() {
-                servers.push(server.clone());
+        let mut servers: Vec<(PeerId, Arc<Server>)> = Vec::new();
+        for id in providers {
+            for server in known.get(id).into_iter().flatten() {
+                let is_new = !servers.iter().any(|(_, other)| Arc::ptr_eq(other, server));
+                if is_new && !server.is_paused() {
+                    servers.push((id.clone(), server.clone()));
+                }
             }
         }
-        servers.sort_by_key(|server| Reverse(server.free_requests()));
+        servers.sort_by_key(|(_, server)| Reverse(server.free_requests()));
         servers
     }
 }

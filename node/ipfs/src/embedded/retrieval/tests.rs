@@ -55,7 +55,7 @@ async fn wrong_block_is_replaced_and_its_server_avoided() {
     let (sources, providers) = sources(&[&wrong, &right]);
     for _ in 0..3 {
         let block = sources.fetch(&hello(), &providers).await;
-        assert_eq!(block.as_deref(), Some(b"hello".as_slice()));
+        assert_eq!(block, Some((providers[1].clone(), "hello".into())));
     }
     assert_eq!(wrong.requests().len(), 1);
     let request = &right.requests()[0];

@@ -55,8 +55,9 @@ const RECENT_HTTP_HEAD_START: Duration = Duration::from_secs(2);
 /// Maximum number of found providers that wait for their session.
 const REPORTED_MAX: usize = 1024;
 
-/// Last failure of an attempt, with the time of the next one. The lock is held during an attempt.
-type LastFailure = Arc<tokio::sync::Mutex<Option<(Instant, DialFailure)>>>;
+/// Last attempt without a direct connection, with the time of the next one. The lock is held during an
+/// attempt.
+type LastFailure = Arc<tokio::sync::Mutex<Option<(Instant, Result<Path, DialFailure>)>>>;
 
 /// Finds blocks on the public network. Cheap to clone.
 #[derive(Clone)]
@@ -156,14 +157,12 @@ impl ProviderFinder for Finder {
     }
 
     async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {
-        let block = self.0.http.as_ref()?.fetch(cid, providers).await?;
+        let (sender, block) = self.0.http.as_ref()?.fetch(cid, providers).await?;
         let mut results = self.0.results.lock();
-        for provider in providers.iter().filter(|id| self.0.serves_http(id)) {
-            self.0.recent_http.lock().insert(provider.clone(), ());
-            if results.has(cid) {
-                results.set(cid, provider, Outcome::Sent, &[]);
-            }
+        if results.has(cid) {
+            results.set(cid, &sender, Outcome::Sent, &[]);
         }
+        self.0.recent_http.lock().insert(sender, ());
         Some(block)
     }
 }
@@ -198,8 +197,10 @@ impl Shared {
             shared
         };
         let mut last_failure = last_failure.lock().await;
-        if let Some((_, failure)) = last_failure.filter(|(until, _)| Instant::now() < *until) {
-            return Err(failure);
+        if let Some((_, result)) = last_failure.filter(|(until, _)| Instant::now() < *until)
+            && result.ok() == self.swarm.path(&provider.id)
+        {
+            return result;
         }
         let is_lookup = provider.addresses.is_empty() && self.routing.uses_dht;
         if is_lookup {
@@ -213,8 +214,8 @@ impl Shared {
             false => (self.swarm.connect_provider(provider).await, FAILURE_TIME),
         };
         let is_own = |cause| matches!(cause, DialFailure::OwnLimit | DialFailure::LookupFailed);
-        let failure = result.err().filter(|cause| !is_own(*cause));
-        *last_failure = failure.map(|failure| (Instant::now() + pause, failure));
+        let is_kept = result != Ok(Path::Direct) && !result.is_err_and(is_own);
+        *last_failure = is_kept.then(|| (Instant::now() + pause, result));
         result
     }
 }

@@ -13,6 +13,8 @@ use crate::embedded::swarm::{DialFailure, Path};
 const BLOCKS_MAX: usize = 8192;
 /// Maximum number of kept providers of a block.
 const PROVIDERS_MAX: usize = 64;
+/// Number of connected providers whose addresses the node keeps.
+const ADDRESS_LISTS_MAX: usize = 2048;
 
 /// Result of the latest attempt with a provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,24 +60,30 @@ struct BlockResults {
     ended: Option<Option<String>>,
     /// Number of providers that `providers` had no space for.
     dropped: u64,
-    /// Outcomes, with the addresses of the sources. The latest one is last.
-    providers: LinkedHashMap<PeerId, (Outcome, Vec<String>)>,
+    /// Outcomes, the latest one last.
+    providers: LinkedHashMap<PeerId, Outcome>,
 }
 
-pub(super) struct SearchResults(LruCache<Cid, BlockResults>);
+pub(super) struct SearchResults {
+    blocks: LruCache<Cid, BlockResults>,
+    addresses: LruCache<PeerId, Vec<String>>,
+}
 
 impl Default for SearchResults {
     fn default() -> Self {
-        Self(LruCache::new(BLOCKS_MAX))
+        Self {
+            blocks: LruCache::new(BLOCKS_MAX),
+            addresses: LruCache::new(ADDRESS_LISTS_MAX),
+        }
     }
 }
 
 impl SearchResults {
     fn of(&mut self, cid: &Cid) -> Option<&mut BlockResults> {
-        if !self.0.contains_key(cid) {
-            self.0.insert(*cid, BlockResults::default());
+        if !self.blocks.contains_key(cid) {
+            self.blocks.insert(*cid, BlockResults::default());
         }
-        self.0.get_mut(cid)
+        self.blocks.get_mut(cid)
     }
 
     pub(super) fn started(&mut self, cid: &Cid) {
@@ -86,33 +94,30 @@ impl SearchResults {
 
     /// Records the end of a search. A search that its caller has dropped has no result.
     pub(super) fn stopped(&mut self, cid: &Cid, result: Option<Result<(), String>>) {
-        if let Some(results) = self.0.peek_mut(cid) {
+        if let Some(results) = self.blocks.peek_mut(cid) {
             results.running = results.running.saturating_sub(1);
             results.ended = result.map(Result::err).or(results.ended.take());
         }
     }
 
     pub(super) fn has(&self, cid: &Cid) -> bool {
-        self.0.contains_key(cid)
+        self.blocks.contains_key(cid)
     }
 
     pub(super) fn outcome(&self, cid: &Cid, provider: &PeerId) -> Option<Outcome> {
-        Some(self.0.peek(cid)?.providers.get(provider)?.0)
+        self.blocks.peek(cid)?.providers.get(provider).copied()
     }
 
     /// Sets the outcome of a provider. Without addresses, the known ones stay.
     pub(super) fn set(&mut self, cid: &Cid, id: &PeerId, outcome: Outcome, addresses: &[String]) {
+        if matches!(outcome, Outcome::Connected(_)) && !addresses.is_empty() {
+            self.addresses.insert(id.clone(), addresses.to_vec());
+        }
         let Some(results) = self.of(cid) else { return };
-        let known = results.providers.remove(id).map(|(_, known)| known);
-        let addresses = match (outcome.is_source(), addresses) {
-            (false, _) => Vec::new(),
-            (true, []) => known.unwrap_or_default(),
-            (true, new) => new.to_vec(),
-        };
-        results.providers.insert(id.clone(), (outcome, addresses));
+        results.providers.insert(id.clone(), outcome);
         if results.providers.len() > PROVIDERS_MAX {
             let providers = results.providers.iter();
-            let oldest = providers.min_by_key(|(_, (outcome, _))| outcome.is_source());
+            let oldest = providers.min_by_key(|(_, outcome)| outcome.is_source());
             if let Some(oldest) = oldest.map(|(id, _)| id.clone()) {
                 results.providers.remove(&oldest);
                 results.dropped += 1;
@@ -122,17 +127,17 @@ impl SearchResults {
 
     /// Returns the providers that have sent a block.
     pub(super) fn senders(&self, cid: &Cid) -> Vec<Provider> {
-        let providers = self.0.peek(cid).into_iter().flat_map(|r| &r.providers);
-        let senders = providers.filter(|(_, (outcome, _))| *outcome == Outcome::Sent);
-        let provider = |(id, (_, addresses)): (&PeerId, &(_, Vec<String>))| Provider {
+        let providers = self.blocks.peek(cid).into_iter().flat_map(|r| &r.providers);
+        let senders = providers.filter(|(_, outcome)| **outcome == Outcome::Sent);
+        let provider = |(id, _): (&PeerId, _)| Provider {
             id: id.clone(),
-            addresses: addresses.clone(),
+            addresses: self.addresses.peek(id).cloned().unwrap_or_default(),
         };
         senders.map(provider).collect()
     }
 
     pub(super) fn report(&self, cid: &Cid) -> Option<ProviderSearch> {
-        let results = self.0.peek(cid)?;
+        let results = self.blocks.peek(cid)?;
         let mut report = ProviderSearch::default();
         report.running = results.running > 0;
         report.error = match &results.ended {
@@ -141,7 +146,7 @@ impl SearchResults {
         };
         report.found = results.providers.len() as u64 + results.dropped;
         let providers = results.providers.iter();
-        let providers = providers.map(|(id, (o, _))| FoundProvider::new(id.clone(), o.describe()));
+        let providers = providers.map(|(id, o)| FoundProvider::new(id.clone(), o.describe()));
         report.providers = providers.collect();
         Some(report)
     }

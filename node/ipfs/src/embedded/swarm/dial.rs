@@ -87,6 +87,8 @@ impl From<&DialError> for DialFailure {
 impl DialFailure {
     /// Finds the cause in the debug form of an error. The layers of libp2p hide their sources.
     fn in_text(text: &str) -> Self {
+        // The other side chooses the reason for which it closes a connection of QUIC.
+        let text = text.split_once("reason").map_or(text, |(own, _)| own);
         let causes = [
             ("Too many open files", Self::OwnLimit),
             ("No buffer space", Self::OwnLimit),

@@ -47,7 +47,8 @@ impl AddressFilter {
             _ => false,
         };
         // The TCP transport uses the last IP address of a multiaddr, not the first one.
-        address.iter().all(|part| self.allows_part(&part)) || address.iter().any(is_exempt)
+        address.iter().all(|part| self.allows_part(&part))
+            || address.iter().last().is_some_and(is_exempt)
     }
 
     fn allows_part(&self, part: &Protocol<'_>) -> bool {
@@ -115,6 +116,8 @@ mod tests {
             &filter,
             &format!("/ip4/10.1.2.3/tcp/1/p2p/{other}")
         ));
+        let prefixed = format!("/p2p/{peer}/ip4/10.1.2.3/tcp/1/p2p/{other}");
+        assert!(!allows(&filter, &prefixed));
         filter.end_exemption(&peer);
         assert!(!allows(&filter, &address));
     }

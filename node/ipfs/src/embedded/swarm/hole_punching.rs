@@ -23,6 +23,10 @@ use crate::embedded::is_http_address;
 
 /// Maximum number of addresses that the node offers. The other side dials all of them.
 const ADDRESSES_MAX: usize = 12;
+/// Maximum number of addresses that the other side may offer.
+const OFFERED_ADDRESSES_MAX: usize = 32;
+/// Maximum number of attempts for a connection through a relay. Kubo makes three.
+const ATTEMPTS_MAX: usize = 6;
 
 pub(super) struct Behaviour {
     local: PeerId,
@@ -32,6 +36,10 @@ pub(super) struct Behaviour {
     /// Direct connections, which a new behaviour must know.
     direct: BTreeMap<ConnectionId, PeerId>,
     relayed: usize,
+    /// Latest dial of libp2p.
+    last_attempt: Option<ConnectionId>,
+    /// Number of attempts by peer, until its connection through a relay closes.
+    attempts: BTreeMap<PeerId, usize>,
 }
 
 impl Behaviour {
@@ -42,6 +50,8 @@ impl Behaviour {
             addresses: VecDeque::new(),
             direct: BTreeMap::new(),
             relayed: 0,
+            last_attempt: None,
+            attempts: BTreeMap::new(),
         }
     }
 
@@ -59,6 +69,7 @@ impl Behaviour {
     fn prepare(&mut self) {
         if self.relayed == 0 {
             self.inner = dcutr::Behaviour::new(self.local);
+            self.attempts.clear();
             let none = Multiaddr::empty();
             for (id, peer) in &self.direct {
                 let _ = self
@@ -77,6 +88,24 @@ impl Behaviour {
 impl NetworkBehaviour for Behaviour {
     type ConnectionHandler = THandler<dcutr::Behaviour>;
     type ToSwarm = dcutr::Event;
+
+    /// Limits the dials that the other side causes. libp2p dials whatever it is offered.
+    fn handle_pending_outbound_connection(
+        &mut self,
+        id: ConnectionId,
+        peer: Option<PeerId>,
+        addresses: &[Multiaddr],
+        _: Endpoint,
+    ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+        if let Some(peer) = peer.filter(|_| self.last_attempt == Some(id)) {
+            let attempts = self.attempts.entry(peer).or_default();
+            *attempts += 1;
+            if *attempts > ATTEMPTS_MAX || addresses.len() > OFFERED_ADDRESSES_MAX {
+                return Err(ConnectionDenied::new("too many dials for hole punching"));
+            }
+        }
+        Ok(Vec::new())
+    }
 
     fn handle_established_inbound_connection(
         &mut self,
@@ -116,6 +145,7 @@ impl NetworkBehaviour for Behaviour {
             FromSwarm::ConnectionEstablished(e) if e.endpoint.is_relayed() => self.relayed += 1,
             FromSwarm::ConnectionClosed(e) if e.endpoint.is_relayed() => {
                 self.relayed = self.relayed.saturating_sub(1);
+                self.attempts.remove(&e.peer_id);
             }
             FromSwarm::ConnectionClosed(e) => drop(self.direct.remove(&e.connection_id)),
             _ => {}
@@ -133,6 +163,36 @@ impl NetworkBehaviour for Behaviour {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<dcutr::Event, THandlerInEvent<Self>>> {
-        self.inner.poll(cx)
+        let action = self.inner.poll(cx);
+        if let Poll::Ready(ToSwarm::Dial { opts }) = &action {
+            self.last_attempt = Some(opts.connection_id());
+        }
+        action
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_side_causes_limited_dials() {
+        let (mut behaviour, peer) = (Behaviour::new(PeerId::random()), Some(PeerId::random()));
+        let [attempt, own] = [1, 2].map(ConnectionId::new_unchecked);
+        behaviour.last_attempt = Some(attempt);
+        let mut dials = |id, count| {
+            let addresses = vec![Multiaddr::empty(); count];
+            let dial = behaviour.handle_pending_outbound_connection(
+                id,
+                peer,
+                &addresses,
+                Endpoint::Dialer,
+            );
+            dial.is_ok()
+        };
+        assert!(!dials(attempt, OFFERED_ADDRESSES_MAX + 1));
+        assert!((1..ATTEMPTS_MAX).all(|_| dials(attempt, OFFERED_ADDRESSES_MAX)));
+        assert!(!dials(attempt, 1));
+        assert!(dials(own, OFFERED_ADDRESSES_MAX + 1));
     }
 }

@@ -26,7 +26,7 @@ const INCOMING_MAX: usize = 256;
 /// Maximum number of outgoing connections, unless the high water mark or the number of holds is above.
 const OUTGOING_MAX: usize = 768;
 /// Time after an exchange of blocks for which a connection is in use. A message can take this long.
-const USE_TIME: Duration = Duration::from_secs(60);
+pub(super) const USE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent requests to one DHT server. libp2p accepts 32.
 const REQUESTS_PER_PEER_MAX: usize = 24;
 
@@ -94,7 +94,7 @@ pub(super) struct Hold {
     peer: PeerId,
     manager: Manager,
     /// One permit for each concurrent request.
-    pub(super) requests: Semaphore,
+    pub(super) requests: Arc<Semaphore>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -146,7 +146,7 @@ impl Manager {
             let hold = Arc::new(Hold {
                 peer,
                 manager: self.clone(),
-                requests: Semaphore::new(REQUESTS_PER_PEER_MAX),
+                requests: Arc::new(Semaphore::new(REQUESTS_PER_PEER_MAX)),
                 _permit: permit,
             });
             state.holds.insert(peer, Arc::downgrade(&hold));

@@ -202,7 +202,12 @@ impl IpfsSwarm {
 
     /// Returns whether a peer is connected without a relay.
     pub(super) fn is_connected(&self, peer: &PeerId) -> bool {
-        self.manager.path(&to_libp2p_id(peer)) == Some(Path::Direct)
+        self.path(peer) == Some(Path::Direct)
+    }
+
+    /// Returns the best connection to a peer.
+    pub(super) fn path(&self, peer: &PeerId) -> Option<Path> {
+        self.manager.path(&to_libp2p_id(peer))
     }
 
     pub(super) fn connected_peers(&self) -> Vec<ConnectedPeer> {
@@ -253,6 +258,10 @@ impl StreamOpener for IpfsSwarm {
 
     fn exchanges_blocks(&self, peer: &PeerId) {
         self.manager.used(&to_libp2p_id(peer));
+    }
+
+    fn expects_blocks(&self, peer: &PeerId) {
+        self.manager.lease(&to_libp2p_id(peer), manager::USE_TIME);
     }
 }
 

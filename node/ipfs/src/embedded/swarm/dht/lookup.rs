@@ -9,7 +9,10 @@ use futures::{
     AsyncWriteExt as _, FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered,
 };
 use libp2p::kad::PeerInfo;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout, timeout_at},
+};
 
 use super::{
     SERVERS_PER_KEY,
@@ -56,7 +59,7 @@ pub(in super::super) struct Found {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
-    /// The request waits for a free connection.
+    /// The request waits for a free connection, or for other requests to its server.
     Queued,
     Asked(Instant),
     Responded,
@@ -71,7 +74,7 @@ struct Candidate {
 }
 
 enum Step {
-    Held(Arc<Hold>),
+    Held(Arc<Hold>, Option<OwnedSemaphorePermit>),
     Done(Result<Vec<u8>, DialFailure>),
 }
 
@@ -83,6 +86,8 @@ struct Lookup<'a> {
     candidates: BTreeMap<u64, Candidate>,
     running: FuturesUnordered<BoxFuture<'a, (u64, Step)>>,
     requests: usize,
+    /// Largest number of servers in a response, including those that the lookup skips.
+    longest_list: usize,
     /// Number of failed servers that had responded to an earlier lookup.
     lost: usize,
     is_cut_short: bool,
@@ -106,6 +111,7 @@ impl IpfsSwarm {
             candidates: BTreeMap::new(),
             running: FuturesUnordered::new(),
             requests: 0,
+            longest_list: 0,
             lost: 0,
             is_cut_short: false,
         };
@@ -121,7 +127,6 @@ impl IpfsSwarm {
         hold: Arc<Hold>,
         request: &[u8],
     ) -> Result<Vec<u8>, DialFailure> {
-        let _turn = hold.requests.acquire().await;
         let asked = async {
             // Thousands of requests wait for their response, and need this memory no longer.
             let mut stream = self.open_dht(server, false, hold.clone()).boxed().await?;
@@ -167,7 +172,7 @@ impl Lookup<'_> {
                 continue;
             };
             match step {
-                Step::Held(hold) => self.ask(distance, hold),
+                Step::Held(hold, turn) => self.ask(distance, hold, turn),
                 Step::Done(Ok(response)) => {
                     on_response(&response);
                     self.responded(distance, &response);
@@ -201,8 +206,12 @@ impl Lookup<'_> {
             {
                 (candidate.progress, prompt) = (Progress::Queued, prompt + 1);
                 self.requests += 1;
-                let hold = swarm.manager.hold(candidate.server.peer_id, Purpose::Dht);
-                let step = hold.map(move |hold| (distance, Step::Held(hold)));
+                let peer = candidate.server.peer_id;
+                let step = async move {
+                    let hold = swarm.manager.hold(peer, Purpose::Dht).await;
+                    let turn = hold.requests.clone().acquire_owned().await;
+                    (distance, Step::Held(hold, turn.ok()))
+                };
                 self.running.push(step.boxed());
             }
             match candidate.progress {
@@ -221,7 +230,7 @@ impl Lookup<'_> {
         (!is_over).then(|| now + SLOW_AFTER / 4)
     }
 
-    fn ask(&mut self, distance: u64, hold: Arc<Hold>) {
+    fn ask(&mut self, distance: u64, hold: Arc<Hold>, turn: Option<OwnedSemaphorePermit>) {
         let Some(candidate) = self.candidates.get_mut(&distance) else {
             return;
         };
@@ -233,7 +242,10 @@ impl Lookup<'_> {
         candidate.progress = Progress::Asked(Instant::now());
         let server = candidate.server.clone();
         let response = self.swarm.ask_held(server, hold, self.request);
-        let step = response.map(move |response| (distance, Step::Done(response)));
+        let step = response.map(move |response| {
+            drop(turn);
+            (distance, Step::Done(response))
+        });
         self.running.push(step.boxed());
     }
 
@@ -242,7 +254,8 @@ impl Lookup<'_> {
             candidate.progress = Progress::Responded;
             self.swarm.add_server(candidate.server.clone());
         }
-        for listed in messages::peers(response, CLOSER_PEERS).take(WINDOW) {
+        for (listed, count) in messages::peers(response, CLOSER_PEERS).zip(1..=WINDOW) {
+            self.longest_list = self.longest_list.max(count);
             self.add_listed(&listed);
         }
         let new = self
@@ -286,7 +299,7 @@ impl Lookup<'_> {
     }
 
     fn finish(self, is_late: bool) -> Found {
-        let is_whole_dht = self.candidates.len() < SERVERS_PER_KEY;
+        let is_whole_dht = self.candidates.len().max(self.longest_list) < SERVERS_PER_KEY;
         let responded = self.candidates.into_values();
         let responded = responded.filter(|candidate| candidate.progress == Progress::Responded);
         Found {
