@@ -363,7 +363,7 @@ section! {
         "Swarm.ConnMgr.Type" connection_manager: String = "basic" => connection_manager,
         /// Number of connections above which the node closes idle ones. Members do not count.
         "Swarm.ConnMgr.HighWater" high_water: usize = 96 => high_water,
-        /// Number of connections at which the node stops closing idle ones.
+        /// Number of connections at which the node stops closing idle ones, at most `HighWater`.
         "Swarm.ConnMgr.LowWater" low_water: usize = 32,
         /// Time for which a new connection does not count as idle.
         "Swarm.ConnMgr.GracePeriod" grace_period: Duration = "20s",

@@ -6,7 +6,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -42,6 +42,8 @@ pub(super) struct ReceivedContent {
     blocks: AtomicU64,
     /// 0 if the node does not report sizes.
     bytes: AtomicU64,
+    /// Whether the job has ended its search, and waits for a worker.
+    pub(super) waits: AtomicBool,
 }
 
 impl ReceivedContent {

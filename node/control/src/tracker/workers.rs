@@ -83,7 +83,10 @@ impl JobContext {
                 }
             }
         }
-        Ok(self.workers.take(job.priority).await)
+        job.received.waits.store(true, Ordering::Relaxed);
+        let worker = self.workers.take(job.priority).await;
+        job.received.waits.store(false, Ordering::Relaxed);
+        Ok(worker)
     }
 
     /// Ends a job whose blocks are all stored, so that an upload does not wait behind downloads.

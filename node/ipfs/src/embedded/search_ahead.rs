@@ -27,6 +27,8 @@ pub(super) const QUESTIONS_MAX: usize = 64;
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
 /// Time in which a peer that has offered a root must send it or another block.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of timeouts of a pin for which its root may wait behind other blocks of its sender.
+const BUSY_SENDER_TIMEOUTS: u32 = 10;
 /// Number of searches up to which each one waits for the whole timeout of a pin, and is repeated.
 const PATIENT_SEARCHES_MAX: usize = 16;
 /// Time for which one of more searches waits for content that may still appear at a member.
@@ -131,9 +133,13 @@ impl SearchAhead {
         let over = async {
             loop {
                 sleep(interval).await;
+                let limit = match session.is_sender_busy(cid, OFFER_TIMEOUT) {
+                    true => node.pin_timeout.saturating_mul(BUSY_SENDER_TIMEOUTS),
+                    false => node.pin_timeout,
+                };
                 match started_at.elapsed() {
-                    elapsed if elapsed >= node.pin_timeout => {
-                        return Err(IpfsError::Stalled(node.pin_timeout));
+                    elapsed if elapsed >= limit => {
+                        return Err(IpfsError::Stalled(limit));
                     }
                     elapsed if is_over(&session, elapsed) => return Ok(Some(elapsed)),
                     _ => {}

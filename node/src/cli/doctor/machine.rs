@@ -322,7 +322,7 @@ const IPFS_RPC: &str = "IPFS RPC";
 /// Checks that the ports are free, unless the peer uses them.
 pub(super) async fn check_ports(config: &Config, env: &Env, process: &PeerProcess) -> Vec<Finding> {
     if *process != PeerProcess::Stopped {
-        return vec![Finding::ok("ports", "the peer runs and has its ports")];
+        return vec![Finding::ok("ports", "the peer runs and has its TCP ports")];
     }
     let mut findings = Vec::new();
     for server in servers(config) {
@@ -352,7 +352,7 @@ pub(super) async fn check_ports(config: &Config, env: &Env, process: &PeerProces
         }
     }
     if findings.is_empty() {
-        findings.push(Finding::ok("ports", "the configured ports are free"));
+        findings.push(Finding::ok("ports", "the configured TCP ports are free"));
     }
     findings
 }

@@ -270,6 +270,8 @@ impl Cluster {
                 .as_ref()
                 .and_then(|known| known.pins_ahead),
             error: error.clone().unwrap_or_default(),
+            search_error: (progress.response.as_ref())
+                .and_then(|known| known.search.as_ref()?.error.clone()),
             full_disk: monitor.storage(peer).filter(Storage::is_short),
         };
         let next_attempt = progress

@@ -1,5 +1,7 @@
 //! Requests of other parts of the peer to the tracker.
 
+use std::sync::atomic::Ordering;
+
 use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
@@ -60,11 +62,17 @@ impl Reconciler {
     /// Returns the progress with a pin.
     fn attempts(&self, seq: PinSeq) -> PinAttempts {
         let task = self.tasks.get(&seq);
+        let received = task.and_then(|task| task.received.as_ref());
         let running = task.and_then(|task| task.running.as_ref());
+        let waits = running
+            .and(received)
+            .is_some_and(|r| r.waits.load(Ordering::Relaxed));
+        let running = running.filter(|_| !waits);
         let place = self.queue.place(seq);
         let pins_ahead = match place {
             Some(Place::Behind(pins)) => Some(pins),
             Some(Place::DelayedUntil(_)) => None,
+            None if waits => Some(self.context.parts.config.concurrent_pins),
             None => {
                 let pins = self.overflow.place(seq);
                 pins.map(|pins| self.queue.len() + pins)
@@ -80,9 +88,7 @@ impl Reconciler {
             phase: shown.as_ref().map(|(phase, _)| *phase),
             running_ms: running.map(|job| millis(job.started_at.elapsed())),
             failed: task.map_or_else(|| info.map_or(0, |info| info.attempts), |t| t.failures),
-            blocks: task
-                .and_then(|task| task.received.as_ref())
-                .map_or(0, |received| received.blocks()),
+            blocks: received.map_or(0, |received| received.blocks()),
             error: info.map_or_else(String::new, |info| info.error.clone()),
             retry_in_ms: match place {
                 Some(Place::DelayedUntil(at)) => Some(at.saturating_sub(self.now_ms())),

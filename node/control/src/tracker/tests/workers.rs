@@ -60,6 +60,13 @@ async fn upload_does_not_wait_behind_downloads() {
         peer.pin(n).await;
     }
     sleep(2 * SEARCH_TIME).await;
+    let mut fetching = 0;
+    for n in 1..=10 {
+        let attempts = peer.tracker.attempts(peer.seq(n).await).await.unwrap();
+        assert_eq!(attempts.running_ms.is_none(), attempts.pins_ahead.is_some());
+        fetching += usize::from(attempts.running_ms.is_some());
+    }
+    assert_eq!(fetching, peer.workers);
     let before = Instant::now();
     peer.node.store(cid(11));
     peer.pin(11).await;

@@ -49,7 +49,6 @@ use self::{
     message::{MESSAGE_BYTES_MAX, Message, WantlistEntry},
     peer::SendQueue,
     server::{Reply, Server},
-    session::SessionKind,
 };
 use super::{
     search_ahead::{QUESTIONS_MAX, SEARCHES_MAX},
@@ -57,7 +56,10 @@ use super::{
 };
 use crate::denylist::Denylist;
 
-pub(super) use self::{peer::StreamOpener, session::Session};
+pub(super) use self::{
+    peer::StreamOpener,
+    session::{Session, SessionKind},
+};
 
 /// Finds blocks on the public network.
 #[async_trait]
@@ -78,7 +80,12 @@ pub(super) trait ProviderFinder: Send + Sync {
 
     /// Returns a verified block from those of these providers that serve HTTP. Returns `None` if
     /// none of them has the block. Dropping the future cancels the requests.
-    async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes>;
+    async fn fetch_over_http(
+        &self,
+        cid: &Cid,
+        kind: SessionKind,
+        providers: &[PeerId],
+    ) -> Option<Bytes>;
 }
 
 /// Maximum number of blocks that the node requests at a time. Kubo remembers 1024 wants of a peer.

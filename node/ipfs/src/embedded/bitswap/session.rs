@@ -59,7 +59,7 @@ const PROVIDERS_MAX: usize = 128;
 
 /// Use of the blocks of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionKind {
+pub(in super::super) enum SessionKind {
     /// Blocks for a reader. The node stores them if it can.
     Read,
     /// Blocks of a pin. A block that cannot be stored is an error.
@@ -371,10 +371,11 @@ impl Session {
     }
 
     /// Returns whether the sender of a wanted block has sent another one within this time. On a slow
-    /// link, the block then waits behind others.
+    /// link, the block then waits behind others. Requests over HTTP have their own time limits.
     pub(in super::super) fn is_sender_busy(&self, cid: &Cid, time: Duration) -> bool {
         let last_block = self.bitswap.state.lock().client.last_block_of_sender(cid);
         last_block.is_some_and(|at| at.elapsed() < time)
+            || Arc::strong_count(&self.http_requests) > 1
     }
 
     /// Returns whether all asked peers lack a wanted block.
@@ -384,11 +385,9 @@ impl Session {
 
     /// Returns whether a search has ended, and none of its providers sends a wanted block.
     pub(in super::super) fn has_searched_in_vain(&self, cid: &Cid) -> bool {
-        let is_expected = self.has_sender(cid) || Arc::strong_count(&self.http_requests) > 1;
-        let time = if is_expected {
-            RESPONSE_TIMES.1
-        } else {
-            RESPONSE_TIMES.0
+        let time = match self.has_sender(cid) {
+            true => RESPONSE_TIMES.1,
+            false => RESPONSE_TIMES.0,
         };
         let first_end = self.search.lock().first_end.get().copied();
         first_end.is_some_and(|end| end.elapsed() >= time) && !self.is_sender_busy(cid, time)
@@ -420,12 +419,13 @@ impl Session {
                     if self.has_sender(cid) {
                         sleep(HTTP_DELAY).await;
                     }
-                    finder.fetch_over_http(cid, &new).await
+                    finder.fetch_over_http(cid, self.kind, &new).await
                 });
             }
             tokio::select! {
                 biased;
                 Some(fetched) = fetches.next() => if let Some(data) = fetched {
+                    let _storing = self.http_requests.clone();
                     let block = Block { cid: *cid, data };
                     self.bitswap.receive_blocks(None, vec![block]).await;
                     return pending().await;

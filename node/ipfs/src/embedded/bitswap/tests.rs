@@ -26,7 +26,12 @@ impl ProviderFinder for Network {
         stream::iter(self.providers.lock().clone()).boxed()
     }
 
-    async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {
+    async fn fetch_over_http(
+        &self,
+        cid: &Cid,
+        _: SessionKind,
+        providers: &[PeerId],
+    ) -> Option<Bytes> {
         assert_eq!(providers, *self.providers.lock());
         self.http_blocks.lock().get(cid).cloned()
     }

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::{connect::FilteredConnect, server::Server};
-use super::{routing::Provider, swarm::AddressFilter};
+use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
 
 pub use self::server::{is_http_address, server_url};
 
@@ -116,10 +116,16 @@ impl HttpSources {
 
     /// Returns a verified block from the HTTP servers of these providers, and its sender. Returns `None`
     /// if none of them has the block. Dropping the future cancels the requests.
-    pub(super) async fn fetch(&self, cid: &Cid, providers: &[PeerId]) -> Option<(PeerId, Bytes)> {
+    pub(super) async fn fetch(
+        &self,
+        cid: &Cid,
+        kind: SessionKind,
+        providers: &[PeerId],
+    ) -> Option<(PeerId, Bytes)> {
         let mut requests = FuturesUnordered::new();
         for (provider, server) in self.0.servers(providers) {
-            requests.push(async { Some((provider, server.fetch(cid, &self.0.workers).await?)) });
+            requests
+                .push(async { Some((provider, server.fetch(cid, kind, &self.0.workers).await?)) });
             let response = timeout(NEXT_SERVER_DELAY, requests.next()).await;
             if let Ok(Some(Some(block))) = response {
                 return Some(block);

@@ -19,7 +19,7 @@ use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::embedded::USER_AGENT;
+use crate::embedded::{USER_AGENT, bitswap::SessionKind};
 
 /// Maximum number of concurrent requests to a server.
 const REQUESTS_PER_SERVER_MAX: usize = 8;
@@ -79,6 +79,8 @@ pub(super) struct Server {
     pub(super) url: HttpUrl,
     client: HttpClient,
     requests: Semaphore,
+    /// Hundreds of roots may wait for a slow server. Only few of them delay the blocks of other pins.
+    roots_ahead: Semaphore,
     health: Mutex<Health>,
 }
 
@@ -139,6 +141,7 @@ impl Server {
             url,
             client,
             requests: Semaphore::new(REQUESTS_PER_SERVER_MAX),
+            roots_ahead: Semaphore::new(REQUESTS_PER_SERVER_MAX),
             health: Mutex::default(),
         }
     }
@@ -161,7 +164,16 @@ impl Server {
 
     /// Requests a block. Waits for a permit of the server and then for one of `workers`, so that a
     /// slow server cannot occupy all workers.
-    pub(super) async fn fetch(self: Arc<Self>, cid: &Cid, workers: &Semaphore) -> Option<Bytes> {
+    pub(super) async fn fetch(
+        self: Arc<Self>,
+        cid: &Cid,
+        kind: SessionKind,
+        workers: &Semaphore,
+    ) -> Option<Bytes> {
+        let _root = match kind {
+            SessionKind::Root => Some(self.roots_ahead.acquire().await),
+            _ => None,
+        };
         let _request = self.requests.acquire().await.ok()?;
         let _worker = workers.acquire().await.ok()?;
         // An earlier request may have failed in the meantime.

@@ -15,7 +15,10 @@ use ipfs_cluster_tests::stubs::{
 };
 use tokio::time::Instant;
 
-use super::*;
+use super::{
+    SessionKind::{Pin, Root},
+    *,
+};
 
 /// Gateways on loopback, by port.
 struct Gateways(BTreeMap<u16, Arc<ScriptedServer>>);
@@ -54,7 +57,7 @@ async fn wrong_block_is_replaced_and_its_server_avoided() {
     let right = ScriptedServer::new(|_| plain(200, "hello"));
     let (sources, providers) = sources(&[&wrong, &right]);
     for _ in 0..3 {
-        let block = sources.fetch(&hello(), &providers).await;
+        let block = sources.fetch(&hello(), Pin, &providers).await;
         assert_eq!(block, Some((providers[1].clone(), "hello".into())));
     }
     assert_eq!(wrong.requests().len(), 1);
@@ -68,7 +71,7 @@ async fn redirect_is_not_followed() {
     let redirect = b"HTTP/1.1 302 X\r\nLocation: /again\r\nContent-Length: 0\r\n\r\n";
     let server = ScriptedServer::new(|_| vec![Step::Send(redirect.to_vec())]);
     let (sources, providers) = sources(&[&server]);
-    assert_eq!(sources.fetch(&hello(), &providers).await, None);
+    assert_eq!(sources.fetch(&hello(), Pin, &providers).await, None);
     assert_eq!(server.requests().len(), 1);
 }
 
@@ -82,7 +85,7 @@ async fn endless_body_ends_at_block_size_limit() {
     });
     let (sources, providers) = sources(&[&server]);
     let start = Instant::now();
-    assert_eq!(sources.fetch(&hello(), &providers).await, None);
+    assert_eq!(sources.fetch(&hello(), Pin, &providers).await, None);
     assert!(start.elapsed() < Duration::from_secs(1));
 }
 
@@ -95,13 +98,31 @@ async fn slow_server_delays_block_by_two_seconds() {
     let fast = ScriptedServer::new(|_| plain(200, "hello"));
     let (sources, providers) = sources(&[&slow, &fast]);
     let start = Instant::now();
-    assert!(sources.fetch(&hello(), &providers).await.is_some());
+    assert!(sources.fetch(&hello(), Pin, &providers).await.is_some());
     assert!(start.elapsed() < Duration::from_secs(3));
     let start = Instant::now();
-    assert_eq!(sources.fetch(&hello(), &providers[..1]).await, None);
+    assert_eq!(sources.fetch(&hello(), Pin, &providers[..1]).await, None);
     assert!(start.elapsed() < Duration::from_secs(40));
-    assert_eq!(sources.fetch(&hello(), &providers[..1]).await, None);
+    assert_eq!(sources.fetch(&hello(), Pin, &providers[..1]).await, None);
     assert_eq!(slow.requests().len(), 2, "the server has a pause");
+}
+
+#[tokio::test(start_paused = true)]
+async fn block_of_pin_does_not_wait_behind_all_roots() {
+    let time = Duration::from_secs(5);
+    let server =
+        ScriptedServer::new(move |_| [vec![Step::Wait(time)], plain(200, "hello")].concat());
+    let ((sources, providers), cid) = (sources(&[&server]), hello());
+    let roots = (0..100).map(|_| sources.fetch(&cid, Root, &providers));
+    let block = async {
+        tokio::time::sleep(time).await;
+        let start = Instant::now();
+        sources.fetch(&cid, Pin, &providers).await.unwrap();
+        start.elapsed()
+    };
+    let (roots, waited) = tokio::join!(futures::future::join_all(roots), block);
+    assert!(roots.iter().all(Option::is_some));
+    assert!(waited < 5 * time);
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +134,7 @@ async fn overloaded_server_gets_requested_pause() {
         let (sources, providers) = sources(&[&server]);
         for (wait, requests) in [(0, 1), (59, 1), (2, 2)] {
             tokio::time::sleep(Duration::from_secs(wait)).await;
-            assert_eq!(sources.fetch(&hello(), &providers).await, None);
+            assert_eq!(sources.fetch(&hello(), Pin, &providers).await, None);
             assert_eq!(server.requests().len(), requests, "after {wait} s");
         }
     }
@@ -152,7 +173,7 @@ async fn filtered_address_receives_no_request() {
         addresses: vec!["/ip4/127.0.0.1/tcp/1/http".to_owned()],
     };
     assert!(sources.register(&provider));
-    assert_eq!(sources.fetch(&hello(), &[peer(1)]).await, None);
+    assert_eq!(sources.fetch(&hello(), Pin, &[peer(1)]).await, None);
     assert!(server.requests().is_empty());
 }
 

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::embedded::{
     PublicNetwork, RoutingType,
-    bitswap::ProviderFinder,
+    bitswap::{ProviderFinder, SessionKind},
     retrieval::{HttpSources, is_http_address},
     swarm::{DialFailure, IpfsSwarm, Path},
 };
@@ -156,8 +156,13 @@ impl ProviderFinder for Finder {
         }
     }
 
-    async fn fetch_over_http(&self, cid: &Cid, providers: &[PeerId]) -> Option<Bytes> {
-        let (sender, block) = self.0.http.as_ref()?.fetch(cid, providers).await?;
+    async fn fetch_over_http(
+        &self,
+        cid: &Cid,
+        kind: SessionKind,
+        providers: &[PeerId],
+    ) -> Option<Bytes> {
+        let (sender, block) = self.0.http.as_ref()?.fetch(cid, kind, providers).await?;
         let mut results = self.0.results.lock();
         if results.has(cid) {
             results.set(cid, &sender, Outcome::Sent, &[]);
@@ -312,6 +317,13 @@ impl<'a> Search<'a> {
     /// Starts to use a provider. Returns whether a connection attempt runs.
     fn start(&mut self, source: usize, mut provider: Provider) -> bool {
         if self.connected.contains(&provider.id) {
+            return false;
+        }
+        let filter = self.finder.swarm.address_filter();
+        let is_filtered =
+            |a: &String| is_http_address(a) && a.parse().is_ok_and(|a| !filter.allows(&a));
+        if !provider.addresses.is_empty() && provider.addresses.iter().all(is_filtered) {
+            self.set(&provider, Outcome::Failed(DialFailure::Filtered));
             return false;
         }
         let http = self.finder.http.as_ref();

@@ -66,6 +66,7 @@ impl Dialable {
             || self.websocket && is_websocket_address(first_hop)
             || dnsaddr(first_hop).is_some();
         match is_supported {
+            false if address.is_empty() => Err(DialFailure::NoAddress),
             false => Err(DialFailure::Unsupported),
             true if is_named || self.filter.allows(first_hop) => Ok(()),
             true => Err(DialFailure::Filtered),

@@ -44,7 +44,7 @@ pub(in crate::embedded) enum DialFailure {
     NoAddress,
     #[error("has no known address, because the lookup failed")]
     LookupFailed,
-    #[error("offers no transport of this node")]
+    #[error("offers no transport that this node has enabled")]
     Unsupported,
     #[error("has only addresses in Swarm.AddrFilters")]
     Filtered,
@@ -276,7 +276,10 @@ impl IpfsSwarm {
             self.dial_directly(to_relay.clone()).await?;
             self.dial_on(Path::Relayed, to_peer).await
         };
-        connected.await.map_err(|e| e.max(DialFailure::NoRelay))
+        connected.await.map_err(|e| match e {
+            DialFailure::OtherPeer | DialFailure::OwnLimit => e,
+            _ => DialFailure::NoRelay,
+        })
     }
 
     /// Connects without a relay.

@@ -41,7 +41,7 @@ impl AddressFilter {
     }
 
     /// Returns whether the node may dial an address.
-    pub(super) fn allows(&self, address: &Multiaddr) -> bool {
+    pub(in crate::embedded) fn allows(&self, address: &Multiaddr) -> bool {
         let is_exempt = |part| match part {
             Protocol::P2p(peer) => self.0.exempt.lock().contains(&peer),
             _ => false,

@@ -25,6 +25,10 @@ use crate::{
 const PROVIDE_CONTENT: &str =
     "connect an IPFS node that has the content, or add it again: ipfs-cluster-ctl add FILE";
 
+/// Next step if the search for providers has failed.
+const CHECK_SEARCH: &str =
+    "check the DHT and the routers on that peer: ipfs-cluster-service doctor";
+
 /// Facts about a pin, its peers and the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Facts {
@@ -72,6 +76,8 @@ pub(super) struct HolderFacts {
     /// Number of pins that the peer fetches before this one.
     pub(super) pins_ahead: Option<u64>,
     pub(super) error: String,
+    /// Reason why the latest search may have missed providers.
+    pub(super) search_error: Option<String>,
     /// Space of a nearly full peer.
     pub(super) full_disk: Option<Storage>,
 }
@@ -341,6 +347,13 @@ impl Facts {
                 let error = error
                     .clone()
                     .find(|error| !error.is_empty() && !is_stall(error));
+                let search = failed.iter().map(|holder| holder.search_error.as_ref());
+                if let (None, Some([search, ..])) =
+                    (error, search.collect::<Option<Vec<_>>>().as_deref())
+                {
+                    let message = format!("the search of {names} has failed: {search}");
+                    return (PinCause::NoProvider, message, CHECK_SEARCH.to_owned());
+                }
                 let reason = error.unwrap_or("no IPFS node in reach provides this content");
                 let message = format!("{names} received no block: {reason}");
                 (PinCause::NoProvider, message, provide)

@@ -44,6 +44,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after the first failed attempt. The delay doubles with each further one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Delay of the attempt after which the node logs a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(8);
 /// Interval at which the node checks its connection to the DHT and saves the servers.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
@@ -102,6 +104,9 @@ impl KnownServers {
                 }
             }
             sleep(delay).await;
+            if found.servers.is_empty() && (WARNING_DELAY..2 * WARNING_DELAY).contains(&delay) {
+                tracing::warn!("not connected to the DHT; run `ipfs-cluster-service doctor`");
+            }
             delay = (2 * delay).min(RETRY_DELAY_MAX);
         }
     }

@@ -17,6 +17,7 @@ fn holder(n: u8, status: ReplicaStatus) -> HolderFacts {
         blocks: Some(0),
         pins_ahead: None,
         error: String::new(),
+        search_error: None,
         full_disk: None,
     }
 }
@@ -165,6 +166,22 @@ fn paused_repair_matters_after_a_removal_only() {
     );
     facts.repair = RepairFacts::Active;
     assert!(text(&facts).starts_with("under_replicated queued: the repair will select"));
+}
+
+#[test]
+fn failed_search_is_not_taken_for_missing_content() {
+    let mut facts = facts([Waiting, Waiting]);
+    for holder in &mut facts.holders {
+        holder.failed = 1;
+        holder.search_error = Some("not connected to the DHT".to_owned());
+    }
+    assert_eq!(
+        text(&facts),
+        "pending no_provider: the search of peer1 and peer2 has failed: not connected to the DHT \
+         (check the DHT and the routers on that peer: ipfs-cluster-service doctor)"
+    );
+    facts.holders[1].search_error = None;
+    assert!(text(&facts).contains("no IPFS node in reach provides this content"));
 }
 
 #[test]
