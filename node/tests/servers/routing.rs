@@ -46,10 +46,12 @@ async fn router_returns_holder_and_gateway_of_pin() {
     assert_eq!(v0.to_bytes()[0], 0x12);
     let found = providers(&peer, v0).await;
     let ipfs = peer.rest.call("GET", "/id").await.json()["ipfs"].clone();
-    let address = ipfs["addresses"][0].as_str().unwrap();
-    let (address, _) = address.split_once("/p2p/").unwrap();
+    let [tcp, quic] = [0, 1].map(|n| {
+        let address = ipfs["addresses"][n].as_str().unwrap();
+        address.split_once("/p2p/").unwrap().0
+    });
     let holder = json!({
-        "Schema": "peer", "ID": ipfs["id"], "Addrs": [address], "Protocols": ["transport-bitswap"],
+        "Schema": "peer", "ID": ipfs["id"], "Addrs": [tcp, quic], "Protocols": ["transport-bitswap"],
     });
     assert_eq!(found[0], holder);
     let gateway = format!("/ip4/127.0.0.1/tcp/{}/http", peer.gateway.port());

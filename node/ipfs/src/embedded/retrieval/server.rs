@@ -276,6 +276,6 @@ mod tests {
         }
         assert_eq!(health.paused_until, None);
         health.record(&Outcome::Missing, now);
-        assert_eq!(health.paused_until, Some(now + PAUSE_MAX));
+        assert_eq!(health.paused_until, Some(now + PAUSE_MIN));
     }
 }

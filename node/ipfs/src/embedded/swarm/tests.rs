@@ -234,7 +234,8 @@ async fn autonat_confirms_reported_address() {
         addresses => Ok(addresses),
     };
     let confirmed = wait_until("public address", LIMIT, confirmed).await;
-    assert_eq!(confirmed, std::slice::from_ref(&a.listen));
+    let quic = a.listen.replace("/tcp/", "/udp/") + "/quic-v1";
+    assert_eq!(confirmed, [a.listen.clone(), quic]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -341,23 +341,7 @@ impl Facts {
         let provide = failed.iter().find_map(step);
         let provide = provide.unwrap_or_else(|| PROVIDE_CONTENT.to_owned());
         match most {
-            None if fetching.is_empty() => {
-                let names = names(&failed);
-                let error = failed.iter().map(|holder| holder.error.as_str());
-                let error = error
-                    .clone()
-                    .find(|error| !error.is_empty() && !is_stall(error));
-                let search = failed.iter().map(|holder| holder.search_error.as_ref());
-                if let (None, Some([search, ..])) =
-                    (error, search.collect::<Option<Vec<_>>>().as_deref())
-                {
-                    let message = format!("the search of {names} has failed: {search}");
-                    return (PinCause::NoProvider, message, CHECK_SEARCH.to_owned());
-                }
-                let reason = error.unwrap_or("no IPFS node in reach provides this content");
-                let message = format!("{names} received no block: {reason}");
-                (PinCause::NoProvider, message, provide)
-            }
+            None if fetching.is_empty() => no_block(&failed, provide),
             Some(holder) if fetching.is_empty() => {
                 let message = format!(
                     "{} received {} and then failed: {}",
@@ -383,6 +367,21 @@ impl Facts {
             }
         }
     }
+}
+
+/// Describes the attempts of peers that have received no block.
+fn no_block(failed: &[&HolderFacts], provide: String) -> Texts {
+    let names = names(failed);
+    let mut errors = failed.iter().map(|holder| holder.error.as_str());
+    let error = errors.find(|error| !error.is_empty() && !is_stall(error));
+    let searches = failed.iter().map(|holder| holder.search_error.as_ref());
+    if let (None, Some([search, ..])) = (error, searches.collect::<Option<Vec<_>>>().as_deref()) {
+        let message = format!("the search of {names} has failed: {search}");
+        return (PinCause::NoProvider, message, CHECK_SEARCH.to_owned());
+    }
+    let reason = error.unwrap_or("no IPFS node in reach provides this content");
+    let message = format!("{names} received no block: {reason}");
+    (PinCause::NoProvider, message, provide)
 }
 
 /// Returns the first cause that applies, with a step that works in the state of the cluster.
