@@ -110,7 +110,7 @@ fn with_peer<F: Future<Output = ()> + Send + 'static>(
         test(running.cluster().clone()).await;
     };
     internet.run(
-        Duration::from_secs(600),
+        Duration::from_secs(1200),
         move |host, env| start_providers(host, env, dht.clone(), available.clone()).boxed(),
         move |env| home(env).boxed(),
     );
@@ -195,7 +195,8 @@ fn pins_arrive_after_outage_of_own_network() {
             sleep(Duration::from_secs(150)).await;
             world.lock().network.heal();
             world.lock().network.links().cut(HOME, VOID);
-            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(180));
+            // Servers and providers that failed during the outage are skipped for five minutes.
+            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(600));
         });
     });
 }
