@@ -93,7 +93,8 @@ pub struct BulkLine {
 }
 
 impl BulkLine {
-    /// Converts the line to the pin of `cid`. `options` has the options that the line lacks.
+    /// Converts the line to the pin of `cid`. `options` has the options that the line lacks, and
+    /// further origins.
     #[must_use]
     pub fn into_pin(self, cid: Cid, options: &PinOptions) -> ExportedPin {
         let metadata = self.metadata.filter(|metadata| !metadata.is_empty());
@@ -109,7 +110,7 @@ impl BulkLine {
             expire_at: or(self.expire_at, Time::from_option(options.expire_at)),
             metadata: Some(metadata),
             pin_update: self.pin_update,
-            origins: Some(or_clone(self.origins, &options.origins)),
+            origins: Some(join_origins(&options.origins, self.origins)),
             cid,
             pin_type: self.pin_type.unwrap_or_default(),
             allocations: self.allocations.unwrap_or_default(),
@@ -124,6 +125,17 @@ impl BulkLine {
             requests: self.requests.unwrap_or_default(),
         }
     }
+}
+
+/// Returns the origins of a request, followed by as many origins of a line as a pin can have.
+fn join_origins(requested: &[String], own: Option<Vec<String>>) -> Vec<String> {
+    let own = own.unwrap_or_default();
+    if requested.is_empty() {
+        return own;
+    }
+    let others = own.into_iter().filter(|own| !requested.contains(own));
+    let all = requested.iter().cloned().chain(others);
+    all.take(ipfs_cluster_core::limits::ORIGINS_MAX).collect()
 }
 
 /// Returns `default` for a missing or zero value.

@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     claim::PinClaims,
-    error::{CidError, MultiaddrError, parse_cid, parse_multiaddr},
+    error::{CidError, MultiaddrError, parse_cid, parse_multiaddr, truncate_for_error},
     json,
+    origin::gateway_multiaddr,
     query::{Query, QueryError},
     time::{self, DurationError, Time, TimeError},
 };
@@ -393,7 +394,16 @@ fn metadata(query: &Query) -> BTreeMap<String, String> {
     found
 }
 
-fn origin(text: &str) -> Result<String, PinOptionsError> {
+/// Returns an origin as pins store it. Accepts a multiaddr with `/p2p/`, and the URL of a gateway.
+pub fn origin(text: &str) -> Result<String, PinOptionsError> {
+    if let Some((scheme, _)) = text.split_once("://") {
+        // The rest of the URL can contain a secret.
+        let invalid = |reason: &str| MultiaddrError {
+            text: truncate_for_error(&format!("{scheme}://…")),
+            reason: reason.to_owned(),
+        };
+        return Ok(gateway_multiaddr(text).map_err(invalid)?);
+    }
     let address = parse_multiaddr(text)?;
     if address.iter().any(|p| matches!(p, Protocol::P2p(_))) {
         Ok(address.to_string())
