@@ -3,8 +3,10 @@
 //! Each line contains a Pin object of the API. Additional keys contain the requests of the Pinning
 //! Service API (`requests`), the size (`size`) and the owners (`claims`). Go IPFS Cluster ignores these keys.
 //!
-//! The parser accepts any sequence of JSON objects, also with missing keys and over several lines. An
-//! unknown key is an error, because a pin without one of its options is a wrong pin.
+//! The parser accepts any sequence of JSON objects, also with missing keys, over several lines or in an
+//! array. An unknown key is an error, because a pin without one of its options is a wrong pin.
+
+mod array;
 
 use std::{collections::BTreeMap, io};
 
@@ -19,6 +21,7 @@ use serde::{
     de::{self, IgnoredAny},
 };
 
+pub use self::array::{is_array, without_array};
 use crate::{input, pin::Pin as PinObject};
 
 /// Exported pin.
@@ -148,7 +151,7 @@ pub fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<ExportedPin, ParseErro
 
 /// Parses an exported pinset from a reader. The iterator ends after the first error.
 pub fn parse_reader(file: impl io::Read) -> impl Iterator<Item = Result<ExportedPin, ParseError>> {
-    let file = io::BufReader::new(input::file_reader(file));
+    let file = io::BufReader::new(without_array(input::file_reader(file)));
     let mut objects = serde_json::Deserializer::from_reader(file).into_iter();
     let mut number = 0;
     let mut failed = false;

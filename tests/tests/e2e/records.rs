@@ -151,7 +151,7 @@ fn edited_and_cut_files_are_noticed() {
         let (code, text) = admin(peer, &format!("restore --dry-run {file}"));
         assert_ne!(code, 0, "{text}");
         assert!(
-            text.contains("0 lines, and the backup had 1 pins"),
+            text.contains("0 pins, and the backup had 1"),
             "{text}"
         );
         assert!(

@@ -11,6 +11,7 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, RestoreOptions, SavedRecord},
+        export,
         input::decode_file,
     },
     records::version::Version,
@@ -89,13 +90,18 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns the number of lines in a file and its hash.
+/// Returns the number of pins in a file and its hash.
 fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
     let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
     let mut buffer = vec![0; 64 * 1024];
+    let mut is_array = None;
     while let read @ 1.. = file.read(&mut buffer)? {
+        is_array.get_or_insert_with(|| export::is_array(&decode_file(&buffer[..read])));
         hasher.update(&buffer[..read]);
         lines += buffer[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
+    }
+    if is_array == Some(true) {
+        lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
     }
     Ok((lines, hex::encode(hasher.finalize())))
 }
@@ -125,8 +131,8 @@ pub(super) fn read_backup(
     };
     let (pins, path) = (args.file.display(), path.display());
     eprintln!(
-        "warning: {pins} was cut off, edited or replaced after {path} was written: it has {} lines, \
-         and the backup had {} pins",
+        "warning: {pins} was cut off, edited or replaced after {path} was written: it has {} pins, \
+         and the backup had {}",
         format_count(lines),
         format_count(backup.summary.pins)
     );
