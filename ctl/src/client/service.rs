@@ -67,6 +67,14 @@ impl ServiceClient {
         Ok(response.json().await?)
     }
 
+    /// Returns the objects that an endpoint streams.
+    pub async fn get_stream<T: DeserializeOwned>(
+        &self,
+        endpoint: &str,
+    ) -> Result<ItemStream<T>, ServiceError> {
+        Ok(ItemStream::new(self.send(Method::GET, endpoint).await?))
+    }
+
     /// Returns the object of a command in the RPC of Kubo.
     pub async fn post<T: DeserializeOwned>(&self, endpoint: &str) -> Result<T, ServiceError> {
         let response = self.send(Method::POST, endpoint).await?;

@@ -22,9 +22,7 @@ use tokio::sync::mpsc;
 
 use super::{BulkAction, CONCURRENT_REQUESTS};
 use crate::{
-    cmd::list::{
-        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, read_export, read_list,
-    },
+    cmd::list::{ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, read_list},
     exit::CommandError,
 };
 
@@ -69,7 +67,8 @@ pub(in crate::cmd) enum PinSource {
 #[derive(Debug)]
 pub(in crate::cmd) enum ServicePins {
     Page {
-        pins: Vec<Result<Entry, InvalidLine>>,
+        /// Pins with the numbers of their lines, or 0.
+        pins: Vec<(u64, Result<Entry, InvalidLine>)>,
         /// Number of all pins, or 0 if it is unknown.
         expected: u64,
     },
@@ -142,7 +141,8 @@ enum OpenSource {
     Entries(Vec<Entry>),
 }
 
-fn open(path: &Path) -> Result<Box<dyn Read + Send>, CommandError> {
+/// Opens a file, or standard input for `-`.
+pub(in crate::cmd) fn open(path: &Path) -> Result<Box<dyn Read + Send>, CommandError> {
     if path == Path::new("-") {
         return Ok(Box::new(io::stdin()));
     }
@@ -219,22 +219,14 @@ impl BatchReader {
         let selection = ColumnSelection {
             columns,
             needs_names: matches!(self.action, BulkAction::Pin | BulkAction::Import),
+            is_export: false,
         };
-        let read = match self.action {
-            BulkAction::Import => read_export,
-            _ => read_list,
-        };
-        let action = "reading the file";
-        read(file, selection, &mut |number, entry| {
+        let read = read_list(file, selection, &mut |number, entry| {
             self.add(number, entry)
-        })
-        .map_err(|e| match e {
+        });
+        read.map_err(|e| match e {
             ListError::Ended => ReadError::Ended,
-            ListError::Read(e) => ReadError::Failed(CommandError::local(action, e)),
-            ListError::Columns(text) => {
-                let hint = "select the columns of CID and name, such as `--columns 1,2`";
-                ReadError::Failed(CommandError::local(action, text).with_hint(hint))
-            }
+            e => ReadError::Failed(e.into_error("")),
         })
     }
 
@@ -243,8 +235,8 @@ impl BatchReader {
             match pages.blocking_recv() {
                 Some(ServicePins::Page { pins, expected }) => {
                     self.expected = expected;
-                    for pin in pins {
-                        self.add(0, pin)?;
+                    for (number, pin) in pins {
+                        self.add(number, pin)?;
                     }
                 }
                 Some(ServicePins::Failed(e)) => return Err(ReadError::Failed(e)),

@@ -27,7 +27,7 @@ use self::{
     report::{Progress, SentBatch, describe_failure},
 };
 pub(super) use self::{
-    batch::{BulkInput, PinSource, ServicePins},
+    batch::{BulkInput, PinSource, ServicePins, open},
     report::{BulkReport, count_if_any},
 };
 use super::{CommandContext, list::Columns};
@@ -63,7 +63,7 @@ pub(crate) struct BulkFlags {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BulkAction {
     Pin,
-    /// Pins the content of another service. Also accepts the exports of hosted services.
+    /// Pins the content of another service, and raises weaker pins.
     Import,
     Unpin,
     Restore,

@@ -1,8 +1,12 @@
-//! Checks which of the imported pins have their copies.
+//! Checks which of the imported pins have their copies, and retries the others.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::{Duration, Instant},
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::copies::{CopiesGoal, CopiesState, PinCopies},
     id::Cid,
@@ -38,6 +42,21 @@ pub(super) struct Copies {
     pub(super) unchecked: u64,
     /// Pins whose content no peer could fetch, up to a maximum number.
     pub(super) not_found: Vec<MissingPin>,
+    /// Numbers of pins by the number of their copies.
+    pub(super) pins_by_copies: BTreeMap<u32, u64>,
+}
+
+/// Binary CIDs, which need less memory.
+type Cids = Vec<Box<[u8]>>;
+
+/// Result of one check of the open pins.
+#[derive(Default)]
+struct Round {
+    /// State of the pins that are not safe.
+    unsafe_pins: Copies,
+    open: Cids,
+    /// Pins that need another attempt.
+    failed: Vec<Cid>,
 }
 
 /// Pin without a copy, with the error of a peer.
@@ -49,54 +68,91 @@ pub(super) struct MissingPin {
 }
 
 impl CommandContext {
-    /// Checks the copies of pins until no pin is being fetched, or until a time. Binary CIDs need less
-    /// memory.
+    /// Checks the copies of pins until no pin is being fetched, or until a time. With `retries`, a
+    /// failed pin gets another attempt before it counts as not found.
     pub(super) async fn check_copies(
         &self,
-        mut open: Vec<Box<[u8]>>,
+        mut open: Cids,
         until: Option<Instant>,
+        retries: bool,
     ) -> Result<Copies, CommandError> {
+        open.sort_unstable();
+        open.dedup();
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins are safe {elapsed}");
         bar.set_length(open.len() as u64);
-        let mut safe = 0;
+        let mut safe = Copies::default();
+        let mut retried = retries.then(HashSet::new);
         loop {
             let started_at = Instant::now();
-            let (copies, still_open) = self.check_copies_once(&open).await?;
-            safe += copies.safe;
-            bar.set_position(safe);
+            let round = self.check_round(&open, &mut safe, &mut retried).await?;
+            let mut copies = round.unsafe_pins;
+            open = round.open;
+            bar.set_position(safe.safe);
+            self.retry_pins(&round.failed).await?;
             if copies.fetching == 0 || until.is_some_and(|until| Instant::now() >= until) {
                 bar.finish_and_clear();
-                return Ok(Copies { safe, ..copies });
+                copies.safe = safe.safe;
+                for (count, pins) in safe.pins_by_copies {
+                    *copies.pins_by_copies.entry(count).or_default() += pins;
+                }
+                return Ok(copies);
             }
-            open = still_open;
             // A check of many pins takes longer, and should not keep the cluster busy.
             sleep(CHECK_INTERVAL.max(started_at.elapsed())).await;
         }
     }
 
-    /// Returns the state of some pins, and those that are not safe.
-    async fn check_copies_once(
+    /// Adds the safe pins to `safe`, and returns the others. `retried` contains the pins that have had
+    /// their second attempt, and is `None` if no pin gets one.
+    async fn check_round(
         &self,
         cids: &[Box<[u8]>],
-    ) -> Result<(Copies, Vec<Box<[u8]>>), CommandError> {
+        safe: &mut Copies,
+        retried: &mut Option<HashSet<Box<[u8]>>>,
+    ) -> Result<Round, CommandError> {
         let queries = stream::iter(chunks_of_cids(cids))
             .map(async |cids| self.client.copies(&cids, CopiesGoal::All).await);
         let mut queries = std::pin::pin!(queries.buffer_unordered(CONCURRENT_QUERIES));
-        let (mut copies, mut open) = (Copies::default(), Vec::new());
+        let mut round = Round::default();
         while let Some(pins) = queries.try_next().await? {
-            for pin in pins {
-                if pin.state != CopiesState::Enough {
-                    open.push(pin.cid.0.to_bytes().into_boxed_slice());
+            for mut pin in pins {
+                if pin.state == CopiesState::Enough {
+                    safe.add(pin);
+                    continue;
                 }
-                copies.add(pin);
+                let cid = pin.cid.0.to_bytes().into_boxed_slice();
+                if matches!(pin.state, CopiesState::Missing | CopiesState::Failing)
+                    && retried.as_mut().is_some_and(|all| all.insert(cid.clone()))
+                {
+                    round.failed.push(pin.cid);
+                    pin.state = CopiesState::Fetching;
+                }
+                round.open.push(cid);
+                round.unsafe_pins.add(pin);
             }
         }
-        Ok((copies, open))
+        Ok(round)
+    }
+
+    /// Lets the peers try failed pins again. The next check shows the effect of a rejected request.
+    async fn retry_pins(&self, cids: &[Cid]) -> Result<(), Error> {
+        let retry = async |cid: &Cid| match self.client.recover(*cid, false).await {
+            Ok(_) | Err(Error::Api { .. }) => Ok(()),
+            Err(e) => Err(e),
+        };
+        let requests = stream::iter(cids).map(retry);
+        requests
+            .buffer_unordered(CONCURRENT_QUERIES)
+            .try_collect()
+            .await
     }
 }
 
 impl Copies {
     fn add(&mut self, pin: PinCopies) {
+        if pin.state != CopiesState::Unknown {
+            *self.pins_by_copies.entry(pin.copies).or_default() += 1;
+        }
         match pin.state {
             CopiesState::Enough => self.safe += 1,
             CopiesState::Fetching | CopiesState::Failing => self.fetching += 1,

@@ -1,59 +1,64 @@
-//! `import`: pins the content of another service, and reports what is safe.
+//! `import`: pins the content of other services, and tells whether anything of them would be lost.
 //!
-//! [`source`] finds out what the argument refers to, [`pins`] and [`listing`] list the pins of a
-//! service, [`bulk`](super::bulk) writes them, and [`copies`] checks their copies.
+//! [`source`] finds out what an argument refers to. [`files`], [`pins`], [`cluster`] and [`kubo`] list
+//! the entries, [`intake`] selects those that [`bulk`](super::bulk) writes, and [`copies`] checks their
+//! copies. All of them add to one [`account`], from which [`report`] derives the verdict.
 //!
 //! The command has no state of its own. Existing pins are only raised, so a repeated command
 //! continues an interrupted one.
 
+mod account;
+mod addresses;
+mod cluster;
 mod copies;
+mod files;
+mod intake;
+mod kubo;
 mod listing;
 mod pins;
+mod report;
 mod source;
 
-use std::{fmt::Write as _, path::PathBuf, time::Instant};
+use std::{path::PathBuf, time::Instant};
 
 use ipfs_cluster_ctl::client::BulkMode;
-use ipfs_cluster_protocol::{
-    api::bulk::FailedLine,
-    units::{format_count, format_span},
-};
-use serde::Serialize;
 
 use self::{
-    copies::Copies,
-    pins::ServiceKind,
-    source::{Service, Source, read_token},
+    account::Account,
+    intake::Intake,
+    report::ImportReport,
+    source::{KUBO_PATH, ServerKind, Service, Source, read_token},
 };
 use super::{
     CommandContext,
-    bulk::{BulkAction, BulkInput, BulkJob, BulkReport, PinSource, count_if_any},
+    bulk::{BulkAction, BulkJob},
     flags::{PinFlags, optional_duration},
     list::Columns,
 };
-use crate::{
-    exit::{CommandError, ExitReason},
-    output::{Text, table::printable},
-};
+use crate::exit::{CommandError, ExitReason};
 
 const EXAMPLES: &str = "\
 Examples:
   export IPFS_CLUSTER_IMPORT_TOKEN=TOKEN
   ipfs-cluster-ctl import https://pins.example.org/psa  Import from a Pinning Service API
   ipfs-cluster-ctl import http://127.0.0.1:5001         Import the pins of a Kubo node
-  ipfs-cluster-ctl import --wait export.csv             Import a file and wait for the copies
+  ipfs-cluster-ctl import http://old.example.org:9094   Import the pins of another cluster
+  ipfs-cluster-ctl import --wait page-*.json            Import files and wait for the copies
 
-To continue after an interruption, repeat the command.";
+With --wait, the exit code is 0 only if nothing of the sources would be lost. To continue after an
+interruption, repeat the command.";
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ImportArgs {
-    /// Import the pins of this Pinning Service API, Kubo node or file
+    /// Import the pins of these Pinning Service APIs, clusters, Kubo nodes or files
     ///
-    /// A URL is that of a Pinning Service API. Kubo nodes have the port 5001, a path that ends in
-    /// /api/v0 or a multiaddr. Files contain a table (CSV) or JSON, and - is standard input.
-    source: String,
+    /// A URL is that of a Pinning Service API or of the REST API of a cluster. Kubo nodes have the
+    /// port 5001, a path that ends in /api/v0 or a multiaddr. Files contain a table (CSV) or JSON,
+    /// and - is standard input.
+    #[arg(required = true, value_name = "SOURCE")]
+    sources: Vec<String>,
     /// Log in to the source with the token in this file [default: IPFS_CLUSTER_IMPORT_TOKEN]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -63,7 +68,7 @@ pub(crate) struct ImportArgs {
     /// Show the numbers of missing and of weaker pins without changing them
     #[arg(long)]
     dry_run: bool,
-    /// Wait until no pin is being fetched
+    /// Wait for the copies, and tell whether anything of the sources would be lost
     #[arg(short, long, conflicts_with = "dry_run")]
     wait: bool,
     /// Stop waiting after this time, such as 12h
@@ -73,228 +78,101 @@ pub(crate) struct ImportArgs {
     pin: PinFlags,
 }
 
-/// Result of an import.
-#[derive(Debug, Serialize)]
-struct ImportReport {
-    /// Number of pins in the source.
-    pins: u64,
-    /// Number of new pins. With `--dry-run`, the number of missing pins.
-    added: u64,
-    /// Number of existing pins that had weaker options.
-    raised: u64,
-    /// Number of pins that existed before, with at least the wanted options.
-    unchanged: u64,
-    /// Pins that the cluster rejected.
-    failed: Vec<FailedLine>,
-    /// State of all pins in the source. `None` with `--dry-run`.
-    #[serde(flatten)]
-    copies: Option<Copies>,
-    #[serde(skip)]
-    failures: u64,
-    #[serde(skip)]
-    elapsed: String,
-}
-
-impl ImportReport {
-    fn new(report: BulkReport, copies: Option<Copies>) -> Self {
-        Self {
-            pins: report.sum.lines,
-            added: report.sum.applied.saturating_sub(report.sum.raised),
-            raised: report.sum.raised,
-            unchanged: report.sum.unchanged,
-            failed: report.sum.failed,
-            copies,
-            failures: report.failures,
-            elapsed: format_span(report.elapsed),
-        }
-    }
-
-    fn exit_reason(&self) -> ExitReason {
-        match &self.copies {
-            _ if self.failures > 0 => ExitReason::ServerError,
-            Some(copies) if copies.missing + copies.unchecked > 0 => ExitReason::ProblemFound,
-            _ => ExitReason::Success,
-        }
-    }
-}
-
-impl Text for ImportReport {
-    fn text(&self) -> String {
-        let [pins, added, unchanged, failed] =
-            [self.pins, self.added, self.unchanged, self.failures].map(format_count);
-        let (verb, raised) = match self.copies {
-            Some(_) => ("added", "raised"),
-            None => ("missing from the cluster", "with weaker options"),
-        };
-        let raised = count_if_any(self.raised, raised);
-        let elapsed = &self.elapsed;
-        let mut text = format!(
-            "{pins} pins: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
-        );
-        let Some(copies) = &self.copies else {
-            return text;
-        };
-        let [safe, fetching, missing] =
-            [copies.safe, copies.fetching, copies.missing].map(format_count);
-        let _ = writeln!(
-            text,
-            "copies: {safe} safe, {fetching} still fetching, {missing} not found"
-        );
-        if copies.unchecked > 0 {
-            let _ = writeln!(text, "sharded pins not checked: {}", copies.unchecked);
-        }
-        for pin in &copies.not_found {
-            let line = format!("not found: {} {}: {}", pin.cid, pin.name, pin.error);
-            let _ = writeln!(text, "{}", printable(&line));
-        }
-        text
-    }
-}
-
 impl CommandContext {
     pub(super) async fn import(&self, args: ImportArgs) -> Result<ExitReason, CommandError> {
         let timeout = optional_duration("parsing wait-timeout", &args.wait_timeout)?;
         let token = read_token(args.token_file.as_deref())?;
-        let options = args.pin.with_peer_ids(&self.client).await?.options(0)?;
-        let source = Source::parse(&args.source)?;
         let job = BulkJob {
             action: BulkAction::Import,
-            options,
+            options: args.pin.with_peer_ids(&self.client).await?.options(0)?,
             mode: BulkMode {
                 if_absent: true,
                 dry_run: args.dry_run,
                 restore: false,
             },
         };
-        let report = match source {
-            Source::File(path) => {
-                let columns = args.columns;
-                let input = BulkInput::from(PinSource::File { path, columns });
-                self.send_changes(&job, input).await?
+        let (paths, mut services) = open_sources(&args.sources, &token).await?;
+        let mut account = Account::default();
+        // All paths from here on are lists.
+        let list = async |intake: &mut Intake<'_>| {
+            for (service, kind) in &mut services {
+                self.list_service(service, *kind, intake).await?;
             }
-            Source::PinningService(target, path) => {
-                let service = Service::new(target, &path, &token).await?;
-                let kind = ServiceKind::PinningService;
-                self.import_from(service, kind, &job).await?
-            }
-            Source::Kubo(target, path) => {
-                let service = Service::new(target, &path, &token).await?;
-                self.import_from(service, ServiceKind::Kubo, &job).await?
-            }
+            files::list_files(&paths, args.columns.as_ref(), intake).await
         };
-        let Some(mut report) = report else {
+        if !self.import_entries(&job, &mut account, list).await? {
             return Ok(ExitReason::Cancelled);
-        };
-        if args.dry_run {
-            let report = ImportReport::new(report, None);
-            self.encoding.print(&report)?;
-            return Ok(report.exit_reason());
         }
-        let imported = std::mem::take(&mut report.imported);
+        if args.dry_run {
+            return self.print_import(&ImportReport::new(account, None, false));
+        }
         let until = match (args.wait, timeout) {
             (false, _) => Some(Instant::now()),
             (true, Some(timeout)) => Instant::now().checked_add(timeout),
             (true, None) => None,
         };
-        let checked = tokio::select! {
+        let imported = std::mem::take(&mut account.imported);
+        let copies = tokio::select! {
             biased;
             Ok(()) = tokio::signal::ctrl_c() => {
-                eprintln!("all pins are in the cluster\nnext: repeat the command to check their copies");
+                eprintln!("the copies are unchecked\nnext: repeat the command to check them");
                 return Ok(ExitReason::Cancelled);
             }
-            checked = self.check_copies(imported, until) => checked,
+            copies = self.check_copies(imported, until, args.wait) => copies?,
         };
-        let report = ImportReport::new(report, Some(checked?));
-        self.encoding.print(&report)?;
-        print_next_step(&report);
-        let is_fetching = report.copies.as_ref().is_some_and(|c| c.fetching > 0);
-        Ok(match report.exit_reason() {
-            ExitReason::Success if args.wait && is_fetching => ExitReason::WaitTimeout,
-            reason => reason,
-        })
+        self.print_import(&ImportReport::new(account, Some(copies), args.wait))
     }
 
-    /// Writes the pins of a service while listing them.
-    async fn import_from(
+    async fn list_service(
         &self,
-        service: Service,
-        kind: ServiceKind,
-        job: &BulkJob,
-    ) -> Result<Option<BulkReport>, CommandError> {
-        let (source, listing) = pins::list(service, kind);
-        let listing = async {
-            listing.await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            report = self.send_changes(job, source.into()) => report,
-            () = listing => Ok(None),
+        service: &mut Service,
+        kind: ServerKind,
+        intake: &mut Intake<'_>,
+    ) -> Result<(), CommandError> {
+        let before = (intake.listed, intake.account.gaps.len());
+        if kind != ServerKind::Kubo && cluster::is_cluster(service).await {
+            cluster::list_cluster(service, &self.client, intake).await?;
+        } else if kind == ServerKind::Url {
+            pins::list_requests(service, intake).await?;
+        } else {
+            if kind == ServerKind::Multiaddr {
+                service.set_path(KUBO_PATH);
+            }
+            kubo::list_node(service, &self.client, intake).await?;
+        }
+        if (intake.listed, intake.account.gaps.len()) == before {
+            intake.account.empty_sources.push(service.name().to_owned());
+        }
+        Ok(())
+    }
+
+    fn print_import(&self, report: &ImportReport) -> Result<ExitReason, CommandError> {
+        self.encoding.print(report)?;
+        for step in report.next_steps() {
+            eprintln!("next: {step}");
+        }
+        Ok(report.exit_reason())
+    }
+}
+
+/// Returns the local paths and the services in the arguments.
+async fn open_sources(
+    sources: &[String],
+    token: &str,
+) -> Result<(Vec<PathBuf>, Vec<(Service, ServerKind)>), CommandError> {
+    let (mut paths, mut services) = (Vec::new(), Vec::new());
+    for source in sources {
+        match Source::parse(source)? {
+            Source::File(path) => paths.push(path),
+            Source::Server(..) if !token.is_empty() && !services.is_empty() => {
+                let cause = "the token of one service would also go to the others";
+                let error = CommandError::local("parsing the source", cause);
+                return Err(error.with_hint("import each service with a command of its own"));
+            }
+            Source::Server(target, path, kind) => {
+                services.push((Service::new(target, &path, token).await?, kind));
+            }
         }
     }
-}
-
-fn print_next_step(report: &ImportReport) {
-    let Some(copies) = &report.copies else {
-        return;
-    };
-    if copies.fetching > 0 {
-        eprintln!("next: keep the source running, and repeat the command with --wait");
-    }
-    if copies.unchecked > 0 {
-        eprintln!("next: keep the source, upgrade the peer, and repeat the command");
-    }
-    if copies.missing > 0 {
-        eprintln!(
-            "next: keep the source, and find the cause with `ipfs-cluster-ctl pin explain CID`"
-        );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn report_lists_pins_that_were_not_found() {
-        let missing = copies::MissingPin {
-            cid: "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi"
-                .parse()
-                .unwrap(),
-            name: "a\nb".to_owned(),
-            error: "no progress".to_owned(),
-        };
-        let copies = Copies {
-            safe: 1_000,
-            fetching: 2,
-            missing: 1,
-            unchecked: 0,
-            not_found: vec![missing],
-        };
-        let mut report = ImportReport {
-            pins: 1_003,
-            added: 3,
-            raised: 0,
-            unchanged: 1_000,
-            failed: Vec::new(),
-            copies: Some(copies),
-            failures: 0,
-            elapsed: format_span(Duration::from_secs(5)),
-        };
-        assert_eq!(
-            report.text(),
-            "1,003 pins: 3 added, 1,000 unchanged, 0 failed (5s)\n\
-             copies: 1,000 safe, 2 still fetching, 1 not found\n\
-             not found: QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi a b: no progress\n"
-        );
-        assert_eq!(report.exit_reason(), ExitReason::ProblemFound);
-        report.copies = None;
-        assert_eq!(report.exit_reason(), ExitReason::Success);
-        assert!(
-            report
-                .text()
-                .starts_with("1,003 pins: 3 missing from the cluster, ")
-        );
-    }
+    Ok((paths, services))
 }

@@ -1,4 +1,4 @@
-//! Sources of `import`: files, Pinning Service APIs and IPFS nodes.
+//! Sources of `import`: files, Pinning Service APIs, clusters and IPFS nodes.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{env::Addr, http::url::HttpUrl};
 
+use super::account::Account;
 use crate::{cmd::connect::is_this_machine, exit::CommandError};
 
 /// Variable with the token of the service.
@@ -22,7 +23,7 @@ pub(super) const TOKEN_VARIABLE: &str = "IPFS_CLUSTER_IMPORT_TOKEN";
 /// Port of the RPC in the default configuration of Kubo.
 const KUBO_PORT: u16 = 5001;
 /// Path of the commands in the RPC of Kubo.
-const KUBO_PATH: &str = "/api/v0";
+pub(super) const KUBO_PATH: &str = "/api/v0";
 /// Maximum time for the headers of a response, and between two chunks of its body. Go IPFS Cluster
 /// reads all pins before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,17 +37,25 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 pub(super) enum Source {
     /// File, or `-` for standard input.
     File(PathBuf),
-    /// Server and path of a Pinning Service API.
-    PinningService(Target, String),
-    /// Server and path of the RPC of Kubo.
-    Kubo(Target, String),
+    /// Server and path of an API.
+    Server(Target, String, ServerKind),
+}
+
+/// API that an address stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServerKind {
+    /// Pinning Service API, or REST API of a cluster.
+    Url,
+    /// RPC of Kubo, or REST API of a cluster.
+    Multiaddr,
+    Kubo,
 }
 
 impl Source {
     pub(super) fn parse(text: &str) -> Result<Self, CommandError> {
         let error = |why: String| {
             CommandError::local("parsing the source", why).with_hint(
-                "use a file, the URL of a Pinning Service API or the address of a Kubo node",
+                "use a file, the URL of a Pinning Service API, or the address of a cluster or Kubo node",
             )
         };
         let is_file = text == "-" || Path::new(text).exists();
@@ -57,7 +66,7 @@ impl Source {
             _ if is_file => Ok(Self::File(text.into())),
             Some("http" | "https") => Self::parse_url(text).map_err(error),
             _ if text.starts_with('/') => match Target::parse(text) {
-                Ok(target) => Ok(Self::Kubo(target, KUBO_PATH.to_owned())),
+                Ok(target) => Ok(Self::Server(target, String::new(), ServerKind::Multiaddr)),
                 Err(_) => Err(error(format!("{text:?} is neither a file nor an address"))),
             },
             _ => Err(error(format!("the file {text:?} does not exist"))),
@@ -82,11 +91,15 @@ impl Source {
         let path = url.path().trim_end_matches('/');
         if path.ends_with(KUBO_PATH) || path.is_empty() && port == KUBO_PORT {
             let prefix = path.strip_suffix(KUBO_PATH).unwrap_or_default();
-            return Ok(Self::Kubo(target, format!("{prefix}{KUBO_PATH}")));
+            return Ok(Self::Server(
+                target,
+                format!("{prefix}{KUBO_PATH}"),
+                ServerKind::Kubo,
+            ));
         }
         // The URL of the list instead of the API.
         let path = path.strip_suffix("/pins").unwrap_or(path);
-        Ok(Self::PinningService(target, path.to_owned()))
+        Ok(Self::Server(target, path.to_owned(), ServerKind::Url))
     }
 }
 
@@ -116,6 +129,8 @@ pub(super) fn read_token(file: Option<&Path>) -> Result<String, CommandError> {
 #[derive(Debug)]
 pub(super) struct Service {
     client: ServiceClient,
+    /// Client of the server, without the path.
+    server: Client,
     /// Address for error messages.
     name: String,
     /// Whether the service has responded, so that its address is valid.
@@ -148,10 +163,42 @@ impl Service {
         let connector = Arc::new(SocketConnector::default());
         let client = Client::with_connector(connector, targets, options)?;
         Ok(Self {
-            client: ServiceClient::new(client, path),
+            client: ServiceClient::new(client.clone(), path),
+            server: client,
             name,
             has_responded: false,
         })
+    }
+
+    /// Continues with the endpoints below another path of the server.
+    pub(super) fn set_path(&mut self, path: &str) {
+        self.client = ServiceClient::new(self.server.clone(), path);
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the client for requests with a single attempt.
+    pub(super) fn client(&self) -> &ServiceClient {
+        &self.client
+    }
+
+    /// Returns the response of an endpoint that some services lack. Other errors are gaps.
+    pub(super) fn optional<T>(
+        &self,
+        items: &str,
+        response: Result<T, ServiceError>,
+        account: &mut Account,
+    ) -> Option<T> {
+        if let Err(e) = &response
+            && e.error.status() != 404
+        {
+            let problem = format!("the {items} are unknown: {}", self.name_failure(e));
+            let next = "repeat the command with a login that can read everything of the source";
+            account.add_gap(0, problem, next);
+        }
+        response.ok()
     }
 
     /// Sends a request until it succeeds, or fails permanently.
@@ -216,7 +263,7 @@ impl Service {
             Error::Api {
                 code: 404 | 405, ..
             } => {
-                "use the URL of the Pinning Service API, or http://HOST:PORT/api/v0 for a Kubo node"
+                "use the URL of a Pinning Service API or cluster, or http://HOST:PORT/api/v0 for a Kubo node"
                     .to_owned()
             }
             _ if failed.is_temporary() && self.has_responded => match failed.retry_after {
@@ -251,15 +298,22 @@ mod tests {
             ("https://a.example:9097", 9097, ""),
         ] {
             let target = tcp("a.example", port, Some(true));
-            assert_eq!(parse(url), Source::PinningService(target, path.to_owned()));
+            assert_eq!(
+                parse(url),
+                Source::Server(target, path.to_owned(), ServerKind::Url)
+            );
         }
-        let kubo = |target| Source::Kubo(target, "/api/v0".to_owned());
+        let kubo = |target| Source::Server(target, "/api/v0".to_owned(), ServerKind::Kubo);
         for url in ["http://127.0.0.1:5001", "http://127.0.0.1:5001/api/v0/"] {
             assert_eq!(parse(url), kubo(tcp("127.0.0.1", 5001, Some(false))));
         }
         assert_eq!(
             parse("/ip4/127.0.0.1/tcp/5001"),
-            kubo(tcp("127.0.0.1", 5001, None))
+            Source::Server(
+                tcp("127.0.0.1", 5001, None),
+                String::new(),
+                ServerKind::Multiaddr
+            )
         );
         assert_eq!(parse("-"), Source::File("-".into()));
         assert_eq!(parse("Cargo.toml"), Source::File("Cargo.toml".into()));

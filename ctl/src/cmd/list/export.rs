@@ -11,9 +11,8 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{
-    api::{error::truncate_for_error, input, link::ContentLink},
+    api::{input, link::ContentLink},
     limits::ORIGINS_MAX,
-    pin::PinType,
 };
 use serde::de::{
     DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
@@ -21,24 +20,44 @@ use serde::de::{
 use serde_json::{Map, Value};
 
 use super::{
-    ColumnSelection, Entry, InvalidLine, LINE_BYTES_MAX, ListError, Sink, read_list,
-    table::{self, OPTIONS, name_heading_rank},
+    ColumnSelection, Columns, Entry, ExportPage, InvalidLine, LINE_BYTES_MAX, ListError, Sink,
+    read_list,
+    row::{link_of_object, pin_of_object, row_hash},
 };
 
 /// Maximum number of keys of an object that the reader examines.
 const KEYS_MAX: usize = 1024;
+/// Keys whose values contain no further pins, whatever CIDs they have.
+const OPAQUE_KEYS: [&str; 3] = ["metadata", "meta", "keyvalues"];
+/// Keys of a row that describe how the service stores its content.
+const STORAGE_KEYS: [&str; 4] = ["pins", "parts", "shards", "deals"];
 
-/// Reads the export of a hosted service, or any other list.
+/// Reads the export of a hosted service, or any other list. Returns the pages of an export in JSON.
 pub(in crate::cmd) fn read_export(
     file: impl Read,
-    selection: ColumnSelection<'_>,
+    columns: Option<&Columns>,
     sink: Sink<'_>,
-) -> Result<(), ListError> {
+) -> Result<Vec<ExportPage>, ListError> {
     let mut file = BufReader::with_capacity(256 * 1024, input::file_reader(file));
-    match is_json_object(file.fill_buf()?) {
-        true => read_json(file, sink),
-        false => read_list(file, selection, sink),
+    if is_json_object(file.fill_buf()?) {
+        return read_json(file, sink);
     }
+    let selection = ColumnSelection {
+        columns,
+        needs_names: true,
+        is_export: true,
+    };
+    read_list(file, selection, &mut |number, entry| {
+        let row = match &entry {
+            Ok(Entry::Object(json)) => serde_json::from_slice(json).ok(),
+            _ => None,
+        };
+        sink(
+            number,
+            row.as_ref().and_then(pin_of_object).unwrap_or(entry),
+        )
+    })?;
+    Ok(Vec::new())
 }
 
 /// Returns whether a text starts with an object or an array of objects.
@@ -50,7 +69,7 @@ fn is_json_object(start: &[u8]) -> bool {
     start.starts_with(b"{")
 }
 
-fn read_json(file: impl Read, sink: Sink<'_>) -> Result<(), ListError> {
+fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListError> {
     let unused = Rc::new(Cell::new(0));
     let file = BoundedReader {
         file,
@@ -61,6 +80,11 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<(), ListError> {
         sink,
         unused,
         pins: 0,
+        depth: 0,
+        is_wrapped: false,
+        rows: Vec::new(),
+        pages: Vec::new(),
+        has_other_rows: false,
         has_ended: false,
     };
     while values.end().is_err() {
@@ -70,9 +94,10 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<(), ListError> {
             Err(e) => return Err(io::Error::other(e).into()),
         }
     }
-    match finder.pins {
-        0 => Err(io::Error::other("the file contains no object with a CID").into()),
-        _ => Ok(()),
+    // The last page of a list can be empty.
+    match finder.pins == 0 && (finder.pages.is_empty() || finder.has_other_rows) {
+        true => Err(io::Error::other("the file contains no object with a CID").into()),
+        false => Ok(finder.pages),
     }
 }
 
@@ -100,6 +125,15 @@ struct PinFinder<'a> {
     sink: Sink<'a>,
     unused: Rc<Cell<usize>>,
     pins: u64,
+    /// Number of objects around the current value.
+    depth: usize,
+    /// Whether the next object is the `pin` of a row instead of a row.
+    is_wrapped: bool,
+    /// Hashes of the rows in the current outermost object.
+    rows: Vec<u64>,
+    pages: Vec<ExportPage>,
+    /// Whether a list contains objects that are neither pins nor pages.
+    has_other_rows: bool,
     has_ended: bool,
 }
 
@@ -112,6 +146,42 @@ impl PinFinder<'_> {
             self.has_ended = true;
             "the command has ended"
         })
+    }
+
+    /// Returns the keys of an object, without the pins in its values.
+    fn read_keys<'de, A: MapAccess<'de>>(
+        &mut self,
+        mut map: A,
+    ) -> Result<Map<String, Value>, A::Error> {
+        let mut object = Map::new();
+        while let Some(key) = map.next_key::<String>()? {
+            // The claims in a backup belong to one pin, whatever their metadata contains.
+            if key == "claims"
+                || STORAGE_KEYS.contains(&key.as_str()) && link_of_object(&object).is_some()
+            {
+                map.next_value::<IgnoredAny>()?;
+                continue;
+            }
+            self.is_wrapped = key == "pin";
+            let value = match OPAQUE_KEYS.contains(&key.as_str()) {
+                true => map.next_value()?,
+                false => map.next_value_seed(&mut *self)?,
+            };
+            self.is_wrapped = false;
+            // Kubo lists pins as `{"Keys": {CID: {"Type": "recursive"}}}`.
+            let entry = value.as_object().and_then(|pin| match key.parse() {
+                Ok(link @ ContentLink::Cid(_)) => Some(kubo_pin(link, pin)),
+                _ => None,
+            });
+            match entry {
+                Some(entry) => self.add(entry).map_err(A::Error::custom)?,
+                None if object.len() < KEYS_MAX => {
+                    object.insert(key, value);
+                }
+                None => {}
+            }
+        }
+        Ok(object)
     }
 }
 
@@ -156,7 +226,9 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
         let mut texts = Vec::new();
+        self.is_wrapped = false;
         while let Some(value) = list.next_element_seed(&mut *self)? {
+            self.has_other_rows |= self.depth > 0 && !value.is_null();
             // Only the origins of a pin are a list.
             if value.is_string() && texts.len() < ORIGINS_MAX {
                 texts.push(value);
@@ -165,35 +237,24 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
         Ok(Value::Array(texts))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some(key) = map.next_key::<String>()? {
-            // The claims in a backup belong to one pin, whatever their metadata contains.
-            if key == "claims" {
-                map.next_value::<IgnoredAny>()?;
-                continue;
-            }
-            let value = map.next_value_seed(&mut *self)?;
-            // Kubo lists pins as `{"Keys": {CID: {"Type": "recursive"}}}`.
-            let entry = match (&value, key.parse()) {
-                (Value::Object(pin), Ok(link @ ContentLink::Cid(_))) => Some(kubo_pin(link, pin)),
-                _ => None,
-            };
-            match entry {
-                Some(entry) => self.add(entry).map_err(A::Error::custom)?,
-                None if object.len() < KEYS_MAX => {
-                    object.insert(key, value);
-                }
-                None => {}
-            }
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Value, A::Error> {
+        let is_wrapped = std::mem::take(&mut self.is_wrapped);
+        self.depth += 1;
+        let object = self.read_keys(map)?;
+        self.depth -= 1;
+        let entry = (!is_wrapped).then(|| pin_of_object(&object)).flatten();
+        if self.depth == 0 {
+            let rows = std::mem::take(&mut self.rows);
+            let page = entry.is_none().then(|| ExportPage::new(&object, rows));
+            self.pages.extend(page.flatten());
+        } else if entry.is_some() {
+            self.rows.push(row_hash(&object));
         }
-        match pin_of_object(&object) {
-            Some(entry) => {
-                self.add(entry).map_err(A::Error::custom)?;
-                Ok(Value::Null)
-            }
-            None => Ok(Value::Object(object)),
+        match entry {
+            Some(entry) => self.add(entry).map_err(A::Error::custom)?,
+            None => return Ok(Value::Object(object)),
         }
+        Ok(Value::Null)
     }
 }
 
@@ -216,79 +277,10 @@ fn kubo_pin(link: ContentLink, pin: &Map<String, Value>) -> Result<Entry, Invali
     Ok(Entry::Link(link, keys))
 }
 
-/// Returns the pin that an object describes, if any.
-fn pin_of_object(object: &Map<String, Value>) -> Option<Result<Entry, InvalidLine>> {
-    let cids = object.iter().filter(|(key, _)| table::is_cid_heading(key));
-    let texts = cids.filter_map(|(key, value)| {
-        // A CID can be an IPLD link.
-        let text = value.as_str().or_else(|| value["/"].as_str())?;
-        Some((key, text, text.parse::<ContentLink>()))
-    });
-    let mut invalid = None;
-    for (key, text, link) in texts {
-        match link {
-            Ok(link) => return Some(Ok(Entry::Link(link, known_keys(object)))),
-            Err(e) if key.eq_ignore_ascii_case("cid") => {
-                invalid = Some(Err(InvalidLine::new(&truncate_for_error(text), e)));
-            }
-            // A hash of something else.
-            Err(_) => {}
-        }
-    }
-    invalid
-}
-
-/// Returns the keys of a pin object.
-fn known_keys(object: &Map<String, Value>) -> Map<String, Value> {
-    let mut keys = Map::new();
-    let metadata = ["metadata", "meta"].map(|key| object.get(key).and_then(Value::as_object));
-    let metadata = metadata.into_iter().flatten().next();
-    // Some services have the name and the metadata of the user in one object.
-    let inner = metadata.and_then(|metadata| metadata.get("keyvalues"));
-    let named = object.iter().filter_map(|(key, value)| {
-        let name = value.as_str().filter(|name| !name.is_empty())?;
-        Some((name_heading_rank(key)?, name))
-    });
-    let name = named.min().map(|(_, name)| name);
-    let name = name.or_else(|| inner.and(metadata)?.get("name")?.as_str());
-    if let Some(name) = name {
-        keys.insert("name".to_owned(), name.into());
-    }
-    let metadata = match inner {
-        Some(inner) => inner.as_object(),
-        None => metadata,
-    };
-    let metadata = text_values(metadata.into_iter().flatten());
-    if !metadata.is_empty() {
-        keys.insert("metadata".to_owned(), metadata.into());
-    }
-    let options = OPTIONS.into_iter().chain(["origins"]);
-    for key in options {
-        if let Some(value) = object.get(key).filter(|value| !value.is_null()) {
-            keys.insert(key.to_owned(), value.clone());
-        }
-    }
-    let pin_type = object.get("type").and_then(Value::as_str);
-    if let Some(name) = pin_type.filter(|name| PinType::from_name(name).is_some()) {
-        keys.insert("type".to_owned(), name.into());
-    }
-    keys
-}
-
-/// Converts the values of metadata to texts.
-pub(in crate::cmd) fn text_values<'a>(
-    pairs: impl Iterator<Item = (&'a String, &'a Value)>,
-) -> Map<String, Value> {
-    let texts = pairs.filter_map(|(key, value)| match value {
-        Value::Null => None,
-        Value::String(_) => Some((key.clone(), value.clone())),
-        other => Some((key.clone(), other.to_string().into())),
-    });
-    texts.collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use ipfs_cluster_protocol::api::error::truncate_for_error;
+
     use super::{
         super::tests::{A, B},
         *,
@@ -297,11 +289,7 @@ mod tests {
     /// Returns the CID and the other keys of each pin, or its error.
     fn read(text: &str) -> Result<Vec<String>, String> {
         let mut found = Vec::new();
-        let selection = ColumnSelection {
-            columns: None,
-            needs_names: true,
-        };
-        let read = read_export(text.as_bytes(), selection, &mut |_, entry| {
+        let read = read_export(text.as_bytes(), None, &mut |_, entry| {
             found.push(match entry {
                 Ok(Entry::Link(link, keys)) => format!("{link} {}", Value::Object(keys)),
                 Ok(Entry::Object(_)) => "object".to_owned(),
@@ -309,7 +297,7 @@ mod tests {
             });
             Ok(())
         });
-        read.map(|()| found).map_err(|e| format!("{e:?}"))
+        read.map(|_| found).map_err(|e| format!("{e:?}"))
     }
 
     #[test]
@@ -325,6 +313,16 @@ mod tests {
             format!(
                 r#"{{"results":[{{"requestid":"x","pin":{{"cid":"{A}","name":"a"}},"delegates":["/ip4/192.0.2.1/tcp/1"]}},{{"pin":{{"cid":"{B}"}}}}]}}"#
             ),
+            format!(
+                r#"{{"ok":true,"value":[{{"cid":"{A}","parts":["{B}"],"pin":{{"cid":"{A}","name":"a"}},"deals":[{{"cid":"{B}"}}]}},{{"pin":{{"cid":"{B}"}},"cid":"{B}"}}]}}"#
+            ),
+            format!(
+                r#"{{"pins":[{{"cid":"{A}","name":"a","pins":[{{"cid":"{A}","peerId":"{B}"}}]}},{{"cid":"{B}"}}]}}"#
+            ),
+            format!(
+                "{{\"root\":{{\"/\":\"{A}\"}},\"name\":\"a\",\"shards\":[{{\"/\":\"{B}\"}}]}}\n{{\"root\":\"{B}\"}}"
+            ),
+            format!("name,root,shard\na,{A},{B}\n,{B},{A}\n"),
             format!(
                 r#"{{"Keys":{{"{A}":{{"Type":"recursive","Name":"a"}},"{B}":{{"Type":"recursive"}}}}}}"#
             ),
@@ -356,9 +354,31 @@ mod tests {
     }
 
     #[test]
+    fn deletions_and_keyvalues_are_read() {
+        let expected = [
+            format!(r#"/ipfs/{A} {{"metadata":{{"cid":"{B}"}}}}"#),
+            format!(r#"/ipfs/{B} {{"deleted":true}}"#),
+        ];
+        let (pairs, time) = (format!(r#"{{"cid":"{B}"}}"#), "2025-02-01T00:00:00.000Z");
+        let quoted = pairs.replace('"', "\"\"");
+        for text in [
+            format!(
+                r#"[{{"cid":"{A}","keyvalues":{pairs},"deleted":false}},{{"cid":"{B}","deleted":true}}]"#
+            ),
+            format!(
+                r#"[{{"date_unpinned":null,"metadata":{{"keyvalues":{pairs}}},"ipfs_pin_hash":"{A}"}},{{"ipfs_pin_hash":"{B}","date_unpinned":"{time}"}}]"#
+            ),
+            format!("CID,Name,Date Unpinned,keyvalues\n{A},,null,\"{quoted}\"\n{B},,{time},\n"),
+        ] {
+            assert_eq!(read(&text).unwrap(), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn incomplete_and_foreign_json_is_an_error() {
         for text in [
             "{\"a\":1}".to_owned(),
+            "{\"rows\":[{\"a\":1}]}".to_owned(),
             format!("[{{\"cid\":\"{A}\"}},{{\"cid\":"),
             format!("[{{\"cid\":\"{A}\"}}"),
             format!("{{\"a\":\"{}\"}}", "x".repeat(2 * LINE_BYTES_MAX)),

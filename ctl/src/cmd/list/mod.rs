@@ -6,18 +6,23 @@
 
 mod export;
 mod objects;
+mod page;
+mod row;
 mod table;
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use ipfs_cluster_protocol::api::{input, link::ContentLink};
+use ipfs_cluster_protocol::api::{export::without_array, input, link::ContentLink};
 use serde_json::{Map, Value};
 
 use self::objects::ObjectReader;
 pub(super) use self::{
-    export::{read_export, text_values},
-    table::{ColumnSelection, Columns},
+    export::read_export,
+    page::ExportPage,
+    row::{DELETED_KEY, pin_of_object, text_values},
+    table::{ColumnSelection, Columns, OPTIONS},
 };
+use crate::exit::CommandError;
 
 /// Maximum length of a line or of a pin object in bytes.
 pub(super) const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -74,6 +79,21 @@ pub(super) enum ListError {
     Columns(String),
 }
 
+impl ListError {
+    /// Returns the error of the command. `prefix` precedes the cause.
+    pub(super) fn into_error(self, prefix: &str) -> CommandError {
+        let error =
+            |cause: String| CommandError::local("reading the file", prefix.to_owned() + &cause);
+        match self {
+            Self::Ended => error("the reader has ended".to_owned()),
+            Self::Read(e) => error(e.to_string()),
+            Self::Columns(text) => {
+                error(text).with_hint("select the columns of CID and name, such as `--columns 1,2`")
+            }
+        }
+    }
+}
+
 impl From<Ended> for ListError {
     fn from(_: Ended) -> Self {
         Self::Ended
@@ -92,7 +112,7 @@ pub(super) fn read_list(
     selection: ColumnSelection<'_>,
     sink: Sink<'_>,
 ) -> Result<(), ListError> {
-    let mut file = BufReader::with_capacity(256 * 1024, input::file_reader(file));
+    let mut file = BufReader::with_capacity(256 * 1024, without_array(input::file_reader(file)));
     let start = read_start(&mut file)?;
     let table = table::find(&start, selection)?;
     let file = Cursor::new(start.concat()).chain(file);
@@ -171,8 +191,18 @@ fn read_text(number: u64, line: &[u8], has_types: bool, sink: Sink<'_>) -> Resul
     let Ok(text) = std::str::from_utf8(line) else {
         return sink(number, Err(InvalidLine::new("", "the line is not UTF-8")));
     };
+    if is_shard_line(text) {
+        return Ok(());
+    }
     let entries = parse_line(text, has_types).into_iter();
     { entries }.try_for_each(|entry| sink(number, entry))
+}
+
+/// Returns whether a line of `w3 ls --shards` concerns the CAR files of the previous root.
+fn is_shard_line(text: &str) -> bool {
+    let rest = text.trim_start_matches(['└', '├', '─', '┬', ' ']);
+    // The prefix is that of CIDs with the codec for CAR files.
+    rest.len() < text.len() && (rest == "shards" || rest.starts_with("bagb"))
 }
 
 /// Reads the next line. Returns `None` at the end, and `false` for a line that is too long and
@@ -256,6 +286,7 @@ mod tests {
         let selection = ColumnSelection {
             columns: columns.as_ref(),
             needs_names: true,
+            is_export: false,
         };
         let read = read_list(file, selection, &mut |number, entry| {
             found.push(match entry {
@@ -340,6 +371,9 @@ mod tests {
             read_kubo[2].contains("belongs to another pin"),
             "{read_kubo:?}"
         );
+        let w3 = format!("{A}\n└─┬ shards\n  ├── bagbaiera1\n  └── bagbaiera2\n\n{B}\n└── {A}\n");
+        assert_eq!(read(&w3)[..2], [format!("1 {A}"), format!("6 {B}")]);
+        assert!(read(&w3)[2].starts_with("7 error"));
         assert!(read(&format!("{A} | n | PIN"))[0].contains("--enc json"));
     }
 

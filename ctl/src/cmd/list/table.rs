@@ -13,17 +13,22 @@ use csv_core::{ReadRecordResult, ReaderBuilder};
 use ipfs_cluster_protocol::api::{error::truncate_for_error, link::ContentLink};
 use serde_json::{Map, Value};
 
-use super::{Entry, InvalidLine, LINE_BYTES_MAX, ListError, Sink, is_link};
+use super::{
+    Entry, InvalidLine, LINE_BYTES_MAX, ListError, Sink, is_link,
+    row::{self, DELETED_KEY},
+};
 
 const SEPARATORS: [u8; 3] = [b'\t', b';', b','];
 /// Headings of CIDs and of names, in lower case and without other characters than letters and digits.
-const CID_HEADINGS: [&str; 6] = [
+const CID_HEADINGS: [&str; 8] = [
     "cid",
     "ipfscid",
     "ipfspinhash",
     "ipfshash",
     "hash",
     "pincid",
+    "rootcid",
+    "root",
 ];
 const NAME_HEADINGS: [&str; 6] = [
     "name",
@@ -34,7 +39,7 @@ const NAME_HEADINGS: [&str; 6] = [
     "metadataname",
 ];
 /// Keys of a pin object that a table can contain.
-pub(super) const OPTIONS: [&str; 4] = [
+pub(in crate::cmd) const OPTIONS: [&str; 4] = [
     "replication_factor_min",
     "replication_factor_max",
     "mode",
@@ -66,6 +71,8 @@ pub(in crate::cmd) struct ColumnSelection<'a> {
     /// Columns that the user selected.
     pub(in crate::cmd) columns: Option<&'a Columns>,
     pub(in crate::cmd) needs_names: bool,
+    /// Whether the columns for deletions and metadata count, as in the export of a service.
+    pub(in crate::cmd) is_export: bool,
 }
 
 /// Format of a table.
@@ -75,11 +82,21 @@ pub(super) struct Table {
     cid: usize,
     name: Option<usize>,
     options: Vec<(usize, &'static str)>,
+    /// Columns that mark a row as deleted.
+    deleted: Vec<usize>,
+    /// Column with metadata in JSON.
+    metadata: Option<usize>,
 }
 
 /// Returns whether a line is the heading of a list with one column.
 pub(super) fn is_cid_heading(line: &str) -> bool {
-    CID_HEADINGS.contains(&normalize(line).as_str())
+    cid_heading_rank(line).is_some()
+}
+
+/// Returns the priority of a heading of CIDs, starting with 0.
+pub(super) fn cid_heading_rank(heading: &str) -> Option<usize> {
+    let heading = normalize(heading);
+    CID_HEADINGS.iter().position(|known| *known == heading)
 }
 
 /// Returns the priority of a heading of names, starting with 0.
@@ -88,7 +105,8 @@ pub(super) fn name_heading_rank(heading: &str) -> Option<usize> {
     NAME_HEADINGS.iter().position(|known| *known == heading)
 }
 
-fn normalize(heading: &str) -> String {
+/// Returns the letters and digits of a heading in lower case.
+pub(super) fn normalize(heading: &str) -> String {
     let chars = heading.chars().filter(|c| c.is_alphanumeric());
     chars.flat_map(char::to_lowercase).collect()
 }
@@ -262,7 +280,12 @@ impl Headings {
             let at = self.titles.iter().position(|title| title == key)?;
             Some((at, key))
         });
+        let deleted = self.titles.iter().enumerate();
+        let deleted = deleted.filter(|(_, title)| selection.is_export && row::is_deletion(title));
+        let metadata = self.known(&["keyvalues", "metadatakeyvalues"]);
         Ok(Table {
+            deleted: deleted.map(|(at, _)| at).collect(),
+            metadata: metadata.filter(|_| selection.is_export),
             separator: self.separator,
             cid,
             name,
@@ -346,6 +369,16 @@ impl Table {
                 let number = text.parse::<i64>().map(Value::from);
                 keys.insert((*key).to_owned(), number.unwrap_or_else(|_| text.into()));
             }
+        }
+        for at in &self.deleted {
+            if row::marks_deletion(field(*at)?) {
+                keys.insert(DELETED_KEY.to_owned(), true.into());
+            }
+        }
+        if let Some(text) = self.metadata.map(field).transpose()?
+            && let Ok(pairs) = serde_json::from_str::<Map<String, Value>>(text)
+        {
+            keys.insert("metadata".to_owned(), row::text_values(pairs.iter()).into());
         }
         Ok(Entry::Link(link, keys))
     }

@@ -1,0 +1,108 @@
+//! Compares an import with its sources.
+//!
+//! Each entry of a source is sent to the cluster, left out for a harmless reason, or part of a gap.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ipfs_cluster_protocol::api::bulk::BulkResult;
+use serde::Serialize;
+
+use crate::cmd::bulk::BulkReport;
+
+/// Maximum number of failed lines in the JSON output.
+const LISTED_FAILURES_MAX: usize = 10_000;
+
+/// Reason why an entry needs no pin of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum LeftOut {
+    Deleted,
+    Expired,
+    Duplicate,
+    /// Shard or list of shards. The pin of the root covers the content.
+    ShardPart,
+}
+
+impl LeftOut {
+    /// Returns the words that follow a number in the report.
+    pub(super) fn words(self) -> &'static str {
+        match self {
+            Self::Deleted => "deleted",
+            Self::Expired => "expired",
+            Self::Duplicate => "repeated",
+            Self::ShardPart => "parts of sharded pins",
+        }
+    }
+}
+
+/// Part of a source that would be lost, or that the command cannot check.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Gap {
+    pub(super) problem: String,
+    /// Step that closes the gap.
+    pub(super) next: String,
+}
+
+/// Sum of all sources of an import.
+#[derive(Debug, Default)]
+pub(super) struct Account {
+    /// Sum of the responses of the cluster.
+    pub(super) sent: BulkResult,
+    /// Number of failed lines, which can exceed the listed ones.
+    pub(super) failures: u64,
+    /// Binary CIDs whose copies the command checks.
+    pub(super) imported: Vec<Box<[u8]>>,
+    pub(super) elapsed: Duration,
+    pub(super) left_out: BTreeMap<LeftOut, u64>,
+    /// Number of entries that the sources have, but that the command could not read.
+    pub(super) unread: u64,
+    pub(super) gaps: Vec<Gap>,
+    /// Names of the sources without entries.
+    pub(super) empty_sources: Vec<String>,
+}
+
+impl Account {
+    /// Adds the pins of [`send_changes`](crate::cmd::CommandContext::send_changes).
+    pub(super) fn add_sent(&mut self, mut report: BulkReport) {
+        self.sent.lines += report.sum.lines;
+        self.sent.applied += report.sum.applied;
+        self.sent.unchanged += report.sum.unchanged;
+        self.sent.raised += report.sum.raised;
+        self.sent.failed.append(&mut report.sum.failed);
+        self.sent.failed.truncate(LISTED_FAILURES_MAX);
+        self.failures += report.failures;
+        self.imported.append(&mut report.imported);
+        self.elapsed += report.elapsed;
+    }
+
+    pub(super) fn leave_out(&mut self, reason: LeftOut) {
+        *self.left_out.entry(reason).or_default() += 1;
+    }
+
+    /// Adds a gap. `unread` is the number of its entries that were neither sent nor left out, or 0.
+    pub(super) fn add_gap(&mut self, unread: u64, problem: impl ToString, next: impl ToString) {
+        self.unread = self.unread.saturating_add(unread);
+        self.gaps.push(Gap {
+            problem: problem.to_string(),
+            next: next.to_string(),
+        });
+    }
+
+    /// Returns the number of all entries of the sources, as far as it is known.
+    pub(super) fn entries(&self) -> u64 {
+        let read = self.sent.lines + self.left_out.values().sum::<u64>();
+        read.saturating_add(self.unread)
+    }
+
+    /// Adds a gap for each source without entries. A wrong token or address has the same result.
+    pub(super) fn distrust_empty_sources(&mut self) {
+        let mut names = std::mem::take(&mut self.empty_sources);
+        if names.is_empty() && self.gaps.is_empty() && self.entries() == 0 {
+            names.push("the source".to_owned());
+        }
+        for name in names {
+            let next = "check that the address, the token or the file is the right one";
+            self.add_gap(0, format!("{name} has no entries"), next);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Lists the pins of another cluster through its REST API, which Go IPFS Cluster also has.
+
+use futures::{StreamExt, TryStreamExt};
+use ipfs_cluster_ctl::client::Client;
+use ipfs_cluster_protocol::{
+    api::{name::NameInfo, site::SiteInfo},
+    limits::ORIGINS_MAX,
+    units::format_count,
+};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::{addresses::node_addresses, intake::Intake, source::Service};
+use crate::{
+    cmd::list::{Entry, InvalidLine, pin_of_object},
+    exit::CommandError,
+};
+
+/// Number of pins in a page.
+const PAGE_PINS: usize = 1000;
+/// Maximum number of peers whose addresses the command reads.
+const PEERS_MAX: usize = 10_000;
+/// Maximum number of IPFS nodes in the origins of a pin.
+const NODES_MAX: usize = 10;
+/// Maximum number of addresses of each node.
+const ADDRESSES_MAX: usize = 4;
+/// Maximum number of sites, names or keys that a gap names.
+const NAMED_MAX: usize = 5;
+
+/// Peer of the other cluster.
+#[derive(Debug, Deserialize)]
+struct OldPeer {
+    #[serde(default)]
+    id: Value,
+    ipfs: Option<OldNode>,
+}
+
+#[derive(Debug, Deserialize)]
+struct OldNode {
+    addresses: Option<Vec<String>>,
+}
+
+/// IDs of the peers with the addresses of their IPFS nodes.
+type Nodes = Vec<(Value, Vec<String>)>;
+
+/// Returns whether a service is the REST API of a cluster.
+pub(super) async fn is_cluster(service: &Service) -> bool {
+    let peer = service.client().get::<Map<String, Value>>("/id").await;
+    peer.is_ok_and(|peer| peer.contains_key("cluster_peers"))
+}
+
+/// Lists all pins of a cluster. `target` is the cluster that takes them.
+pub(super) async fn list_cluster(
+    service: &mut Service,
+    target: &Client,
+    intake: &mut Intake<'_>,
+) -> Result<(), CommandError> {
+    let nodes = read_nodes(service).await?;
+    let endpoint = "/allocations?filter=all";
+    let pins = service.request(async |client| client.get_stream(endpoint).await);
+    let pins = pins.await.map_err(|e| service.describe(&e))?;
+    let mut chunks = pins.try_chunks(PAGE_PINS);
+    while let Some(chunk) = chunks.try_next().await.transpose() {
+        let chunk = chunk.map_err(|e| service.describe(&e.1.into()))?;
+        let entries = chunk.iter().map(|pin| (0, entry_of_pin(pin, &nodes)));
+        intake.take(entries).await;
+    }
+    check_records(service, target, intake).await;
+    Ok(())
+}
+
+async fn read_nodes(service: &mut Service) -> Result<Nodes, CommandError> {
+    let peers = service.request(async |client| {
+        let peers = client.get_stream::<OldPeer>("/peers").await?;
+        Ok(peers.take(PEERS_MAX).try_collect::<Vec<_>>().await?)
+    });
+    let peers = peers.await.map_err(|e| service.describe(&e))?;
+    // A peer that is down has no addresses.
+    let nodes = peers.into_iter().filter_map(|peer| {
+        let mut addresses = node_addresses(peer.ipfs?.addresses?.into_iter());
+        addresses.truncate(ADDRESSES_MAX);
+        (!addresses.is_empty()).then_some((peer.id, addresses))
+    });
+    Ok(nodes.collect())
+}
+
+/// Converts a pin. Its origins start with the nodes of its allocations, which have the content.
+fn entry_of_pin(pin: &Map<String, Value>, nodes: &Nodes) -> Result<Entry, InvalidLine> {
+    let no_cid = || Err(InvalidLine::new("", "the pin has no CID"));
+    let mut entry = pin_of_object(pin).unwrap_or_else(no_cid)?;
+    let Entry::Link(_, keys) = &mut entry else {
+        return Ok(entry);
+    };
+    let allocations = pin.get("allocations").and_then(Value::as_array);
+    let is_holder = |id: &Value| allocations.is_some_and(|peers| peers.contains(id));
+    let holders = nodes.iter().filter(|(id, _)| is_holder(id));
+    let others = nodes.iter().filter(|(id, _)| !is_holder(id));
+    let addresses = holders.chain(others).take(NODES_MAX);
+    let addresses = addresses.flat_map(|(_, addresses)| addresses);
+    let own = pin.get("origins").and_then(Value::as_array);
+    let own = own.into_iter().flatten().filter_map(Value::as_str);
+    let mut origins: Vec<&str> = Vec::new();
+    for origin in addresses.map(String::as_str).chain(own) {
+        if origins.len() < ORIGINS_MAX && !origins.contains(&origin) {
+            origins.push(origin);
+        }
+    }
+    keys.insert("origins".to_owned(), origins.into());
+    Ok(entry)
+}
+
+/// Adds gaps for the sites and names that the target lacks. Go IPFS Cluster has neither.
+async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'_>) {
+    let sites = service.client().get::<Vec<SiteInfo>>("/sites").await;
+    let mut sites = (service.optional("sites", sites, intake.account)).unwrap_or_default();
+    if !sites.is_empty() {
+        // The sites of a target that cannot list them count as missing.
+        let known = target.sites().await.unwrap_or_default();
+        sites.retain(|site| known.iter().all(|other| other.host != site.host));
+    }
+    let hosts = sites.into_iter().map(|site| site.host);
+    let names = service.client().get::<Vec<NameInfo>>("/names").await;
+    let names = (service.optional("names", names, intake.account)).unwrap_or_default();
+    let names = names.into_iter().map(|name| (name.name, name.key));
+    let names = missing_names(target, names.collect()).await;
+    for (kind, missing) in [("sites", hosts.collect()), ("IPNS names", names)] {
+        if !missing.is_empty() {
+            let (name, missing) = (service.name(), name_some(&missing));
+            intake.account.add_gap(
+                0,
+                format!("{name} has {kind} that this cluster lacks: {missing}"),
+                "run `ipfs-cluster-ctl export DIR` on the old cluster, and import that directory",
+            );
+        }
+    }
+}
+
+/// Takes IPNS names with the labels of their keys. Returns the label or the name of each one that a
+/// cluster lacks, or has without its key.
+pub(super) async fn missing_names(
+    target: &Client,
+    mut names: Vec<(String, Option<String>)>,
+) -> Vec<String> {
+    if !names.is_empty() {
+        // The names of a target that cannot list them count as missing.
+        let known = target.names().await.unwrap_or_default();
+        names.retain(|(name, key)| {
+            let same = known.iter().find(|other| other.name == *name);
+            same.is_none_or(|same| same.key.is_none() && key.is_some())
+        });
+    }
+    let labels = names.into_iter().map(|(name, key)| key.unwrap_or(name));
+    labels.collect()
+}
+
+/// Returns the first items of a list, and the number of the others.
+pub(super) fn name_some(items: &[String]) -> String {
+    match items.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => {
+            let more = format_count(rest.len() as u64);
+            format!("{} and {more} more", first.join(", "))
+        }
+        _ => items.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn origins_start_with_nodes_of_allocations() {
+        let node = |n: u8| (json!(n.to_string()), vec![format!("node {n}")]);
+        let nodes: Nodes = (0..20).map(node).collect();
+        let pin = json!({"cid": "bafkqaaa", "allocations": ["17"], "origins": ["own", "node 1"]});
+        let Ok(Entry::Link(_, keys)) = entry_of_pin(pin.as_object().unwrap(), &nodes) else {
+            panic!("the pin is invalid");
+        };
+        let origins = [17, 0, 1, 2, 3, 4, 5, 6, 7, 8].map(|n| format!("node {n}"));
+        let origins = [&origins[..], &["own".to_owned()]].concat();
+        assert_eq!(Value::from(keys), json!({ "origins": origins }));
+    }
+}

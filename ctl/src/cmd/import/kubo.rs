@@ -1,0 +1,128 @@
+//! Lists the pins, the mutable files and the keys of a Kubo node.
+
+use futures::TryStreamExt;
+use ipfs_cluster_ctl::client::Client;
+use serde::Deserialize;
+use serde_json::Map;
+
+use super::{
+    addresses::node_addresses,
+    cluster::{missing_names, name_some},
+    intake::Intake,
+    pins::{parse_cid, with_name_and_origins},
+    source::Service,
+};
+use crate::{
+    cmd::list::{Entry, InvalidLine},
+    exit::CommandError,
+};
+
+/// Number of pins in a page.
+const PAGE_PINS: usize = 1000;
+/// Name of the pin for the root of the mutable files.
+const FILES_NAME: &str = "mutable files of Kubo";
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Node {
+    addresses: Option<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct KuboPin {
+    cid: String,
+    name: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct FilesRoot {
+    hash: String,
+    /// Number of links. The CID of an empty root depends on the configuration.
+    blocks: u64,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Keys {
+    keys: Option<Vec<Key>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Key {
+    name: String,
+    id: String,
+}
+
+impl KuboPin {
+    fn into_entry(self, mode: &str, origins: &[String]) -> Result<Entry, InvalidLine> {
+        let mut keys = Map::new();
+        if mode == "direct" {
+            keys.insert("mode".to_owned(), mode.into());
+        }
+        let keys = with_name_and_origins(keys, self.name, origins);
+        Ok(Entry::Link(parse_cid(&self.cid)?, keys))
+    }
+}
+
+/// Lists everything that a node keeps. `target` is the cluster that takes the pins.
+pub(super) async fn list_node(
+    service: &mut Service,
+    target: &Client,
+    intake: &mut Intake<'_>,
+) -> Result<(), CommandError> {
+    let node = service.request(async |client| client.post::<Node>("/id").await);
+    let node = node.await.map_err(|e| service.describe(&e))?;
+    let origins = node_addresses(node.addresses.unwrap_or_default().into_iter());
+    for mode in ["recursive", "direct"] {
+        let endpoint = format!("/pin/ls?stream=true&names=true&type={mode}");
+        let pins = service.request(async |client| client.post_stream::<KuboPin>(&endpoint).await);
+        let pins = pins.await.map_err(|e| service.describe(&e))?;
+        let mut chunks = pins.try_chunks(PAGE_PINS);
+        while let Some(chunk) = chunks.try_next().await.transpose() {
+            let chunk = chunk.map_err(|e| service.describe(&e.1.into()))?;
+            let entries = chunk.into_iter().map(|pin| pin.into_entry(mode, &origins));
+            intake.take(entries.map(|entry| (0, entry))).await;
+        }
+    }
+    list_mutable_files(service, &origins, intake).await;
+    check_keys(service, target, intake).await;
+    Ok(())
+}
+
+async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut Intake<'_>) {
+    let root = service
+        .client()
+        .post::<FilesRoot>("/files/stat?arg=/")
+        .await;
+    let root = service.optional("mutable files", root, intake.account);
+    if let Some(root) = root.filter(|root| root.blocks > 0) {
+        let pin = KuboPin {
+            cid: root.hash,
+            name: Some(FILES_NAME.to_owned()),
+        };
+        let entry = (0, pin.into_entry("recursive", origins));
+        intake.take(std::iter::once(entry)).await;
+    }
+}
+
+/// Adds a gap for the IPNS keys that the cluster lacks. The key `self` is the identity of the node.
+async fn check_keys(service: &Service, target: &Client, intake: &mut Intake<'_>) {
+    let keys = service.client().post::<Keys>("/key/list").await;
+    let keys = service.optional("keys", keys, intake.account);
+    let keys = keys.and_then(|list| list.keys).unwrap_or_default();
+    let keys = keys.into_iter().filter(|key| key.name != "self");
+    let keys = keys.map(|key| (key.id, Some(key.name)));
+    let missing = missing_names(target, keys.collect()).await;
+    if !missing.is_empty() {
+        let (name, keys) = (service.name(), name_some(&missing));
+        intake.account.add_gap(
+            0,
+            format!("{name} has IPNS keys that this cluster lacks: {keys}"),
+            "move each key with `ipfs key export NAME` and `ipfs-cluster-ctl key import NAME NAME.key`, \
+             or delete it with `ipfs key rm NAME`",
+        );
+    }
+}
