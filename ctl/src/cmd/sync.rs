@@ -3,6 +3,9 @@
 //! Each pin that the command writes has the name of its list in the metadata [`LIST_KEY`]. A list
 //! takes over pins without this key, and never changes or removes the pins of another list.
 //!
+//! Files in different directories can have the same name. A list that is named after its file therefore
+//! also writes [`FILE_KEY`]. Such a list takes over pins without this key, but never removes them.
+//!
 //! The list only concerns the claims of the operator. A pin that other owners keep after a prune is
 //! not a failure, because the list is fulfilled.
 
@@ -44,6 +47,8 @@ use crate::{
 
 /// Key in the metadata of a pin for the name of its list.
 const LIST_KEY: &str = "sync-list";
+/// Key in the metadata of a pin for the canonical path of the file that has named its list.
+const FILE_KEY: &str = "sync-file";
 /// Maximum number of changes of each kind in the text output.
 const PRINTED_CHANGES_MAX: usize = 10;
 
@@ -53,8 +58,9 @@ Examples:
   ipfs-cluster-ctl pin sync --prune --yes pins.txt    Also unpin removed lines, without asking
 
 The metadata `sync-list` of each pin contains the name of its list. --prune only unpins pins of the
-same list. Live sites and names keep their content; requests and former versions of a site
-end with the pin. Options that a line lacks keep their values.";
+same list. Without --list, a list also depends on the path of its file (`sync-file`). Live sites and
+names keep their content; requests and former versions of a site end with the pin. Options that a
+line lacks keep their values.";
 
 /// Arguments of `pin sync`.
 #[derive(Debug, clap::Args)]
@@ -121,6 +127,11 @@ struct SyncPlan {
     unchanged: u64,
     /// Pins in the file that belong to another list.
     other_lists: u64,
+    /// Pins with the name of this list that stay unchanged, because their file is another or unknown.
+    other_files: u64,
+    /// Canonical path of the file, if the list is named after it.
+    #[serde(skip)]
+    file: Option<String>,
     /// Pins outside the list that sites, names or other owners keep.
     other_owners: u64,
     /// Rules and size limit for the lines without their own, as metadata.
@@ -166,12 +177,19 @@ impl SyncPlan {
             }
             return;
         }
-        let owner = pin.metadata.as_ref().and_then(|m| m.get(LIST_KEY));
-        let is_ours = owner == Some(&self.list);
+        let value = |key| pin.metadata.as_ref().and_then(|m| m.get(key));
+        let (owner, file) = (value(LIST_KEY), value(FILE_KEY));
+        let has_name = owner == Some(&self.list);
+        let has_file = self.file.is_none() || file == self.file.as_ref();
         match wanted.remove(&pin.cid) {
-            None if is_ours => self.remove.push(pin.into()),
+            None if has_name && has_file => self.remove.push(pin.into()),
+            None if has_name => self.other_files += 1,
             None => self.other_owners += u64::from(pin.claims.is_some()),
-            Some(_) if owner.is_some() && !is_ours => self.other_lists += 1,
+            Some(_) if owner.is_some() && !has_name => self.other_lists += 1,
+            Some(_) if has_name && !has_file && file.is_some() => {
+                self.other_lists += 1;
+                self.other_files += 1;
+            }
             // A sharded upload keeps its type.
             Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
             Some((_, line)) => match self.changed(&pin, line) {
@@ -230,6 +248,10 @@ impl SyncPlan {
     fn with_list(&self, mut pin: Pin) -> Pin {
         let metadata = pin.metadata.get_or_insert_default();
         metadata.insert(LIST_KEY.to_owned(), self.list.clone());
+        match &self.file {
+            Some(file) => metadata.insert(FILE_KEY.to_owned(), file.clone()),
+            None => metadata.remove(FILE_KEY),
+        };
         pin
     }
 }
@@ -348,6 +370,14 @@ impl Text for SyncReport {
                 "{others} pins in the file belong to other lists and stay unchanged"
             );
         }
+        if plan.other_files > 0 {
+            let others = format_count(plan.other_files);
+            let _ = writeln!(
+                text,
+                "{others} pins of a list {list:?} come from another or an unknown file and stay \
+                 unchanged; if they belong to this file, add --list {list:?}"
+            );
+        }
         text
     }
 }
@@ -355,6 +385,11 @@ impl Text for SyncReport {
 impl CommandContext {
     pub(super) async fn sync(&self, args: SyncArgs) -> Result<ExitReason, CommandError> {
         let list = list_name(&args)?;
+        // A pipe has no lasting path.
+        let file = (args.list.is_none() && args.file.is_file()).then(|| args.file.canonicalize());
+        let file = file
+            .transpose()
+            .map_err(|e| CommandError::local("reading the list", e))?;
         let placement = args.placement.add_to(BTreeMap::new())?;
         let source = PinSource::File {
             path: args.file,
@@ -362,6 +397,7 @@ impl CommandContext {
         };
         let (mut plan, mut wanted) = SyncPlan::new(list, self.read_pins(source.into()).await?);
         plan.placement = placement;
+        plan.file = file.map(|path| path.to_string_lossy().into_owned());
         let is_empty = wanted.is_empty();
         let existing = self
             .client
