@@ -44,6 +44,8 @@ mod former_paths;
 mod library;
 pub mod peer;
 #[doc(hidden)]
+pub mod ports;
+#[doc(hidden)]
 pub mod supervisor;
 mod traces;
 

@@ -2,7 +2,7 @@
 
 use std::{
     fmt, io,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -23,6 +23,7 @@ use super::{Peer, connect, pipe::pipe};
 use crate::{
     PeerError,
     directory::{self, DirectoryLock},
+    ports::free_address,
     peer::StartOptions,
     supervisor::Supervisor,
 };
@@ -168,10 +169,9 @@ impl PeerBuilder {
     /// Locks the directory, and creates a missing configuration. Returns whether it was missing.
     async fn prepare(&self, env: &Env) -> Result<(DirectoryLock, bool), PeerError> {
         let failed = || PeerError::of_file(self.dir.clone());
-        let loopback = Addr::Tcp(Ipv4Addr::LOCALHOST.to_string(), 0);
         // Other members find a restarted peer at its former port.
-        let free = env.listen.listen(loopback).await.map_err(failed())?;
-        let initial = self.initial_settings(&free.local_addr());
+        let free = free_address(env, "127.0.0.1").await.map_err(failed())?;
+        let initial = self.initial_settings(&free);
         let kind = self.ipfs.unwrap_or(IpfsKind::Embedded);
         let (dir, disk) = (self.dir.clone(), env.disk.clone());
         let prepared = env.executors.serial_executor("directory").run(move || {
