@@ -195,8 +195,7 @@ fn pins_arrive_after_outage_of_own_network() {
             sleep(Duration::from_secs(150)).await;
             world.lock().network.heal();
             world.lock().network.links().cut(HOME, VOID);
-            // Servers and providers that failed during the outage are skipped for five minutes.
-            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(600));
+            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(180));
         });
     });
 }

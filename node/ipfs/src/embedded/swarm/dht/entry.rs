@@ -105,7 +105,7 @@ impl KnownServers {
             }
             sleep(delay).await;
             if found.servers.is_empty() && (WARNING_DELAY..2 * WARNING_DELAY).contains(&delay) {
-                tracing::warn!("not connected to the DHT; run `ipfs-cluster-service doctor`");
+                tracing::warn!("failed to join the DHT; run `ipfs-cluster-service doctor`");
             }
             delay = (2 * delay).min(RETRY_DELAY_MAX);
         }

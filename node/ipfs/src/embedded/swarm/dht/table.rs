@@ -16,6 +16,8 @@ const SERVERS_MAX: usize = 8192;
 const GONE_MAX: usize = 16 * 1024;
 /// Time for which lookups skip a server that is gone.
 const GONE_TIME: Duration = Duration::from_secs(300);
+/// Time without any response after which the network of this node may have been down.
+const SILENCE: Duration = Duration::from_secs(5);
 
 /// Returns the first 64 bits of the place of a multihash or a peer ID in the DHT.
 pub(in crate::embedded) fn position(key: &[u8]) -> u64 {
@@ -43,6 +45,8 @@ pub(in super::super) struct ServerTable {
     /// Times of failures by fingerprint.
     gone: LruCache<u64, Instant>,
     last_response: Option<Instant>,
+    /// Time of the first response after the latest silence.
+    resumed_at: Option<Instant>,
 }
 
 impl Default for ServerTable {
@@ -51,6 +55,7 @@ impl Default for ServerTable {
             servers: BTreeMap::new(),
             gone: LruCache::new(GONE_MAX),
             last_response: None,
+            resumed_at: None,
         }
     }
 }
@@ -66,7 +71,14 @@ impl ServerTable {
 
     pub(in super::super) fn responded(&mut self, server: PeerInfo) {
         let (at, now) = (position_of(&server.peer_id), Instant::now());
-        self.last_response = Some(now);
+        if self
+            .last_response
+            .replace(now)
+            .is_some_and(|last| now - last > SILENCE)
+        {
+            self.resumed_at = Some(now);
+        }
+        self.gone.remove(&fingerprint(&server));
         self.servers.insert(at, (server, now));
         if self.servers.len() > SERVERS_MAX {
             // Many new servers near one key displace each other, and no others.
@@ -81,15 +93,17 @@ impl ServerTable {
         }
     }
 
-    /// Records the failure of a request. The server counts as gone only if another server has
-    /// responded since the request, because the network of this node may be down.
+    /// Records the failure of a request. The server counts as gone only if other servers have
+    /// kept responding since the request, because the network of this node may be down.
     pub(super) fn failed(&mut self, server: &PeerInfo, requested_at: Instant) {
         let at = position_of(&server.peer_id);
         let is_same = |(known, _): &(PeerInfo, _)| known.addrs == server.addrs;
         if self.servers.get(&at).is_some_and(is_same) {
             self.servers.remove(&at);
         }
-        if self.last_response.is_some_and(|at| at > requested_at) {
+        if self.last_response.is_some_and(|at| at > requested_at)
+            && self.resumed_at.is_none_or(|at| at <= requested_at)
+        {
             self.gone.insert(fingerprint(server), Instant::now());
         }
     }
@@ -167,5 +181,8 @@ mod tests {
         assert!(!table.is_gone(&moved));
         advance(GONE_TIME).await;
         assert!(!table.is_gone(&dead));
+        table.responded(server("/ip4/1.1.1.2/tcp/1"));
+        table.failed(&dead, requested_at);
+        assert!(!table.is_gone(&dead), "the network was down");
     }
 }
