@@ -5,7 +5,7 @@
 //! version 2 starts with `{version: 2}` and 40 bytes with the position of an archive of version 1.
 //! The reader ignores its index.
 
-use std::io;
+use std::{io, ops::Range};
 
 use bytes::{Buf, Bytes, BytesMut};
 use ipfs_cluster_core::{
@@ -15,6 +15,7 @@ use ipfs_cluster_core::{
 
 use super::{
     Block,
+    hash::inline_data,
     ipld::{self, CborError},
     protobuf::put_varint,
 };
@@ -22,7 +23,7 @@ use super::{
 /// Maximum size of a header in bytes.
 const CAR_HEADER_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of roots.
-const CAR_ROOTS_MAX: usize = 8192;
+pub const CAR_ROOTS_MAX: usize = 8192;
 /// Size of the fixed header of version 2 in bytes, without the pragma.
 const V2_HEADER: usize = 40;
 /// Size of the pragma `{version: 2}` with its length, in bytes.
@@ -71,6 +72,8 @@ pub struct CarReader {
     state: State,
     /// Remaining bytes of the payload. Only version 2 contains this size.
     remaining: Option<u64>,
+    /// Number of all bytes that were pushed.
+    pushed: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +87,8 @@ enum State {
     /// Before the header in the payload of version 2.
     Header,
     Blocks,
+    /// After the blocks, in zeros that fill the file to a fixed size.
+    Padding,
     /// The payload of version 2 has ended.
     End,
 }
@@ -94,6 +99,7 @@ impl Default for CarReader {
             buffered: BytesMut::new(),
             state: State::Start,
             remaining: None,
+            pushed: 0,
         }
     }
 }
@@ -101,9 +107,16 @@ impl Default for CarReader {
 impl CarReader {
     /// Adds the next part of the stream. The caller should then take all items.
     pub fn push(&mut self, bytes: &[u8]) {
+        self.pushed += bytes.len() as u64;
         if self.state != State::End {
             self.buffered.extend_from_slice(bytes);
         }
+    }
+
+    /// Returns the position of the end of the latest item in the stream.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.pushed - self.buffered.len() as u64
     }
 
     /// Returns the next item, or `None` if it is incomplete.
@@ -153,6 +166,8 @@ impl CarReader {
                     self.state = State::End;
                     self.buffered.clear();
                 }
+                State::Blocks if self.buffered.first() == Some(&0) => self.state = State::Padding,
+                State::Padding => return self.skip_padding().map(|()| None),
                 State::Blocks => {
                     let section = self.next_section(BLOCK_BYTES_MAX + CID_BYTES_MAX)?;
                     return section.map(block).transpose();
@@ -166,11 +181,26 @@ impl CarReader {
     pub fn finish(self) -> Result<(), CarError> {
         match self.state {
             State::End => Ok(()),
+            State::Padding if self.remaining.is_none() => Ok(()),
             State::Blocks if self.buffered.is_empty() && self.remaining.is_none_or(|l| l == 0) => {
                 Ok(())
             }
             _ => Err(CarError::Eof),
         }
+    }
+
+    /// Fails if anything follows the zeros, which then are a hole in the archive.
+    fn skip_padding(&mut self) -> Result<(), CarError> {
+        let len = self.remaining.unwrap_or(u64::MAX);
+        let len = len.min(self.buffered.len() as u64);
+        if self.buffered.split_to(len as usize).iter().any(|b| *b != 0) {
+            return Err(CarError::Section(0));
+        }
+        self.remaining = self.remaining.map(|left| left - len);
+        if self.remaining == Some(0) {
+            self.state = State::End;
+        }
+        Ok(())
     }
 
     fn roots(&mut self, roots: Vec<Cid>) -> CarItem {
@@ -221,6 +251,8 @@ fn parse_header(bytes: &[u8]) -> Result<(u64, Vec<Cid>), CarError> {
                 (0, n) => version = Some(n),
                 _ => return Err(CarError::Header(CborError("the version is not a number"))),
             },
+            // Go writes `null` for an empty list.
+            b"roots" if rest.first() == Some(&0xf6) => rest = &rest[1..],
             b"roots" => {
                 let (major, n) = ipld::read_header(&mut rest).map_err(CarError::Header)?;
                 if major != 4 {
@@ -250,6 +282,23 @@ fn block(section: Bytes) -> Result<CarItem, CarError> {
     Ok(CarItem::Block(Block { cid, data }))
 }
 
+/// Returns whether a root only marks an archive without roots: the empty inline block.
+#[must_use]
+pub fn is_placeholder(root: &Cid) -> bool {
+    inline_data(root).is_some_and(<[u8]>::is_empty)
+}
+
+/// Returns whether a root stands for none, unless the archives contain its block. Tools write such
+/// a root first, and cannot replace it in a pipe.
+#[must_use]
+pub fn may_be_placeholder(root: &Cid) -> bool {
+    const KNOWN: [&str; 2] = [
+        "bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi",
+        "bafybeiczsscdsbs7ffqz55asqdf3smv6klcw3gofszvwlyarci47bgf354",
+    ];
+    is_placeholder(root) || KNOWN.contains(&root.to_string().as_str())
+}
+
 /// Encodes the header of an archive of version 1.
 #[must_use]
 pub fn encode_header(roots: &[Cid]) -> Vec<u8> {
@@ -270,16 +319,32 @@ pub fn encode_header(roots: &[Cid]) -> Vec<u8> {
     out
 }
 
+/// Encodes the start of the section of a block with this size: all but the data.
+#[must_use]
+pub fn section_head(cid: &Cid, size: usize) -> Vec<u8> {
+    let name = cid.to_bytes();
+    let mut out = Vec::with_capacity(name.len() + 10);
+    put_varint(&mut out, (name.len() + size) as u64);
+    out.extend(name);
+    out
+}
+
+/// Decodes the start of a section. Returns the CID, and the range of the data in the section.
+pub fn parse_section_head(bytes: &[u8]) -> Result<(Cid, Range<usize>), CarError> {
+    let (len, prefix) = varint(bytes)?.ok_or(CarError::Eof)?;
+    if len > (BLOCK_BYTES_MAX + CID_BYTES_MAX) as u64 {
+        return Err(CarError::Section(len));
+    }
+    let end = prefix + len as usize;
+    let mut rest = io::Cursor::new(&bytes[prefix..end.min(bytes.len())]);
+    let cid = WideCid::read_bytes(&mut rest).map_err(|e| CarError::Cid(e.to_string()))?;
+    Ok((Cid(cid), prefix + rest.position() as usize..end))
+}
+
 /// Encodes the section of a block.
 #[must_use]
 pub fn section(cid: &Cid, data: &[u8]) -> Vec<u8> {
-    let name = cid.to_bytes();
-    let len = name.len() + data.len();
-    let mut out = Vec::with_capacity(len + 10);
-    put_varint(&mut out, len as u64);
-    out.extend(name);
-    out.extend_from_slice(data);
-    out
+    [&section_head(cid, data.len()), data].concat()
 }
 
 #[cfg(test)]

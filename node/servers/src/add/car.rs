@@ -1,13 +1,11 @@
-//! Reads CAR archives from uploads, and imports uploads in CAR format.
+//! Reads CAR archives from uploads.
 //!
 //! [`CarArchive`] verifies each block against its CID. The callers store the blocks unchanged. Only
 //! the blocks of the next batch are in memory, so an archive can have any size.
 
 use std::mem;
 
-use ipfs_cluster_control::cluster::{UploadRoot, add::Uploaded};
 use ipfs_cluster_protocol::{
-    api::add::{AddParams, AddedOutput},
     content::{
         Block,
         car::{CarError, CarItem, CarReader},
@@ -19,10 +17,9 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
-    BATCH_BYTES, MissingBlocks, OutputSink, UploadParts, UploadTarget,
-    import::{AddError, report_shards},
+    BATCH_BYTES, UploadParts,
+    import::AddError,
     multipart::{MultipartError, MultipartEvent},
-    start_upload,
 };
 
 /// Size of a section in bytes above which the length is invalid, as in Kubo.
@@ -39,7 +36,7 @@ pub(super) struct CarArchive {
     /// Size of the blocks.
     pub(super) bytes: u64,
     /// Size of the file that the root describes. 0 for other content.
-    file_size: u64,
+    pub(super) file_size: u64,
     /// Latest block, for error messages.
     pub(super) last: Option<Cid>,
 }
@@ -90,13 +87,6 @@ impl CarArchive {
         }
         Ok(())
     }
-
-    fn single_root(&self) -> Result<Cid, AddError> {
-        match self.roots[..] {
-            [root] => Ok(root),
-            _ => Err(AddError::CarRoots),
-        }
-    }
 }
 
 fn section_error(error: CarError) -> AddError {
@@ -108,65 +98,6 @@ fn section_error(error: CarError) -> AddError {
         }
         error => error.into(),
     }
-}
-
-/// Imports the archive in the first part of an upload and pins its root.
-pub(super) async fn import(
-    target: Option<UploadTarget>,
-    params: &AddParams,
-    parts: &mut UploadParts,
-    outputs: &mut OutputSink<'_>,
-) -> Result<Uploaded, AddError> {
-    if params.wrap_with_directory {
-        return Err(AddError::CarWrap);
-    }
-    if params.nocopy {
-        return Err(AddError::NoCopy);
-    }
-    let MultipartEvent::Part(head) = parts.next().await? else {
-        return Err(MultipartError::Truncated.into());
-    };
-    if ["application/x-directory", "application/symlink"].contains(&head.media_type.as_str()) {
-        return Err(AddError::CarKind);
-    }
-    let mut session = start_upload(target, params, parts.bytes).await?;
-    let (mut archive, mut reported) = (CarArchive::default(), 0);
-    let mut missing = MissingBlocks::default();
-    while let Some(blocks) = archive.next_batch(parts).await? {
-        archive.single_root()?;
-        missing.add_blocks(&blocks);
-        session.put_blocks(blocks).await?;
-        // Like Go IPFS Cluster, report no progress for small archives.
-        if params.progress && archive.bytes - reported >= BATCH_BYTES as u64 {
-            reported = archive.bytes;
-            let line = AddedOutput {
-                bytes: reported,
-                ..AddedOutput::default()
-            };
-            outputs.put(line).await?;
-        }
-    }
-    // Other parts have no effect, but the client must be able to send them.
-    while parts.next().await? != MultipartEvent::End {}
-    let root = archive.single_root()?;
-    if missing.may_lack_blocks() || !missing.has_block(&root) {
-        session.set_partial();
-    }
-    let output = AddedOutput {
-        name: String::from_utf8_lossy(&head.path).into_owned(),
-        cid: Some(root),
-        bytes: archive.bytes,
-        size: archive.file_size,
-        allocations: session.allocations(),
-        warning: String::new(),
-    };
-    report_shards(&mut *session, outputs).await?;
-    outputs.put(output).await?;
-    session.end_of_blocks().await?;
-    report_shards(&mut *session, outputs).await?;
-    let bytes = archive.bytes;
-    let roots = vec![UploadRoot { cid: root, bytes }];
-    Ok(session.complete(roots).await?)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! **Invariant:** no root is pinned before the end of the last archive. An invalid archive leaves
 //! only garbage.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{
@@ -29,10 +29,12 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use super::{
-    UploadParts, UploadTarget, car::CarArchive, import::AddError, missing::MissingBlocks,
+    UploadParts, UploadTarget,
+    car::CarArchive,
+    import::AddError,
+    missing::{MissingBlocks, is_available},
     multipart::MultipartEvent,
 };
 use crate::{
@@ -44,8 +46,6 @@ use crate::{
 
 /// Maximum number of roots that are pinned concurrently.
 const CONCURRENT_PINS: usize = 16;
-/// Maximum time for the search of a block that the archives lack.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -258,24 +258,18 @@ struct ClusterImport {
 }
 
 impl ClusterImport {
-    /// Returns whether the IPFS node finds a block, for example on another member.
-    async fn is_available(&self, cid: Cid) -> bool {
-        let source = self.cluster.ipfs().block_source();
-        let found = timeout(SEARCH_TIMEOUT, source.get(&cid)).await;
-        matches!(found, Ok(Ok(_)))
-    }
-
     /// Like Kubo, rejects an incomplete DAG. The missing blocks may be on any peer, so that an
     /// archive can contain only the changes of pinned content. One missing block represents all
     /// others.
     async fn check_complete(&self, root: &ImportedRoot) -> Result<(), String> {
         let cid = root.cid;
-        if !self.missing.has_block(&cid) && !self.is_available(cid).await {
+        if !self.missing.has_block(&cid) && !is_available(&self.cluster, cid).await {
             return Err(format!("ipld: could not find {cid}"));
         }
-        let mut links = root.archives.iter().map(|n| self.missing.missing_link(*n));
-        if let Some(missing) = links.find_map(|link| link)
-            && !self.is_available(missing).await
+        let first_of = |n: &usize| self.missing.missing_links(*n).next();
+        let first = root.archives.iter().find_map(first_of);
+        if let Some(missing) = first
+            && !is_available(&self.cluster, missing).await
         {
             return Err(format!(
                 "block was not found locally (offline): ipld: could not find {missing}"

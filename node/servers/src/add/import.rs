@@ -53,8 +53,21 @@ pub(crate) enum AddError {
     CarWrap,
     #[error("expected CAR file is not of type file")]
     CarKind,
-    #[error("only CAR files with a single root are supported")]
-    CarRoots,
+    #[error("only CAR files with a single root are supported for shards and deployments")]
+    CarSingleRoot,
+    #[error("more than {0} archives or roots; use `ipfs-cluster-ctl import`")]
+    CarRoots(usize),
+    #[error(
+        "archive {0:?} names no root, and is not one DAG; upload all parts of the DAG together"
+    )]
+    CarWithoutRoot(String),
+    #[error(
+        "CAR archive is incomplete: could not find {0}; upload all parts of the DAG together, or \
+         name an origin with the other blocks"
+    )]
+    CarIncomplete(String),
+    #[error("archive {0:?}: {1}")]
+    CarPart(String, Box<Self>),
     /// The message is that of Kubo, without the option that permits such blocks.
     #[error(
         "produced block is over 2MiB: big blocks can't be exchanged with other peers. consider \

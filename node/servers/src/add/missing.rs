@@ -1,7 +1,11 @@
 //! Finds the blocks that CAR archives lack, from the links between their blocks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_protocol::{
     content::{
         Block,
@@ -11,19 +15,29 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limits::DAG_SEEN_MAX,
 };
+use tokio::time::timeout;
 
+/// Maximum time for the search of a block that the archives lack.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of links whose blocks have not arrived yet.
 const PENDING_LINKS_MAX: usize = 64 * 1024;
 
 /// First bytes of the digest of a block. Archives may use several CIDs for the same block.
-type BlockKey = u128;
+pub(super) type BlockKey = u128;
 
-fn block_key(cid: &Cid) -> BlockKey {
+pub(super) fn block_key(cid: &Cid) -> BlockKey {
     let mut key = [0; size_of::<BlockKey>()];
     for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
         *to = *from;
     }
     BlockKey::from_be_bytes(key)
+}
+
+/// Returns whether the IPFS node finds a block, for example on another member.
+pub(super) async fn is_available(cluster: &Cluster, cid: Cid) -> bool {
+    let source = cluster.ipfs().block_source();
+    let found = timeout(SEARCH_TIMEOUT, source.get(&cid)).await;
+    matches!(found, Ok(Ok(_)))
 }
 
 /// Blocks and links of all archives of an import. Archives above the limits count as complete.
@@ -50,13 +64,14 @@ impl MissingBlocks {
         }
     }
 
-    fn add_links(&mut self, archive: usize, block: &Block, links: Vec<Cid>) {
+    /// Returns whether the block is new, and no earlier block of the archive links to it.
+    pub(super) fn add_links(&mut self, archive: usize, block: &Block, links: Vec<Cid>) -> bool {
         if self.is_above_limit {
-            return;
+            return false;
         }
         let key = block_key(&block.cid);
-        self.blocks.insert(key);
-        self.pending.remove(&(archive, key));
+        let is_new = self.blocks.insert(key);
+        let is_linked = self.pending.remove(&(archive, key)).is_some();
         let links = links.into_iter().filter(|link| !self.has_block(link));
         let links: Vec<_> = links.map(|l| ((archive, block_key(&l)), l)).collect();
         self.pending.extend(links);
@@ -66,6 +81,11 @@ impl MissingBlocks {
                 ..Self::default()
             };
         }
+        is_new && !is_linked
+    }
+
+    pub(super) fn is_above_limit(&self) -> bool {
+        self.is_above_limit
     }
 
     /// Returns whether a block may link to a block that no archive contains.
@@ -80,11 +100,11 @@ impl MissingBlocks {
         is_known || self.blocks.contains(&block_key(cid))
     }
 
-    /// Returns a link of an archive to a block that no archive contains.
-    pub(super) fn missing_link(&self, archive: usize) -> Option<Cid> {
+    /// Returns the links of an archive to blocks that no archive contains.
+    pub(super) fn missing_links(&self, archive: usize) -> impl Iterator<Item = Cid> {
         let links = self.pending.range((archive, 0)..=(archive, BlockKey::MAX));
-        let mut missing = links.filter(|((_, key), _)| !self.blocks.contains(key));
-        missing.next().map(|(_, cid)| *cid)
+        let missing = links.filter(|((_, key), _)| !self.blocks.contains(key));
+        missing.map(|(_, cid)| *cid)
     }
 }
 
@@ -131,18 +151,18 @@ mod tests {
         missing.add_block(1, &second).unwrap();
         missing.add_block(0, &a).unwrap();
         assert!(missing.has_block(&first.cid) && !missing.has_block(&b.cid));
-        assert_eq!(missing.missing_link(0), Some(b.cid));
+        assert_eq!(missing.missing_links(0).next(), Some(b.cid));
         assert!(missing.may_lack_blocks());
         // Another archive contains the block.
         missing.add_block(1, &b).unwrap();
-        assert_eq!(missing.missing_link(0), None);
-        assert_eq!(missing.missing_link(1), Some(c.cid));
+        assert_eq!(missing.missing_links(0).next(), None);
+        assert_eq!(missing.missing_links(1).next(), Some(c.cid));
         missing.add_block(2, &c).unwrap();
-        assert_eq!(missing.missing_link(1), None);
+        assert_eq!(missing.missing_links(1).next(), None);
         assert!(!missing.may_lack_blocks());
         let inline = build_cid(1, RAW, 0, 0, b"inline").unwrap();
         missing.add_block(3, &node(&[inline])).unwrap();
-        assert_eq!(missing.missing_link(3), None);
+        assert_eq!(missing.missing_links(3).next(), None);
     }
 
     #[test]
@@ -150,10 +170,10 @@ mod tests {
         let mut missing = MissingBlocks::default();
         let cids: Vec<Cid> = (0..=PENDING_LINKS_MAX).map(|n| raw(n).cid).collect();
         missing.add_block(0, &node(&cids[1..])).unwrap();
-        assert!(missing.missing_link(0).is_some());
+        assert!(missing.missing_links(0).next().is_some());
         missing.add_block(0, &node(&cids[..1])).unwrap();
         missing.add_block(0, &node(&cids[..2])).unwrap();
-        assert_eq!(missing.missing_link(0), None);
+        assert_eq!(missing.missing_links(0).next(), None);
         assert!(missing.has_block(&cids[0]));
         assert!(missing.pending.is_empty() && missing.blocks.is_empty());
     }

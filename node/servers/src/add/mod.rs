@@ -11,6 +11,7 @@
 //! reports an error. Behind a proxy, the response follows the upload, and its status reports an error.
 
 mod car;
+mod car_upload;
 mod dag_import;
 mod import;
 mod missing;
@@ -272,7 +273,7 @@ async fn import(
     api: UploadApi,
 ) -> Result<Option<Commit>, AddError> {
     let imported = match params.format {
-        AddFormat::Car => car::import(target, &params, parts, outputs).await,
+        AddFormat::Car => car_upload::import(target, &params, parts, outputs).await,
         AddFormat::UnixFs => import_files(target, params, parts, outputs, api).await,
     };
     if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {

@@ -134,7 +134,7 @@ fn invalid_lengths_are_rejected_before_data_arrives() {
     put_varint(&mut archive, 1 << 40);
     assert_eq!(read(&archive, 1000), Err(CarError::Section(1 << 40)));
     let mut archive = encode_header(&[]);
-    archive.extend([0, 0, 0]);
+    archive.extend([0, 0, 1]);
     assert_eq!(read(&archive, 1000), Err(CarError::Section(0)));
     assert_eq!(read(&[0xff; 20], 3), Err(CarError::Section(u64::MAX)));
     assert_eq!(read(b"", 1), Err(CarError::Eof));
@@ -149,4 +149,33 @@ fn payload_offset_inside_header_is_rejected() {
     let mut archive = v2(&encode_header(&[]), 0);
     archive[27] = 50;
     assert_eq!(read(&archive, 99), Err(CarError::Offset(50)));
+}
+
+#[test]
+fn padding_and_null_roots_are_accepted() {
+    let cid = "bafkqaaa".parse().unwrap();
+    let clean = [encode_header(&[]), section(&cid, b"")].concat();
+    let padded = [&clean[..], &[0; 100]].concat();
+    let mut null = clean.clone();
+    null[8] = 0xf6;
+    for archive in [v2(&padded, 0), padded, null] {
+        for size in [1, 1000] {
+            assert_eq!(read(&archive, size), Ok(read(&clean, 9).unwrap()));
+        }
+    }
+    assert!(is_placeholder(&cid) && may_be_placeholder(&cid));
+}
+
+#[test]
+fn positions_locate_the_data() {
+    let cid = "bafkqaaa".parse().unwrap();
+    let head = section_head(&cid, 4);
+    assert_eq!(parse_section_head(&head), Ok((cid, 5..9)));
+    let archive = v2(&[encode_header(&[]), section(&cid, b"data")].concat(), 7);
+    let mut reader = CarReader::default();
+    reader.push(&archive);
+    reader.next_item().unwrap();
+    reader.next_item().unwrap();
+    let end = usize::try_from(reader.position()).unwrap();
+    assert_eq!(&archive[end - 4..end], b"data");
 }
