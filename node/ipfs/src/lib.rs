@@ -2,8 +2,10 @@
 //!
 //! `read`, `links` and `export` read files, directories and DAGs through the [`BlockSource`] of either
 //! implementation. `integrity` hashes them, and `denylist` decides which content the node refuses.
+//! `copy` stores a DAG from another source.
 
 mod capacity;
+pub mod copy;
 pub mod denylist;
 pub mod embedded;
 pub mod export;
@@ -421,6 +423,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         self.block_source()
     }
 
+    /// Returns the blocks that the cluster has. The embedded node asks only members, and does not
+    /// store their blocks.
+    fn member_source(&self) -> Arc<dyn BlockSource> {
+        self.block_source()
+    }
+
     /// Returns the bytes of the file at a path.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         let source = self.client_source();
@@ -457,10 +465,10 @@ impl SeenBlocks {
 /// Maximum number of peers among the origins of a pin that the node connects to.
 const CONNECTED_ORIGINS_MAX: usize = 10;
 
-/// Returns the addresses of each of the first peers among the origins of a pin.
+/// Returns the addresses of each of the first peers among the origins of a pin, without gateways.
 fn origins_by_peer(origins: &[String]) -> Vec<Vec<String>> {
     let mut peers = IndexMap::<&str, Vec<String>>::new();
-    for origin in origins {
+    for origin in origins.iter().filter(|a| !embedded::is_http_address(a)) {
         let peer = origin.rsplit_once("/p2p/").map_or(&**origin, |(_, id)| id);
         peers.entry(peer).or_default().push(origin.clone());
     }

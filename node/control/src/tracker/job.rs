@@ -12,7 +12,11 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress, connect_origins, integrity::Repair, size::measure,
+    IpfsError, NodePinRequest, PinProgress, connect_origins,
+    copy::{DagPart, copy_dag},
+    embedded::{GatewaySource, PinDepth},
+    integrity::Repair,
+    size::measure,
 };
 use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq},
@@ -30,6 +34,7 @@ use tokio::time::Instant;
 
 use super::{
     JobContext, MeasuredSize, RemovalReport,
+    gateways::with_copy,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
 };
 
@@ -291,7 +296,13 @@ impl JobContext {
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
         let _connecting = connect_origins(&self.parts.ipfs, &spec.origins);
-        let pinned = self.fetch(&job, spec, mode);
+        let gateways = self.gateways.source(&spec.origins);
+        let pinned = async {
+            match &gateways {
+                Some(source) => Box::pin(self.fetch_and_copy(&job, spec, mode, source)).await,
+                None => self.fetch(&job, spec, mode).await,
+            }
+        };
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
         let mut is_shortened = false;
@@ -326,17 +337,52 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        self.fetch_failed(phase, &spec.cid, &e)
+        self.fetch_failed(phase, spec, &e, gateways.as_ref())
     }
 
-    /// Returns the failure of a fetch. If no block has arrived, the error names the providers.
-    pub(super) fn fetch_failed(&self, phase: PinPhase, cid: &Cid, e: &IpfsError) -> JobResult {
-        match (e, self.parts.ipfs.provider_search(cid)) {
-            (IpfsError::Stalled(_), Some(search)) => {
-                JobResult::failed(phase, format!("{e}; {search}"))
+    /// Returns the failure of a fetch, with the last error of its gateways. If no block has arrived,
+    /// the error names the providers.
+    pub(super) fn fetch_failed(
+        &self,
+        phase: PinPhase,
+        spec: &PinSpec,
+        e: &IpfsError,
+        gateways: Option<&GatewaySource>,
+    ) -> JobResult {
+        let gateway = gateways.and_then(GatewaySource::last_error);
+        let causes = match e {
+            IpfsError::Stalled(_) => {
+                let search = self.parts.ipfs.provider_search(&spec.cid);
+                [Some(e.to_string()), gateway, search.map(|s| s.to_string())]
             }
-            _ => JobResult::ipfs_failed(phase, e),
-        }
+            // The errors of Kubo are long, and the status shows only the start.
+            IpfsError::Rejected(_) if !is_too_large(spec, e) => {
+                [gateway, Some(e.to_string()), None]
+            }
+            _ => return JobResult::ipfs_failed(phase, e),
+        };
+        let causes: Vec<String> = causes.into_iter().flatten().collect();
+        JobResult::failed(phase, causes.join("; "))
+    }
+
+    /// Runs [`Self::fetch`], and copies the blocks from gateways at the same time.
+    async fn fetch_and_copy(
+        &self,
+        job: &Job,
+        spec: &PinSpec,
+        mode: PinMode,
+        source: &GatewaySource,
+    ) -> Result<(), IpfsError> {
+        let depth = PinDepth::new(mode, spec.pin_type == PinType::Shard);
+        let mut part = DagPart::new(spec.cid, depth);
+        part.bytes_max = unchecked_limit(spec).unwrap_or(u64::MAX);
+        let report = |done: PinProgress| {
+            let blocks = &job.received.blocks;
+            blocks.fetch_max(done.blocks, Ordering::Relaxed);
+        };
+        let copy = copy_dag(&*self.parts.ipfs, source, part, report);
+        let fetch = || self.fetch(job, spec, mode);
+        with_copy(fetch, copy, |e| is_too_large(spec, e)).await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.
@@ -417,6 +463,12 @@ impl JobContext {
 fn unchecked_limit(spec: &PinSpec) -> Option<u64> {
     let is_unknown = spec.size == 0 && spec.pin_type == PinType::Data;
     spec.placement().max_size.filter(|_| is_unknown)
+}
+
+/// Returns whether an error means that the content of a pin exceeds its limit.
+fn is_too_large(spec: &PinSpec, e: &IpfsError) -> bool {
+    let error = unchecked_limit(spec).map(OptionError::TooLarge);
+    error.is_some_and(|error| *e == IpfsError::rejected(error))
 }
 
 fn pin_request(spec: &PinSpec, mode: PinMode) -> NodePinRequest {

@@ -18,6 +18,7 @@
 //! **Invariant:** the tracker unpins only pins that the cluster ordered.
 
 mod failure_log;
+mod gateways;
 mod job;
 mod mutations;
 mod overflow;
@@ -39,7 +40,7 @@ use std::{
 };
 
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::SharedIpfs;
+use ipfs_cluster_ipfs::{SharedIpfs, embedded::OriginGateways};
 use ipfs_cluster_protocol::{
     id::{Cid, ClusterId, PeerId, PinSeq, Rev},
     rpc::PinAttempts,
@@ -50,6 +51,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};
+
+pub use self::owned_pins::owns_pins;
 
 /// Default of [`TrackerParts::listed_pins_max`].
 pub const LISTED_PINS_MAX: usize = 100_000;
@@ -207,6 +210,7 @@ struct JobContext {
     parts: Arc<TrackerParts>,
     owned_pins: OwnedPins,
     workers: Workers,
+    gateways: Arc<OriginGateways>,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
     ledger: Arc<CopyLedger>,
@@ -219,6 +223,7 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
         Ok(owned_pins) => {
             let context = JobContext {
                 workers: Workers::new(parts.config.concurrent_pins),
+                gateways: Arc::new(OriginGateways::new(env.connect.clone())),
                 parts: Arc::new(parts),
                 owned_pins,
                 load: inbox.load.subscribe(),

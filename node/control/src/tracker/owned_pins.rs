@@ -161,6 +161,14 @@ impl Inner {
     }
 }
 
+/// Returns whether the cluster owns a pin on the IPFS node, according to the file of a stopped peer.
+pub fn owns_pins(disk: &dyn Disk, path: &Path) -> bool {
+    let bytes = disk.read(path, OWNED_PINS_BYTES_MAX).unwrap_or_default();
+    let mut entries = Entries::default();
+    read(bytes.get(HEADER..).unwrap_or_default(), &mut entries);
+    !entries.pins.is_empty()
+}
+
 fn record(seq: PinSeq, owned: bool) -> [u8; RECORD] {
     let mut record = [0; RECORD];
     record[0] = u8::from(owned);

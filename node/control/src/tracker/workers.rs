@@ -6,10 +6,13 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_ipfs::{
+    IpfsError,
+    copy::{DagPart, copy_dag},
+    embedded::{GatewaySource, PinDepth},
+};
 use ipfs_cluster_protocol::{
-    id::Cid,
-    pin::PinPhase,
+    pin::{PinPhase, PinSpec},
     reconcile::Desired,
     state::{StateRead, query},
 };
@@ -17,6 +20,7 @@ use ipfs_cluster_runtime::turns::{Turn, Turns};
 
 use super::{
     JobContext,
+    gateways::with_copy,
     job::{self, Job, JobResult},
     queue::{FIRST_BLOCK_TIMEOUT_MAX, LOCAL_WORKERS, Priority},
 };
@@ -77,10 +81,7 @@ impl JobContext {
                 self.try_locally(job).await?;
             } else if matches!(ipfs.pin_mode(spec.cid).await, Ok(None)) {
                 self.show_attempt(seq, PinPhase::Pinning);
-                let fetched = ipfs.fetch_root(spec.cid, &spec.origins).await;
-                if let Err(IpfsError::Stalled(time)) = fetched {
-                    return Err(self.root_not_found(job, &spec.cid, time));
-                }
+                self.fetch_root(job, &spec).await?;
             }
         }
         job.received.waits.store(true, Ordering::Relaxed);
@@ -102,10 +103,38 @@ impl JobContext {
         }
     }
 
-    fn root_not_found(&self, job: &Job, cid: &Cid, time: Duration) -> JobResult {
+    /// Stores the root of a pin. Fails only if neither a node nor a gateway sends the root.
+    async fn fetch_root(&self, job: &Job, spec: &PinSpec) -> Result<(), JobResult> {
+        let ipfs = &*self.parts.ipfs;
+        let search = || ipfs.fetch_root(spec.cid, &spec.origins);
+        let gateways = self.gateways.source(&spec.origins);
+        let gateways = gateways.map(GatewaySource::ahead);
+        let fetched = match &gateways {
+            Some(source) => {
+                let root = DagPart::new(spec.cid, PinDepth::Root);
+                let copy = copy_dag(ipfs, source, root, |_| {});
+                Box::pin(with_copy(search, copy, |_| false)).await
+            }
+            None => search().await,
+        };
+        match fetched {
+            Err(IpfsError::Stalled(time)) => {
+                Err(self.root_not_found(job, spec, time, gateways.as_ref()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn root_not_found(
+        &self,
+        job: &Job,
+        spec: &PinSpec,
+        time: Duration,
+        gateways: Option<&GatewaySource>,
+    ) -> JobResult {
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
-        let search = self.parts.ipfs.provider_search(cid);
+        let search = self.parts.ipfs.provider_search(&spec.cid);
         // An incomplete search that ended early for other pins does not show that the content is
         // unavailable.
         let is_unavailable = search.is_some_and(|search| search.is_complete())
@@ -116,6 +145,6 @@ impl JobContext {
             true => PinPhase::PinError,
             false => PinPhase::PinQueued,
         };
-        self.fetch_failed(phase, cid, &IpfsError::Stalled(time))
+        self.fetch_failed(phase, spec, &IpfsError::Stalled(time), gateways)
     }
 }

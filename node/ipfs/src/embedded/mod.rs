@@ -84,7 +84,7 @@ pub use self::{
     members::Members,
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
-    retrieval::{is_http_address, server_url},
+    retrieval::{GatewaySource, OriginGateways, is_http_address, server_url},
     verify::VerifyEvent,
     wanted::WantedPins,
 };
@@ -626,6 +626,10 @@ impl IpfsNode for Embedded {
 
     fn block_source(&self) -> Arc<dyn BlockSource> {
         Arc::new(self.bitswap.session())
+    }
+
+    fn member_source(&self) -> Arc<dyn BlockSource> {
+        self.cluster_blocks()
     }
 
     fn client_source(&self) -> Arc<dyn BlockSource> {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     Leader, NOTHING_TO_WRITE,
-    pin_writes::{PinWrite, check_request, keeps_changing},
+    pin_writes::{PinWrite, check_request, keeps_changing, raised_with_origins},
 };
 
 /// Returns the condition that a pin is as the leader has read it.
@@ -119,10 +119,12 @@ impl Leader {
             let (current, has_requests) =
                 self.read_state(move |state| read_pin(state, &cid)).await?;
             let mut spec = match current.as_ref().and_then(Pin::operator_spec) {
-                Some(own) if !has_requests && (!raises || own.raised_to(&wanted) == *own) => {
+                Some(own)
+                    if !has_requests && (!raises || raised_with_origins(own, &wanted) == *own) =>
+                {
                     return self.nothing_to_write(session).await;
                 }
-                Some(own) if raises => own.raised_to(&wanted),
+                Some(own) if raises => raised_with_origins(own, &wanted),
                 Some(own) => own.clone(),
                 None => check_request(&wanted, &self.0.monitor).map(|()| wanted.clone())?,
             };

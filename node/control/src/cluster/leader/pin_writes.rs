@@ -16,6 +16,27 @@ use tokio::time::Instant;
 use super::{Leader, claims::unchanged};
 use crate::monitor::Monitor;
 
+/// Returns the options of a pin after a repeated import. The wanted origins come first, and the
+/// earlier ones follow as far as they fit.
+///
+/// The state machine uses [`PinSpec::raised_to`], whose result must be the same in all versions.
+pub(in crate::cluster) fn raised_with_origins(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
+    let mut raised = own.raised_to(wanted);
+    if wanted.origins.iter().all(|o| own.origins.contains(o)) {
+        return raised;
+    }
+    raised.origins.clear();
+    for origin in wanted.origins.iter().chain(&own.origins) {
+        if !raised.origins.contains(origin) {
+            raised.origins.push(origin.clone());
+            if raised.check_restored_limits().is_err() {
+                raised.origins.pop();
+            }
+        }
+    }
+    raised
+}
+
 /// Checks the options of a requested pin.
 pub(in crate::cluster) fn check_request(
     spec: &PinSpec,

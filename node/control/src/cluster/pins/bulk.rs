@@ -32,7 +32,8 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 
 use crate::cluster::{
-    Cluster, ClusterError, Commit, ReadConsistency, leader::pin_writes::check_request,
+    Cluster, ClusterError, Commit, ReadConsistency,
+    leader::pin_writes::{check_request, raised_with_origins},
 };
 
 /// Maximum number of concurrent writes of one request. Clients send up to four requests at a time.
@@ -137,6 +138,9 @@ impl PinChange {
                     && origin
                         .as_ref()
                         .is_some_and(|origin| origin.equals(restored))
+            }
+            (Self::Raise(wanted), KnownPin::Exists { spec, .. }) => {
+                has_options(spec, &raised_with_origins(spec, wanted))
             }
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
@@ -634,6 +638,20 @@ mod tests {
 
     fn existing(pin: &RestoredPin) -> KnownPin {
         PinChange::Restore(Box::new(pin.clone())).result()
+    }
+
+    #[test]
+    fn raise_adds_new_origins_first_and_once() {
+        let (mut pin, mut wanted) = (restored("a", 1, &[]), spec(1, "a"));
+        pin.spec.origins = (0..64).map(|n| format!("/dns/old{n}")).collect();
+        wanted.origins = vec!["/dns/new".into(), "/dns/old63".into()];
+        let raise = PinChange::Raise(wanted.clone());
+        assert!(!raise.is_contained_in(&existing(&pin), true));
+        pin.spec = raised_with_origins(&pin.spec, &wanted);
+        let origins = &pin.spec.origins;
+        assert_eq!(origins[..3], ["/dns/new", "/dns/old63", "/dns/old0"]);
+        assert_eq!(origins.len(), 64);
+        assert!(raise.is_contained_in(&existing(&pin), true));
     }
 
     #[test]

@@ -187,10 +187,21 @@ impl Reconciler {
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);
                 self.schedule_retry(seq, failures);
             }
-        } else if matches!(trigger, Trigger::Changed) && self.queue.contains(seq) {
-            // A change ends the delay of a retry.
+        } else if matches!(trigger, Trigger::Changed)
+            && (self.queue.contains(seq) || (!spec.origins.is_empty() && self.is_searching(seq)))
+        {
+            // A change ends the delay of a retry, and may have added an origin.
             self.schedule(seq, goal, kind, PinPhase::PinQueued);
         }
+    }
+
+    /// Returns whether a job fetches a pin and has not received a block.
+    fn is_searching(&self, seq: PinSeq) -> bool {
+        self.tasks.get(&seq).is_some_and(|task| {
+            let fetches = |job: &RunningJob| job.priority != Priority::Local;
+            task.running.as_ref().is_some_and(fetches)
+                && task.received.as_ref().is_none_or(|r| r.blocks() == 0)
+        })
     }
 
     /// Returns whether a job with this goal waits or runs.

@@ -5,9 +5,10 @@
 //!
 //! **Invariants:** servers are untrusted. Each request has a time limit and a size limit, redirects
 //! are not followed, and every block is verified. A server that fails gets a pause, which doubles
-//! with each failure.
+//! with each failure. `origins` has other rules for the gateways that a client has named.
 
 mod connect;
+mod origins;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,10 @@ use tokio::{sync::Semaphore, time::timeout};
 use self::{connect::FilteredConnect, server::Server};
 use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
 
-pub use self::server::{is_http_address, server_url};
+pub use self::{
+    origins::{GatewaySource, OriginGateways},
+    server::{is_http_address, server_url},
+};
 
 /// Maximum number of registered providers. A new provider replaces the oldest one.
 const PROVIDERS_MAX: usize = 1024;

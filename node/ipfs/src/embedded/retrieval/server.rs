@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{content::hash::verify, id::Cid, limits::BLOCK_BYTES_
 use ipfs_cluster_runtime::{
     env::Connect,
     http::{
-        BodyError,
+        Body, BodyError,
         client::{HttpClient, ResponseBody},
         empty_body, read_body,
         response::retry_after,
@@ -22,7 +22,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use crate::embedded::{USER_AGENT, bitswap::SessionKind};
 
 /// Maximum number of concurrent requests to a server.
-const REQUESTS_PER_SERVER_MAX: usize = 8;
+pub(super) const REQUESTS_PER_SERVER_MAX: usize = 8;
 /// Time limit for the head of a response, including the connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the body of a response.
@@ -37,6 +37,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Returns the URL of a trustless gateway at a multiaddr. Plain HTTP is permitted only for IP
 /// addresses of private networks.
 pub fn server_url(address: &str) -> Option<HttpUrl> {
+    gateway_url(address, |ip| ip.is_some_and(is_private))
+}
+
+/// Returns the URL of a gateway at a multiaddr. `permits_http` gets the IP address of a gateway
+/// without TLS, or `None` for a name.
+pub(super) fn gateway_url(
+    address: &str,
+    permits_http: fn(Option<IpAddr>) -> bool,
+) -> Option<HttpUrl> {
     let address: Multiaddr = address.parse().ok()?;
     let mut parts = address.iter();
     let (host, ip) = match parts.next()? {
@@ -54,7 +63,7 @@ pub fn server_url(address: &str) -> Option<HttpUrl> {
     let url = match parts.collect::<Vec<_>>().as_slice() {
         [Protocol::Https] | [Protocol::Tls, Protocol::Http] => format!("https://{host}:{port}"),
         [Protocol::Tls, Protocol::Sni(name), Protocol::Http] => format!("https://{name}:{port}"),
-        [Protocol::Http] if ip.is_some_and(is_private) => format!("http://{host}:{port}"),
+        [Protocol::Http] if permits_http(ip) => format!("http://{host}:{port}"),
         _ => return None,
     };
     HttpUrl::parse(&url).ok()
@@ -95,7 +104,7 @@ struct Health {
 
 /// Result of a request.
 #[derive(Debug, PartialEq, Eq)]
-enum Outcome {
+pub(super) enum Outcome {
     Block(Bytes),
     /// The server lacks the block, or does not serve it.
     Missing,
@@ -192,12 +201,7 @@ impl Server {
     }
 
     async fn request(&self, cid: &Cid) -> Outcome {
-        let request = Request::get(format!("/ipfs/{cid}?format=raw"))
-            .header(header::HOST, self.url.host_header())
-            .header(header::ACCEPT, "application/vnd.ipld.raw")
-            .header(header::USER_AGENT, USER_AGENT)
-            .body(empty_body());
-        let Ok(request) = request else {
+        let Ok(request) = block_request(&self.url, &block_path(cid)) else {
             return Outcome::Missing;
         };
         let response = match self.client.request(request, HEAD_TIMEOUT).await {
@@ -208,7 +212,7 @@ impl Server {
             }
         };
         match response.status() {
-            StatusCode::OK => read_block(cid, response.into_body()).await,
+            StatusCode::OK => read_block(cid, response.into_body(), BODY_TIMEOUT).await,
             status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                 Outcome::Failed(retry_after(response.headers()))
             }
@@ -218,8 +222,20 @@ impl Server {
     }
 }
 
-async fn read_block(cid: &Cid, body: ResponseBody) -> Outcome {
-    match read_body(body, BLOCK_BYTES_MAX, BODY_TIMEOUT).await {
+pub(super) fn block_path(cid: &Cid) -> String {
+    format!("/ipfs/{cid}?format=raw")
+}
+
+pub(super) fn block_request(server: &HttpUrl, path: &str) -> http::Result<Request<Body>> {
+    Request::get(path)
+        .header(header::HOST, server.host_header())
+        .header(header::ACCEPT, "application/vnd.ipld.raw")
+        .header(header::USER_AGENT, USER_AGENT)
+        .body(empty_body())
+}
+
+pub(super) async fn read_block(cid: &Cid, body: ResponseBody, timeout: Duration) -> Outcome {
+    match read_body(body, BLOCK_BYTES_MAX, timeout).await {
         Ok(data) if verify(cid, &data).is_ok() => Outcome::Block(data.into()),
         Ok(_) | Err(BodyError::TooLarge(_)) => Outcome::Invalid,
         _ => Outcome::Failed(None),

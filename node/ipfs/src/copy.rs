@@ -1,0 +1,200 @@
+//! Copies a DAG from a source of blocks into an IPFS node.
+//!
+//! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
+//! copy requests no block that the node has, and so continues after an interruption.
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use ipfs_cluster_protocol::{
+    content::{Block, hash::verify, links::links},
+    id::Cid,
+};
+
+use crate::{
+    BlockSource, IpfsError, IpfsNode, PinProgress,
+    embedded::{PinDepth, fetch::Frontier},
+    integrity::{BlockState, StoredBlocks},
+};
+
+/// Maximum number of blocks that are requested concurrently.
+const CONCURRENT_FETCHES: usize = 8;
+/// Size in bytes of the blocks that wait for a write, from which no further block is requested.
+const UNWRITTEN_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Number of such blocks from which no further block is requested.
+const UNWRITTEN_BLOCKS_MAX: usize = 1024;
+/// Number of unavailable blocks after which a copy requests no further ones.
+const FAILED_BLOCKS_MAX: usize = 16;
+
+/// Part of a DAG to copy.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct DagPart {
+    pub root: Cid,
+    pub depth: PinDepth,
+    /// Size in bytes above which the copy ends without an error. Default: unlimited.
+    pub bytes_max: u64,
+}
+
+impl DagPart {
+    /// Selects the blocks of a pin.
+    #[must_use]
+    pub fn new(root: Cid, depth: PinDepth) -> Self {
+        Self {
+            root,
+            depth,
+            bytes_max: u64::MAX,
+        }
+    }
+
+    /// Returns those links of a block that belong to the part.
+    fn links(&self, Block { cid, data }: &Block) -> Result<Vec<Cid>, IpfsError> {
+        if self.depth == PinDepth::Root || (self.depth == PinDepth::Links && *cid != self.root) {
+            return Ok(vec![]);
+        }
+        links(cid, data).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))
+    }
+}
+
+/// Stores the blocks of a DAG that a node lacks. The node protects them for some time, so that the
+/// caller can pin them. `progress` counts stored and copied blocks alike.
+///
+/// # Errors
+/// Returns the error of the first block that is unavailable, wrong or denied. The copy first
+/// continues with other blocks, because another source may have the rest.
+pub async fn copy_dag(
+    node: &dyn IpfsNode,
+    source: &dyn BlockSource,
+    part: DagPart,
+    mut progress: impl FnMut(PinProgress),
+) -> Result<(), IpfsError> {
+    let (stored, upload) = (node.stored_blocks(), node.begin_upload());
+    let (mut frontier, mut done) = (Frontier::new(part.root), PinProgress::default());
+    let (mut fetches, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let (mut unwritten, mut unwritten_bytes) = (Vec::new(), 0);
+    let mut errors = Vec::new();
+    loop {
+        // Blocks that arrive during a write share the next one, and thus its sync.
+        if writes.is_empty() && !unwritten.is_empty() {
+            writes.push(upload.put(std::mem::take(&mut unwritten)));
+            unwritten_bytes = 0;
+        }
+        while fetches.len() < CONCURRENT_FETCHES
+            && unwritten.len() < UNWRITTEN_BLOCKS_MAX
+            && unwritten_bytes < UNWRITTEN_BYTES_MAX
+            && errors.len() < FAILED_BLOCKS_MAX
+            && done.bytes <= part.bytes_max
+            && let Some(cid) = frontier.pending.pop()
+        {
+            fetches.push(find_block(node, &*stored, source, cid));
+        }
+        let found = tokio::select! {
+            biased;
+            Some(written) = writes.next() => {
+                written?;
+                continue;
+            }
+            Some(found) = fetches.next() => found,
+            else => break,
+        };
+        match found.and_then(|(block, is_new)| Ok((part.links(&block)?, block, is_new))) {
+            Ok((children, block, is_new)) => {
+                frontier.push_links(children)?;
+                done.blocks += 1;
+                done.bytes = done.bytes.saturating_add(block.data.len() as u64);
+                progress(done);
+                if is_new {
+                    unwritten_bytes += block.data.len();
+                    unwritten.push(block);
+                }
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    drop(writes);
+    upload.complete();
+    errors.into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Returns a verified block, and whether the node lacks it.
+async fn find_block(
+    node: &dyn IpfsNode,
+    stored: &dyn StoredBlocks,
+    source: &dyn BlockSource,
+    cid: Cid,
+) -> Result<(Block, bool), IpfsError> {
+    node.denylist().check_cid(&cid)?;
+    if let Some(BlockState::Whole(data)) = stored.read(&[cid]).await?.pop() {
+        return Ok((Block { cid, data }, false));
+    }
+    let data = source.get(&cid).await?;
+    verify(&cid, &data)?;
+    Ok((Block { cid, data }, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use async_trait::async_trait;
+    use bytes::Bytes;
+    use ipfs_cluster_protocol::{content::options::ImportOptions, pin::PinMode};
+    use ipfs_cluster_tests::{import_file, random_bytes};
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::{NodePinRequest, embedded::tests::embedded_node};
+
+    /// Source that sends each block once.
+    #[derive(Debug)]
+    struct Blocks(Mutex<BTreeMap<Cid, Bytes>>);
+
+    #[async_trait]
+    impl BlockSource for Blocks {
+        async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+            let block = self.0.lock().remove(cid);
+            block.ok_or_else(|| IpfsError::NotFound(cid.to_string()))
+        }
+    }
+
+    /// Returns the root and the blocks of a file with 40 leaves.
+    fn file() -> (Cid, Blocks) {
+        let data = random_bytes(40 * 256 * 1024).into();
+        let (root, blocks) = import_file(&data, &ImportOptions::default());
+        let blocks = blocks.into_iter().map(|block| (block.cid, block.data));
+        (root.cid, Blocks(Mutex::new(blocks.collect())))
+    }
+
+    #[tokio::test]
+    async fn copy_rejects_wrong_block_and_continues_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, (root, source)) = (embedded_node(dir.path()).await, file());
+        let leaf = links(&root, &source.0.lock()[&root]).unwrap()[3];
+        let good = source.0.lock().insert(leaf, "wrong".into()).unwrap();
+        let part = DagPart::new(root, PinDepth::All);
+        let error = copy_dag(&*node, &source, part, |_| {}).await.unwrap_err();
+        assert!(error.to_string().contains(&leaf.to_string()), "{error}");
+        assert!(!node.has_block(leaf).await.unwrap());
+
+        source.0.lock().insert(leaf, good);
+        let mut blocks = 0;
+        let copied = copy_dag(&*node, &source, part, |done| blocks = done.blocks);
+        copied.await.unwrap();
+        assert_eq!(blocks, 41);
+        let request = NodePinRequest::new(root, PinMode::Recursive, "");
+        assert!(node.pin_local(request).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn copy_ends_at_depth_and_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, (root, source)) = (embedded_node(dir.path()).await, file());
+        let direct = DagPart::new(root, PinDepth::Root);
+        copy_dag(&*node, &source, direct, |_| {}).await.unwrap();
+        assert_eq!(source.0.lock().len(), 40);
+        let limited = DagPart {
+            bytes_max: 100_000,
+            ..DagPart::new(root, PinDepth::All)
+        };
+        copy_dag(&*node, &source, limited, |_| {}).await.unwrap();
+        assert_eq!(source.0.lock().len(), 40 - CONCURRENT_FETCHES);
+    }
+}
