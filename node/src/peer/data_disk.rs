@@ -2,6 +2,8 @@
 //!
 //! A peer would otherwise create an empty store below the mount point and fill the system disk. The
 //! store and the configuration directory therefore contain the same ID.
+//!
+//! The check also stops a peer that has changed from Kubo to the embedded node without its content.
 
 use std::{
     io,
@@ -9,7 +11,10 @@ use std::{
 };
 
 use ipfs_cluster_consensus::storage::DataDir;
-use ipfs_cluster_control::config::{Config, IpfsConnector};
+use ipfs_cluster_control::{
+    config::{Config, IpfsConnector},
+    tracker::owns_pins,
+};
 use ipfs_cluster_protocol::api::hint::with_hint;
 use ipfs_cluster_runtime::env::{Disk, Env, wall_clock};
 
@@ -19,6 +24,8 @@ const ID_FILE: &str = "store-id";
 const EXPECTED_ID_FILE: &str = "ipfs-store-id";
 /// File with which an operator accepts another store for one start.
 const NEW_DISK_FILE: &str = "new-disk";
+/// File in a store that `replace-kubo` has created and not yet completed.
+const COPY_FILE: &str = "copy-of-kubo";
 /// File that the stores of all versions contain.
 const FORMAT_FILE: &str = "format";
 /// Maximum size of an ID in bytes.
@@ -58,33 +65,79 @@ impl DataDisk {
     /// # Errors
     /// Returns a message with the next step if the store is missing or another one.
     pub fn check(&self, disk: &dyn Disk) -> Result<(), String> {
+        if disk.exists(&self.store.join(NEW_DISK_FILE)) {
+            return Ok(());
+        }
         let has_store = disk.exists(&self.store.join(FORMAT_FILE));
-        let is_expected = match read_id(disk, &self.config_dir.join(EXPECTED_ID_FILE)) {
-            Some(expected) => read_id(disk, &self.store.join(ID_FILE)) == Some(expected),
-            // Earlier versions wrote no ID. Their store inside the configuration directory is on
-            // the disk of the state, and is missing after a change from Kubo.
-            None => {
-                let owned_pins = self
-                    .config_dir
-                    .join(DataDir::NAME)
-                    .join(DataDir::OWNED_PINS);
-                has_store || self.store.starts_with(&self.config_dir) || !disk.exists(&owned_pins)
-            }
+        let expected = read_id(disk, &self.config_dir.join(EXPECTED_ID_FILE));
+        let owned_pins = self
+            .config_dir
+            .join(DataDir::NAME)
+            .join(DataDir::OWNED_PINS);
+        let is_inside = self.store.starts_with(&self.config_dir);
+        let is_expected = match &expected {
+            Some(_) => read_id(disk, &self.store.join(ID_FILE)) == expected,
+            // Earlier versions wrote no ID.
+            None if has_store => true,
+            // The store would be on the disk of the state, so it is missing after a change from Kubo.
+            None if is_inside => !owns_pins(disk, &owned_pins),
+            None => !disk.exists(&owned_pins),
         };
-        if is_expected || disk.exists(&self.store.join(NEW_DISK_FILE)) {
+        let is_partial = disk.exists(&self.store.join(COPY_FILE));
+        if is_expected && !is_partial {
             return Ok(());
         }
         let store = self.store.display();
-        let message = match has_store {
-            true => format!("{store} contains another IPFS store than at the last start"),
-            false => format!("the IPFS store of this peer is missing in {store}"),
+        let message = match (is_partial, has_store) {
+            (true, _) => format!("{store} contains an unfinished copy of the content of Kubo"),
+            (_, true) => format!("{store} contains another IPFS store than at the last start"),
+            (_, false) => format!("the IPFS store of this peer is missing in {store}"),
         };
+        let mut steps = Vec::new();
+        if !is_partial && (expected.is_some() || !is_inside) {
+            steps.push("mount its disk, or correct ipfs_connector.embedded.repo_folder");
+        }
+        if is_partial || expected.is_none() {
+            steps.push(
+                "if the peer used Kubo, restore the section ipfs_connector.ipfshttp and run \
+                 `ipfs-cluster-service replace-kubo`",
+            );
+        }
         let hint = format!(
-            "mount its disk, or correct ipfs_connector.embedded.repo_folder; to continue with a new \
-             disk and fetch the content from other peers, run `mkdir -p {store} && touch \
-             {store}/{NEW_DISK_FILE}`"
+            "{}; to continue with a new disk and fetch the content from other peers, run `mkdir -p \
+             {store} && touch {store}/{NEW_DISK_FILE}`",
+            steps.join("; ")
         );
         Err(with_hint(message, hint))
+    }
+
+    /// Marks a new store as an unfinished copy of Kubo, with which the peer does not start. Returns
+    /// false for a store of another origin. The directory must exist.
+    pub fn begin_copy(&self, disk: &dyn Disk) -> io::Result<bool> {
+        let marker = self.store.join(COPY_FILE);
+        if !disk.exists(&self.store.join(FORMAT_FILE)) {
+            disk.write_atomic(&marker, &[])?;
+        }
+        Ok(disk.exists(&marker))
+    }
+
+    /// Removes the mark of [`Self::begin_copy`].
+    pub fn end_copy(&self, disk: &dyn Disk) -> io::Result<()> {
+        self.remove_marker(disk, COPY_FILE)
+    }
+
+    /// Lets the next start use the store, whichever store the peer had before.
+    pub fn accept(&self, disk: &dyn Disk) -> io::Result<()> {
+        disk.write_atomic(&self.store.join(NEW_DISK_FILE), &[])
+    }
+
+    fn remove_marker(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
+        let marker = self.store.join(name);
+        if disk.exists(&marker) {
+            disk.remove_file(&marker)?;
+            disk.sync_dir(&self.store)?;
+        }
+        Ok(())
     }
 
     /// Runs [`Self::check`] outside of the runtime.
@@ -121,11 +174,7 @@ impl DataDisk {
         if read_id(disk, &expected).as_ref() != Some(&id) {
             disk.write_atomic(&expected, &id)?;
         }
-        let accepted = self.store.join(NEW_DISK_FILE);
-        if disk.exists(&accepted) {
-            disk.remove_file(&accepted)?;
-            disk.sync_dir(&self.store)?;
-        }
-        Ok(())
+        self.end_copy(disk)?;
+        self.remove_marker(disk, NEW_DISK_FILE)
     }
 }

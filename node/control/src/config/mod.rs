@@ -16,6 +16,7 @@ pub mod init;
 mod sections;
 pub mod settings;
 pub mod source;
+pub mod switch;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -6,6 +6,7 @@
 mod blocks;
 mod capacity;
 mod integrity;
+mod inventory;
 mod records;
 mod rpc;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use super::{
     RepoStat, Upload, denylist::Denylist, integrity::StoredBlocks,
 };
 
-pub use self::rpc::RequestDurations;
+pub use self::{inventory::NetworkUse, rpc::RequestDurations};
 
 /// Maximum length of a pin name in Kubo, in bytes.
 const IPFS_PIN_NAME_BYTES_MAX: usize = 255;

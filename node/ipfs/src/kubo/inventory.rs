@@ -1,0 +1,160 @@
+//! Reads everything that a Kubo node keeps, so that another node can replace it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{Kubo, PinLsResponse, mode_name, parse_pin_line, rpc::Command};
+use crate::{
+    BlockSource, IpfsError, IpfsNode, IpfsStream, NodePinRequest,
+    integrity::{BlockState, StoredBlocks},
+};
+
+/// Number of connections from which a node counts as a part of the public network. A private network
+/// can have the default configuration, because the RPC does not show its `swarm.key`.
+const PUBLIC_PEERS_MIN: usize = 16;
+
+/// Use of the public network by a Kubo node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NetworkUse {
+    /// Whether the node is configured for the public network, and connected to many peers.
+    pub is_public: bool,
+    /// Whether the configuration permits announcements of content.
+    pub announces: bool,
+}
+
+impl NetworkUse {
+    fn of(config: &Value, peers: usize) -> Self {
+        let is_default = |peer: &str| peer == "auto" || peer.contains("bootstrap.libp2p.io");
+        let bootstrap = config["Bootstrap"].as_array().into_iter().flatten();
+        Self {
+            is_public: config["Routing"]["Type"] != "none"
+                && bootstrap.filter_map(Value::as_str).any(is_default)
+                && peers >= PUBLIC_PEERS_MIN,
+            announces: config["Provide"]["Enabled"] != false
+                && config["Provider"]["Enabled"] != false,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct FilesStatResponse {
+    #[serde(rename = "Hash")]
+    root: Cid,
+    /// Number of links of the root.
+    #[serde(rename = "Blocks")]
+    entries: u64,
+}
+
+#[derive(Deserialize)]
+struct KeyListResponse {
+    #[serde(rename = "Keys")]
+    keys: Option<Vec<KeyEntry>>,
+}
+
+#[derive(Deserialize)]
+struct KeyEntry {
+    #[serde(rename = "Name")]
+    name: String,
+}
+
+impl Kubo {
+    /// Lists the pins of one mode with their names. Kubo may delay new pins until the list ends.
+    pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
+        let timeout = self.timeouts.request;
+        let mut command = Command::new("pin/ls")
+            .with_argument("stream", true)
+            .with_argument("type", mode_name(mode));
+        if self.supports_pin_names().await {
+            command = command.with_argument("names", true);
+        }
+        let lines = self.rpc.post(command, timeout).await?.lines();
+        let pages = stream::try_unfold(lines, move |mut lines| async move {
+            let Some(line) = lines
+                .next::<PinLsResponse>(Instant::now() + timeout)
+                .await?
+            else {
+                return Ok::<_, IpfsError>(None);
+            };
+            let name = line.name.clone();
+            let pins = parse_pin_line(line, mode)?.into_iter();
+            let pins = pins.map(move |(cid, mode)| Ok(NodePinRequest::new(cid, mode, &name)));
+            Ok(Some((stream::iter(pins), lines)))
+        });
+        Ok(pages.try_flatten().boxed())
+    }
+
+    /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
+    pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
+        let command = Command::new("files/stat").with_argument("arg", "/");
+        let stat: FilesStatResponse = self.rpc.post_json(command, self.timeouts.request).await?;
+        Ok((stat.entries > 0).then_some(stat.root))
+    }
+
+    /// Returns the names of the keys for IPNS, without the key of the node itself.
+    pub async fn key_names(&self) -> Result<Vec<String>, IpfsError> {
+        let command = Command::new("key/list");
+        let list: KeyListResponse = self.rpc.post_json(command, self.timeouts.request).await?;
+        let names = list.keys.into_iter().flatten().map(|key| key.name);
+        Ok(names.filter(|name| name != "self").collect())
+    }
+
+    /// Returns how the node uses the public network.
+    pub async fn network_use(&self) -> Result<NetworkUse, IpfsError> {
+        let command = Command::new("config/show");
+        let config: Value = self.rpc.post_json(command, self.timeouts.request).await?;
+        // An offline node rejects the request.
+        let peers = self.swarm_peers().await.map_or(0, |peers| peers.len());
+        Ok(NetworkUse::of(&config, peers))
+    }
+
+    /// Returns the blocks on the disk of the node. A missing or bad block is
+    /// [`IpfsError::NotFound`].
+    #[must_use]
+    pub fn local_blocks(&self) -> Arc<dyn BlockSource> {
+        Arc::new(LocalBlocks(self.clone()))
+    }
+}
+
+#[derive(Debug)]
+struct LocalBlocks(Kubo);
+
+#[async_trait]
+impl BlockSource for LocalBlocks {
+    async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        let state = match self.0.read(&[*cid]).await?.pop() {
+            Some(BlockState::Whole(data)) => return Ok(data),
+            Some(BlockState::Corrupt) => "corrupt",
+            Some(BlockState::Unreadable(_)) => "unreadable",
+            Some(BlockState::Missing) | None => "missing",
+        };
+        let text = format!("block {cid} is {state} in Kubo");
+        Err(IpfsError::NotFound(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn public_node_has_default_bootstrap_and_peers() {
+        let is_public = |config, peers| NetworkUse::of(&config, peers).is_public;
+        assert!(is_public(json!({"Bootstrap": ["auto"]}), 40));
+        assert!(!is_public(json!({"Bootstrap": ["auto"]}), 3));
+        assert!(!is_public(json!({"Bootstrap": ["/dns/own"]}), 40));
+        let without_routing = json!({"Bootstrap": ["auto"], "Routing": {"Type": "none"}});
+        assert!(!is_public(without_routing, 40));
+        assert!(NetworkUse::of(&json!({}), 0).announces);
+        assert!(!NetworkUse::of(&json!({"Provide": {"Enabled": false}}), 0).announces);
+    }
+}
