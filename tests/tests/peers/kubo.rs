@@ -99,6 +99,13 @@ impl KuboDaemon {
         command(self.repo.path())
     }
 
+    /// Runs a command that must succeed, and returns its trimmed output.
+    pub(crate) fn run(&self, args: &[&str]) -> String {
+        let output = self.command().args(args).output().unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
     pub(crate) fn repo(&self) -> &Path {
         self.repo.path()
     }

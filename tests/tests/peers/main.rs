@@ -21,8 +21,10 @@ mod names;
 mod namespaces;
 mod nat;
 mod nginx;
+mod origins;
 mod pebble;
 mod public_network;
+mod replace_kubo;
 mod unixfs_importer;
 mod uploads;
 mod verify;
@@ -220,6 +222,26 @@ const TESTS: &[(&str, &str, fn())] = &[
         "kubo_fetches_over_quic_and_upnp",
         namespaces::UPNP,
         nat::kubo_fetches_directly,
+    ),
+    (
+        "origin_gateway_serves_both_nodes",
+        KUBO,
+        origins::both_nodes_fetch_from_gateway,
+    ),
+    (
+        "origin_of_second_import_replaces_wrong_bytes",
+        KUBO,
+        origins::new_origin_replaces_wrong_bytes,
+    ),
+    (
+        "replaced_kubo_can_be_deleted",
+        KUBO,
+        replace_kubo::content_outlives_kubo,
+    ),
+    (
+        "replaced_kubo_with_incomplete_pin_needs_force",
+        KUBO,
+        replace_kubo::incomplete_pin_needs_force,
     ),
     ("https_serves_kubo_with_http2", KUBO, https::kubo),
     (
