@@ -4,6 +4,7 @@
 //! its handler, and its description for the OpenAPI document: name, summary, parameters and types.
 
 mod backup;
+mod blocks;
 mod bulk;
 mod content;
 mod denylist;
@@ -48,6 +49,7 @@ use ipfs_cluster_protocol::{
         verify::Verification,
     },
     export::ExportedPin,
+    id::Cid,
 };
 use ipfs_cluster_runtime::metrics::Metrics;
 use schemars::JsonSchema;
@@ -239,6 +241,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "contentRead", "Return the content of a file",
         parameters(&[CONTENT]), content("application/octet-stream"),
         errors(&[400, 404, 410, 500, 503]);
+    POST "/ipfs/blocks" Read => blocks::read(r).await;
+        "blocks", "Return the blocks of up to 4096 CIDs, each in a frame",
+        body::<Vec<Cid>>(), content("application/octet-stream"), errors(&[400]);
     GET "/overview" Read => health::overview(r).await;
         "overview", "Return the state of the cluster and its problems",
         json::<Overview>(), errors(&[500, 503]);
