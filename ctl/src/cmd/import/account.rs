@@ -21,6 +21,8 @@ pub(super) enum LeftOut {
     Duplicate,
     /// Shard or list of shards. The pin of the root covers the content.
     ShardPart,
+    /// Upload that had not ended at the time of an export.
+    Unfinished,
 }
 
 impl LeftOut {
@@ -30,6 +32,7 @@ impl LeftOut {
             Self::Deleted => "deleted",
             Self::Expired => "expired",
             Self::Duplicate => "repeated",
+            Self::Unfinished => "unfinished uploads",
             Self::ShardPart => "parts of sharded pins",
         }
     }

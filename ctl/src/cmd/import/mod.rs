@@ -9,6 +9,7 @@
 
 mod account;
 mod addresses;
+mod archives;
 mod cluster;
 mod copies;
 mod files;
@@ -44,6 +45,8 @@ Examples:
   ipfs-cluster-ctl import http://127.0.0.1:5001         Import the pins of a Kubo node
   ipfs-cluster-ctl import http://old.example.org:9094   Import the pins of another cluster
   ipfs-cluster-ctl import --wait page-*.json            Import files and wait for the copies
+  ipfs-cluster-ctl import --wait *.car                  Import the content of CAR files
+  ipfs-cluster-ctl import --wait /mnt/copy              Bring back what `export` wrote
 
 With --wait, the exit code is 0 only if nothing of the sources would be lost. To continue after an
 interruption, repeat the command.";
@@ -56,7 +59,8 @@ pub(crate) struct ImportArgs {
     ///
     /// A URL is that of a Pinning Service API or of the REST API of a cluster. Kubo nodes have the
     /// port 5001, a path that ends in /api/v0 or a multiaddr. Files contain a table (CSV) or JSON,
-    /// and - is standard input.
+    /// and - is standard input. CAR files, folders of them and the directories of `export` also
+    /// contain the content.
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<String>,
     /// Log in to the source with the token in this file [default: IPFS_CLUSTER_IMPORT_TOKEN]
@@ -91,8 +95,11 @@ impl CommandContext {
                 restore: false,
             },
         };
-        let (paths, mut services) = open_sources(&args.sources, &token).await?;
+        let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
         let mut account = Account::default();
+        if !self.import_archives(&job, &mut paths, &mut account).await? {
+            return Ok(ExitReason::Cancelled);
+        }
         // All paths from here on are lists.
         let list = async |intake: &mut Intake<'_>| {
             for (service, kind) in &mut services {

@@ -1,0 +1,229 @@
+//! Blocks in local CAR files, for `export` and `import`.
+//!
+//! [`Archives`] knows the position of each block, and needs about 70 bytes of memory for it. [`walk`]
+//! follows the links between blocks.
+//!
+//! **Invariant:** each block that is read is verified against its CID.
+
+pub(super) mod walk;
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::Read,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use ipfs_cluster_protocol::{
+    content::{
+        DAG_PB, RAW,
+        car::{CarError, CarItem, CarReader, encode_header, parse_section_head},
+        hash::{inline_data, verify},
+        links::links,
+    },
+    id::Cid,
+    limits::CID_BYTES_MAX,
+};
+use tokio::task::yield_now;
+
+/// Number of bytes per read.
+const CHUNK_BYTES: usize = 1024 * 1024;
+/// Maximum number of open files.
+const OPEN_FILES_MAX: usize = 32;
+/// Reason for a block that no archive contains.
+pub(super) const NOT_FOUND: &str = "no archive contains it";
+
+/// First bytes of the digest of a block. Archives may use several CIDs for the same block.
+pub(super) type BlockKey = u128;
+
+pub(super) fn block_key(cid: &Cid) -> BlockKey {
+    let mut key = [0; size_of::<BlockKey>()];
+    for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
+        *to = *from;
+    }
+    BlockKey::from_be_bytes(key)
+}
+
+/// Position of the data of a block.
+#[derive(Debug, Clone, Copy)]
+struct Location {
+    offset: u64,
+    file: u32,
+    size: u32,
+    /// Whether the block is known to be dag-pb without links.
+    is_leaf: bool,
+}
+
+/// Result of reading an archive.
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    pub(super) roots: Vec<Cid>,
+    /// First fault. The intact blocks of a damaged archive remain readable.
+    pub(super) fault: Option<String>,
+}
+
+/// Index of the blocks in several archives.
+#[derive(Debug, Default)]
+pub(super) struct Archives {
+    paths: Vec<PathBuf>,
+    blocks: BTreeMap<BlockKey, Location>,
+    open: Mutex<BTreeMap<u32, File>>,
+}
+
+impl Archives {
+    /// Reads and verifies all blocks of an archive. `found` gets each intact block with its links.
+    pub(super) async fn scan(
+        &mut self,
+        path: &Path,
+        bar: &ProgressBar,
+        found: &mut dyn FnMut(&Cid, &[Cid]),
+    ) -> Scan {
+        let mut scan = Scan::default();
+        if let Err(fault) = self.scan_into(&mut scan, path, bar, found).await {
+            scan.fault.get_or_insert(fault);
+        }
+        scan
+    }
+
+    async fn scan_into(
+        &mut self,
+        scan: &mut Scan,
+        path: &Path,
+        bar: &ProgressBar,
+        found: &mut dyn FnMut(&Cid, &[Cid]),
+    ) -> Result<(), String> {
+        let mut input = File::open(path).map_err(|e| e.to_string())?;
+        let (file, mut reader) = (self.add_path(path), CarReader::default());
+        let mut chunk = vec![0; CHUNK_BYTES];
+        while let read @ 1.. = input.read(&mut chunk).map_err(|e| e.to_string())? {
+            reader.push(&chunk[..read]);
+            while let Some(item) = reader.next_item().map_err(|e| describe(&e))? {
+                let block = match item {
+                    CarItem::Block(block) => block,
+                    CarItem::Roots(roots) => {
+                        scan.roots = roots;
+                        continue;
+                    }
+                };
+                if let Err(error) = verify(&block.cid, &block.data) {
+                    scan.fault.get_or_insert_with(|| error.to_string());
+                    continue;
+                }
+                let links = links(&block.cid, &block.data);
+                let location = Location {
+                    offset: reader.position() - block.data.len() as u64,
+                    file,
+                    size: u32::try_from(block.data.len()).unwrap_or(u32::MAX),
+                    is_leaf: block.cid.0.codec() == DAG_PB && links == Ok(Vec::new()),
+                };
+                self.insert(&block.cid, location);
+                found(&block.cid, &links.unwrap_or_default());
+            }
+            bar.inc(read as u64);
+            yield_now().await;
+        }
+        reader.finish().map_err(|e| describe(&e))
+    }
+
+    /// Finds the blocks of an archive that `export` has written, without reading their data.
+    pub(super) fn skim(&mut self, path: &Path) -> Result<(), String> {
+        let input = File::open(path).map_err(|e| e.to_string())?;
+        let len = input.metadata().map_err(|e| e.to_string())?.len();
+        let (file, mut at) = (self.add_path(path), encode_header(&[]).len() as u64);
+        let mut head = [0; CID_BYTES_MAX + 16];
+        while at < len {
+            let read = input.read_at(&mut head, at).map_err(|e| e.to_string())?;
+            let (cid, data) = parse_section_head(&head[..read]).map_err(|e| describe(&e))?;
+            let location = Location {
+                offset: at + data.start as u64,
+                file,
+                size: u32::try_from(data.len()).unwrap_or(u32::MAX),
+                is_leaf: false,
+            };
+            at += data.end as u64;
+            if at > len {
+                return Err(describe(&CarError::Eof));
+            }
+            self.insert(&cid, location);
+        }
+        Ok(())
+    }
+
+    fn add_path(&mut self, path: &Path) -> u32 {
+        self.paths.push(path.to_owned());
+        u32::try_from(self.paths.len() - 1).unwrap_or(u32::MAX)
+    }
+
+    fn insert(&mut self, cid: &Cid, location: Location) {
+        if inline_data(cid).is_none() {
+            self.blocks.insert(block_key(cid), location);
+        }
+    }
+
+    /// Returns the size of a block if the archives contain it.
+    pub(super) fn size(&self, cid: &Cid) -> Option<u64> {
+        match inline_data(cid) {
+            Some(_) => Some(0),
+            None => Some(self.blocks.get(&block_key(cid))?.size.into()),
+        }
+    }
+
+    pub(super) fn read(&self, cid: &Cid) -> Result<Bytes, String> {
+        if let Some(data) = inline_data(cid) {
+            return Ok(Bytes::copy_from_slice(data));
+        }
+        let at = self.blocks.get(&block_key(cid)).ok_or(NOT_FOUND)?;
+        let path = &self.paths[at.file as usize];
+        let failed = |e: &dyn std::fmt::Display| format!("{}: {e}", path.display());
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = open.remove(&at.file).map_or_else(|| File::open(path), Ok);
+        let (file, mut data) = (file.map_err(|e| failed(&e))?, vec![0; at.size as usize]);
+        let read = file.read_exact_at(&mut data, at.offset);
+        if open.len() >= OPEN_FILES_MAX {
+            open.pop_first();
+        }
+        open.insert(at.file, file);
+        read.map_err(|e| failed(&e))?;
+        verify(cid, &data).map_err(|e| failed(&e))?;
+        Ok(data.into())
+    }
+
+    /// Returns the links of a block. Reads it only if it may have some.
+    pub(super) fn links(&self, cid: &Cid) -> Result<Vec<Cid>, String> {
+        let at = self.blocks.get(&block_key(cid));
+        let is_leaf = |at: &Location| match cid.0.codec() {
+            DAG_PB => at.is_leaf,
+            codec => codec == RAW,
+        };
+        match inline_data(cid).is_none() && at.is_some_and(is_leaf) {
+            true => Ok(Vec::new()),
+            false => links(cid, &self.read(cid)?).map_err(|e| e.to_string()),
+        }
+    }
+}
+
+fn describe(error: &CarError) -> String {
+    match error {
+        CarError::Eof => "the archive is cut off".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns whether a file starts with the header of an archive.
+pub(super) fn is_archive(path: &Path) -> bool {
+    let mut start = Vec::new();
+    // Reading a pipe would take its data from the parser of lists.
+    let read = path
+        .is_file()
+        .then(|| File::open(path)?.take(16).read_to_end(&mut start));
+    let Some(Ok(_)) = read else { return false };
+    let map = start.iter().position(|byte| *byte < 0x80).map(|n| n + 1);
+    match map.and_then(|at| start.get(at..)) {
+        Some([0xa1 | 0xa2, key @ ..]) => key.starts_with(b"eroots") || key.starts_with(b"gversion"),
+        _ => false,
+    }
+}

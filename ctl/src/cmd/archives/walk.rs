@@ -1,0 +1,144 @@
+//! Visits the blocks of pins, each block once.
+
+use std::{collections::BTreeSet, fmt};
+
+use ipfs_cluster_protocol::{api::pin::Pin, content::hash::inline_data, id::Cid, pin::PinType};
+use tokio::task::coop::consume_budget;
+
+use super::{Archives, BlockKey, NOT_FOUND, block_key};
+
+/// Maximum number of blocks that an error names.
+const NAMED_BLOCKS_MAX: usize = 3;
+
+/// Block with the levels below it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::cmd) struct Subtree {
+    pub(in crate::cmd) cid: Cid,
+    /// Number of the levels. `None` for all.
+    pub(in crate::cmd) depth: Option<u8>,
+}
+
+impl Subtree {
+    /// Returns the content of a pin. The shards of a sharded pin together contain its whole DAG.
+    pub(in crate::cmd) fn of(pin: &Pin) -> Self {
+        let depth = u8::try_from(pin.max_depth).ok();
+        Self {
+            cid: pin.cid,
+            depth: depth.filter(|_| pin.pin_type != PinType::Meta),
+        }
+    }
+
+    /// Returns whether the blocks below the root belong to the subtree.
+    pub(in crate::cmd) fn has_children(&self) -> bool {
+        self.depth != Some(0)
+    }
+
+    /// Returns a key. The links of a block depend on its codec.
+    fn key(&self) -> BlockKey {
+        let depth = self.depth.map_or(0, |depth| BlockKey::from(depth) + 1);
+        block_key(&self.cid) ^ (BlockKey::from(self.cid.0.codec()) << 16) ^ depth
+    }
+}
+
+/// Walk in depth-first order.
+#[derive(Debug, Default, Clone)]
+pub(in crate::cmd) struct Walk {
+    /// Binary CIDs need less memory.
+    pending: Vec<(Box<[u8]>, Option<u8>)>,
+    visited: BTreeSet<BlockKey>,
+}
+
+/// Blocks that a pin lacks.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::cmd) struct Incomplete {
+    /// First blocks with the reasons.
+    pub(in crate::cmd) named: Vec<(Cid, String)>,
+    count: u64,
+}
+
+impl fmt::Display for Incomplete {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (n, (cid, reason)) in self.named.iter().enumerate() {
+            let separator = if n == 0 { "" } else { "; " };
+            write!(f, "{separator}missing block {cid}: {reason}")?;
+        }
+        match self.count - self.named.len() as u64 {
+            0 => Ok(()),
+            more => write!(f, "; and {more} more"),
+        }
+    }
+}
+
+impl Walk {
+    pub(in crate::cmd) fn push(&mut self, subtree: Subtree) {
+        let cid = subtree.cid.to_bytes().into();
+        self.pending.push((cid, subtree.depth));
+    }
+
+    pub(in crate::cmd) fn push_children(&mut self, parent: &Subtree, links: &[Cid]) {
+        let depth = parent.depth.map(|depth| depth.saturating_sub(1));
+        for cid in links.iter().rev().filter(|_| parent.has_children()) {
+            self.push(Subtree { cid: *cid, depth });
+        }
+    }
+
+    /// Marks a subtree as visited. Returns whether it is new. The key of an inline block is not unique.
+    pub(in crate::cmd) fn visit(&mut self, subtree: &Subtree) -> bool {
+        inline_data(&subtree.cid).is_some() || self.visited.insert(subtree.key())
+    }
+
+    /// Returns the next subtree that was not visited yet.
+    pub(in crate::cmd) fn pop(&mut self) -> Option<Subtree> {
+        loop {
+            let (cid, depth) = self.pending.pop()?;
+            let subtree = Cid::from_bytes(&cid).map(|cid| Subtree { cid, depth });
+            if let Some(subtree) = subtree.ok().filter(|subtree| self.visit(subtree)) {
+                return Some(subtree);
+            }
+        }
+    }
+
+    /// Continues below a block of the archives. Returns its size.
+    pub(in crate::cmd) fn descend(
+        &mut self,
+        archives: &Archives,
+        subtree: &Subtree,
+    ) -> Result<u64, String> {
+        let size = archives.size(&subtree.cid).ok_or(NOT_FOUND)?;
+        if subtree.has_children() {
+            self.push_children(subtree, &archives.links(&subtree.cid)?);
+        }
+        Ok(size)
+    }
+
+    /// Checks that archives contain all blocks of a subtree. Returns the size of the blocks that
+    /// earlier checks did not visit. Afterwards, only complete subtrees count as visited.
+    pub(in crate::cmd) async fn check(
+        &mut self,
+        archives: &Archives,
+        root: Subtree,
+    ) -> Result<u64, Incomplete> {
+        let (mut bytes, mut keys, mut lack) = (0, Vec::new(), Incomplete::default());
+        self.push(root);
+        while let Some(subtree) = self.pop() {
+            keys.push(subtree.key());
+            match self.descend(archives, &subtree) {
+                Ok(size) => bytes += size,
+                Err(reason) => {
+                    lack.count += 1;
+                    if lack.named.len() < NAMED_BLOCKS_MAX {
+                        lack.named.push((subtree.cid, reason));
+                    }
+                }
+            }
+            consume_budget().await;
+        }
+        if lack.count == 0 {
+            return Ok(bytes);
+        }
+        for key in &keys {
+            self.visited.remove(key);
+        }
+        Err(lack)
+    }
+}

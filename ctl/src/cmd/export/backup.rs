@@ -1,0 +1,184 @@
+//! Backup in an export: the files that `backup` writes, for all pins or for selected ones.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Read},
+    path::{Path, PathBuf},
+};
+
+use futures::TryStreamExt;
+use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_protocol::{
+    api::backup::RecordBackup,
+    export::ExportedPin,
+    limits::JSON_BODY_BYTES_MAX,
+    pin::{PinMode, PinType},
+};
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+
+use super::directory::{
+    BACKUPS, Manifest, PartialFile, read_error, sync_parent, write_error, write_file,
+};
+use crate::{cmd::read_input, exit::CommandError};
+
+pub(in crate::cmd) const PINS: &str = "pins.ndjson";
+const RECORDS: &str = "pins.ndjson.records";
+const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// Binary CIDs of the selected pins. `None` selects all pins and the records.
+pub(super) type Selected = Option<BTreeSet<Box<[u8]>>>;
+
+/// Backup whose files are intact.
+#[derive(Debug)]
+pub(in crate::cmd) struct Backup {
+    pub(in crate::cmd) dir: PathBuf,
+    pub(in crate::cmd) records: RecordBackup,
+    pub(super) records_sha256: String,
+}
+
+impl Backup {
+    /// Opens the backup that a manifest names.
+    pub(in crate::cmd) fn of(export: &Path, manifest: &Manifest) -> Result<Self, CommandError> {
+        let backup = Self::open(&export.join(BACKUPS).join(&manifest.backup))?;
+        match backup.records_sha256 == manifest.records_sha256 {
+            true => Ok(backup),
+            false => Err(changed(&backup.dir.join(RECORDS))),
+        }
+    }
+
+    pub(in crate::cmd) fn open(dir: &Path) -> Result<Self, CommandError> {
+        let (path, pins) = (dir.join(RECORDS), dir.join(PINS));
+        let text = read_input("reading the export", &path, RECORDS_BYTES_MAX)?;
+        let records = RecordBackup::parse(&text).map_err(|e| read_error(&path, e))?;
+        if hash_file(&pins).map_err(|e| read_error(&pins, e))? != records.summary.pins_sha256 {
+            return Err(changed(&pins));
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            records,
+            records_sha256: hex::encode(Sha256::digest(text)),
+        })
+    }
+
+    pub(in crate::cmd) fn pins(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<ExportedPin, CommandError>> + use<>, CommandError> {
+        let path = self.dir.join(PINS);
+        let file = File::open(&path).map_err(|e| read_error(&path, e))?;
+        Ok(BufReader::new(file).split(b'\n').map(move |line| {
+            let line = line.map_err(|e| read_error(&path, e))?;
+            serde_json::from_slice(&line).map_err(|e| read_error(&path, e))
+        }))
+    }
+
+    /// Writes the backup of a cluster, unless it has the content of the previous one. `accept` can
+    /// refuse it before anything is written.
+    pub(super) async fn fetch(
+        client: &Client,
+        export: &Path,
+        mut selected: Selected,
+        previous: Option<&Self>,
+        accept: impl FnOnce(&RecordBackup) -> Result<(), CommandError>,
+    ) -> Result<(Self, Selected), CommandError> {
+        let (mut records, mut chunks) = client.full_backup().await?;
+        accept(&records)?;
+        let mut file = PartialFile::create(&export.join(BACKUPS).join(PINS))?;
+        let (mut hasher, mut rest, mut received, mut written) = (Sha256::new(), Vec::new(), 0, 0);
+        while let Some(chunk) = chunks.try_next().await? {
+            rest.extend_from_slice(&chunk);
+            let end = rest.iter().rposition(|b| *b == b'\n').map_or(0, |n| n + 1);
+            let mut kept = Vec::new();
+            for line in rest[..end].split_inclusive(|byte| *byte == b'\n') {
+                received += 1;
+                written += u64::from(select(line, selected.as_mut(), &mut kept)?);
+            }
+            rest.drain(..end);
+            if rest.len() > JSON_BODY_BYTES_MAX * 64 {
+                return Err(Error::Decode("pin too large".to_owned()).into());
+            }
+            hasher.update(&kept);
+            file.write(&kept)?;
+        }
+        if received != records.summary.pins {
+            let cause = format!(
+                "the peer has sent {received} of {} pins",
+                records.summary.pins
+            );
+            return Err(Error::Decode(cause).into());
+        }
+        records.records.retain(|_| selected.is_none());
+        records.summary.pins = written;
+        records.summary.pins_sha256 = hex::encode(hasher.finalize());
+        let is_same = |old: &&Self| {
+            old.records.summary.pins_sha256 == records.summary.pins_sha256
+                && old.records.records == records.records
+        };
+        let dir = match previous.filter(is_same) {
+            Some(previous) => previous.dir.clone(),
+            None => store(export, file, &records)?,
+        };
+        Ok((Self::open(&dir)?, selected))
+    }
+}
+
+fn changed(path: &Path) -> CommandError {
+    let hint = "use another copy of the export, or another directory in backups";
+    read_error(path, "the file was cut off, edited or damaged").with_hint(hint)
+}
+
+fn hash_file(path: &Path) -> io::Result<String> {
+    let (mut file, mut hasher, mut chunk) = (File::open(path)?, Sha256::new(), vec![0; 64 * 1024]);
+    while let read @ 1.. = file.read(&mut chunk)? {
+        hasher.update(&chunk[..read]);
+    }
+    Ok(hex::encode(hasher.finalize()))
+}
+
+/// Writes the files into a new directory, whose name starts with the time.
+fn store(
+    export: &Path,
+    pins: PartialFile,
+    records: &RecordBackup,
+) -> Result<PathBuf, CommandError> {
+    let (now, text) = (OffsetDateTime::now_utc(), records.to_lines());
+    let (hour, minute, second) = now.to_hms();
+    let hash = hex::encode(&Sha256::digest(&text)[..4]);
+    let name = format!("{}T{hour:02}{minute:02}{second:02}Z-{hash}", now.date());
+    let dir = export.join(BACKUPS).join(name);
+    fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
+    pins.finish(&dir.join(PINS))?;
+    write_file(&dir.join(RECORDS), text.as_bytes())?;
+    sync_parent(&dir)?;
+    Ok(dir)
+}
+
+/// Appends the line of a pin if it is selected, and removes its CID from the selection. A selected
+/// pin stands alone: it loses its owners, and sharded content becomes one pin.
+fn select(
+    line: &[u8],
+    selected: Option<&mut BTreeSet<Box<[u8]>>>,
+    kept: &mut Vec<u8>,
+) -> Result<bool, Error> {
+    let Some(selected) = selected else {
+        kept.extend_from_slice(line);
+        return Ok(true);
+    };
+    let invalid = |e: serde_json::Error| Error::Decode(e.to_string());
+    let mut exported: ExportedPin = serde_json::from_slice(line).map_err(invalid)?;
+    let pin = &mut exported.pin;
+    if matches!(pin.pin_type, PinType::Shard | PinType::ClusterDag)
+        || !selected.remove(&pin.cid.to_bytes()[..])
+    {
+        return Ok(false);
+    }
+    if pin.pin_type == PinType::Meta {
+        (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);
+        (pin.max_depth, pin.reference) = (-1, None);
+    }
+    pin.claims = None;
+    serde_json::to_writer(&mut *kept, &exported).map_err(invalid)?;
+    kept.push(b'\n');
+    Ok(true)
+}

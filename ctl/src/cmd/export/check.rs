@@ -1,0 +1,120 @@
+//! `export --check`: verifies an export without a cluster.
+
+use std::path::Path;
+
+use ipfs_cluster_protocol::units::{format_count, format_size};
+use serde::Serialize;
+
+use super::{
+    IncompletePins,
+    backup::Backup,
+    directory::{CONTENT, MANIFEST, Manifest, ROOTS, describe_content, list_archives, read_error},
+};
+use crate::{
+    cmd::{
+        CommandContext,
+        archives::{
+            Archives,
+            walk::{Subtree, Walk},
+        },
+        status::progress_bar,
+    },
+    exit::{CommandError, ExitReason},
+    output::{Text, table::printable},
+};
+
+/// Result of a check.
+#[derive(Debug, Serialize)]
+struct CheckReport {
+    index: u64,
+    pins: u64,
+    archives: usize,
+    bytes: u64,
+    /// Missing and damaged files.
+    faults: Vec<String>,
+    #[serde(flatten)]
+    incomplete: IncompletePins,
+}
+
+impl Text for CheckReport {
+    fn text(&self) -> String {
+        let [pins, incomplete] = [self.pins, self.incomplete.count].map(format_count);
+        let (index, archives, bytes) = (self.index, self.archives, format_size(self.bytes));
+        let verdict = match (self.incomplete.count, self.faults.len()) {
+            (0, 0) => "The export is complete: each block of each pin has the right hash.".into(),
+            (0, faults) => format!("The export is damaged: {faults} files are missing or faulty."),
+            _ => format!("The export is incomplete: {incomplete} pins lack content."),
+        };
+        format!("{pins} pins as of index {index}, in {archives} archives ({bytes})\n{verdict}\n")
+    }
+}
+
+/// Reads and verifies the content of an export. Prints and returns the faults of its files.
+pub(in crate::cmd) async fn scan_content(
+    dir: &Path,
+    manifest: Option<&Manifest>,
+) -> Result<(Archives, Vec<String>), CommandError> {
+    let (mut archives, mut faults) = (Archives::default(), Vec::new());
+    let present = describe_content(dir)?;
+    let bar = progress_bar("verifying {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
+    bar.set_length(present.iter().map(|archive| archive.bytes).sum());
+    for listed in manifest.iter().flat_map(|manifest| &manifest.archives) {
+        match present.iter().find(|found| found.name == listed.name) {
+            None => faults.push(format!("{}: the file is missing", listed.name)),
+            Some(found) if found == listed => {}
+            Some(found) => faults.push(format!(
+                "{}: the file has {} bytes instead of {}",
+                found.name, found.bytes, listed.bytes
+            )),
+        }
+    }
+    for (_, path) in [list_archives(dir, CONTENT)?, list_archives(dir, ROOTS)?].concat() {
+        let fault = archives.scan(&path, &bar, &mut |_, _| ()).await.fault;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !faults.iter().any(|known| known.starts_with(&*name)) {
+            faults.extend(fault.map(|fault| format!("{name}: {fault}")));
+        }
+    }
+    bar.finish_and_clear();
+    for fault in &faults {
+        eprintln!("damaged: {}", printable(fault));
+    }
+    Ok((archives, faults))
+}
+
+impl CommandContext {
+    pub(super) async fn check_export(&self, dir: &Path) -> Result<ExitReason, CommandError> {
+        let Some(manifest) = Manifest::read(dir)? else {
+            let cause = format_args!("no finished export, because {MANIFEST} is missing");
+            let hint = "check the path, or run `ipfs-cluster-ctl export DIR` to its end";
+            return Err(read_error(dir, cause).with_hint(hint));
+        };
+        let backup = Backup::of(dir, &manifest)?;
+        let (archives, faults) = scan_content(dir, Some(&manifest)).await?;
+        let (mut walk, mut incomplete) = (Walk::default(), IncompletePins::default());
+        for pin in backup.pins()? {
+            let pin = pin?.pin;
+            if let Err(lack) = walk.check(&archives, Subtree::of(&pin)).await {
+                incomplete.add(&pin, &lack);
+            }
+        }
+        let present = describe_content(dir)?;
+        let report = CheckReport {
+            index: manifest.index,
+            pins: manifest.pins,
+            archives: present.len(),
+            bytes: present.iter().map(|archive| archive.bytes).sum(),
+            faults,
+            incomplete,
+        };
+        self.encoding.print(&report)?;
+        match (report.faults.len(), report.incomplete.count) {
+            (0, 0) => return Ok(ExitReason::Success),
+            (0, _) => eprintln!("next: export again when the cluster has the content"),
+            _ => eprintln!(
+                "next: if the cluster still runs, move the damaged files away and export again"
+            ),
+        }
+        Ok(ExitReason::ProblemFound)
+    }
+}

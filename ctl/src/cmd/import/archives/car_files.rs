@@ -1,0 +1,182 @@
+//! Imports the roots of CAR files. All files of a command form one store, so a DAG may span several.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+
+use ipfs_cluster_protocol::{
+    api::link::ContentLink,
+    content::car::{is_placeholder, may_be_placeholder},
+    id::Cid,
+    pin::PinMode,
+    units::format_count,
+};
+use serde_json::Map;
+
+use super::upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence};
+use crate::{
+    cmd::{
+        CommandContext,
+        archives::{
+            Archives, BlockKey, block_key,
+            walk::{Subtree, Walk},
+        },
+        bulk::{BulkJob, PinSource},
+        import::account::Account,
+        list::Entry,
+        status::progress_bar,
+    },
+    exit::CommandError,
+    output::table::printable,
+};
+
+/// Binary CIDs of roots, with the number of the file that has only this root.
+type Roots = BTreeMap<Box<[u8]>, Option<usize>>;
+
+/// Blocks that no other block links to.
+#[derive(Default)]
+struct Tops {
+    /// Binary CIDs, and numbers of the files.
+    blocks: BTreeMap<BlockKey, (Box<[u8]>, usize)>,
+    linked: BTreeSet<BlockKey>,
+}
+
+impl Tops {
+    fn add(&mut self, file: usize, cid: &Cid, links: &[Cid]) {
+        for key in links.iter().map(block_key) {
+            self.blocks.remove(&key);
+            self.linked.insert(key);
+        }
+        if !self.linked.contains(&block_key(cid)) && !is_placeholder(cid) {
+            let top = || (cid.to_bytes().into(), file);
+            self.blocks.entry(block_key(cid)).or_insert_with(top);
+        }
+    }
+}
+
+/// Reads all files and finds their roots. A file that names none has one if it is a single DAG.
+async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
+    let (mut archives, mut tops, mut headers) = (Archives::default(), Tops::default(), Vec::new());
+    let bar = progress_bar("verifying {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
+    bar.set_length(
+        paths
+            .iter()
+            .flat_map(|p| p.metadata())
+            .map(|m| m.len())
+            .sum(),
+    );
+    let (mut roots, mut damaged) = (Roots::new(), BTreeSet::new());
+    for (file, path) in paths.iter().enumerate() {
+        let found = &mut |cid: &Cid, links: &[Cid]| tops.add(file, cid, links);
+        let scan = archives.scan(path, &bar, found).await;
+        if let Some(fault) = scan.fault {
+            let next = "download or write the archive again";
+            account.add_gap(0, format!("{}: {fault}", path.display()), next);
+            damaged.insert(file);
+        }
+        let cids = scan.roots.iter().map(|cid| cid.to_bytes().into());
+        headers.push(cids.collect::<Vec<Box<[u8]>>>());
+    }
+    bar.finish_and_clear();
+    let mut rootless = BTreeSet::from_iter(0..paths.len());
+    for (file, header) in headers.into_iter().enumerate() {
+        let only = (header.len() == 1).then_some(file);
+        for (cid, bytes) in header
+            .into_iter()
+            .filter_map(|b| Some((Cid::from_bytes(&b).ok()?, b)))
+        {
+            if !is_placeholder(&cid) && (!may_be_placeholder(&cid) || archives.size(&cid).is_some())
+            {
+                rootless.remove(&file);
+                tops.blocks.remove(&block_key(&cid));
+                roots.entry(bytes).or_insert(only);
+            }
+        }
+    }
+    let mut by_file = BTreeMap::<usize, (Box<[u8]>, u64)>::new();
+    for (cid, file) in tops.blocks.into_values() {
+        by_file.entry(file).or_insert((cid, 0)).1 += 1;
+    }
+    by_file.retain(|file, _| !damaged.contains(file));
+    for (file, (first, count)) in by_file {
+        if count == 1 && rootless.contains(&file) {
+            roots.insert(first, Some(file));
+        } else if let Ok(first) = Cid::from_bytes(&first) {
+            let (path, count) = (paths[file].display(), format_count(count));
+            let problem = format!("{count} blocks in {path} belong to no root, such as {first}");
+            account.add_gap(0, problem, "import all parts of the DAG with one command");
+        }
+    }
+    (archives, roots)
+}
+
+impl CommandContext {
+    /// Returns `false` after an interruption.
+    pub(super) async fn import_car_files(
+        &self,
+        job: &BulkJob,
+        paths: &[PathBuf],
+        account: &mut Account,
+    ) -> Result<bool, CommandError> {
+        let (archives, roots) = scan(paths, account).await;
+        let uploader = Uploader::new(&self.client, archives);
+        let (mut walk, mut incomplete) = (Walk::default(), 0);
+        let depth = (job.options.mode == PinMode::Direct).then_some(0);
+        let cids = Vec::from_iter(roots.keys());
+        for (done, chunk) in (0..)
+            .step_by(UPLOAD_PINS_MAX)
+            .zip(cids.chunks(UPLOAD_PINS_MAX))
+        {
+            uploader
+                .bar
+                .set_message(format!("{done} of {} roots", cids.len()));
+            let chunk = chunk.iter().flat_map(|cid| Cid::from_bytes(cid));
+            let chunk = Vec::from_iter(chunk.map(|cid| Subtree { cid, depth }));
+            let mut wanted = Vec::new();
+            for (root, presence) in chunk.iter().zip(presence(&self.client, &chunk).await?) {
+                let is_held = presence == Presence::Held;
+                match walk.check(&uploader.archives, *root).await {
+                    Ok(bytes) => wanted.push(((*root, is_held), bytes)),
+                    Err(_) if is_held || !job.options.origins.is_empty() => {
+                        wanted.push(((*root, is_held), 0));
+                    }
+                    Err(lack) => {
+                        let line = printable(&format!("incomplete: {}: {lack}", root.cid));
+                        uploader.bar.suspend(|| eprintln!("{line}"));
+                        incomplete += 1;
+                    }
+                }
+            }
+            while let batch @ [_, ..] = &next_upload(&mut wanted)[..] {
+                let lacking = batch
+                    .iter()
+                    .filter(|(_, is_held)| !is_held && !job.mode.dry_run);
+                let lacking = Vec::from_iter(lacking.map(|(root, _)| *root));
+                uploader.upload(&lacking, job.options.clone()).await?;
+                let entries = batch.iter().map(|(Subtree { cid, .. }, _)| {
+                    let file = roots.get(&cid.to_bytes()[..]).copied().flatten();
+                    let stem = file.and_then(|file| paths[file].file_stem());
+                    let name = stem.filter(|_| job.options.name.is_empty());
+                    let name = name.map(|name| ("name".to_owned(), name.to_string_lossy().into()));
+                    Entry::Link(ContentLink::Cid(*cid), Map::from_iter(name))
+                });
+                let input = PinSource::Entries(entries.collect()).into();
+                match self.send_changes(job, input).await? {
+                    Some(report) => account.add_sent(report),
+                    None => return Ok(false),
+                }
+            }
+        }
+        if incomplete > 0 {
+            let problem = format!(
+                "{} roots lack blocks, and are not pinned",
+                format_count(incomplete)
+            );
+            let next =
+                "import all parts with one command, or name a node with the rest in --origin";
+            account.add_gap(incomplete, problem, next);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,291 @@
+//! Imports a directory of `export`: content and pins first, then the records.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use futures::TryStreamExt;
+use ipfs_cluster_ctl::client::BulkMode;
+use ipfs_cluster_protocol::{
+    api::{
+        backup::RestoreOptions,
+        pin::{Pin, PinOptions},
+    },
+    export::ExportedPin,
+    id::PeerId,
+    pin::PinType,
+    placement::RULES_KEY,
+    units::format_count,
+};
+
+use super::{
+    Export,
+    upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence},
+};
+use crate::{
+    cmd::{
+        CommandContext,
+        archives::walk::{Subtree, Walk},
+        bulk::{BulkAction, BulkJob, PinSource},
+        export::{PINS, scan_content},
+        import::account::{Account, LeftOut},
+        list::Entry,
+    },
+    exit::CommandError,
+    output::table::printable,
+};
+
+/// Options that select the peers of a pin: factors, preferred peers and rules.
+type Placement = (i32, i32, Vec<PeerId>, Option<String>);
+
+fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
+    let preferred = pin.user_allocations.iter().flatten();
+    let rules = pin.metadata.as_ref().and_then(|keys| keys.get(RULES_KEY));
+    (
+        pin.replication_factor_min,
+        pin.replication_factor_max,
+        preferred.filter(|p| members.contains(p)).cloned().collect(),
+        rules.cloned(),
+    )
+}
+
+/// Returns why a restore would not pin a line of a backup.
+fn left_out(pin: &Pin) -> Option<LeftOut> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let expiry = pin.expire_at.timestamp().map(|at| u128::from(at.0));
+    let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
+    let mut owners = saved.iter().map(|claim| claim.owner.kind.as_str());
+    if expiry.is_some_and(|at| at <= now.unwrap_or_default().as_millis()) {
+        Some(LeftOut::Expired)
+    } else if !saved.is_empty() && owners.all(|kind| matches!(kind, "upload" | "deployment")) {
+        Some(LeftOut::Unfinished)
+    } else {
+        None
+    }
+}
+
+/// Replaces the factors of a pin and of its claims with those of the command line, if it has some.
+fn override_factors(pin: &mut Pin, options: &PinOptions) {
+    let factors = (
+        options.replication_factor_min,
+        options.replication_factor_max,
+    );
+    // The list of the shards is on all peers.
+    if factors == (0, 0) || pin.pin_type == PinType::ClusterDag {
+        return;
+    }
+    (pin.replication_factor_min, pin.replication_factor_max) = factors;
+    for claim in pin.claims.iter_mut().flat_map(|claims| &mut claims.saved) {
+        (claim.replication_factor_min, claim.replication_factor_max) = factors;
+    }
+}
+
+/// Import of the pins of an export.
+struct PinImport<'a> {
+    context: &'a CommandContext,
+    job: &'a BulkJob,
+    account: &'a mut Account,
+    uploader: Uploader<'a>,
+    members: BTreeSet<PeerId>,
+    checked: Walk,
+    /// Number of pins whose content neither the export nor the cluster has.
+    incomplete: u64,
+}
+
+impl PinImport<'_> {
+    /// Returns `false` after an interruption.
+    async fn import(&mut self, pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
+        let roots = Vec::from_iter(pins.iter().map(|exported| Subtree::of(&exported.pin)));
+        let present = presence(&self.context.client, &roots).await?;
+        let mut groups = BTreeMap::<Placement, Vec<_>>::new();
+        for ((exported, root), presence) in pins.into_iter().zip(roots).zip(present) {
+            let mut bytes = 0;
+            if presence != Presence::Held {
+                match self.checked.check(&self.uploader.archives, root).await {
+                    Ok(new) => bytes = new.max(exported.size),
+                    Err(lack) => {
+                        let line =
+                            format!("incomplete: {} {}: {lack}", root.cid, exported.pin.name);
+                        self.uploader
+                            .bar
+                            .suspend(|| eprintln!("{}", printable(&line)));
+                        self.incomplete += 1;
+                    }
+                }
+            }
+            let group = groups.entry(placement(&exported.pin, &self.members));
+            group.or_default().push(((exported, presence), bytes));
+        }
+        for (placement, mut pins) in groups {
+            while !pins.is_empty() {
+                let mut batch = next_upload(&mut pins);
+                self.upload(&placement, &mut batch).await?;
+                let (direct, others) = batch.into_iter().partition(|p| p.1 == Presence::Direct);
+                // A restore would leave a direct pin as it is.
+                if !(self.pin(others, BulkAction::Restore).await?
+                    && self.pin(direct, BulkAction::Import).await?)
+                {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Uploads the content that the cluster lacks, and allocates the pins to the peers that got it.
+    async fn upload(
+        &self,
+        (min, max, preferred, rules): &Placement,
+        pins: &mut [(ExportedPin, Presence)],
+    ) -> Result<(), CommandError> {
+        // The shards of a sharded pin bring its blocks.
+        let lacking = pins.iter_mut().filter(|(exported, presence)| {
+            *presence != Presence::Held && exported.pin.pin_type != PinType::Meta
+        });
+        let lacking = Vec::from_iter(lacking.map(|(exported, _)| &mut exported.pin));
+        if self.job.mode.dry_run {
+            return Ok(());
+        }
+        let options = PinOptions {
+            replication_factor_min: *min,
+            replication_factor_max: *max,
+            user_allocations: preferred.clone(),
+            metadata: rules
+                .iter()
+                .map(|r| (RULES_KEY.to_owned(), r.clone()))
+                .collect(),
+            ..PinOptions::default()
+        };
+        let roots = Vec::from_iter(lacking.iter().map(|pin| Subtree::of(pin)));
+        let receivers = self
+            .uploader
+            .upload(&roots, options)
+            .await
+            .inspect_err(|_| {
+                let factors = format!("the replication factors {min} to {max}");
+                let line =
+                    format!("failed to upload pins with {factors}; --rmin and --rmax replace them");
+                self.uploader.bar.suspend(|| eprintln!("{line}"));
+            })?;
+        for pin in lacking {
+            pin.allocations = if *min == -1 {
+                Vec::new()
+            } else {
+                receivers.clone()
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns `false` after an interruption.
+    async fn pin(
+        &mut self,
+        pins: Vec<(ExportedPin, Presence)>,
+        action: BulkAction,
+    ) -> Result<bool, CommandError> {
+        if pins.is_empty() {
+            return Ok(true);
+        }
+        let job = BulkJob {
+            action,
+            options: PinOptions::default(),
+            mode: BulkMode {
+                restore: action == BulkAction::Restore,
+                ..self.job.mode
+            },
+        };
+        let lines = pins.iter().flat_map(|(pin, _)| serde_json::to_vec(pin));
+        let input = PinSource::Entries(lines.map(Entry::Object).collect()).into();
+        let Some(mut report) = self.context.send_changes(&job, input).await? else {
+            return Ok(false);
+        };
+        let failed = BTreeSet::from_iter(report.sum.failed.iter().map(|line| line.cid.clone()));
+        let cids = pins.iter().map(|(exported, _)| exported.pin.cid);
+        let cids = cids.filter(|cid| failed.is_empty() || !failed.contains(&cid.to_string()));
+        report.imported = cids.map(|cid| cid.to_bytes().into()).collect();
+        self.account.add_sent(report);
+        Ok(true)
+    }
+}
+
+impl CommandContext {
+    /// Returns `false` after an interruption.
+    pub(super) async fn import_export(
+        &self,
+        job: &BulkJob,
+        export: &Export,
+        account: &mut Account,
+    ) -> Result<bool, CommandError> {
+        let members = self.client.peers().await?.map_ok(|peer| peer.id);
+        let members = members.try_collect().await?;
+        // A fault matters only through the pins that it leaves incomplete.
+        let (archives, _) = scan_content(&export.dir, export.manifest.as_ref()).await?;
+        let mut import = PinImport {
+            context: self,
+            job,
+            account,
+            uploader: Uploader::new(&self.client, archives),
+            members,
+            checked: Walk::default(),
+            incomplete: 0,
+        };
+        let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
+        while lines.peek().is_some() {
+            let all = format_count(export.backup.records.summary.pins);
+            let message = format!("{} of {all} pins", format_count(done));
+            import.uploader.bar.set_message(message);
+            let mut pins = Vec::new();
+            for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
+                let mut exported = exported?;
+                override_factors(&mut exported.pin, &job.options);
+                match left_out(&exported.pin) {
+                    Some(reason) => import.account.leave_out(reason),
+                    None => pins.push(exported),
+                }
+                done += 1;
+            }
+            if !import.import(pins).await? {
+                return Ok(false);
+            }
+        }
+        if import.incomplete > 0 {
+            let (dir, count) = (export.dir.display(), format_count(import.incomplete));
+            let next = "import another copy of the export, or connect a node that has the content";
+            let problem = format!("{dir} lacks content of {count} pins");
+            import.account.add_gap(0, problem, next);
+        }
+        drop(import);
+        // Earlier rules would reject the pins that the cluster had in spite of them.
+        self.import_records(job, export, account).await?;
+        Ok(true)
+    }
+
+    async fn import_records(
+        &self,
+        job: &BulkJob,
+        export: &Export,
+        account: &mut Account,
+    ) -> Result<(), CommandError> {
+        let mut options = RestoreOptions::default();
+        options.dry_run = job.mode.dry_run;
+        let records = &export.backup.records;
+        let result = self.client.restore_records(records, options).await?;
+        let verb = if options.dry_run { "would be " } else { "" };
+        for (kind, count) in &result.restored {
+            eprintln!("{count} {}s {verb}restored.", printable(kind));
+        }
+        if let Some(error) = result.errors.first() {
+            let problem = format!("{} records were rejected: {error}", result.errors.len());
+            account.add_gap(0, problem, "remove the cause, and repeat the command");
+        }
+        if !result.revoked_tokens.is_empty() {
+            eprintln!(
+                "These tokens may have been revoked, and return only with `restore --revoked-tokens {}`: {}",
+                export.backup.dir.join(PINS).display(),
+                printable(&result.revoked_tokens.join(", "))
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Sources that contain content: CAR files, and the directories of `export`.
+//!
+//! [`upload`] sends the blocks of some pins without pinning them, and the pins follow with their
+//! options. Content that the cluster already holds is not sent again.
+
+mod car_files;
+mod exports;
+mod upload;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::account::Account;
+use crate::{
+    cmd::{
+        CommandContext,
+        archives::is_archive,
+        bulk::BulkJob,
+        export::{BACKUPS, Backup, MANIFEST, Manifest, PINS},
+    },
+    exit::CommandError,
+};
+
+/// Maximum number of nested directories with archives.
+const DEPTH_MAX: usize = 16;
+
+/// Directory of `export` with one of its backups.
+struct Export {
+    dir: PathBuf,
+    manifest: Option<Manifest>,
+    backup: Backup,
+}
+
+impl Export {
+    /// Returns `None` unless the path is an export or a directory in its `backups`.
+    fn open(path: &Path) -> Result<Option<Self>, CommandError> {
+        if path.join(PINS).is_file()
+            && let Ok(path) = fs::canonicalize(path)
+            && let Some(backups) = path.parent().filter(|parent| parent.ends_with(BACKUPS))
+        {
+            return Ok(Some(Self {
+                dir: backups.parent().unwrap_or(backups).to_owned(),
+                manifest: None,
+                backup: Backup::open(&path)?,
+            }));
+        }
+        if !path.join(BACKUPS).is_dir() {
+            return Ok(None);
+        }
+        let Some(manifest) = Manifest::read(path)? else {
+            let text = format!("{} has no {MANIFEST}, so it is unfinished", path.display());
+            let hint = format!("finish the export, or import the latest directory in {BACKUPS}");
+            return Err(CommandError::local("reading the export", text).with_hint(hint));
+        };
+        Ok(Some(Self {
+            dir: path.to_owned(),
+            backup: Backup::of(path, &manifest)?,
+            manifest: Some(manifest),
+        }))
+    }
+}
+
+/// Returns whether a file is an archive, or a damaged one.
+fn is_car_file(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    path.is_file() && (extension.eq_ignore_ascii_case("car") || is_archive(path))
+}
+
+/// Adds the archives in a directory to `cars`, and its other visible files to `others`.
+fn find_files(
+    dir: &Path,
+    depth: usize,
+    cars: &mut Vec<PathBuf>,
+    others: &mut Vec<PathBuf>,
+) -> Result<(), CommandError> {
+    let failed = |e| CommandError::local("reading the source", format!("{}: {e}", dir.display()));
+    let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let mut entries = entries.map_err(failed)?;
+    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    entries.sort_by_key(fs::DirEntry::file_name);
+    for entry in entries {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) && depth < DEPTH_MAX {
+            find_files(&path, depth + 1, cars, others)?;
+        } else if is_car_file(&path) {
+            cars.push(path);
+        } else {
+            others.push(path);
+        }
+    }
+    Ok(())
+}
+
+impl CommandContext {
+    /// Imports the archives and exports among the paths, and removes them. Returns `false` after an
+    /// interruption.
+    pub(super) async fn import_archives(
+        &self,
+        job: &BulkJob,
+        paths: &mut Vec<PathBuf>,
+        account: &mut Account,
+    ) -> Result<bool, CommandError> {
+        let (mut exports, mut cars) = (Vec::new(), Vec::new());
+        for path in paths.extract_if(.., |path| path.is_dir() || is_car_file(path)) {
+            if path.is_file() {
+                cars.push(path);
+            } else if let Some(export) = Export::open(&path)? {
+                exports.push(export);
+            } else {
+                let (mut others, before) = (Vec::new(), cars.len());
+                find_files(&path, 0, &mut cars, &mut others)?;
+                if cars.len() == before {
+                    let text = format!("{} contains no CAR files and no export", path.display());
+                    let hint = "upload plain files with `ipfs-cluster-ctl add -r`";
+                    return Err(CommandError::local("reading the source", text).with_hint(hint));
+                }
+                if let Some(first) = others.first() {
+                    let (count, first) = (others.len(), first.display());
+                    let problem = format!("{count} files are not CAR archives, such as {first}");
+                    account.add_gap(0, problem, "unpack them, or name only the archives");
+                }
+            }
+        }
+        let imported = async {
+            // The rules of an export could reject other content.
+            let mut goes_on = self.import_car_files(job, &cars, account).await?;
+            for export in &exports {
+                goes_on = goes_on && self.import_export(job, export, account).await?;
+            }
+            Ok(goes_on)
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = tokio::signal::ctrl_c() => {
+                eprintln!("the import is unfinished\nnext: repeat the command to continue");
+                Ok(false)
+            }
+            imported = Box::pin(imported) => imported,
+        }
+    }
+}
