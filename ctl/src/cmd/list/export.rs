@@ -386,6 +386,8 @@ mod tests {
             assert!(read(&text).is_err(), "{}", truncate_for_error(&text));
         }
         assert_eq!(read("[{\"cid\":\"abc\"}]").unwrap(), ["error abc"]);
+        let table = read(&format!("Files\nname,cid\ntext,\na,pending\n,{A}\n")).unwrap();
+        assert_eq!(table, ["error pending".into(), format!("/ipfs/{A} {{}}")]);
     }
 
     proptest::proptest! {

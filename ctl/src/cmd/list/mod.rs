@@ -308,7 +308,8 @@ mod tests {
         match read {
             Ok(()) => Ok(found),
             Err(ListError::Columns(text)) => Err(text),
-            Err(other) => panic!("{other:?}"),
+            Err(ListError::Read(e)) => Err(e.to_string()),
+            Err(ListError::Ended) => panic!("the sink accepts all pins"),
         }
     }
 

@@ -66,7 +66,9 @@ impl ExportPage {
         for (key, value) in object {
             let key = normalize(key);
             if TOTAL_KEYS.contains(&key.as_str()) {
-                let total = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+                // Some programs write whole numbers as texts, or with a point.
+                let text = value.to_string();
+                let total = text.trim_matches('"').trim_end_matches(".0").parse().ok();
                 self.total = self.total.max(total.unwrap_or_default());
             }
             let is_unset = value.is_null() || value == "" || value == false || value == 0;

@@ -86,6 +86,8 @@ pub(super) struct Table {
     deleted: Vec<usize>,
     /// Column with metadata in JSON.
     metadata: Option<usize>,
+    /// Heading of the CIDs, if each later row with a text in this column counts.
+    cid_heading: Option<String>,
 }
 
 /// Returns whether a line is the heading of a list with one column.
@@ -283,7 +285,9 @@ impl Headings {
         let deleted = self.titles.iter().enumerate();
         let deleted = deleted.filter(|(_, title)| selection.is_export && row::is_deletion(title));
         let metadata = self.known(&["keyvalues", "metadatakeyvalues"]);
+        let cid_heading = self.titles.get(cid).filter(|_| selection.is_export);
         Ok(Table {
+            cid_heading: cid_heading.cloned(),
             deleted: deleted.map(|(at, _)| at).collect(),
             metadata: metadata.filter(|_| selection.is_export),
             separator: self.separator,
@@ -333,13 +337,18 @@ impl Headings {
 }
 
 impl Table {
-    /// Reads all rows. Skips those before the first CID.
+    /// Reads all rows. Skips those before the first CID, or before the heading of an export.
     pub(super) fn read(&self, file: impl BufRead, sink: Sink<'_>) -> Result<(), ListError> {
         let mut rows = Rows::new(file, self.separator);
-        let mut has_started = false;
+        let (mut has_heading, mut has_started) = (false, false);
         while let Some(Row { number, fields }) = rows.next()? {
             let entry = self.entry(&fields);
-            has_started |= entry.is_ok();
+            if !has_started {
+                let cid = String::from_utf8_lossy(fields.get(self.cid).map_or(&[], Vec::as_slice));
+                let is_heading = self.cid_heading.as_deref() == Some(&cid);
+                has_started = is_link(&cid) || has_heading && !is_heading && !cid.is_empty();
+                has_heading |= is_heading;
+            }
             if has_started && fields.iter().any(|field| !field.is_empty()) {
                 sink(number, entry)?;
             }
