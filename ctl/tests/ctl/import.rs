@@ -65,7 +65,10 @@ fn token_or_password_is_sent() {
         ("user:password", "authorization: Basic dXNlcjpwYXNzd29yZA=="),
     ] {
         let (output, heads) = import("401 Unauthorized", "", token);
-        assert!(heads[0].contains(header), "{heads:?}");
+        assert!(
+            heads.len() == 2 && heads.iter().all(|head| head.contains(header)),
+            "{heads:?}"
+        );
         assert!(!output.err.contains("secret") && !output.err.contains("password"));
     }
 }
@@ -94,4 +97,78 @@ fn weaker_pin_on_old_peer_is_not_safe() {
     let cause = "fewer copies (1--1 instead of 2--2), and this peer is too old";
     assert!(more.err.contains(cause), "{more:?}");
     assert!(server.requests()[0].contains("&if-absent=true&raise=true"));
+}
+
+/// Runs `import --dry-run` with a source that has these responses.
+fn dry_run(path: &str, routes: Routes) -> crate::common::CommandOutput {
+    let source = StubServer::start(routes);
+    let applied = r#"{"lines":1,"applied":1,"unchanged":0,"failed":[]}"#;
+    let cluster = StubServer::start(vec![("POST /pins?", "200 OK", applied.to_owned())]);
+    let url = format!("http://127.0.0.1:{}{path}", source.port);
+    cluster.run(&["import", "--dry-run", &url])
+}
+
+#[test]
+fn parts_that_cannot_be_read_are_gaps() {
+    let empty = r#"{"count":0,"results":[]}"#.to_owned();
+    let invalid_id = r#"{"error":{"reason":"error decoding requestID: invalid cid"}}"#;
+    let go_cluster = vec![
+        ("GET /pins?", "200 OK", empty),
+        ("GET /pins/", "400 Bad Request", invalid_id.to_owned()),
+    ];
+    let kubo = vec![
+        ("POST /api/v0/id", "200 OK", "{}".to_owned()),
+        ("POST /api/v0/pin/ls", "200 OK", String::new()),
+        ("POST /api/v0/files/stat", "403 Forbidden", String::new()),
+    ];
+    for (path, routes, problem) in [
+        ("", go_cluster, "is the Pinning Service API of a cluster"),
+        ("/api/v0", kubo, "the mutable files are unknown: "),
+    ] {
+        let output = dry_run(path, routes);
+        assert_eq!(output.code, 4, "{output:?}");
+        assert!(output.out.contains(problem), "{output:?}");
+        assert!(output.err.starts_with("next: "), "{output:?}");
+    }
+}
+
+#[test]
+fn fewer_pins_than_count_are_a_gap() {
+    let request = format!(r#"{{"created":"2025-01-01T00:00:00Z","pin":{{"cid":"{CID}"}}}}"#);
+    let page = |count: u32, results: &str| format!(r#"{{"count":{count},"results":[{results}]}}"#);
+    let output = dry_run(
+        "",
+        vec![
+            (
+                "GET /pins?status=queued%2Cpinning%2Cpinned&limit=1000 ",
+                "200 OK",
+                page(1500, &request),
+            ),
+            (
+                "GET /pins?status=queued%2Cpinning%2Cpinned&limit=10000&",
+                "200 OK",
+                page(1, &request),
+            ),
+            ("GET /pins?", "200 OK", page(0, "")),
+        ],
+    );
+    assert_eq!(output.code, 4, "{output:?}");
+    for text in [
+        "source: 1,500 entries, 1 would be taken, 1,499 not read\n",
+        " counts 1,500 pins, but lists 1\n",
+    ] {
+        assert!(output.out.contains(text), "{output:?}");
+    }
+}
+
+#[test]
+fn token_goes_to_one_service_only() {
+    let servers = [(); 2].map(|()| StubServer::start(Vec::new()));
+    let [a, b] = servers
+        .each_ref()
+        .map(|s| format!("http://127.0.0.1:{}", s.port));
+    let vars = [("IPFS_CLUSTER_IMPORT_TOKEN", "secret")];
+    let output = run(&["--host", &a, "import", &a, &b], &vars);
+    assert!(output.err.contains("a command of its own"), "{output:?}");
+    assert!(servers.iter().all(|server| server.requests().is_empty()));
 }

@@ -25,6 +25,8 @@ use crate::{add, run_test, single_peer};
 const LIMIT: Duration = Duration::from_secs(60);
 /// Number of pins after which `ipfs-cluster-ctl` sends a request to the cluster.
 const BATCH: usize = 5000;
+/// Last line of an import after which the source can go.
+const COMPLETE: &str = "Nothing of the source would be lost: each of its pins has all copies.\n";
 
 /// Returns the names of all pins by CID.
 async fn pins(peer: &Peer) -> BTreeMap<String, String> {
@@ -56,6 +58,9 @@ impl Service {
         if request.header("authorization") != "Bearer secret" {
             let body = json!({"error": {"reason": "UNAUTHORIZED", "details": "no token"}});
             return response("401 Unauthorized", &body.to_string());
+        }
+        if !request.path.starts_with("/psa/pins?") {
+            return response("404 Not Found", "");
         }
         let page = self.pages.fetch_add(1, Ordering::SeqCst);
         if page == 2 {
@@ -171,7 +176,9 @@ fn import_from_other_cluster_reports_missing_content() {
         let peer = &cluster.peers[0];
         let temp = tempfile::tempdir().unwrap();
         let other = other_cluster(temp.path()).await;
-        let url = format!("http://127.0.0.1:{}", other.pinning_port());
+        let url = format!("http://127.0.0.1:{}", other.rest_port());
+        let (code, out, err) = peer.ctl(&["import", "--wait", &url]);
+        assert!(code == 4 && out.contains(" has no entries\n"), "{out}{err}");
         let (first, second) = (random_bytes(300_000), random_bytes(1000));
         let cids = [
             add(&other, "name=first", &first).await,
@@ -180,10 +187,9 @@ fn import_from_other_cluster_reports_missing_content() {
         // The old nodes are the origins of the content.
         let (code, out, err) = peer.ctl(&["import", "--wait", &url]);
         assert_eq!(code, 0, "{out}{err}");
-        assert!(
-            out.ends_with("copies: 2 safe, 0 still fetching, 0 not found\n"),
-            "{out}"
-        );
+        let expected = "source: 2 entries, 2 taken\ncopies: 2 safe, 0 still fetching, 0 not found\n\
+                        pins now: 2 with 1 copy\n";
+        assert!(out.ends_with(&format!("{expected}{COMPLETE}")), "{out}");
         assert_eq!(crate::cat(peer, &cids[0]).await, first);
         let missing = random_cid();
         let pinned = other
@@ -200,6 +206,8 @@ fn import_from_other_cluster_reports_missing_content() {
         );
         assert_eq!(report["not_found"][0]["cid"], missing);
         assert_eq!(report["not_found"][0]["name"], "lost");
+        assert_eq!(report["pins_by_copies"], json!({"0": 1, "1": 2}));
+        assert_eq!(report["complete"], false);
 
         // Thousands of pins that were added at once have almost the same time.
         let mut lines = String::new();
@@ -211,7 +219,9 @@ fn import_from_other_cluster_reports_missing_content() {
         fs::write(&file, lines).unwrap();
         let (code, _, err) = other.ctl(&["pin", "add", "--from", file.to_str().unwrap()]);
         assert_eq!(code, 0, "{err}");
-        let (_, out, err) = peer.ctl(&["import", &url]);
+        let url = format!("http://127.0.0.1:{}", other.pinning_port());
+        let (code, out, err) = peer.ctl(&["import", &url]);
+        assert!(code == 4 && err.contains("from the REST API"), "{out}{err}");
         assert!(
             out.starts_with("2,503 pins: 2,500 added, 3 unchanged, 0 failed ("),
             "{out}{err}"
@@ -220,6 +230,164 @@ fn import_from_other_cluster_reports_missing_content() {
         for cid in many {
             assert_eq!(imported[&cid], format!("pin {cid}"));
         }
+    });
+}
+
+#[test]
+fn sharded_pins_move_and_sites_are_gaps() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let temp = tempfile::tempdir().unwrap();
+        let other = other_cluster(temp.path()).await;
+        let content = random_bytes(1_500_000);
+        let path = "/add?name=big&shard=true&shard-size=600000";
+        let added = http::upload(other.rest_port(), path, &content).await;
+        let added = added.unwrap().items().unwrap();
+        let file = added.iter().find(|line| line["name"] == "f").unwrap();
+        let cid = file["cid"].as_str().unwrap().to_owned();
+        let set_site = ["site", "set", "a.example", &cid];
+        for command in [&set_site[..], &["key", "gen", "blog"]] {
+            let (code, _, err) = other.ctl(command);
+            assert_eq!(code, 0, "{err}");
+        }
+        let address = format!("/ip4/127.0.0.1/tcp/{}", other.rest_port());
+        let import = ["import", "--wait", &address];
+        let (code, out, err) = peer.ctl(&import);
+        assert!(code == 4 && err.contains("export DIR"), "{out}{err}");
+        for text in [
+            " parts of sharded pins\ncopies: 1 safe, ",
+            "has sites that this cluster lacks: a.example\n",
+            "has IPNS names that this cluster lacks: blog\n",
+        ] {
+            assert!(out.contains(text), "{out}");
+        }
+        assert_eq!(pins(peer).await, [(cid.clone(), "big".to_owned())].into());
+        let key = temp.path().join("key");
+        let key = key.to_str().unwrap();
+        for (peer, command) in [
+            (peer, &set_site[..]),
+            (&other, &["key", "export", "-o", key, "blog"]),
+            (peer, &["key", "import", "blog", key]),
+        ] {
+            let (code, _, err) = peer.ctl(command);
+            assert_eq!(code, 0, "{err}");
+        }
+        let (code, out, err) = peer.ctl(&import);
+        assert!(code == 0 && out.ends_with(COMPLETE), "{out}{err}");
+        drop(other);
+        assert_eq!(crate::cat(peer, &cid).await, content);
+    });
+}
+
+#[test]
+fn repeated_import_uses_new_origin() {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "1s");
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let temp = tempfile::tempdir().unwrap();
+        let other = other_cluster(temp.path()).await;
+        let content = random_bytes(1000);
+        let cid = add(&other, "", &content).await;
+        let file = temp.path().join("list.txt");
+        fs::write(&file, format!("{cid} photos\n")).unwrap();
+        let import = ["import", "--wait", file.to_str().unwrap()];
+        let (code, out, err) = peer.ctl(&import);
+        assert!(code == 4 && out.contains(" 1 not found"), "{out}{err}");
+        let node = crate::get(&other, "/id").await;
+        let origin = node["ipfs"]["addresses"][0].as_str().unwrap();
+        let (code, out, err) = peer.ctl(&[&import[..], &["--origin", origin]].concat());
+        assert!(code == 0 && out.ends_with(COMPLETE), "{out}{err}");
+        let pin = crate::get(peer, &format!("/allocations/{cid}")).await;
+        assert_eq!(pin["origins"], json!([origin]));
+        assert_eq!(pin["name"], "photos");
+    });
+}
+
+#[test]
+fn pages_in_several_files_make_one_import() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let mut cids = Vec::new();
+        for _ in 0..2 {
+            cids.push(add(peer, "", &random_bytes(100)).await);
+        }
+        let deleted = random_cid();
+        let row =
+            |cid: &str, time: Option<&str>| json!({"ipfs_pin_hash": cid, "date_unpinned": time});
+        let pages = [
+            json!({"count": 3, "rows": [row(&cids[0], None), row(&deleted, Some("2025-02-01"))]}),
+            json!({"count": 3, "rows": [row(&cids[1], None)]}),
+            json!({"data": {"files": [{"cid": cids[0]}], "next_page_token": "abc"}}),
+            json!({"data": {"files": [], "next_page_token": null}}),
+        ];
+        let import = |numbers: &[usize]| {
+            let files = numbers.iter().map(|number| {
+                let file = peer.dir.join(format!("page-{number}.json"));
+                fs::write(&file, pages[*number].to_string()).unwrap();
+                file.to_str().unwrap().to_owned()
+            });
+            let files: Vec<String> = files.collect();
+            let files = files.iter().map(String::as_str);
+            peer.ctl(&Vec::from_iter(
+                ["import", "--wait"].into_iter().chain(files),
+            ))
+        };
+        for (numbers, expected, text) in [
+            (
+                &[0][..],
+                4,
+                "page-0.json counts 3 entries, but the pages have 2\n",
+            ),
+            (
+                &[0, 0],
+                4,
+                "page-0.json counts 3 entries, but the pages have 2\n",
+            ),
+            (&[2], 4, "page-2.json refers to a further page\n"),
+            (&[3], 4, "the source has no entries\n"),
+            (
+                &[0, 1, 2, 3],
+                0,
+                "source: 4 entries, 2 taken, 2 left out\nleft out: 1 deleted, 1 repeated\n",
+            ),
+        ] {
+            let (code, out, err) = import(numbers);
+            assert!(code == expected && out.contains(text), "{out}{err}");
+            assert_eq!(out.ends_with(COMPLETE), code == 0, "{out}");
+        }
+        assert!(!pins(peer).await.contains_key(&deleted));
+    });
+}
+
+#[test]
+fn backup_in_one_array_is_restored() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cids = [
+            add(peer, "name=a", b"a").await,
+            add(peer, "name=b", b"b").await,
+        ];
+        let before = pins(peer).await;
+        let file = peer.dir.join("backup");
+        let path = file.to_str().unwrap();
+        assert_eq!(peer.ctl(&["backup", path]).0, 0);
+        assert_eq!(peer.ctl(&["pin", "rm", &cids[0], &cids[1]]).0, 0);
+        let lines = fs::read_to_string(&file).unwrap();
+        let open = format!("[{}", lines.trim().replace('\n', ","));
+        fs::write(&file, format!("{open}]")).unwrap();
+        let (code, out, err) = peer.ctl(&["restore", path]);
+        assert_eq!(code, 0, "{out}{err}");
+        assert_eq!(pins(peer).await, before);
+        fs::write(&file, open).unwrap();
+        let (code, out, err) = peer.ctl(&["restore", path]);
+        assert!(
+            code == 1 && err.contains("no closing bracket"),
+            "{out}{err}"
+        );
     });
 }
 
@@ -245,10 +413,7 @@ fn pins_of_ipfs_node_are_imported() {
         let address = format!("/ip4/127.0.0.1/tcp/{rpc}");
         let (code, out, err) = peer.ctl(&["import", "--wait", &address]);
         assert_eq!(code, 0, "{out}{err}");
-        assert!(
-            out.ends_with("copies: 2 safe, 0 still fetching, 0 not found\n"),
-            "{out}"
-        );
+        assert!(out.contains(" 2 safe") && out.ends_with(COMPLETE), "{out}");
         assert_eq!(crate::cat(peer, &recursive).await, content);
         let pin = crate::get(peer, &format!("/allocations/{recursive}")).await;
         assert_eq!(
@@ -393,5 +558,50 @@ fn sync_changes_only_pins_of_its_list() {
             "{err}"
         );
         assert_eq!(pins(peer).await, named(&[(&manual, "manual")]));
+    });
+}
+
+#[test]
+fn files_with_one_name_are_different_lists() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let sync = |dir: &str, cids: &[&str], flags: &[&str]| {
+            let file = peer.dir.join(dir).join("pins.txt");
+            fs::create_dir_all(peer.dir.join(dir)).unwrap();
+            fs::write(&file, cids.join("\n")).unwrap();
+            let sync = ["pin", "sync", "--yes", "--prune", file.to_str().unwrap()];
+            let (code, out, err) = peer.ctl(&[&sync[..], flags].concat());
+            assert_eq!(code, 0, "{out}{err}");
+            err + &out
+        };
+        let [a, b, c] = [(); 3].map(|()| random_cid());
+        let named = ["--list", "pins.txt"];
+        // Like the pins of older versions, these have no file.
+        sync("a", &[&a, &c], &named);
+        let text = sync("b", &[&b], &[]);
+        assert!(text.contains("2 pins of a list \"pins.txt\" "), "{text}");
+        assert!(text.contains("add --list \"pins.txt\""), "{text}");
+        for (dir, cids, flags, expected) in [
+            (
+                "a",
+                &[&*a, &c][..],
+                &[][..],
+                "0 added, 2 changed, 0 removed",
+            ),
+            ("a", &[&a], &[], "0 added, 0 changed, 1 removed"),
+            ("b", &[&b], &[], "0 to add, 0 to change, 0 to remove"),
+            (
+                "moved",
+                &[&a],
+                &[],
+                "1 pins in the file belong to other lists",
+            ),
+            ("moved", &[&a, &b], &named, "0 added, 2 changed, 0 removed"),
+        ] {
+            let text = sync(dir, cids, flags);
+            assert!(text.contains(expected), "{dir}: {text}");
+        }
+        assert_eq!(pins(peer).await.len(), 2);
     });
 }
