@@ -147,7 +147,7 @@ mod tests {
             &[first, first],
             &[first, "[$B]"],
             &[r#"{"data":{"fileList":[$A],"totalFiles":"2"}}"#],
-            &[r#"{"items":[$A],"meta":{"total":2}}"#],
+            &[r#"{"items":[$A],"meta":{"total":2.0}}"#],
             &[r#"[{"count":2,"results":[{"requestid":"x","pin":$A}]}]"#],
         ] {
             assert_eq!(gaps(files), "0 counts 2 entries, but the pages have 1");
