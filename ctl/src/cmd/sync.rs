@@ -47,7 +47,7 @@ use crate::{
 
 /// Key in the metadata of a pin for the name of its list.
 const LIST_KEY: &str = "sync-list";
-/// Key in the metadata of a pin for the canonical path of the file that has named its list.
+/// Key in the metadata of a pin for the absolute path of the file that has named its list.
 const FILE_KEY: &str = "sync-file";
 /// Maximum number of changes of each kind in the text output.
 const PRINTED_CHANGES_MAX: usize = 10;
@@ -129,7 +129,7 @@ struct SyncPlan {
     other_lists: u64,
     /// Pins with the name of this list that stay unchanged, because their file is another or unknown.
     other_files: u64,
-    /// Canonical path of the file, if the list is named after it.
+    /// Absolute path of the file, if the list is named after it.
     #[serde(skip)]
     file: Option<String>,
     /// Pins outside the list that sites, names or other owners keep.
@@ -385,8 +385,9 @@ impl Text for SyncReport {
 impl CommandContext {
     pub(super) async fn sync(&self, args: SyncArgs) -> Result<ExitReason, CommandError> {
         let list = list_name(&args)?;
-        // A pipe has no lasting path.
-        let file = (args.list.is_none() && args.file.is_file()).then(|| args.file.canonicalize());
+        // A pipe has no lasting path. The target of a link can change with each version of the list.
+        let file =
+            (args.list.is_none() && args.file.is_file()).then(|| std::path::absolute(&args.file));
         let file = file
             .transpose()
             .map_err(|e| CommandError::local("reading the list", e))?;

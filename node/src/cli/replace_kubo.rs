@@ -82,8 +82,9 @@ impl CommandContext {
             kubo: &kubo,
             node: &node,
             is_final: lock.is_some(),
+            is_own_store,
         };
-        let totals = copy_pins(&transfer, folder, is_own_store).await;
+        let totals = copy_pins(&transfer, folder).await;
         node.shutdown().await;
         let Totals { pins, incomplete } = totals?;
         println!(
@@ -192,15 +193,11 @@ fn create_store_dir(folder: &Path, config: &Config) -> io::Result<()> {
 }
 
 /// Copies all pins. Removes other pins only from a store that this command has created.
-async fn copy_pins(
-    transfer: &Transfer<'_>,
-    folder: &Path,
-    is_own_store: bool,
-) -> Result<Totals, CommandError> {
+async fn copy_pins(transfer: &Transfer<'_>, folder: &Path) -> Result<Totals, CommandError> {
     let list = PinList::save(transfer.kubo, folder).await?;
     let totals = transfer.copy(&list).await?;
     if transfer.is_final {
-        if is_own_store {
+        if transfer.is_own_store {
             transfer.remove_other_pins(&list, totals).await?;
         }
         if !list.is_current(transfer.kubo).await? {

@@ -23,8 +23,8 @@ use super::{Peer, connect, pipe::pipe};
 use crate::{
     PeerError,
     directory::{self, DirectoryLock},
-    ports::free_address,
     peer::StartOptions,
+    ports::free_address,
     supervisor::Supervisor,
 };
 

@@ -275,8 +275,11 @@ async fn car_root_is_pinned_and_invalid_car_fails() {
     assert_eq!(added.lines(), [expected]);
     assert_eq!(peer.pins().await, [root.to_string()]);
 
+    let other = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi"
+        .parse()
+        .unwrap();
     let two = [
-        car::encode_header(&[root, root]),
+        car::encode_header(&[root, other]),
         car::section(&root, &node),
     ]
     .concat();
@@ -285,7 +288,8 @@ async fn car_root_is_pinned_and_invalid_car_fails() {
     for (query, archive, message) in [
         ("", &archive[..archive.len() - 1], "unexpected EOF"),
         ("", b"hello cluster\n", "unexpected EOF"),
-        ("", &two, "only CAR files with a single root are supported"),
+        ("shard=true", &car::encode_header(&[other]), "is incomplete"),
+        ("shard=true", &two, "only CAR files with a single root"),
         (
             "wrap-with-directory=true",
             &archive,

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use ipfs_cluster_protocol::{
     api::add::AddParams,
-    content::{Block, file::FileBuilder, ipld::cluster_dag_node},
+    content::{Block, car, file::FileBuilder, ipld::cluster_dag_node},
     id::Cid,
 };
 
@@ -183,6 +183,24 @@ pub fn blocks(number: u64) -> Vec<Block> {
         file.finish(&mut blocks);
     }
     blocks
+}
+
+/// Returns the archives of every third file, which clients upload as a split DAG. The first one names
+/// no root.
+pub(super) fn archives(number: u64) -> Option<[Vec<u8>; 2]> {
+    if Form::of(number) != Some(Form::File) || number % 3 != 2 {
+        return None;
+    }
+    let blocks = blocks(number);
+    let (first, second) = blocks.split_at(blocks.len() / 2);
+    let encode = |roots: &[Cid], blocks: &[Block]| {
+        let sections = blocks.iter().flat_map(|b| car::section(&b.cid, &b.data));
+        car::encode_header(roots)
+            .into_iter()
+            .chain(sections)
+            .collect()
+    };
+    Some([encode(&[], first), encode(&[second.last()?.cid], second)])
 }
 
 /// Returns the pins that store the content. Those of a sharded file are the shards and their list.

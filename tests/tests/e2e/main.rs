@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
+mod archives;
 mod bulk;
 mod capacity;
 mod claims;
@@ -19,6 +20,7 @@ mod doctor;
 mod documentation;
 mod events;
 mod explain;
+mod export;
 mod full_disk;
 mod handwritten;
 mod hints;

@@ -150,10 +150,7 @@ fn edited_and_cut_files_are_noticed() {
         fs::write(&file, "").unwrap();
         let (code, text) = admin(peer, &format!("restore --dry-run {file}"));
         assert_ne!(code, 0, "{text}");
-        assert!(
-            text.contains("0 pins, and the backup had 1"),
-            "{text}"
-        );
+        assert!(text.contains("0 pins, and the backup had 1"), "{text}");
         assert!(
             text.contains("add --records") && !text.contains("of 1 tokens"),
             "{text}"

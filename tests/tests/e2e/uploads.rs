@@ -315,3 +315,12 @@ fn refusal_reaches_client_that_is_still_sending() {
         }
     });
 }
+
+#[test]
+fn empty_raw_block_is_stored() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let cid = add(&cluster.peers[0], "cid-version=1", b"").await;
+        assert!(has_dag(&cluster.peers[0], &cid));
+    });
+}

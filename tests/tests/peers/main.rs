@@ -10,6 +10,7 @@ mod acme_proxy;
 mod announcements;
 mod clients;
 mod console;
+mod export;
 mod foreign;
 mod https;
 mod import;
@@ -61,7 +62,8 @@ const PYTHON: &str = "target/peers/py/bin/python";
 /// Current version of Kubo. Its installation requires micromamba or conda.
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
 /// Files that some machines cannot have.
-const OPTIONAL: [&str; 4] = [
+const OPTIONAL: [&str; 5] = [
+    import::GO_CLUSTER,
     KUBO,
     names::FAKETIME,
     namespaces::NAMESPACES,
@@ -142,7 +144,13 @@ const TESTS: &[(&str, &str, fn())] = &[
         public_network::helia_uses_routing_api,
     ),
     ("ipfs_commands_match_kubo", KUBO, kubo_cli::compare_output),
+    ("export_is_read_by_kubo", KUBO, export::kubo_reads_export),
     ("pins_of_kubo_are_imported", KUBO, import::kubo_pins),
+    (
+        "pins_of_go_cluster_are_imported",
+        import::GO_CLUSTER,
+        import::go_cluster_pins,
+    ),
     (
         "kubo_finds_pins_through_routing_api",
         KUBO,

@@ -220,7 +220,11 @@ pub(super) fn is_archive(path: &Path) -> bool {
     let read = path
         .is_file()
         .then(|| File::open(path)?.take(16).read_to_end(&mut start));
-    let Some(Ok(_)) = read else { return false };
+    matches!(read, Some(Ok(_))) && starts_like_archive(&start)
+}
+
+/// Returns whether bytes start with a length and a map with the first key of a header.
+pub(super) fn starts_like_archive(start: &[u8]) -> bool {
     let map = start.iter().position(|byte| *byte < 0x80).map(|n| n + 1);
     match map.and_then(|at| start.get(at..)) {
         Some([0xa1 | 0xa2, key @ ..]) => key.starts_with(b"eroots") || key.starts_with(b"gversion"),

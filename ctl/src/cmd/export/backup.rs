@@ -128,7 +128,7 @@ fn changed(path: &Path) -> CommandError {
     read_error(path, "the file was cut off, edited or damaged").with_hint(hint)
 }
 
-fn hash_file(path: &Path) -> io::Result<String> {
+pub(super) fn hash_file(path: &Path) -> io::Result<String> {
     let (mut file, mut hasher, mut chunk) = (File::open(path)?, Sha256::new(), vec![0; 64 * 1024]);
     while let read @ 1.. = file.read(&mut chunk)? {
         hasher.update(&chunk[..read]);

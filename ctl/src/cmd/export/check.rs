@@ -7,8 +7,11 @@ use serde::Serialize;
 
 use super::{
     IncompletePins,
-    backup::Backup,
-    directory::{CONTENT, MANIFEST, Manifest, ROOTS, describe_content, list_archives, read_error},
+    backup::{Backup, hash_file},
+    directory::{
+        CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives,
+        read_error,
+    },
 };
 use crate::{
     cmd::{
@@ -68,11 +71,19 @@ pub(in crate::cmd) async fn scan_content(
             )),
         }
     }
-    for (_, path) in [list_archives(dir, CONTENT)?, list_archives(dir, ROOTS)?].concat() {
+    for (_, path) in list_archives(dir, CONTENT)? {
         let fault = archives.scan(&path, &bar, &mut |_, _| ()).await.fault;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !faults.iter().any(|known| known.starts_with(&*name)) {
             faults.extend(fault.map(|fault| format!("{name}: {fault}")));
+        }
+    }
+    for (number, hash) in (1..).zip(manifest.iter().flat_map(|m| &m.roots_sha256)) {
+        let name = archive_name(ROOTS, number);
+        match hash_file(&dir.join(&name)) {
+            Ok(found) if found == *hash => {}
+            Ok(_) => faults.push(format!("{name}: the file has changed")),
+            Err(error) => faults.push(format!("{name}: {error}")),
         }
     }
     bar.finish_and_clear();

@@ -44,6 +44,8 @@ pub(in crate::cmd) struct Manifest {
     pub(super) records_sha256: String,
     pub(super) pins: u64,
     pub(super) archives: Vec<ListedArchive>,
+    /// SHA-256 of each archive with roots. Unlike blocks, roots do not reveal their own damage.
+    pub(super) roots_sha256: Vec<String>,
     /// Number of the pins whose content is incomplete.
     pub(super) incomplete_pins: u64,
     /// First of these pins.

@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
     units::{format_count, format_size, format_span, parse_size},
 };
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 
 use self::{
     backup::Selected,
@@ -128,6 +129,8 @@ struct ExportReport {
     directory: PathBuf,
     index: u64,
     pins: u64,
+    /// Whether a quorum has confirmed that the export contains all acknowledged writes.
+    is_latest: bool,
     records: usize,
     new: Written,
     #[serde(flatten)]
@@ -167,11 +170,19 @@ impl CommandContext {
             other => other,
         })?;
         self.encoding.print(&report)?;
-        if report.incomplete.count == 0 {
-            return Ok(ExitReason::Success);
+        if !report.is_latest {
+            eprintln!("incomplete: the peer has no quorum, so the latest writes may be missing");
+            eprintln!("next: export again through a peer with a quorum");
         }
-        eprintln!("next: find the cause with `ipfs-cluster-ctl pin explain CID`, and export again");
-        Ok(ExitReason::ProblemFound)
+        if report.incomplete.count > 0 {
+            eprintln!(
+                "next: find the cause with `ipfs-cluster-ctl pin explain CID`, and export again"
+            );
+        }
+        Ok(match report.is_latest && report.incomplete.count == 0 {
+            true => ExitReason::Success,
+            false => ExitReason::ProblemFound,
+        })
     }
 
     async fn write_export(&self, args: &ExportArgs) -> Result<ExportReport, CommandError> {
@@ -200,7 +211,7 @@ impl CommandContext {
             .download(args, previous.as_ref(), &backup, &complete)
             .await?;
         let incomplete = find_incomplete(dir, &backup, complete, &failures).await?;
-        write_roots(dir, &backup, &incomplete)?;
+        let roots_sha256 = write_roots(dir, &backup, &incomplete)?;
         let summary = &backup.records.summary;
         let name = backup.dir.file_name().unwrap_or_default();
         let manifest = Manifest {
@@ -212,6 +223,7 @@ impl CommandContext {
             records_sha256: backup.records_sha256.clone(),
             pins: summary.pins,
             archives: describe_content(dir)?,
+            roots_sha256,
             incomplete_pins: incomplete.count,
             incomplete: incomplete.listed.clone(),
         };
@@ -225,6 +237,7 @@ impl CommandContext {
             directory: dir.clone(),
             index: summary.index,
             pins: summary.pins,
+            is_latest: summary.is_latest,
             records: backup.records.records.len(),
             new,
             incomplete,
@@ -322,11 +335,11 @@ fn check_continues(
     new: &RecordBackup,
     selection: &str,
 ) -> Result<(), CommandError> {
-    if !new.summary.is_latest {
-        eprintln!("warning: the peer has no quorum, so the export may lack the latest writes");
-    }
     let other = match previous {
         Some(old) if old.cluster != new.summary.cluster => "another cluster",
+        Some(old) if !new.summary.is_latest && old.index > new.summary.index => {
+            "a later state than this peer has without a quorum"
+        }
         Some(old) if !selection.is_empty() && old.selection != selection => "other pins",
         _ => return Ok(()),
     };
@@ -380,28 +393,31 @@ async fn find_incomplete(
     Ok(incomplete)
 }
 
-/// Writes the archives from which other programs learn the pins.
+/// Writes the archives from which other programs learn the pins. Returns their hashes.
 fn write_roots(
     dir: &Path,
     backup: &Backup,
     incomplete: &IncompletePins,
-) -> Result<(), CommandError> {
-    let (mut pins, mut roots, mut files) = (backup.pins()?.peekable(), Vec::new(), 0);
+) -> Result<Vec<String>, CommandError> {
+    let (mut pins, mut roots, mut hashes) = (backup.pins()?.peekable(), Vec::new(), Vec::new());
     while let Some(pin) = pins.next() {
         let Subtree { cid, depth } = Subtree::of(&pin?.pin);
         if depth.is_none() && !incomplete.cids.contains(&cid.to_bytes()[..]) {
             roots.push(cid);
         }
         if roots.len() == CAR_ROOTS_MAX || (pins.peek().is_none() && !roots.is_empty()) {
-            files += 1;
+            let archive = encode_header(&std::mem::take(&mut roots));
+            hashes.push(hex::encode(Sha256::digest(&archive)));
             write_file(
-                &dir.join(archive_name(ROOTS, files)),
-                &encode_header(&roots),
+                &dir.join(archive_name(ROOTS, hashes.len() as u64)),
+                &archive,
             )?;
-            roots.clear();
         }
     }
-    let surplus = list_archives(dir, ROOTS)?.into_iter();
-    let mut surplus = surplus.filter(|(number, _)| *number > files);
-    surplus.try_for_each(|(_, path)| fs::remove_file(&path).map_err(|e| write_error(&path, &e)))
+    for (number, path) in list_archives(dir, ROOTS)? {
+        if number > hashes.len() as u64 {
+            fs::remove_file(&path).map_err(|e| write_error(&path, &e))?;
+        }
+    }
+    Ok(hashes)
 }

@@ -57,8 +57,21 @@ pub(super) async fn list_cluster(
 ) -> Result<(), CommandError> {
     let nodes = read_nodes(service).await?;
     let endpoint = "/allocations?filter=all";
-    let pins = service.request(async |client| client.get_stream(endpoint).await);
-    let pins = pins.await.map_err(|e| service.describe(&e))?;
+    // Go IPFS Cluster ignores the parameter.
+    let latest = format!("{endpoint}&consistency=linearizable");
+    let mut pins = service.client().get_stream(&latest).await;
+    if pins.is_err() {
+        let problem = format!(
+            "{} has not confirmed that its pins are the latest",
+            service.name()
+        );
+        let next = "restore the quorum of the old cluster, and repeat the command";
+        intake.account.add_gap(0, problem, next);
+        pins = service
+            .request(async |client| client.get_stream(endpoint).await)
+            .await;
+    }
+    let pins = pins.map_err(|e| service.describe(&e))?;
     let mut chunks = pins.try_chunks(PAGE_PINS);
     while let Some(chunk) = chunks.try_next().await.transpose() {
         let chunk = chunk.map_err(|e| service.describe(&e.1.into()))?;
@@ -116,7 +129,8 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
     if !sites.is_empty() {
         // The sites of a target that cannot list them count as missing.
         let known = target.sites().await.unwrap_or_default();
-        sites.retain(|site| known.iter().all(|other| other.host != site.host));
+        let is_same = |a: &SiteInfo, b: &SiteInfo| a.host == b.host && a.target == b.target;
+        sites.retain(|site| !known.iter().any(|other| is_same(site, other)));
     }
     let hosts = sites.into_iter().map(|site| site.host);
     let names = service.client().get::<Vec<NameInfo>>("/names").await;

@@ -175,7 +175,7 @@ impl Copies {
 }
 
 /// Divides binary CIDs into the lists of requests.
-fn chunks_of_cids(cids: &[Box<[u8]>]) -> impl Iterator<Item = Vec<Cid>> {
+pub(super) fn chunks_of_cids(cids: &[Box<[u8]>]) -> impl Iterator<Item = Vec<Cid>> {
     // In base 32, a byte needs 1.6 characters. Older CIDs are in base 58 and shorter.
     let text_len = |cid: &[u8]| cid.len() * 8 / 5 + 3;
     let mut cids = cids.iter().peekable();

@@ -59,7 +59,7 @@ pub(crate) struct ImportArgs {
     ///
     /// A URL is that of a Pinning Service API or of the REST API of a cluster. Kubo nodes have the
     /// port 5001, a path that ends in /api/v0 or a multiaddr. Files contain a table (CSV) or JSON,
-    /// and - is standard input. CAR files, folders of them and the directories of `export` also
+    /// and - is standard input. CAR files, their directories and those of `export` also
     /// contain the content.
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<String>,

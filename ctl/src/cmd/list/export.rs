@@ -85,6 +85,7 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListErr
         rows: Vec::new(),
         pages: Vec::new(),
         has_other_rows: false,
+        unreadable: 0,
         has_ended: false,
     };
     while values.end().is_err() {
@@ -95,10 +96,14 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListErr
         }
     }
     // The last page of a list can be empty.
-    match finder.pins == 0 && (finder.pages.is_empty() || finder.has_other_rows) {
-        true => Err(io::Error::other("the file contains no object with a CID").into()),
-        false => Ok(finder.pages),
+    if finder.pins == 0 && (finder.pages.is_empty() || finder.has_other_rows) {
+        return Err(io::Error::other("the file contains no object with a CID").into());
     }
+    for _ in 0..finder.unreadable {
+        let message = "an object is neither a page nor a row with a valid CID";
+        (finder.sink)(0, Err(InvalidLine::new("", message)))?;
+    }
+    Ok(finder.pages)
 }
 
 /// Reader that fails if a file has too much text without a pin. The parser keeps this text.
@@ -134,6 +139,8 @@ struct PinFinder<'a> {
     pages: Vec<ExportPage>,
     /// Whether a list contains objects that are neither pins nor pages.
     has_other_rows: bool,
+    /// Number of objects without a CID that are in the place of a row or a page.
+    unreadable: u64,
     has_ended: bool,
 }
 
@@ -227,18 +234,26 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
         let mut texts = Vec::new();
         self.is_wrapped = false;
+        let (mut before, mut has_rows, mut others) = (self.pins, false, 0);
         while let Some(value) = list.next_element_seed(&mut *self)? {
+            let has_pins = std::mem::replace(&mut before, self.pins) < self.pins;
+            has_rows |= has_pins && value.is_null();
+            others += u64::from(!has_pins && value.is_object());
             self.has_other_rows |= self.depth > 0 && !value.is_null();
             // Only the origins of a pin are a list.
             if value.is_string() && texts.len() < ORIGINS_MAX {
                 texts.push(value);
             }
         }
+        if has_rows && self.depth > 0 {
+            self.unreadable += others;
+        }
         Ok(Value::Array(texts))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Value, A::Error> {
         let is_wrapped = std::mem::take(&mut self.is_wrapped);
+        let before = self.pins;
         self.depth += 1;
         let object = self.read_keys(map)?;
         self.depth -= 1;
@@ -246,6 +261,7 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
         if self.depth == 0 {
             let rows = std::mem::take(&mut self.rows);
             let page = entry.is_none().then(|| ExportPage::new(&object, rows));
+            self.unreadable += u64::from(matches!(page, Some(None)) && self.pins == before);
             self.pages.extend(page.flatten());
         } else if entry.is_some() {
             self.rows.push(row_hash(&object));
@@ -298,6 +314,26 @@ mod tests {
             Ok(())
         });
         read.map(|_| found).map_err(|e| format!("{e:?}"))
+    }
+
+    #[test]
+    fn rows_without_cid_are_errors() {
+        let expected = Ok(vec![format!("/ipfs/{A} {{}}"), "error ".to_owned()]);
+        for text in [
+            format!(r#"{{"root":{{"/":"{A}"}}}} {{"root":{{"/":"bafy"}}}}"#),
+            format!(r#"{{"rows":[{{"cid":"{A}"}}]}} {{"error":"rate limit"}}"#),
+            format!(r#"{{"rows":[{{"other":1}},{{"cid":"{A}"}}],"links":[{{"a":1}}]}}"#),
+        ] {
+            assert_eq!(read(&text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn archive_is_not_a_list() {
+        let error = read_export(&b"\x11\xa2eroots\x80gversion\x01"[..], None, &mut |_, _| {
+            Ok(())
+        });
+        assert!(format!("{error:?}").contains("CAR archive"));
     }
 
     #[test]

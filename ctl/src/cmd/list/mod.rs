@@ -22,7 +22,7 @@ pub(super) use self::{
     row::{DELETED_KEY, pin_of_object, text_values},
     table::{ColumnSelection, Columns, OPTIONS},
 };
-use crate::exit::CommandError;
+use crate::{cmd::archives::starts_like_archive, exit::CommandError};
 
 /// Maximum length of a line or of a pin object in bytes.
 pub(super) const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -114,6 +114,10 @@ pub(super) fn read_list(
 ) -> Result<(), ListError> {
     let mut file = BufReader::with_capacity(256 * 1024, without_array(input::file_reader(file)));
     let start = read_start(&mut file)?;
+    if starts_like_archive(&start.concat()) {
+        let text = "this is a CAR archive; name its file in `import`, or use `add --format car`";
+        return Err(io::Error::other(text).into());
+    }
     let table = table::find(&start, selection)?;
     let file = Cursor::new(start.concat()).chain(file);
     match table {

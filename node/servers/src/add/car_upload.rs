@@ -37,6 +37,7 @@ struct Part {
     bytes: u64,
     file_size: u64,
     roots: usize,
+    is_rootless: bool,
 }
 
 /// Blocks and roots of the archives so far.
@@ -75,9 +76,10 @@ impl Archives {
             bytes: archive.bytes,
             file_size: archive.file_size,
             roots: archive.roots.len(),
+            is_rootless: archive.roots.iter().all(may_be_placeholder),
         });
         match self.roots.len().max(self.parts.len()) > ROOTS_MAX {
-            true => Err(AddError::CarRoots(ROOTS_MAX)),
+            true => Err(AddError::CarSize),
             false => Ok(()),
         }
     }
@@ -89,7 +91,10 @@ impl Archives {
             .retain(|root, _| !may_be_placeholder(root) || missing.has_block(root));
         let mut found = BTreeMap::new();
         // Above the limit, the parents are unknown.
-        for (cid, part) in self.tops.values().filter(|_| !missing.is_above_limit()) {
+        if missing.is_above_limit() && self.parts.iter().any(|part| part.is_rootless) {
+            return Err(AddError::CarSize);
+        }
+        for (cid, part) in self.tops.values() {
             let cid = Cid::from_bytes(cid).ok();
             if let Some(cid) = cid.filter(|cid| !self.roots.contains_key(cid))
                 && found.insert(*part, cid).is_some()
@@ -192,6 +197,10 @@ pub(super) async fn import(
         return Err(AddError::CarSingleRoot);
     }
     let lacking = archives.lacking();
+    // Shards keep only the blocks that they list.
+    if let Some(cid) = lacking.first().filter(|_| params.shard) {
+        return Err(AddError::CarIncomplete(cid.to_string()));
+    }
     if !lacking.is_empty() || archives.missing.is_above_limit() {
         session.set_partial();
     }

@@ -55,8 +55,8 @@ pub(crate) enum AddError {
     CarKind,
     #[error("only CAR files with a single root are supported for shards and deployments")]
     CarSingleRoot,
-    #[error("more than {0} archives or roots; use `ipfs-cluster-ctl import`")]
-    CarRoots(usize),
+    #[error("too many archives, roots or blocks without a root; use `ipfs-cluster-ctl import`")]
+    CarSize,
     #[error(
         "archive {0:?} names no root, and is not one DAG; upload all parts of the DAG together"
     )]
@@ -266,7 +266,7 @@ impl UploadImport {
         self.count_blocks(from);
         self.progress(outputs, 1).await?;
         // The line of a file follows the lines of the shards that the file has completed.
-        let at_least = if self.params.shard { 1 } else { BATCH_BYTES };
+        let at_least = if self.params.shard { 0 } else { BATCH_BYTES };
         self.flush_blocks(at_least).await?;
         report_shards(&mut *self.session, outputs).await?;
         // Directory entries need a name, and Kubo always returns one.
@@ -290,7 +290,7 @@ impl UploadImport {
         outputs: &mut OutputSink<'_>,
     ) -> Result<Uploaded, AddError> {
         self.build_directories(outputs).await?;
-        self.flush_blocks(1).await?;
+        self.flush_blocks(0).await?;
         if self.roots.is_empty() {
             return Err(MultipartError::Truncated.into());
         }

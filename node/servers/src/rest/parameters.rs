@@ -159,8 +159,8 @@ parameters! {
         "expire-in", Text, "Duration after which the cluster removes the pin, such as 1h30m. \
             Minimum: 1s.";
         "pin-update", Text, "CID of a pin whose options are copied.";
-        "origins", Text, "Multiaddresses of nodes that have the content, with peer ID, separated \
-            by commas.";
+        "origins", Text, "Multiaddresses of nodes that have the content, with peer ID, or URLs \
+            of gateways, separated by commas.";
         "meta", Metadata, "Metadata, as meta-KEY=VALUE.";
     }
     /// Further options of an upload.

@@ -26,6 +26,8 @@ pub(super) struct Transfer<'a> {
     pub(super) node: &'a Embedded,
     /// Whether the peer is stopped. The transfer then also checks the pins of earlier runs.
     pub(super) is_final: bool,
+    /// Whether this command has created the store. Another one may have own pins and old damage.
+    pub(super) is_own_store: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -70,10 +72,14 @@ impl Transfer<'_> {
             Some(old) if !self.is_final && old.mode == pin.mode && old.name == pin.name => {
                 return Ok(());
             }
+            Some(old) if !self.is_own_store && old.mode == PinMode::Recursive => {
+                let part = DagPart::new(pin.cid, PinDepth::new(pin.mode, false));
+                return copy_dag(node, &*self.kubo.local_blocks(), part, |_| {}).await;
+            }
             Some(old) if old.mode == PinMode::Recursive && pin.mode == PinMode::Direct => {
                 node.unpin(pin.cid).await?;
             }
-            Some(_) if node.pin_local(pin.clone()).await? => return Ok(()),
+            Some(_) if self.is_own_store && node.pin_local(pin.clone()).await? => return Ok(()),
             _ => {}
         }
         let part = DagPart::new(pin.cid, PinDepth::new(pin.mode, false));

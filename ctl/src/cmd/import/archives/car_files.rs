@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     api::link::ContentLink,
     content::car::{is_placeholder, may_be_placeholder},
     id::Cid,
-    pin::PinMode,
+    placement::MAX_SIZE_KEY,
     units::format_count,
 };
 use serde_json::Map;
@@ -122,7 +122,9 @@ impl CommandContext {
         let (archives, roots) = scan(paths, account).await;
         let uploader = Uploader::new(&self.client, archives);
         let (mut walk, mut incomplete) = (Walk::default(), 0);
-        let depth = (job.options.mode == PinMode::Direct).then_some(0);
+        // The size limit concerns each pin, and an upload has several.
+        let mut options = job.options.clone();
+        options.metadata.remove(MAX_SIZE_KEY);
         let cids = Vec::from_iter(roots.keys());
         for (done, chunk) in (0..)
             .step_by(UPLOAD_PINS_MAX)
@@ -132,7 +134,7 @@ impl CommandContext {
                 .bar
                 .set_message(format!("{done} of {} roots", cids.len()));
             let chunk = chunk.iter().flat_map(|cid| Cid::from_bytes(cid));
-            let chunk = Vec::from_iter(chunk.map(|cid| Subtree { cid, depth }));
+            let chunk = Vec::from_iter(chunk.map(|cid| Subtree { cid, depth: None }));
             let mut wanted = Vec::new();
             for (root, presence) in chunk.iter().zip(presence(&self.client, &chunk).await?) {
                 let is_held = presence == Presence::Held;
@@ -153,7 +155,7 @@ impl CommandContext {
                     .iter()
                     .filter(|(_, is_held)| !is_held && !job.mode.dry_run);
                 let lacking = Vec::from_iter(lacking.map(|(root, _)| *root));
-                uploader.upload(&lacking, job.options.clone()).await?;
+                uploader.upload(&lacking, options.clone()).await?;
                 let entries = batch.iter().map(|(Subtree { cid, .. }, _)| {
                     let file = roots.get(&cid.to_bytes()[..]).copied().flatten();
                     let stem = file.and_then(|file| paths[file].file_stem());

@@ -189,7 +189,10 @@ impl PinImport<'_> {
         }
         let job = BulkJob {
             action,
-            options: PinOptions::default(),
+            options: PinOptions {
+                origins: self.job.options.origins.clone(),
+                ..PinOptions::default()
+            },
             mode: BulkMode {
                 restore: action == BulkAction::Restore,
                 ..self.job.mode
@@ -217,6 +220,19 @@ impl CommandContext {
         export: &Export,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
+        let others = PinOptions {
+            replication_factor_min: 0,
+            replication_factor_max: 0,
+            origins: Vec::new(),
+            ..job.options.clone()
+        };
+        if others != PinOptions::default() {
+            let error =
+                CommandError::local("importing", "the pins of an export keep their options");
+            return Err(
+                error.with_hint("of the flags for pins, use only --rmin, --rmax and --origin")
+            );
+        }
         let members = self.client.peers().await?.map_ok(|peer| peer.id);
         let members = members.try_collect().await?;
         // A fault matters only through the pins that it leaves incomplete.
@@ -251,7 +267,7 @@ impl CommandContext {
         }
         if import.incomplete > 0 {
             let (dir, count) = (export.dir.display(), format_count(import.incomplete));
-            let next = "import another copy of the export, or connect a node that has the content";
+            let next = "import another copy of the export, or name a source in --origin";
             let problem = format!("{dir} lacks content of {count} pins");
             import.account.add_gap(0, problem, next);
         }
@@ -270,6 +286,11 @@ impl CommandContext {
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
         let records = &export.backup.records;
+        if !records.summary.is_latest {
+            let problem = format!("{} was written without a quorum", export.dir.display());
+            let next = "the latest writes may be missing; export again if the old cluster recovers";
+            account.add_gap(0, problem, next);
+        }
         let result = self.client.restore_records(records, options).await?;
         let verb = if options.dry_run { "would be " } else { "" };
         for (kind, count) in &result.restored {

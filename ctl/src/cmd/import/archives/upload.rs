@@ -38,7 +38,7 @@ const UPLOAD_BYTES: u64 = 256 * 1024 * 1024;
 /// Minimum size of the chunks of a request.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// What the cluster has of a pin.
+/// State of a pin in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     /// The pin has its copies.

@@ -1,0 +1,141 @@
+//! CAR files as tools write them, for `import` and `add`. Also `add URL`.
+
+use std::{fs, path::Path};
+
+use ipfs_cluster_protocol::{
+    content::{
+        Block,
+        car::{encode_header, section},
+        options::ImportOptions,
+    },
+    id::Cid,
+};
+use ipfs_cluster_tests::{Cluster, Setup, import_file, random_bytes, run_test};
+
+use crate::{add, cat, export::expect};
+
+/// File of four leaves. Its root is the last block.
+struct Dag {
+    bytes: Vec<u8>,
+    root: Cid,
+    blocks: Vec<Block>,
+}
+
+fn dag() -> Dag {
+    let bytes = random_bytes(1_000_000);
+    let (root, blocks) = import_file(&bytes.clone().into(), &ImportOptions::default());
+    let root = root.cid;
+    Dag {
+        bytes,
+        root,
+        blocks,
+    }
+}
+
+fn write_car(dir: &Path, name: &str, roots: &[Cid], blocks: &[Block]) -> String {
+    let sections = blocks
+        .iter()
+        .flat_map(|block| section(&block.cid, &block.data));
+    let path = dir.join(name);
+    fs::write(
+        &path,
+        Vec::from_iter(encode_header(roots).into_iter().chain(sections)),
+    )
+    .unwrap();
+    path.display().to_string()
+}
+
+#[test]
+fn split_rootless_and_combined_archives_are_pinned() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        for command in ["import --wait", "add --format car --wait"] {
+            let temp = tempfile::tempdir().unwrap();
+            let (dir, dags) = (temp.path(), [dag(), dag(), dag(), dag(), dag()]);
+            let [shards, carbites, piped, a, b] = &dags;
+            let empty = "bafkqaaa".parse().unwrap();
+            let files = [
+                write_car(dir, "s1.car", &[], &shards.blocks[..2]),
+                write_car(dir, "s2.car", &[shards.root], &shards.blocks[2..]),
+                write_car(dir, "c1.car", &[carbites.root], &carbites.blocks[3..]),
+                write_car(dir, "c2", &[empty], &carbites.blocks[..3]),
+                write_car(dir, "piped.car", &[], &piped.blocks),
+                write_car(
+                    dir,
+                    "two.car",
+                    &[a.root, b.root],
+                    &[&a.blocks[..], &b.blocks].concat(),
+                ),
+            ];
+            expect(peer, 0, &format!("{command} {}", files.join(" ")));
+            for dag in &dags {
+                assert!(cat(&cluster.peers[1], &dag.root.to_string()).await == dag.bytes);
+                cluster
+                    .wait_for_status(0, &dag.root.to_string(), "pinned", 2)
+                    .await;
+            }
+            let text = expect(peer, 0, &format!("import --wait {}", dir.display()));
+            assert!(text.starts_with("5 pins: 0 added"), "{text}");
+        }
+        assert_eq!(expect(peer, 0, "pin ls -q").lines().count(), 10);
+        assert_eq!(expect(peer, 0, "pin ls -q --name piped").lines().count(), 1);
+    });
+}
+
+#[test]
+fn incomplete_and_damaged_archives_are_refused() {
+    run_test(async {
+        let (cluster, temp) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, dir, dag) = (&cluster.peers[0], temp.path(), dag());
+        let lacking = write_car(dir, "lacking.car", &[dag.root], &dag.blocks[1..]);
+        let leaves = write_car(dir, "leaves.car", &[], &dag.blocks[..3]);
+        let cut = write_car(dir, "cut.car", &[dag.root], &dag.blocks);
+        fs::write(&cut, &fs::read(&cut).unwrap()[..500_000]).unwrap();
+        let missing = dag.blocks[0].cid.to_string();
+        for (code, line, message) in [
+            (4, format!("import {lacking}"), missing.as_str()),
+            (2, format!("add --format car {lacking}"), &missing),
+            (4, format!("import --wait {lacking}"), "Keep the source"),
+            (4, format!("import {leaves}"), "3 blocks in"),
+            (2, format!("add --format car {leaves}"), "names no root"),
+            (
+                4,
+                format!("import {cut}"),
+                "cut.car: the archive is cut off",
+            ),
+            (2, format!("add --format car {leaves} {cut}"), "cut.car"),
+        ] {
+            let text = expect(peer, code, &line);
+            assert!(
+                text.contains(message) && text.lines().count() < 15,
+                "{line}: {text}"
+            );
+        }
+        assert_eq!(expect(peer, 0, "pin ls -q"), "");
+    });
+}
+
+#[test]
+fn url_is_downloaded_and_added() {
+    run_test(async {
+        let gateway = "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS";
+        let setup = Setup::with_peers(1).with_env(gateway, "/ip4/127.0.0.1/tcp/0");
+        let cluster = Cluster::start(setup).await;
+        let (peer, bytes) = (&cluster.peers[0], random_bytes(600_000));
+        let cid = add(peer, "cid-version=1", &bytes).await;
+        let url = format!("http://127.0.0.1:{}/ipfs/{cid}", peer.gateway_port());
+        let copy = expect(peer, 0, &format!("add -Q {url}?filename=a"));
+        assert!(copy.trim() != cid && cat(peer, copy.trim()).await == bytes);
+        assert_eq!(expect(peer, 0, &format!("pin ls -q --name {cid}")), copy);
+        let text = expect(peer, 1, &format!("add {url}/missing"));
+        assert!(
+            text.contains("/missing: ") && text.contains("404"),
+            "{text}"
+        );
+        assert_eq!(expect(peer, 0, "pin ls -q").lines().count(), 2);
+    });
+}

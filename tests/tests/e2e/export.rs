@@ -1,0 +1,280 @@
+//! `export`, its check, and the way back with `import`.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, binary, corrupt::flip_stored_bit, http, random_bytes, random_cid,
+    run_test, wait_until,
+};
+use serde_json::Value;
+
+use crate::{add, cat};
+
+/// Runs a command, and checks its exit code. Returns all output.
+pub(crate) fn expect(peer: &Peer, code: i32, line: &str) -> String {
+    let (found, out, err) = peer.ctl(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(found, code, "{line}: {out}{err}");
+    out + &err
+}
+
+/// Returns the sizes of the files in a directory by name.
+fn files(dir: &Path) -> BTreeMap<String, u64> {
+    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
+    let files = entries.filter(|entry| entry.path().is_file());
+    let size = |entry: &fs::DirEntry| entry.metadata().unwrap().len();
+    files
+        .map(|e| (e.file_name().into_string().unwrap(), size(&e)))
+        .collect()
+}
+
+/// Returns the pins without their peers.
+async fn pins(peer: &Peer) -> BTreeMap<String, Value> {
+    let path = "/allocations?filter=all&consistency=linearizable";
+    let pins = peer.request("GET", path).await.unwrap().items().unwrap();
+    let pins = pins.into_iter().map(|mut pin| {
+        pin["allocations"] = pin["allocations"].as_array().unwrap().len().into();
+        (pin["cid"].as_str().unwrap().to_owned(), pin)
+    });
+    pins.collect()
+}
+
+/// Adds pins of all kinds and all records. Returns the files by CID.
+async fn fill(peer: &Peer, dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut content = BTreeMap::new();
+    for (query, size) in [
+        ("name=everywhere&meta-a=b", 7_000_000),
+        ("name=one&replication=1&cid-version=1", 600_000),
+        (
+            "name=two&replication-min=1&replication-max=2&expire-in=100h",
+            9,
+        ),
+        ("name=empty&cid-version=1", 0),
+    ] {
+        let bytes = random_bytes(size);
+        content.insert(add(peer, query, &bytes).await, bytes);
+    }
+    let (path, bytes) = (
+        "/add?shard=true&shard-size=800000&replication=1",
+        random_bytes(2_000_000),
+    );
+    let lines = http::upload(peer.rest_port(), path, &bytes)
+        .await
+        .unwrap()
+        .items()
+        .unwrap();
+    let root = lines.iter().find(|line| line["name"] == "f").unwrap();
+    content.insert(root["cid"].as_str().unwrap().to_owned(), bytes);
+    let direct = add(peer, "no-pin=true", &random_bytes(600_000)).await;
+    expect(peer, 0, &format!("pin add --wait --mode direct {direct}"));
+    expect(peer, 0, "pin add --wait bafkqaaa");
+    for version in ["first", "second"] {
+        fs::create_dir_all(dir.join("site")).unwrap();
+        fs::write(dir.join("site/index.html"), version).unwrap();
+        expect(
+            peer,
+            0,
+            &format!("site deploy {}/site a.test", dir.display()),
+        );
+    }
+    let named = add(peer, "name=named", b"named").await;
+    expect(peer, 0, "key gen blog");
+    expect(peer, 0, &format!("name publish --key blog {named}"));
+    content.insert(named, b"named".to_vec());
+    expect(peer, 0, "deny add /ipns/bad.test");
+    content
+}
+
+#[test]
+fn new_cluster_gets_everything_back() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let (path, old) = (
+            temp.path().join("copy"),
+            Cluster::start(Setup::with_peers(3)).await,
+        );
+        let (dir, peer) = (path.display(), &old.peers[0]);
+        let content = fill(peer, temp.path()).await;
+        let lists = |peer: &Peer| {
+            ["site history a.test", "name resolve blog", "deny ls"]
+                .map(|line| expect(peer, 0, line))
+        };
+        let (before, records) = (pins(peer).await, lists(peer));
+        let key = fs::read(peer.dir.join("names.key")).unwrap();
+        let text = expect(
+            &old.peers[1],
+            0,
+            &format!("export --archive-size 3MB {dir}"),
+        );
+        assert!(
+            text.starts_with(&format!("{0} of {0} pins", before.len())),
+            "{text}"
+        );
+        let sizes = files(&path);
+        assert!(sizes.contains_key("content-000004.car"), "{sizes:?}");
+        assert!(sizes.values().all(|size| *size <= 3_000_000), "{sizes:?}");
+        let text = expect(peer, 0, &format!("export {dir}"));
+        assert!(text.contains("new: 0 blocks"), "{text}");
+        assert_eq!(fs::read_dir(path.join("backups")).unwrap().count(), 1);
+        drop(old);
+        let checked = binary::run_ctl("127.0.0.1:1", &["export", "--check", &dir.to_string()]);
+        assert!(
+            checked.0 == 0 && checked.1.contains("is complete"),
+            "{checked:?}"
+        );
+
+        let new = Cluster::start(Setup::with_peers(3)).await;
+        let peer = &new.peers[0];
+        let text = expect(peer, 4, &format!("import --dry-run {dir}"));
+        assert!(pins(peer).await.is_empty(), "{text}");
+        let text = expect(peer, 4, &format!("import --wait {dir}"));
+        assert!(text.contains("names.key"), "{text}");
+        for peer in &new.peers {
+            fs::write(peer.dir.join("names.key"), &key).unwrap();
+        }
+        let text = expect(peer, 0, &format!("import --wait {dir}"));
+        assert!(text.contains(": 0 added"), "{text}");
+        assert_eq!(pins(peer).await, before);
+        assert_eq!(lists(peer)[1..], records[1..]);
+        expect(peer, 0, "ipfs gc");
+        for (cid, bytes) in content {
+            assert!(cat(&new.peers[2], &cid).await == bytes, "{cid}");
+        }
+        let history = expect(peer, 0, "--enc json site history a.test");
+        let pages = history.split('"').filter(|word| word.starts_with("/ipfs/"));
+        let pages = pages.map(|root| expect(peer, 0, &format!("cat {root}/index.html")));
+        assert_eq!(pages.collect::<Vec<_>>(), ["second", "first"], "{history}");
+        let text = expect(peer, 1, &format!("export {dir}"));
+        assert!(text.contains("another cluster"), "{text}");
+    });
+}
+
+#[test]
+fn later_runs_add_new_blocks_and_keep_removed_pins() {
+    run_test(async {
+        let (cluster, temp) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, dir) = (&cluster.peers[0], temp.path().display());
+        let bytes = random_bytes(4 * 262_144);
+        let first = add(peer, "name=first", &bytes).await;
+        expect(peer, 0, &format!("export {dir}"));
+        let backup = fs::read_dir(temp.path().join("backups")).unwrap().next();
+        let backup = backup.unwrap().unwrap().path();
+        let second = add(peer, "name=second", &[&bytes[..262_144], b"tail"].concat()).await;
+        expect(peer, 0, &format!("pin rm {first}"));
+        let text = expect(peer, 0, &format!("export {dir}"));
+        assert!(text.contains("new: 2 blocks"), "{text}");
+        expect(peer, 0, "ipfs gc");
+        expect(peer, 0, &format!("import --wait {dir}"));
+        assert_eq!(pins(peer).await.len(), 1);
+        // The pin of the backup is stronger than this one.
+        expect(peer, 0, &format!("pin add --mode direct {first}"));
+        expect(peer, 0, &format!("import --wait {}", backup.display()));
+        assert_eq!(pins(peer).await[&first]["mode"], "recursive");
+        assert!(cat(peer, &first).await == bytes);
+
+        let text = expect(peer, 1, &format!("export {dir} {second}"));
+        assert!(text.contains("other pins"), "{text}");
+        for (name, selection) in [("a", "--name sec*"), ("b", &second)] {
+            let text = expect(peer, 0, &format!("export {dir}/{name} {selection}"));
+            assert!(
+                text.starts_with("1 of 1 pins") && text.contains("3 blocks"),
+                "{text}"
+            );
+        }
+        let text = expect(peer, 1, &format!("export {dir}/c {}", random_cid()));
+        assert!(text.contains("is not pinned"), "{text}");
+    });
+}
+
+#[test]
+fn unreadable_pins_and_damaged_files_are_named() {
+    run_test(async {
+        let (cluster, temp) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, dir) = (&cluster.peers[0], temp.path().display());
+        let (bytes, lost) = (random_bytes(600_000), random_cid());
+        let cid = add(peer, "name=kept", &bytes).await;
+        expect(peer, 0, &format!("pin add --no-status --name gone {lost}"));
+        for command in ["export", "export --check"] {
+            let text = expect(peer, 4, &format!("{command} {dir}"));
+            assert!(text.contains(&format!("incomplete: {lost} gone")), "{text}");
+            assert!(!text.contains(&cid), "{text}");
+        }
+        expect(peer, 0, &format!("pin rm {lost}"));
+        expect(peer, 0, &format!("export {dir}"));
+        flip_stored_bit(temp.path(), &bytes[300_000..300_032]);
+        let text = expect(peer, 4, &format!("export --check {dir}"));
+        assert!(text.contains("damaged: content-000001.car"), "{text}");
+        assert!(text.contains(&format!("incomplete: {cid} kept")), "{text}");
+        fs::remove_file(temp.path().join("content-000001.car")).unwrap();
+        let text = expect(peer, 4, &format!("export --check {dir}"));
+        assert!(
+            text.contains("content-000001.car: the file is missing"),
+            "{text}"
+        );
+        expect(peer, 0, &format!("export {dir}"));
+        expect(peer, 0, &format!("export --check {dir}"));
+        assert!(files(temp.path()).contains_key("content-000002.car"));
+        fs::remove_file(temp.path().join("roots-000001.car")).unwrap();
+        let text = expect(peer, 4, &format!("export --check {dir}"));
+        assert!(text.contains("damaged: roots-000001.car"), "{text}");
+    });
+}
+
+#[test]
+fn full_disk_and_kill_leave_nothing_that_looks_complete() {
+    run_test(async {
+        let (cluster, temp) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, dir) = (&cluster.peers[0], temp.path().display());
+        add(peer, "", &random_bytes(8_000_000)).await;
+        let (ctl, host) = (binary::ctl(), &peer.addresses().rest[0]);
+        let export = |prefix: &str| {
+            let line =
+                format!("{prefix} exec \"$0\" --host {host} export --archive-size 3MB {dir}");
+            let mut shell = Command::new("sh");
+            shell.args(["-c", &line]).arg(&ctl).stdout(Stdio::null());
+            shell
+        };
+        let full = export("trap '' XFSZ; ulimit -f 2000;").output().unwrap();
+        let error = String::from_utf8_lossy(&full.stderr);
+        assert!(
+            full.status.code() == Some(1) && error.contains("repeat the command"),
+            "{error}"
+        );
+        assert_eq!(Vec::from_iter(files(temp.path()).into_keys()), ["lock"]);
+        assert!(expect(peer, 1, &format!("export --check {dir}")).contains("no finished export"));
+        assert!(expect(peer, 1, &format!("import {dir}")).contains("unfinished"));
+
+        // The search for this block keeps the run from ending.
+        let lost = random_cid();
+        expect(peer, 0, &format!("pin add --no-status {lost}"));
+        let mut run = export("").spawn().unwrap();
+        let first = temp.path().join("content-000001.car");
+        wait_until(
+            "an archive is complete",
+            Duration::from_secs(90),
+            || async { fs::metadata(&first) },
+        )
+        .await;
+        run.kill().unwrap();
+        run.wait().unwrap();
+        expect(peer, 0, &format!("pin rm {lost}"));
+        expect(peer, 0, &format!("export {dir}"));
+        expect(peer, 0, &format!("export --check {dir}"));
+        let sizes = files(temp.path());
+        assert!(sizes.values().sum::<u64>() < 8_100_000, "{sizes:?}");
+    });
+}
