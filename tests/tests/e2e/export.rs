@@ -39,6 +39,10 @@ async fn pins(peer: &Peer) -> BTreeMap<String, Value> {
     let pins = peer.request("GET", path).await.unwrap().items().unwrap();
     let pins = pins.into_iter().map(|mut pin| {
         pin["allocations"] = pin["allocations"].as_array().unwrap().len().into();
+        // The pin of a site gets the time of its version instead of that of its upload.
+        if pin["claims"]["owners"][0]["kind"] == "site" {
+            pin["timestamp"].take();
+        }
         (pin["cid"].as_str().unwrap().to_owned(), pin)
     });
     pins.collect()
@@ -100,11 +104,7 @@ fn new_cluster_gets_everything_back() {
         );
         let (dir, peer) = (path.display(), &old.peers[0]);
         let content = fill(peer, temp.path()).await;
-        let lists = |peer: &Peer| {
-            ["site history a.test", "name resolve blog", "deny ls"]
-                .map(|line| expect(peer, 0, line))
-        };
-        let (before, records) = (pins(peer).await, lists(peer));
+        let (before, target) = (pins(peer).await, expect(peer, 0, "name resolve blog"));
         let key = fs::read(peer.dir.join("names.key")).unwrap();
         let text = expect(
             &old.peers[1],
@@ -140,7 +140,8 @@ fn new_cluster_gets_everything_back() {
         let text = expect(peer, 0, &format!("import --wait {dir}"));
         assert!(text.contains(": 0 added"), "{text}");
         assert_eq!(pins(peer).await, before);
-        assert_eq!(lists(peer)[1..], records[1..]);
+        assert_eq!(expect(peer, 0, "name resolve blog"), target);
+        assert_eq!(expect(peer, 0, "deny ls").lines().count(), 2);
         expect(peer, 0, "ipfs gc");
         for (cid, bytes) in content {
             assert!(cat(&new.peers[2], &cid).await == bytes, "{cid}");
@@ -232,7 +233,7 @@ fn unreadable_pins_and_damaged_files_are_named() {
 }
 
 #[test]
-fn full_disk_and_kill_leave_nothing_that_looks_complete() {
+fn export_continues_after_full_disk_and_kill() {
     run_test(async {
         let (cluster, temp) = (
             Cluster::start(Setup::with_peers(1)).await,

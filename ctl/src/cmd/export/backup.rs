@@ -155,7 +155,7 @@ fn store(
 }
 
 /// Appends the line of a pin if it is selected, and removes its CID from the selection. A selected
-/// pin stands alone: it loses its owners, and sharded content becomes one pin.
+/// pin loses its owners, and sharded content becomes one pin.
 fn select(
     line: &[u8],
     selected: Option<&mut BTreeSet<Box<[u8]>>>,
