@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use http_body_util::BodyDataStream;
 use ipfs_cluster_ctl::client::{EntryContent, UploadEntry};
 use ipfs_cluster_protocol::api::query::unescape;
@@ -50,7 +50,8 @@ pub(super) fn web_file(text: &str, error: DownloadError) -> Result<UploadEntry, 
         let response = url
             .get(&real::connect(), &HeaderMap::new(), STALL_TIMEOUT)
             .await?;
-        if !response.status().is_success() {
+        // Other codes of success stand for a part of the file, or for a file that is not ready.
+        if response.status() != StatusCode::OK {
             return Err(describe(&response));
         }
         let body = BodyDataStream::new(response.into_body());

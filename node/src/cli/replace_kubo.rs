@@ -6,6 +6,7 @@
 //! **Invariants:** the command never changes Kubo. It calls Kubo dispensable only after it has found
 //! every block of every pin in the new store.
 
+mod expected;
 mod pin_list;
 mod transfer;
 
@@ -85,19 +86,19 @@ impl CommandContext {
             is_own_store,
         };
         let totals = copy_pins(&transfer, folder).await;
+        let lacking = match totals.is_ok() && lock.is_some() {
+            true => Box::pin(self.count_lacking_pins(&node)).await,
+            false => Ok(0),
+        };
         node.shutdown().await;
-        let Totals { pins, incomplete } = totals?;
+        let (Totals { pins, incomplete }, lacking) = (totals?, lacking?);
         println!(
             "{} of {pins} pins of Kubo are complete in {}.",
             pins - incomplete,
             folder.display()
         );
-        if incomplete > 0 && !(args.force && lock.is_some()) {
-            return Err(failed(
-                "some pins are incomplete, so the peer still uses Kubo; run `ipfs-cluster-ctl verify \
-                 CID` to repair such a pin or unpin it, then repeat this command; --force switches a \
-                 stopped peer without these pins",
-            ));
+        if !(args.force && lock.is_some()) {
+            check_complete(incomplete, lacking)?;
         }
         if lock.is_none() {
             println!(
@@ -106,7 +107,8 @@ impl CommandContext {
             );
             return Ok(ExitCode::SUCCESS);
         }
-        self.switch(&kubo, &store, values, incomplete).await
+        self.switch(&kubo, &store, values, incomplete + lacking)
+            .await
     }
 
     async fn configured_kubo(&self) -> Result<Kubo, CommandError> {
@@ -177,6 +179,19 @@ impl CommandContext {
         println!("{}", verdict(incomplete, keys)?);
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Fails if Kubo has incomplete pins, or lacks pins of the cluster.
+fn check_complete(incomplete: u64, lacking: u64) -> Result<(), CommandError> {
+    let step = match (incomplete, lacking) {
+        (0, 0) => return Ok(()),
+        (0, _) => "check that Kubo uses its usual repository, and let the peer fetch or unpin them",
+        _ => "run `ipfs-cluster-ctl verify CID` to repair such a pin or unpin it",
+    };
+    Err(failed(format_args!(
+        "some pins are incomplete, so the peer still uses Kubo; {step}, then repeat this command; \
+         --force switches a stopped peer without these pins"
+    )))
 }
 
 /// Creates the directory of the store for the user of the service, unless it exists.

@@ -1,7 +1,7 @@
 //! Response of `POST /ipfs/blocks`.
 //!
-//! The body has a frame for each requested CID, in the order of the request: one byte that is 0 for
-//! a block and 1 for an error, the length in four bytes (big-endian), and the block or the message.
+//! The body has a frame for each requested CID, in the order of the request. It contains one byte
+//! (0 for a block, 1 for an error), the length in four bytes (big-endian), and the block or the message.
 
 use bytes::{Buf, Bytes, BytesMut};
 use ipfs_cluster_core::limits::BLOCK_BYTES_MAX;

@@ -87,7 +87,7 @@ enum State {
     /// Before the header in the payload of version 2.
     Header,
     Blocks,
-    /// After the blocks, in zeros that fill the file to a fixed size.
+    /// Zeros after the blocks fill the file to a fixed size.
     Padding,
     /// The payload of version 2 has ended.
     End,
@@ -280,6 +280,19 @@ fn block(section: Bytes) -> Result<CarItem, CarError> {
     let data = section.slice(at.min(section.len())..);
     let cid = Cid(cid);
     Ok(CarItem::Block(Block { cid, data }))
+}
+
+/// First bytes of the digest of a block. Archives may use several CIDs for the same block.
+pub type BlockKey = u128;
+
+/// Returns the key of a block. Inline blocks can share one.
+#[must_use]
+pub fn block_key(cid: &Cid) -> BlockKey {
+    let mut key = [0; size_of::<BlockKey>()];
+    for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
+        *to = *from;
+    }
+    BlockKey::from_be_bytes(key)
 }
 
 /// Returns whether a root only marks an archive without roots: the empty inline block.

@@ -100,7 +100,7 @@ fn incomplete_and_damaged_archives_are_refused() {
             (4, format!("import {lacking}"), missing.as_str()),
             (2, format!("add --format car {lacking}"), &missing),
             (4, format!("import --wait {lacking}"), "Keep the source"),
-            (4, format!("import {leaves}"), "3 blocks in"),
+            (4, format!("import {leaves}"), "3 DAGs in"),
             (2, format!("add --format car {leaves}"), "names no root"),
             (
                 4,

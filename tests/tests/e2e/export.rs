@@ -150,6 +150,9 @@ fn new_cluster_gets_everything_back() {
         let pages = history.split('"').filter(|word| word.starts_with("/ipfs/"));
         let pages = pages.map(|root| expect(peer, 0, &format!("cat {root}/index.html")));
         assert_eq!(pages.collect::<Vec<_>>(), ["second", "first"], "{history}");
+        expect(peer, 0, "site set a.test /ipns/b.test");
+        let text = expect(peer, 4, &format!("import --wait {dir}"));
+        assert!(text.contains("different here: 1 sites"), "{text}");
         let text = expect(peer, 1, &format!("export {dir}"));
         assert!(text.contains("another cluster"), "{text}");
     });
@@ -190,6 +193,11 @@ fn later_runs_add_new_blocks_and_keep_removed_pins() {
                 "{text}"
             );
         }
+        let text = expect(peer, 0, &format!("export --check {dir}/a"));
+        assert!(text.contains("has no others"), "{text}");
+        fs::remove_dir_all(temp.path().join("a/backups")).unwrap();
+        expect(peer, 4, &format!("export --check {dir}/a"));
+        expect(peer, 1, &format!("import {dir}/a"));
         let text = expect(peer, 1, &format!("export {dir}/c {}", random_cid()));
         assert!(text.contains("is not pinned"), "{text}");
     });
@@ -277,5 +285,40 @@ fn export_continues_after_full_disk_and_kill() {
         expect(peer, 0, &format!("export --check {dir}"));
         let sizes = files(temp.path());
         assert!(sizes.values().sum::<u64>() < 8_100_000, "{sizes:?}");
+    });
+}
+
+#[test]
+fn export_without_quorum_is_not_complete() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let temp = tempfile::tempdir().unwrap();
+        cluster.peers[1..].iter_mut().for_each(Peer::kill);
+        for command in ["export", "export --check"] {
+            let line = format!("{command} {}", temp.path().display());
+            assert!(expect(&cluster.peers[0], 4, &line).contains("no quorum"));
+        }
+    });
+}
+
+#[test]
+fn cut_backup_and_dead_holder_prevent_the_verdict() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let (leader, temp) = (cluster.leader().await, tempfile::tempdir().unwrap());
+        let (peer, file) = (&cluster.peers[leader], temp.path().join("pins"));
+        for bytes in [b"a", b"b"] {
+            add(peer, "", bytes).await;
+        }
+        let import = format!("import --wait --wait-timeout 60s {}", file.display());
+        expect(peer, 0, &format!("backup {}", file.display()));
+        expect(peer, 0, &import);
+        let whole = fs::read_to_string(&file).unwrap();
+        fs::write(&file, whole.lines().next().unwrap()).unwrap();
+        assert!(expect(peer, 4, &import).contains("lacks 1 pins"));
+        fs::write(&file, whole).unwrap();
+        cluster.peers[(leader + 1) % 3].kill();
+        let text = expect(&cluster.peers[leader], 4, &import.replace("60s", "1s"));
+        assert!(text.contains("its copies are unchecked"), "{text}");
     });
 }

@@ -69,6 +69,10 @@ pub(crate) fn content_outlives_kubo() {
         let peer = &mut cluster.peers[0];
         peer.stop().await;
         assert_refused(peer).await;
+        kubo.run(&["pin", "rm", &late.0]);
+        let text = replace(peer, &[], 1);
+        assert!(text.contains(&format!("not copied: {}", late.0)), "{text}");
+        kubo.run(&["pin", "add", &late.0]);
         let former = fs::read(peer.dir.join("service.json")).unwrap();
         let text = replace(peer, &[], 0);
         assert!(text.contains("Routing.Type is none"), "{text}");

@@ -21,7 +21,9 @@ use indicatif::ProgressBar;
 use ipfs_cluster_protocol::{
     content::{
         DAG_PB, RAW,
-        car::{CarError, CarItem, CarReader, encode_header, parse_section_head},
+        car::{
+            BlockKey, CarError, CarItem, CarReader, block_key, encode_header, parse_section_head,
+        },
         hash::{inline_data, verify},
         links::links,
     },
@@ -36,17 +38,6 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const OPEN_FILES_MAX: usize = 32;
 /// Reason for a block that no archive contains.
 pub(super) const NOT_FOUND: &str = "no archive contains it";
-
-/// First bytes of the digest of a block. Archives may use several CIDs for the same block.
-pub(super) type BlockKey = u128;
-
-pub(super) fn block_key(cid: &Cid) -> BlockKey {
-    let mut key = [0; size_of::<BlockKey>()];
-    for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
-        *to = *from;
-    }
-    BlockKey::from_be_bytes(key)
-}
 
 /// Position of the data of a block.
 #[derive(Debug, Clone, Copy)]

@@ -2,10 +2,18 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use ipfs_cluster_protocol::{api::pin::Pin, content::hash::inline_data, id::Cid, pin::PinType};
+use ipfs_cluster_protocol::{
+    api::pin::Pin,
+    content::{
+        car::{BlockKey, block_key},
+        hash::inline_data,
+    },
+    id::Cid,
+    pin::PinType,
+};
 use tokio::task::coop::consume_budget;
 
-use super::{Archives, BlockKey, NOT_FOUND, block_key};
+use super::{Archives, NOT_FOUND};
 
 /// Maximum number of blocks that an error names.
 const NAMED_BLOCKS_MAX: usize = 3;

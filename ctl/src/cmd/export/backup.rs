@@ -25,6 +25,8 @@ use crate::{cmd::read_input, exit::CommandError};
 
 pub(in crate::cmd) const PINS: &str = "pins.ndjson";
 const RECORDS: &str = "pins.ndjson.records";
+const DAMAGE_HINT: &str =
+    "use another copy of the export or another directory in backups, or import only its CAR files";
 const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Binary CIDs of the selected pins. `None` selects all pins and the records.
@@ -49,6 +51,10 @@ impl Backup {
     }
 
     pub(in crate::cmd) fn open(dir: &Path) -> Result<Self, CommandError> {
+        Self::read(dir).map_err(|error| error.with_hint(DAMAGE_HINT))
+    }
+
+    fn read(dir: &Path) -> Result<Self, CommandError> {
         let (path, pins) = (dir.join(RECORDS), dir.join(PINS));
         let text = read_input("reading the export", &path, RECORDS_BYTES_MAX)?;
         let records = RecordBackup::parse(&text).map_err(|e| read_error(&path, e))?;
@@ -60,6 +66,12 @@ impl Backup {
             records,
             records_sha256: hex::encode(Sha256::digest(text)),
         })
+    }
+
+    pub(super) fn remind_of_keys(&self) {
+        if self.records.records.iter().any(|r| r.kind == "name") {
+            eprintln!("note: the keys of names need a copy of names.key, which no export contains");
+        }
     }
 
     pub(in crate::cmd) fn pins(
@@ -124,8 +136,7 @@ impl Backup {
 }
 
 fn changed(path: &Path) -> CommandError {
-    let hint = "use another copy of the export, or another directory in backups";
-    read_error(path, "the file was cut off, edited or damaged").with_hint(hint)
+    read_error(path, "the file was cut off, edited or damaged").with_hint(DAMAGE_HINT)
 }
 
 pub(super) fn hash_file(path: &Path) -> io::Result<String> {
@@ -136,16 +147,21 @@ pub(super) fn hash_file(path: &Path) -> io::Result<String> {
     Ok(hex::encode(hasher.finalize()))
 }
 
+pub(super) fn time_text() -> String {
+    let now = OffsetDateTime::now_utc();
+    let (hour, minute, second) = now.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", now.date())
+}
+
 /// Writes the files into a new directory, whose name starts with the time.
 fn store(
     export: &Path,
     pins: PartialFile,
     records: &RecordBackup,
 ) -> Result<PathBuf, CommandError> {
-    let (now, text) = (OffsetDateTime::now_utc(), records.to_lines());
-    let (hour, minute, second) = now.to_hms();
+    let text = records.to_lines();
     let hash = hex::encode(&Sha256::digest(&text)[..4]);
-    let name = format!("{}T{hour:02}{minute:02}{second:02}Z-{hash}", now.date());
+    let name = format!("{}-{hash}", time_text().replace(':', ""));
     let dir = export.join(BACKUPS).join(name);
     fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
     pins.finish(&dir.join(PINS))?;

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use ipfs_cluster_protocol::units::{format_count, format_size};
+use ipfs_cluster_protocol::{
+    api::error::truncate_for_error,
+    units::{format_count, format_size},
+};
 use serde::Serialize;
 
 use super::{
@@ -23,13 +26,18 @@ use crate::{
         status::progress_bar,
     },
     exit::{CommandError, ExitReason},
-    output::{Text, table::printable},
+    output::{Text, report_failure, table::printable},
 };
 
 /// Result of a check.
 #[derive(Debug, Serialize)]
 struct CheckReport {
     index: u64,
+    time: String,
+    /// Whether a quorum has confirmed that the export contains all acknowledged writes.
+    is_latest: bool,
+    /// CIDs and conditions of the export. Empty for all pins.
+    selection: String,
     pins: u64,
     archives: usize,
     bytes: u64,
@@ -44,11 +52,21 @@ impl Text for CheckReport {
         let [pins, incomplete] = [self.pins, self.incomplete.count].map(format_count);
         let (index, archives, bytes) = (self.index, self.archives, format_size(self.bytes));
         let verdict = match (self.incomplete.count, self.faults.len()) {
+            (0, 0) if !self.is_latest => {
+                "The export may lack the latest writes, because the peer had no quorum.".into()
+            }
+            (0, 0) if !self.selection.is_empty() => format!(
+                "The selected pins are complete, and the export has no others: {}",
+                printable(&truncate_for_error(&self.selection))
+            ),
             (0, 0) => "The export is complete: each block of each pin has the right hash.".into(),
             (0, faults) => format!("The export is damaged: {faults} files are missing or faulty."),
             _ => format!("The export is incomplete: {incomplete} pins lack content."),
         };
-        format!("{pins} pins as of index {index}, in {archives} archives ({bytes})\n{verdict}\n")
+        let time = printable(&self.time);
+        format!(
+            "{pins} pins as of {time} (index {index}), in {archives} archives ({bytes})\n{verdict}\n"
+        )
     }
 }
 
@@ -100,7 +118,13 @@ impl CommandContext {
             let hint = "check the path, or run `ipfs-cluster-ctl export DIR` to its end";
             return Err(read_error(dir, cause).with_hint(hint));
         };
-        let backup = Backup::of(dir, &manifest)?;
+        let backup = match Backup::of(dir, &manifest) {
+            Ok(backup) => backup,
+            Err(error) => {
+                report_failure(&error, self.encoding);
+                return Ok(ExitReason::ProblemFound);
+            }
+        };
         let (archives, faults) = scan_content(dir, Some(&manifest)).await?;
         let (mut walk, mut incomplete) = (Walk::default(), IncompletePins::default());
         for pin in backup.pins()? {
@@ -110,8 +134,18 @@ impl CommandContext {
             }
         }
         let present = describe_content(dir)?;
+        if present
+            .iter()
+            .any(|archive| !manifest.archives.contains(archive))
+            && faults.is_empty()
+        {
+            eprintln!("warning: a later run has not finished; repeat `export` to add its pins");
+        }
         let report = CheckReport {
             index: manifest.index,
+            time: manifest.time,
+            is_latest: backup.records.summary.is_latest,
+            selection: manifest.selection,
             pins: manifest.pins,
             archives: present.len(),
             bytes: present.iter().map(|archive| archive.bytes).sum(),
@@ -119,8 +153,10 @@ impl CommandContext {
             incomplete,
         };
         self.encoding.print(&report)?;
+        backup.remind_of_keys();
         match (report.faults.len(), report.incomplete.count) {
-            (0, 0) => return Ok(ExitReason::Success),
+            (0, 0) if report.is_latest => return Ok(ExitReason::Success),
+            (0, 0) => eprintln!("next: export again through a peer with a quorum"),
             (0, _) => eprintln!("next: export again when the cluster has the content"),
             _ => eprintln!(
                 "next: if the cluster still runs, move the damaged files away and export again"

@@ -37,6 +37,8 @@ pub(in crate::cmd) struct Manifest {
     pub(super) format: u32,
     pub(super) cluster: String,
     pub(super) index: u64,
+    /// Start of the run, in UTC.
+    pub(super) time: String,
     /// CIDs and conditions of the command. Empty for all pins.
     pub(super) selection: String,
     /// Name of the directory in `backups`.

@@ -11,6 +11,7 @@ use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
     api::blocks::BlockResult,
     content::{
+        car::{BlockKey, block_key},
         hash::{inline_data, verify},
         links::links,
     },
@@ -22,7 +23,7 @@ use tokio::task::coop::consume_budget;
 use super::writer::ArchiveWriter;
 use crate::{
     cmd::archives::{
-        Archives, BlockKey, block_key,
+        Archives,
         walk::{Subtree, Walk},
     },
     exit::CommandError,
@@ -73,7 +74,7 @@ pub(super) async fn skim_all(archives: &mut Archives, paths: Vec<PathBuf>, bar: 
         bar.set_message(format!("reading {}", path.display()));
         if let Err(fault) = archives.skim(&path) {
             let text = printable(&format!("{}: {fault}", path.display()));
-            bar.suspend(|| eprintln!("warning: {text}"));
+            bar.suspend(|| eprintln!("warning: {text}; move this file away and export again"));
         }
         tokio::task::yield_now().await;
     }

@@ -21,7 +21,7 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, pin::Pin, query::Query},
-    content::car::{CAR_ROOTS_MAX, encode_header},
+    content::car::{CAR_ROOTS_MAX, block_key, encode_header},
     id::Cid,
     units::{format_count, format_size, format_span, parse_size},
 };
@@ -45,7 +45,7 @@ pub(super) use self::{
 use super::{
     CommandContext,
     archives::{
-        Archives, NOT_FOUND, block_key,
+        Archives, NOT_FOUND,
         walk::{Incomplete, Subtree, Walk},
     },
     selection::ConditionFlags,
@@ -136,6 +136,8 @@ struct ExportReport {
     #[serde(flatten)]
     incomplete: IncompletePins,
     #[serde(skip)]
+    has_earlier_archives: bool,
+    #[serde(skip)]
     elapsed: String,
 }
 
@@ -170,6 +172,9 @@ impl CommandContext {
             other => other,
         })?;
         self.encoding.print(&report)?;
+        if report.has_earlier_archives {
+            eprintln!("note: earlier archives were not hashed again; `export --check` does this");
+        }
         if !report.is_latest {
             eprintln!("incomplete: the peer has no quorum, so the latest writes may be missing");
             eprintln!("next: export again through a peer with a quorum");
@@ -186,7 +191,7 @@ impl CommandContext {
     }
 
     async fn write_export(&self, args: &ExportArgs) -> Result<ExportReport, CommandError> {
-        let (dir, started_at) = (&args.dir, Instant::now());
+        let (dir, started_at, time) = (&args.dir, Instant::now(), backup::time_text());
         let (selection, selected) = self.select_for_export(args).await?;
         let _lock = directory::lock(dir)?;
         let previous = Manifest::read(dir)?;
@@ -218,6 +223,7 @@ impl CommandContext {
             format: FORMAT,
             cluster: summary.cluster.clone(),
             index: summary.index,
+            time,
             selection,
             backup: name.to_string_lossy().into_owned(),
             records_sha256: backup.records_sha256.clone(),
@@ -228,10 +234,10 @@ impl CommandContext {
             incomplete: incomplete.listed.clone(),
         };
         manifest.write(dir)?;
-        if backup.records.records.iter().any(|r| r.kind == "name") {
-            eprintln!(
-                "note: the keys of the names are encrypted; keep a copy of a peer's names.key"
-            );
+        backup.remind_of_keys();
+        if let Some(old) = previous.filter(|old| old.pins > manifest.pins) {
+            let (pins, name) = (format_count(old.pins), printable(&old.backup));
+            eprintln!("note: the previous run had {pins} pins; {BACKUPS}/{name} lists them");
         }
         Ok(ExportReport {
             directory: dir.clone(),
@@ -240,6 +246,7 @@ impl CommandContext {
             is_latest: summary.is_latest,
             records: backup.records.records.len(),
             new,
+            has_earlier_archives: manifest.archives.len() as u64 > new.archives,
             incomplete,
             elapsed: format_span(started_at.elapsed()),
         })

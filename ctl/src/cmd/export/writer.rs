@@ -7,16 +7,13 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{
-    content::car::{encode_header, section_head},
+    content::car::{BlockKey, block_key, encode_header, section_head},
     id::Cid,
 };
 use serde::Serialize;
 
 use super::directory::{CONTENT, PartialFile, archive_name};
-use crate::{
-    cmd::archives::{BlockKey, block_key},
-    exit::CommandError,
-};
+use crate::exit::CommandError;
 
 /// Size in bytes from which on data is written at once.
 const BUFFER_BYTES: usize = 128 * 1024;

@@ -56,6 +56,16 @@ pub(super) async fn list_cluster(
     intake: &mut Intake<'_>,
 ) -> Result<(), CommandError> {
     let nodes = read_nodes(service).await?;
+    let members = target.id().await?.cluster_peers.unwrap_or_default();
+    let is_member = |id: &Value| members.iter().any(|member| *id == member.to_string());
+    if nodes.iter().any(|(id, _)| is_member(id)) {
+        let text = format!(
+            "{} belongs to the cluster that would import it",
+            service.name()
+        );
+        let hint = "select the new cluster with --host";
+        return Err(CommandError::local("reading the source", text).with_hint(hint));
+    }
     let endpoint = "/allocations?filter=all";
     // Go IPFS Cluster ignores the parameter.
     let latest = format!("{endpoint}&consistency=linearizable");

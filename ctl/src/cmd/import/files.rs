@@ -5,10 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::units::format_count;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{account::Account, intake::Intake};
+use super::{account::Account, intake::Intake, records::compare_backup};
 use crate::{
     cmd::{
         bulk::open,
@@ -22,6 +23,7 @@ const WAITING_ENTRIES_MAX: usize = 1000;
 
 /// Lists the entries of all files.
 pub(super) async fn list_files(
+    client: &Client,
     paths: &[PathBuf],
     columns: Option<&Columns>,
     intake: &mut Intake<'_>,
@@ -37,6 +39,7 @@ pub(super) async fn list_files(
         if pages.is_empty() && intake.listed == before {
             intake.account.empty_sources.push(name.clone());
         }
+        compare_backup(client, path, intake.listed - before, intake.account).await?;
         for page in pages {
             lists.add(&name, page);
         }

@@ -25,6 +25,8 @@ const FILES_NAME: &str = "mutable files of Kubo";
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Node {
+    #[serde(default, rename = "ID")]
+    id: String,
     addresses: Option<Vec<String>>,
 }
 
@@ -75,6 +77,14 @@ pub(super) async fn list_node(
 ) -> Result<(), CommandError> {
     let node = service.request(async |client| client.post::<Node>("/id").await);
     let node = node.await.map_err(|e| service.describe(&e))?;
+    if is_node_of(target, &node.id).await? {
+        let problem = format!(
+            "{} is the IPFS node of a peer of this cluster",
+            service.name()
+        );
+        let next = "keep this node, or move its content with `ipfs-cluster-service replace-kubo`";
+        intake.account.add_gap(0, problem, next);
+    }
     let origins = node_addresses(node.addresses.unwrap_or_default().into_iter());
     for mode in ["recursive", "direct"] {
         let endpoint = format!("/pin/ls?stream=true&names=true&type={mode}");
@@ -90,6 +100,13 @@ pub(super) async fn list_node(
     list_mutable_files(service, &origins, intake).await;
     check_keys(service, target, intake).await;
     Ok(())
+}
+
+/// Returns whether a peer stores its copies on the IPFS node with this ID.
+async fn is_node_of(cluster: &Client, node: &str) -> Result<bool, CommandError> {
+    let peers: Vec<_> = cluster.peers().await?.try_collect().await?;
+    let mut ids = peers.iter().filter_map(|peer| peer.ipfs.id.as_ref());
+    Ok(ids.any(|id| id.to_string() == node))
 }
 
 async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut Intake<'_>) {

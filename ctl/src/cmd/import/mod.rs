@@ -13,16 +13,19 @@ mod archives;
 mod cluster;
 mod copies;
 mod files;
+mod holders;
 mod intake;
 mod kubo;
 mod listing;
 mod pins;
+mod records;
 mod report;
 mod source;
 
 use std::{path::PathBuf, time::Instant};
 
 use ipfs_cluster_ctl::client::BulkMode;
+use ipfs_cluster_protocol::api::time::Time;
 
 use self::{
     account::Account,
@@ -100,12 +103,16 @@ impl CommandContext {
         if !self.import_archives(&job, &mut paths, &mut account).await? {
             return Ok(ExitReason::Cancelled);
         }
+        if let Some(end) = job.options.expire_at.filter(|_| args.wait) {
+            let problem = format!("the new pins expire at {}", Time::from(end));
+            account.add_gap(0, problem, "repeat the command without --expire-in");
+        }
         // All paths from here on are lists.
         let list = async |intake: &mut Intake<'_>| {
             for (service, kind) in &mut services {
                 self.list_service(service, *kind, intake).await?;
             }
-            files::list_files(&paths, args.columns.as_ref(), intake).await
+            files::list_files(&self.client, &paths, args.columns.as_ref(), intake).await
         };
         if !self.import_entries(&job, &mut account, list).await? {
             return Ok(ExitReason::Cancelled);
@@ -119,13 +126,19 @@ impl CommandContext {
             (true, None) => None,
         };
         let imported = std::mem::take(&mut account.imported);
+        let checked = async {
+            match args.wait {
+                true => self.wait_for_holders(imported, until, &mut account).await,
+                false => self.check_copies(imported, until, false).await,
+            }
+        };
         let copies = tokio::select! {
             biased;
             Ok(()) = tokio::signal::ctrl_c() => {
                 eprintln!("the copies are unchecked\nnext: repeat the command to check them");
                 return Ok(ExitReason::Cancelled);
             }
-            copies = self.check_copies(imported, until, args.wait) => copies?,
+            copies = Box::pin(checked) => copies?,
         };
         self.print_import(&ImportReport::new(account, Some(copies), args.wait))
     }

@@ -91,6 +91,11 @@ impl ImportReport {
         let Some(copies) = &self.copies else {
             return steps;
         };
+        if self.complete == Some(true) && self.unchanged + self.raised > 0 {
+            steps.push(
+                "to hash the copies that existed before, run `ipfs-cluster-ctl verify --wait`",
+            );
+        }
         if copies.fetching > 0 {
             steps.push("keep the source running, and repeat the command with --wait");
         }

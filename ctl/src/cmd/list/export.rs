@@ -323,6 +323,7 @@ mod tests {
             format!(r#"{{"root":{{"/":"{A}"}}}} {{"root":{{"/":"bafy"}}}}"#),
             format!(r#"{{"rows":[{{"cid":"{A}"}}]}} {{"error":"rate limit"}}"#),
             format!(r#"{{"rows":[{{"other":1}},{{"cid":"{A}"}}],"links":[{{"a":1}}]}}"#),
+            format!("cid,name\n{A},\n{A},\"5 inch\n{B},b\n"),
         ] {
             assert_eq!(read(&text), expected, "{text}");
         }

@@ -349,11 +349,24 @@ impl Table {
                 has_started = is_link(&cid) || has_heading && !is_heading && !cid.is_empty();
                 has_heading |= is_heading;
             }
-            if has_started && fields.iter().any(|field| !field.is_empty()) {
+            if self.swallows_rows(&fields) {
+                let message = "a quotation mark is not closed, so a field contains further rows";
+                sink(number, Err(InvalidLine::new("", message)))?;
+            } else if has_started && fields.iter().any(|field| !field.is_empty()) {
                 sink(number, entry)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a further line of a field has a CID in the column of the CIDs.
+    fn swallows_rows(&self, row: &[Vec<u8>]) -> bool {
+        let mut lines = row.iter().flat_map(|f| f.split(|b| *b == b'\n').skip(1));
+        lines.any(|line| {
+            let field = line.split(|byte| *byte == self.separator).nth(self.cid);
+            let field = String::from_utf8_lossy(field.unwrap_or_default());
+            is_link(field.trim().trim_matches('"'))
+        })
     }
 
     fn entry(&self, row: &[Vec<u8>]) -> Result<Entry, InvalidLine> {

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
     api::add::{AddParams, AddedOutput},
     content::{
         Block,
-        car::{is_placeholder, may_be_placeholder},
+        car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
         links::links,
     },
     id::Cid,
@@ -22,7 +22,7 @@ use super::{
     BATCH_BYTES, MissingBlocks, OutputSink, ROOTS_MAX, UploadParts, UploadTarget,
     car::CarArchive,
     import::{AddError, report_shards},
-    missing::{BlockKey, block_key, is_available},
+    missing::is_available,
     multipart::MultipartEvent,
     start_upload,
 };

@@ -9,6 +9,7 @@ use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_protocol::{
     content::{
         Block,
+        car::{BlockKey, block_key},
         hash::inline_data,
         links::{LinksError, links},
     },
@@ -21,17 +22,6 @@ use tokio::time::timeout;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of links whose blocks have not arrived yet.
 const PENDING_LINKS_MAX: usize = 64 * 1024;
-
-/// First bytes of the digest of a block. Archives may use several CIDs for the same block.
-pub(super) type BlockKey = u128;
-
-pub(super) fn block_key(cid: &Cid) -> BlockKey {
-    let mut key = [0; size_of::<BlockKey>()];
-    for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
-        *to = *from;
-    }
-    BlockKey::from_be_bytes(key)
-}
 
 /// Returns whether the IPFS node finds a block, for example on another member.
 pub(super) async fn is_available(cluster: &Cluster, cid: Cid) -> bool {

@@ -7,7 +7,7 @@ use std::{
 
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
-    content::car::{is_placeholder, may_be_placeholder},
+    content::car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
     id::Cid,
     placement::MAX_SIZE_KEY,
     units::format_count,
@@ -19,7 +19,7 @@ use crate::{
     cmd::{
         CommandContext,
         archives::{
-            Archives, BlockKey, block_key,
+            Archives,
             walk::{Subtree, Walk},
         },
         bulk::{BulkJob, PinSource},
@@ -104,7 +104,7 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
             roots.insert(first, Some(file));
         } else if let Ok(first) = Cid::from_bytes(&first) {
             let (path, count) = (paths[file].display(), format_count(count));
-            let problem = format!("{count} blocks in {path} belong to no root, such as {first}");
+            let problem = format!("{count} DAGs in {path} belong to no root, such as {first}");
             account.add_gap(0, problem, "import all parts of the DAG with one command");
         }
     }

@@ -29,7 +29,10 @@ use crate::{
         archives::walk::{Subtree, Walk},
         bulk::{BulkAction, BulkJob, PinSource},
         export::{PINS, scan_content},
-        import::account::{Account, LeftOut},
+        import::{
+            account::{Account, LeftOut},
+            records::compare_records,
+        },
         list::Entry,
     },
     exit::CommandError,
@@ -162,11 +165,13 @@ impl PinImport<'_> {
             .uploader
             .upload(&roots, options)
             .await
-            .inspect_err(|_| {
-                let factors = format!("the replication factors {min} to {max}");
-                let line =
-                    format!("failed to upload pins with {factors}; --rmin and --rmax replace them");
-                self.uploader.bar.suspend(|| eprintln!("{line}"));
+            .inspect_err(|error| {
+                if error.to_string().contains("not enough peers") {
+                    let line = format!(
+                        "pins have the factors {min} to {max}; --rmin and --rmax replace them"
+                    );
+                    self.uploader.bar.suspend(|| eprintln!("{line}"));
+                }
             })?;
         for pin in lacking {
             pin.allocations = if *min == -1 {
@@ -293,12 +298,15 @@ impl CommandContext {
         }
         let result = self.client.restore_records(records, options).await?;
         let verb = if options.dry_run { "would be " } else { "" };
-        for (kind, count) in &result.restored {
+        for (kind, count) in result.restored.iter().filter(|(_, count)| **count > 0) {
             eprintln!("{count} {}s {verb}restored.", printable(kind));
         }
         if let Some(error) = result.errors.first() {
             let problem = format!("{} records were rejected: {error}", result.errors.len());
             account.add_gap(0, problem, "remove the cause, and repeat the command");
+        } else if !options.dry_run {
+            let pins = export.backup.dir.join(PINS);
+            compare_records(&self.client, records, &pins, account).await?;
         }
         if !result.revoked_tokens.is_empty() {
             eprintln!(

@@ -46,7 +46,8 @@ impl Export {
                 backup: Backup::open(&path)?,
             }));
         }
-        if !path.join(BACKUPS).is_dir() {
+        // A directory of archives may have the manifest of another program.
+        if !path.join(BACKUPS).is_dir() && !matches!(Manifest::read(path), Ok(Some(_))) {
             return Ok(None);
         }
         let Some(manifest) = Manifest::read(path)? else {
@@ -78,15 +79,16 @@ fn find_files(
     let failed = |e| CommandError::local("reading the source", format!("{}: {e}", dir.display()));
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let mut entries = entries.map_err(failed)?;
-    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let path = entry.path();
+        // macOS writes a hidden file with the same extension next to each file.
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) && depth < DEPTH_MAX {
             find_files(&path, depth + 1, cars, others)?;
-        } else if is_car_file(&path) {
+        } else if is_archive(&path) || (!is_hidden && is_car_file(&path)) {
             cars.push(path);
-        } else {
+        } else if !is_hidden {
             others.push(path);
         }
     }
