@@ -268,6 +268,11 @@ async fn write_pins<W: Write>(
 
 impl CommandContext {
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
+        if args.file.is_dir() {
+            let text = format!("{} is a directory", args.file.display());
+            let hint = "`ipfs-cluster-ctl import DIR` brings back an export with its content";
+            return Err(CommandError::local("reading the backup", text).with_hint(hint));
+        }
         let (mut records, is_cut) = records::read_backup(&args)?;
         let mut former = FormerFiles::read(&args, records.as_mut())?;
         records

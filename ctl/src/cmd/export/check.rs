@@ -157,7 +157,7 @@ impl CommandContext {
         match (report.faults.len(), report.incomplete.count) {
             (0, 0) if report.is_latest => return Ok(ExitReason::Success),
             (0, 0) => eprintln!("next: export again through a peer with a quorum"),
-            (0, _) => eprintln!("next: export again when the cluster has the content"),
+            (0, _) => eprintln!("next: export again, which names the cause for each pin"),
             _ => eprintln!(
                 "next: if the cluster still runs, move the damaged files away and export again"
             ),

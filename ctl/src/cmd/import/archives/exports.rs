@@ -309,11 +309,16 @@ impl CommandContext {
             compare_records(&self.client, records, &pins, account).await?;
         }
         if !result.revoked_tokens.is_empty() {
-            eprintln!(
-                "These tokens may have been revoked, and return only with `restore --revoked-tokens {}`: {}",
-                export.backup.dir.join(PINS).display(),
-                printable(&result.revoked_tokens.join(", "))
+            let (names, pins) = (
+                result.revoked_tokens.join(", "),
+                export.backup.dir.join(PINS),
             );
+            let problem = format!("tokens that may have been revoked are left out: {names}");
+            let next = format!(
+                "to take the tokens, run `ipfs-cluster-ctl restore --revoked-tokens {}`",
+                pins.display()
+            );
+            account.add_gap(0, problem, next);
         }
         Ok(())
     }
