@@ -77,7 +77,7 @@ pub(super) async fn list_node(
 ) -> Result<(), CommandError> {
     let node = service.request(async |client| client.post::<Node>("/id").await);
     let node = node.await.map_err(|e| service.describe(&e))?;
-    if is_node_of(target, &node.id).await? {
+    if !node.id.is_empty() && is_node_of(target, &node.id).await? {
         let problem = format!(
             "{} is the IPFS node of a peer of this cluster",
             service.name()
