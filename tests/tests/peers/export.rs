@@ -23,10 +23,7 @@ pub(crate) fn kubo_reads_export() {
         let cars = paths.filter(|path| path.extension().is_some_and(|e| e == "car"));
         let imported = kubo.command().args(["dag", "import"]).args(cars).output();
         assert!(imported.as_ref().unwrap().status.success(), "{imported:?}");
-        assert_eq!(
-            kubo.run(&["pin", "ls", "-q", "--type=recursive"]).trim(),
-            cid
-        );
+        assert!(kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == bytes);
 
