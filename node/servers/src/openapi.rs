@@ -320,6 +320,10 @@ impl Operation {
             let error = json!({"$ref": "#/components/responses/Error"});
             responses.insert(status.to_string(), error);
         }
+        for status in ["414", "431"] {
+            let rejection = json!({"$ref": "#/components/responses/HeadTooLarge"});
+            responses.insert(status.to_owned(), rejection);
+        }
         responses.into()
     }
 }
@@ -378,6 +382,8 @@ pub(crate) fn document(routes: &[Route]) -> Value {
                     "schema": {"type": "string"},
                 }},
                 "content": {"application/json": {"schema": error}},
+            }, "HeadTooLarge": {
+                "description": "The URL and the headers exceed `api.restapi.max_header_bytes`.",
             }},
             "securitySchemes": {
                 "basic": {"type": "http", "scheme": "basic"},

@@ -23,6 +23,7 @@ done = subprocess.run(
     ],
     capture_output=True, text=True, check=False,
 )
-print(done.stdout[-6000:], done.stderr[-2000:])
+# A generated URL can be longer than the rest of the report.
+print("\n".join(line[:300] for line in done.stdout.splitlines())[-12000:], done.stderr[-2000:])
 print("1 passed, 0 failed" if done.returncode == 0 else "0 passed, 1 failed")
 sys.exit(done.returncode)

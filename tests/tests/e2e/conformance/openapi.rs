@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_tests::{Peer, Response};
+use ipfs_cluster_tests::{Cluster, Peer, Response, Setup, run_test};
 use serde_json::{Value, json};
 
 #[derive(Debug)]
@@ -94,4 +94,17 @@ impl OpenApi {
             jsonschema::draft202012::new(&root).unwrap()
         })
     }
+}
+
+#[test]
+fn rejection_of_long_url_is_documented() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let path = format!("/pins?min-index={}", "1".repeat(9000));
+        let response = peer.request("GET", &path).await.unwrap();
+        assert_eq!(response.status, 431);
+        let mut document = OpenApi::of(peer, "").await;
+        assert_eq!(document.verify("GET", &path, &response), [""; 0]);
+    });
 }
