@@ -209,42 +209,34 @@ pub(crate) enum TrailerOnSuccess {
 pub(crate) fn streamed_body(texts: TextStream, on_success: TrailerOnSuccess) -> Body {
     let frames = stream::unfold(Some(texts), move |texts| async move {
         let mut texts = texts?;
-        let (chunk, end) = next_chunk(&mut texts).await;
-        Some(match end {
-            None => (Frame::data(chunk), Some(texts)),
-            // The next call sends the trailer.
-            Some(end) if !chunk.is_empty() => {
-                let rest = stream::iter(end.err().map(Err)).boxed();
-                (Frame::data(chunk), Some(rest))
-            }
-            Some(end) => (trailer(end.err(), on_success)?, None),
-        })
+        let (chunks, end) = next_chunks(&mut texts).await;
+        let rest = end.is_none().then_some(texts);
+        let chunks = chunks.into_iter().filter(|chunk| !chunk.is_empty());
+        let trailer = end.and_then(|end| trailer(end.err(), on_success));
+        Some((stream::iter(chunks.map(Frame::data).chain(trailer)), rest))
     });
-    StreamBody::new(frames.map(Ok::<_, BoxError>)).boxed_unsync()
+    StreamBody::new(frames.flatten().map(Ok::<_, BoxError>)).boxed_unsync()
 }
 
-/// Returns all texts that are ready, but at least one. Also returns the result if the stream has
-/// ended.
-async fn next_chunk(texts: &mut TextStream) -> (Bytes, Option<Result<(), String>>) {
-    let mut chunk = BytesMut::new();
+/// Joins the small texts that are ready, up to a large one, which is not copied. Waits for at least
+/// one text. Also returns the result if the stream has ended.
+async fn next_chunks(texts: &mut TextStream) -> ([Bytes; 2], Option<Result<(), String>>) {
+    let (mut joined, mut large) = (BytesMut::new(), Bytes::new());
     let end = poll_fn(|cx| {
-        loop {
+        while joined.len() < CHUNK_BYTES && large.is_empty() {
             match texts.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(text))) => {
-                    chunk.extend_from_slice(&text);
-                    if chunk.len() >= CHUNK_BYTES {
-                        return Poll::Ready(None);
-                    }
-                }
+                Poll::Ready(Some(Ok(text))) if text.len() >= CHUNK_BYTES => large = text,
+                Poll::Ready(Some(Ok(text))) => joined.extend_from_slice(&text),
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(None) => return Poll::Ready(Some(Ok(()))),
-                Poll::Pending if chunk.is_empty() => return Poll::Pending,
-                Poll::Pending => return Poll::Ready(None),
+                Poll::Pending if joined.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
             }
         }
+        Poll::Ready(None)
     })
     .await;
-    (chunk.freeze(), end)
+    ([joined.freeze(), large], end)
 }
 
 fn trailer(error: Option<String>, on_success: TrailerOnSuccess) -> Option<Frame<Bytes>> {
