@@ -5,7 +5,6 @@ mod former;
 mod records;
 
 use std::{
-    ffi::OsString,
     fs::File,
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
@@ -22,9 +21,12 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use self::former::{FormerFiles, Lists};
+pub(super) use self::records::{examine_pins, read_records};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
+    export::export_of_backup,
+    partial_file::{PartialFile, with_suffix},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -124,12 +126,6 @@ impl Text for BackupReport {
     }
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(suffix);
-    name.into()
-}
-
 /// Returns whether an error means that the peer lacks the endpoints for records.
 fn is_older_peer(error: &Error) -> bool {
     matches!(error.status(), 404 | 405)
@@ -189,30 +185,20 @@ impl CommandContext {
         if is_stream(&args.file) {
             return backup_into(pins, args.file.clone()).await;
         }
-        let partial = with_suffix(&args.file, ".partial");
         let failed = |e: io::Error| {
-            CommandError::local("writing the backup", format!("{}: {e}", partial.display()))
+            CommandError::local(
+                "writing the backup",
+                format!("{}: {e}", args.file.display()),
+            )
         };
-        let file = File::create(&partial).map_err(failed)?;
-        let written = write_pins(pins, file, args.file.clone()).await;
-        let finished = written.and_then(|(report, file)| {
-            let renamed = file.sync_all();
-            let renamed = renamed.and_then(|()| std::fs::rename(&partial, &args.file));
-            renamed.map_err(failed)?;
-            Ok(report)
-        });
-        match finished {
-            Ok(report) if args.files().contains(&"-".into()) => {
-                eprint!("{}", report.text());
-                Ok(report.sha256)
-            }
-            Ok(report) => self.encoding.print(&report).map(|()| report.sha256),
-            Err(e) => {
-                // The error of the backup is more important.
-                let _ = std::fs::remove_file(&partial);
-                Err(e)
-            }
+        let file = PartialFile::create(&args.file).map_err(failed)?;
+        let (report, file) = write_pins(pins, file, args.file.clone()).await?;
+        file.finish(&args.file).map_err(failed)?;
+        match args.files().contains(&"-".into()) {
+            true => eprint!("{}", report.text()),
+            false => self.encoding.print(&report)?,
         }
+        Ok(report.sha256)
     }
 }
 
@@ -272,6 +258,13 @@ impl CommandContext {
             let text = format!("{} is a directory", args.file.display());
             let hint = "`ipfs-cluster-ctl import DIR` brings back an export with its content";
             return Err(CommandError::local("reading the backup", text).with_hint(hint));
+        }
+        if let Some((backup, _)) = args.file.parent().and_then(export_of_backup) {
+            eprintln!(
+                "note: this backup is part of an export; to bring back the content too, run \
+                 `ipfs-cluster-ctl import --wait {}`",
+                backup.display()
+            );
         }
         let (mut records, is_cut) = records::read_backup(&args)?;
         let mut former = FormerFiles::read(&args, records.as_mut())?;

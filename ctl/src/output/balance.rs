@@ -10,11 +10,11 @@ use ipfs_cluster_protocol::{
 use super::{
     table::{Align, Table, peer_label, printable},
     text::Text,
+    units::counted,
 };
 
 fn copies(count: u64, bytes: u64) -> String {
-    let noun = if count == 1 { "copy" } else { "copies" };
-    format!("{} {noun} ({})", format_count(count), format_size(bytes))
+    format!("{} ({})", counted(count, "copy"), format_size(bytes))
 }
 
 impl Text for BalanceReport {

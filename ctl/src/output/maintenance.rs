@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::{
     table::{Align, Table, peer_label, printable},
     text::Text,
-    units,
+    units::{self, counted},
 };
 
 /// Cordoned peer with the effects of a stop.
@@ -79,13 +79,6 @@ fn pins_become(n: u64) -> String {
     }
 }
 
-fn pins(n: u64) -> String {
-    match n {
-        1 => "1 pin".to_owned(),
-        n => format!("{} pins", format_count(n)),
-    }
-}
-
 fn time_of_day(at: Time) -> String {
     let text = at.whole_seconds().to_string();
     let time = text.split_once('T').map_or(text.as_str(), |(_, time)| time);
@@ -111,7 +104,7 @@ impl Text for DrainPreview<'_> {
             pins_per_second,
             ..
         } = self.impact.if_drained;
-        let mut out = format!("{} has {}", self.name, pins(count));
+        let mut out = format!("{} has {}", self.name, counted(count, "pin"));
         if let Some(bytes) = bytes {
             let _ = write!(out, ", about {}", format_size(bytes));
         }
@@ -121,7 +114,11 @@ impl Text for DrainPreview<'_> {
         out.push('.');
         let without_copy = self.impact.if_drained.without_copy;
         if without_copy > 0 {
-            let _ = write!(out, " No other peer stores {} yet.", pins(without_copy));
+            let _ = write!(
+                out,
+                " No other peer stores {} yet.",
+                counted(without_copy, "pin")
+            );
         }
         if let (Some(seconds), Some(rate)) = (seconds, pins_per_second) {
             let span = format_span(Duration::from_secs(seconds));
@@ -263,7 +260,7 @@ fn progress(peer: &RepairPeer, report: &RepairReport, now: Duration) -> String {
 
 /// Returns the progress of a drain in one line.
 pub(crate) fn drain_progress(peer: &RepairPeer) -> String {
-    let mut out = format!("{} left", pins(peer.pins));
+    let mut out = format!("{} left", counted(peer.pins, "pin"));
     if let Some(seconds) = peer.seconds {
         let span = format_span(Duration::from_secs(seconds));
         let _ = write!(out, ", about {span}");

@@ -10,12 +10,8 @@ use ipfs_cluster_protocol::{
 use super::{
     table::{Align, Table, peer_label, printable},
     text::Text,
+    units::counted,
 };
-
-fn copies(count: u64) -> String {
-    let noun = if count == 1 { "copy" } else { "copies" };
-    format!("{} {noun}", format_count(count))
-}
 
 fn bytes(verification: &Verification) -> String {
     let bytes = verification.peers.iter().map(|peer| peer.bytes);
@@ -52,8 +48,12 @@ pub(crate) fn progress(verification: &Verification) -> (String, Option<String>) 
     let done = verification.copies().examined();
     let totals: Option<Vec<u64>> = verification.peers.iter().map(|peer| peer.total).collect();
     let examined = match totals.map(|totals| totals.into_iter().fold(0, u64::saturating_add)) {
-        Some(total) => format!("{} of {}", format_count(done), copies(total.max(done))),
-        None => copies(done),
+        Some(total) => format!(
+            "{} of {}",
+            format_count(done),
+            counted(total.max(done), "copy")
+        ),
+        None => counted(done, "copy"),
     };
     let line = format!("verifying: {examined}, {} hashed", bytes(verification));
     (line, verification.peers.iter().find_map(obstacle))
@@ -90,10 +90,10 @@ fn conclusion(verification: &Verification) -> String {
     match (read, sum.repaired) {
         (0, _) if sum.damaged > 0 => {}
         (0, _) => parts.push("No copy was read.".to_owned()),
-        (_, 0) => parts.push(format!("Whole: {}.", copies(read))),
+        (_, 0) => parts.push(format!("Whole: {}.", counted(read, "copy"))),
         (_, repaired) => parts.push(format!(
             "Whole: {}, {} of them after a repair.",
-            copies(read),
+            counted(read, "copy"),
             format_count(repaired)
         )),
     }
@@ -102,7 +102,7 @@ fn conclusion(verification: &Verification) -> String {
         (sum.unread, "Not read"),
         (sum.pending, "Not stored yet"),
     ] {
-        parts.extend((count > 0).then(|| format!("{text}: {}.", copies(count))));
+        parts.extend((count > 0).then(|| format!("{text}: {}.", counted(count, "copy"))));
     }
     let open = peers.iter().filter(|peer| peer.state != VerifyState::Done);
     let open: Vec<String> = open.map(|peer| peer_label(&peer.id, &peer.name)).collect();

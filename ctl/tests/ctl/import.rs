@@ -172,3 +172,37 @@ fn token_goes_to_one_service_only() {
     assert!(output.err.contains("a command of its own"), "{output:?}");
     assert!(servers.iter().all(|server| server.requests().is_empty()));
 }
+
+#[test]
+fn failed_requests_are_counted() {
+    let page = |status: &str| {
+        let pin = format!(r#"{{"cid":"{CID}"}}"#);
+        format!(r#"{{"count":7,"results":[{{"status":"{status}","pin":{pin}}}]}}"#)
+    };
+    // The second service ignores the filter.
+    for (status, is_counted) in [("failed", true), ("pinned", false)] {
+        let empty = r#"{"count":0,"results":[]}"#.to_owned();
+        let routes = vec![
+            ("GET /pins?status=failed", "200 OK", page(status)),
+            ("GET /pins?", "200 OK", empty),
+        ];
+        let output = dry_run("", routes);
+        let line = "left out: 7 failed at the source\n";
+        assert_eq!(output.out.contains(line), is_counted, "{output:?}");
+    }
+}
+
+#[test]
+fn old_peer_gets_no_upload_of_several_archives() {
+    let (server, temp) = (StubServer::start(Vec::new()), tempfile::tempdir().unwrap());
+    let [a, b] = ["a.car", "b.car"].map(|name| temp.path().join(name).display().to_string());
+    for path in [&a, &b] {
+        std::fs::write(path, "archive").unwrap();
+    }
+    let output = server.run(&["add", "--format", "car", &a, &b]);
+    assert!(
+        output.code == 1 && output.err.contains("too old"),
+        "{output:?}"
+    );
+    assert!(server.requests().iter().all(|line| !line.contains("/add")));
+}

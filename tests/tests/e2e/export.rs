@@ -33,6 +33,11 @@ fn files(dir: &Path) -> BTreeMap<String, u64> {
         .collect()
 }
 
+async fn wait_for_file(path: &Path) {
+    let limit = Duration::from_secs(90);
+    wait_until("the file exists", limit, || async { fs::metadata(path) }).await;
+}
+
 /// Returns the pins without their peers.
 async fn pins(peer: &Peer) -> BTreeMap<String, Value> {
     let path = "/allocations?filter=all&consistency=linearizable";
@@ -152,7 +157,7 @@ fn new_cluster_gets_everything_back() {
         assert_eq!(pages.collect::<Vec<_>>(), ["second", "first"], "{history}");
         expect(peer, 0, "site set a.test /ipns/b.test");
         let text = expect(peer, 4, &format!("import --wait {dir}"));
-        assert!(text.contains("different here: 1 sites"), "{text}");
+        assert!(text.contains("different here: 1 site"), "{text}");
         let text = expect(peer, 1, &format!("export {dir}"));
         assert!(text.contains("another cluster"), "{text}");
     });
@@ -183,13 +188,19 @@ fn later_runs_add_new_blocks_and_keep_removed_pins() {
         expect(peer, 0, &format!("import --wait {}", backup.display()));
         assert_eq!(pins(peer).await[&first]["mode"], "recursive");
         assert!(cat(peer, &first).await == bytes);
+        let text = expect(
+            peer,
+            0,
+            &format!("restore {}/pins.ndjson", backup.display()),
+        );
+        assert!(text.contains("part of an export"), "{text}");
 
         let text = expect(peer, 1, &format!("export {dir} {second}"));
         assert!(text.contains("other pins"), "{text}");
         for (name, selection) in [("a", "--name sec*"), ("b", &second)] {
             let text = expect(peer, 0, &format!("export {dir}/{name} {selection}"));
             assert!(
-                text.starts_with("1 of 1 pins") && text.contains("3 blocks"),
+                text.starts_with("1 of 1 pin ") && text.contains("3 blocks"),
                 "{text}"
             );
         }
@@ -271,13 +282,7 @@ fn export_continues_after_full_disk_and_kill() {
         let lost = random_cid();
         expect(peer, 0, &format!("pin add --no-status {lost}"));
         let mut run = export("").spawn().unwrap();
-        let first = temp.path().join("content-000001.car");
-        wait_until(
-            "an archive is complete",
-            Duration::from_secs(90),
-            || async { fs::metadata(&first) },
-        )
-        .await;
+        wait_for_file(&temp.path().join("content-000001.car")).await;
         run.kill().unwrap();
         run.wait().unwrap();
         expect(peer, 0, &format!("pin rm {lost}"));
@@ -285,6 +290,61 @@ fn export_continues_after_full_disk_and_kill() {
         expect(peer, 0, &format!("export --check {dir}"));
         let sizes = files(temp.path());
         assert!(sizes.values().sum::<u64>() < 8_100_000, "{sizes:?}");
+    });
+}
+
+#[test]
+fn pin_removed_during_export_is_not_called_lost() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        add(peer, "", &random_bytes(8_000_000)).await;
+        // The search for this block keeps the run from ending.
+        let lost = random_cid();
+        expect(peer, 0, &format!("pin add --no-status {lost}"));
+        let mut export = Command::new(binary::ctl());
+        export.args([
+            "--host",
+            &peer.addresses().rest[0],
+            "export",
+            "--archive-size",
+            "3MB",
+        ]);
+        export
+            .arg(temp.path())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let run = export.spawn().unwrap();
+        wait_for_file(&temp.path().join("content-000001.car")).await;
+        expect(peer, 0, &format!("pin rm {lost}"));
+        let output = run.wait_with_output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(4), "{text}");
+        assert!(
+            text.contains("unpinned during the export") && !text.contains("explain"),
+            "{text}"
+        );
+    });
+}
+
+#[test]
+fn hidden_directories_are_imported_and_expiry_prevents_the_verdict() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (dir, cid) = (temp.path().display(), add(peer, "", b"hidden").await);
+        expect(peer, 0, &format!("export {dir}/export"));
+        fs::create_dir_all(temp.path().join("cars/.hidden")).unwrap();
+        let [from, to] = ["export/content-000001.car", "cars/.hidden/a.car"];
+        fs::rename(temp.path().join(from), temp.path().join(to)).unwrap();
+        expect(peer, 0, &format!("pin rm {cid}"));
+        let text = expect(peer, 4, &format!("import --wait --expire-in 9h {dir}/cars"));
+        assert!(
+            text.contains("incomplete: the new pins expire at"),
+            "{text}"
+        );
+        expect(peer, 0, &format!("import --wait {dir}/cars"));
+        assert_eq!(pins(peer).await[&cid]["expire_at"], "0001-01-01T00:00:00Z");
     });
 }
 
@@ -297,6 +357,12 @@ fn export_without_quorum_is_not_complete() {
         for command in ["export", "export --check"] {
             let line = format!("{command} {}", temp.path().display());
             assert!(expect(&cluster.peers[0], 4, &line).contains("no quorum"));
+        }
+        let new = Cluster::start(Setup::with_peers(1)).await;
+        let api = format!("http://127.0.0.1:{}", cluster.peers[0].rest_port());
+        for source in [api, temp.path().display().to_string()] {
+            let text = expect(&new.peers[0], 4, &format!("import {source}"));
+            assert!(text.contains(" quorum"), "{text}");
         }
     });
 }
@@ -315,7 +381,7 @@ fn cut_backup_and_dead_holder_prevent_the_verdict() {
         expect(peer, 0, &import);
         let whole = fs::read_to_string(&file).unwrap();
         fs::write(&file, whole.lines().next().unwrap()).unwrap();
-        assert!(expect(peer, 4, &import).contains("lacks 1 pins"));
+        assert!(expect(peer, 4, &import).contains("lacks 1 pin "));
         fs::write(&file, whole).unwrap();
         cluster.peers[(leader + 1) % 3].kill();
         let text = expect(&cluster.peers[leader], 4, &import.replace("60s", "1s"));

@@ -247,7 +247,8 @@ fn sharded_pins_move_and_sites_are_gaps() {
         let file = added.iter().find(|line| line["name"] == "f").unwrap();
         let cid = file["cid"].as_str().unwrap().to_owned();
         let set_site = ["site", "set", "a.example", &cid];
-        for command in [&set_site[..], &["key", "gen", "blog"]] {
+        let deny = ["deny", "add", "/ipns/bad.test"];
+        for command in [&set_site[..], &["key", "gen", "blog"], &deny] {
             let (code, _, err) = other.ctl(command);
             assert_eq!(code, 0, "{err}");
         }
@@ -259,6 +260,7 @@ fn sharded_pins_move_and_sites_are_gaps() {
             " parts of sharded pins\ncopies: 1 safe, ",
             "has sites that this cluster lacks: a.example\n",
             "has IPNS names that this cluster lacks: blog\n",
+            "has deny rules that this cluster lacks: //",
         ] {
             assert!(out.contains(text), "{out}");
         }
@@ -267,6 +269,7 @@ fn sharded_pins_move_and_sites_are_gaps() {
         let key = key.to_str().unwrap();
         for (peer, command) in [
             (peer, &set_site[..]),
+            (peer, &deny),
             (&other, &["key", "export", "-o", key, "blog"]),
             (peer, &["key", "import", "blog", key]),
         ] {
@@ -609,5 +612,20 @@ fn files_with_one_name_are_different_lists() {
             assert!(text.contains(expected), "{dir}: {text}");
         }
         assert_eq!(pins(peer).await.len(), 2);
+    });
+}
+
+#[test]
+fn part_of_a_download_is_not_added() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        for status in ["206 Partial Content", "202 Accepted"] {
+            let server = Server::start(move |_| response(status, "part")).await;
+            let url = format!("http://127.0.0.1:{}/file", server.port());
+            let (code, out, err) = peer.ctl(&["add", &url]);
+            assert!(code == 1 && err.contains(&status[..3]), "{out}{err}");
+        }
+        assert!(pins(peer).await.is_empty());
     });
 }

@@ -209,3 +209,35 @@ fn leader_and_follower_reject_alike() {
         }
     });
 }
+
+#[test]
+fn import_is_incomplete_without_tokens() {
+    run_test(async {
+        let (old, new) = (with_login(1).await, with_login(1).await);
+        let (old, new) = (&old.peers[0], &new.peers[0]);
+        let temp = tempfile::tempdir().unwrap();
+        let (file, export) = (path(temp.path()), temp.path().join("export"));
+        let (export, login) = (export.display(), temp.path().join("login"));
+        fs::write(&login, "a:b").unwrap();
+        for line in [
+            "pin add bafkqaaa",
+            "token create ci --scope pin",
+            &format!("backup {file}"),
+            &format!("export {export}"),
+        ] {
+            succeed(old, line);
+        }
+        succeed(new, "token create own --scope read");
+        let (login, port) = (login.display(), old.rest_port());
+        let api = format!("--token-file {login} http://127.0.0.1:{port}");
+        let sources = [file.clone(), export.to_string(), api];
+        for source in &sources {
+            let (code, text) = admin(new, &format!("import --wait {source}"));
+            assert!(code == 4 && text.contains(": ci\n"), "{source}: {text}");
+        }
+        succeed(new, &format!("restore --revoked-tokens {file}"));
+        for source in &sources {
+            succeed(new, &format!("import --wait {source}"));
+        }
+    });
+}

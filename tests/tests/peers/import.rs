@@ -69,6 +69,10 @@ pub(crate) fn kubo_pins() {
         assert_eq!(peer.ctl(&["key", "import", "blog", path]).0, 0);
         let (code, out, err) = peer.ctl(&import);
         assert_eq!(code, 0, "{out}{err}");
+        run(&["name", "publish", "--allow-offline", &cid]);
+        let (code, out, err) = peer.ctl(&import);
+        let line = format!("publishes /ipfs/{cid} with its key `self`");
+        assert!(code == 4 && out.contains(&line), "{out}{err}");
         drop(kubo);
         assert_eq!(cat(peer, &format!("{root}/notes")).await, mutable);
     });

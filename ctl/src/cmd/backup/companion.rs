@@ -1,7 +1,7 @@
 //! Files next to a backup. They are separate, because Go IPFS Cluster reads the file of the pins.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -10,8 +10,14 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::api::input::decode_file;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{is_stream, with_suffix};
-use crate::{cmd::read_input, exit::CommandError};
+use super::is_stream;
+use crate::{
+    cmd::{
+        partial_file::{replace_file, with_suffix},
+        read_input,
+    },
+    exit::CommandError,
+};
 
 /// Maximum size of a file in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -45,11 +51,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     if is_stream(path) {
         return fs::write(path, text);
     }
-    let partial = with_suffix(path, ".partial");
-    let mut file = File::create(&partial)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(partial, path)
+    replace_file(path, text.as_bytes())
 }
 
 impl Companion {

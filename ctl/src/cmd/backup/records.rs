@@ -91,7 +91,7 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 }
 
 /// Returns the number of pins in a file and its hash.
-fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
+pub(in crate::cmd) fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
     let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
     let mut buffer = vec![0; 64 * 1024];
     let mut is_array = None;
@@ -104,6 +104,13 @@ fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
         lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
     }
     Ok((lines, hex::encode(hasher.finalize())))
+}
+
+/// Returns the records in a file and its hash.
+pub(in crate::cmd) fn read_records(path: &Path) -> Result<(RecordBackup, String), CommandError> {
+    let text = read_input(FILE.actions[0], path, FILE_BYTES_MAX)?;
+    let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(path, e))?;
+    Ok((backup, hex::encode(Sha256::digest(text))))
 }
 
 /// Reads the records. Without the flag, they must belong to the pins: an older version may have
@@ -119,8 +126,7 @@ pub(super) fn read_backup(
         );
         return Ok((None, false));
     };
-    let text = read_input(FILE.actions[0], &path, FILE_BYTES_MAX)?;
-    let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(&path, e))?;
+    let (backup, _) = read_records(&path)?;
     if !backup.summary.is_latest {
         eprintln!("warning: the backup was made without a quorum, and may lack the latest writes");
     }

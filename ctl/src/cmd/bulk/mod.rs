@@ -142,7 +142,11 @@ impl CommandContext {
                         while let Some(Ok(sent)) = in_flight.next().await {
                             progress.add(sent);
                         }
-                        progress.print_stop();
+                        match job.action {
+                            // The error names the next step.
+                            BulkAction::Import => drop(progress.print_position()),
+                            _ => progress.print_stop(),
+                        }
                         return Err(e);
                     }
                     None => is_complete = true,

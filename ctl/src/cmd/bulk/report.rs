@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::{BulkAction, BulkJob};
 use crate::{
     cmd::status::progress_bar,
-    output::{Text, table::printable},
+    output::{Text, table::printable, units::counted},
 };
 
 /// Maximum number of failed, and of kept lines in the JSON output. Stderr gets all failed lines.
@@ -207,19 +207,23 @@ impl Progress {
         });
     }
 
-    /// Prints how much was processed, and how to continue. CIDs in the arguments have no lines.
-    pub(super) fn print_stop(&self) {
+    /// Prints how much was processed, and returns whether it was anything. CIDs in the arguments have
+    /// no lines.
+    pub(super) fn print_position(&self) -> bool {
         self.bar.finish_and_clear();
-        let BulkReport {
-            action, mode, sum, ..
-        } = &self.report;
-        match (action, self.last_line) {
-            (BulkAction::Import, _) if sum.lines == 0 => return,
-            (BulkAction::Import, _) => eprintln!("stopped after {} pins", format_count(sum.lines)),
-            (_, 0) => return,
-            (_, line) => eprintln!("stopped after line {}", format_count(line)),
+        match (self.report.action, self.report.sum.lines, self.last_line) {
+            (BulkAction::Import, 0, _) => return false,
+            (BulkAction::Import, pins, _) => eprintln!("stopped after {}", counted(pins, "pin")),
+            (_, _, 0) => return false,
+            (_, _, line) => eprintln!("stopped after line {}", format_count(line)),
         }
-        if !mode.dry_run {
+        true
+    }
+
+    /// Prints how much was processed, and how to continue.
+    pub(super) fn print_stop(&self) {
+        let BulkReport { action, mode, .. } = &self.report;
+        if self.print_position() && !mode.dry_run {
             eprintln!(
                 "next: {}",
                 match action {

@@ -3,31 +3,34 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, BufRead, BufReader, Read},
+    io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
 };
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
-    api::backup::RecordBackup,
+    api::{backup::RecordBackup, time::Time},
     export::ExportedPin,
     limits::JSON_BODY_BYTES_MAX,
     pin::{PinMode, PinType},
 };
 use sha2::{Digest, Sha256};
-use time::OffsetDateTime;
 
-use super::directory::{
-    BACKUPS, Manifest, PartialFile, read_error, sync_parent, write_error, write_file,
+use super::directory::{BACKUPS, Manifest, read_error, write_error, write_file};
+use crate::{
+    cmd::{
+        backup::{examine_pins, read_records},
+        partial_file::{PartialFile, sync_parent},
+    },
+    exit::CommandError,
+    output::units::now,
 };
-use crate::{cmd::read_input, exit::CommandError};
 
 pub(in crate::cmd) const PINS: &str = "pins.ndjson";
 const RECORDS: &str = "pins.ndjson.records";
 const DAMAGE_HINT: &str =
     "use another copy of the export or another directory in backups, or import only its CAR files";
-const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Binary CIDs of the selected pins. `None` selects all pins and the records.
 pub(super) type Selected = Option<BTreeSet<Box<[u8]>>>;
@@ -56,15 +59,14 @@ impl Backup {
 
     fn read(dir: &Path) -> Result<Self, CommandError> {
         let (path, pins) = (dir.join(RECORDS), dir.join(PINS));
-        let text = read_input("reading the export", &path, RECORDS_BYTES_MAX)?;
-        let records = RecordBackup::parse(&text).map_err(|e| read_error(&path, e))?;
-        if hash_file(&pins).map_err(|e| read_error(&pins, e))? != records.summary.pins_sha256 {
+        let (records, records_sha256) = read_records(&path)?;
+        if examine_pins(&pins).map_err(|e| read_error(&pins, e))?.1 != records.summary.pins_sha256 {
             return Err(changed(&pins));
         }
         Ok(Self {
             dir: dir.to_owned(),
             records,
-            records_sha256: hex::encode(Sha256::digest(text)),
+            records_sha256,
         })
     }
 
@@ -96,7 +98,8 @@ impl Backup {
     ) -> Result<(Self, Selected), CommandError> {
         let (mut records, mut chunks) = client.full_backup().await?;
         accept(&records)?;
-        let mut file = PartialFile::create(&export.join(BACKUPS).join(PINS))?;
+        let path = export.join(BACKUPS).join(PINS);
+        let mut file = PartialFile::create(&path).map_err(|e| write_error(&path, &e))?;
         let (mut hasher, mut rest, mut received, mut written) = (Sha256::new(), Vec::new(), 0, 0);
         while let Some(chunk) = chunks.try_next().await? {
             rest.extend_from_slice(&chunk);
@@ -111,7 +114,7 @@ impl Backup {
                 return Err(Error::Decode("pin too large".to_owned()).into());
             }
             hasher.update(&kept);
-            file.write(&kept)?;
+            file.write_all(&kept).map_err(|e| write_error(&path, &e))?;
         }
         if received != records.summary.pins {
             let cause = format!(
@@ -139,18 +142,16 @@ fn changed(path: &Path) -> CommandError {
     read_error(path, "the file was cut off, edited or damaged").with_hint(DAMAGE_HINT)
 }
 
-pub(super) fn hash_file(path: &Path) -> io::Result<String> {
-    let (mut file, mut hasher, mut chunk) = (File::open(path)?, Sha256::new(), vec![0; 64 * 1024]);
-    while let read @ 1.. = file.read(&mut chunk)? {
-        hasher.update(&chunk[..read]);
-    }
-    Ok(hex::encode(hasher.finalize()))
+/// Returns a directory in the `backups` of an export as an absolute path, and that export.
+pub(in crate::cmd) fn export_of_backup(dir: &Path) -> Option<(PathBuf, PathBuf)> {
+    let dir = fs::canonicalize(dir.join(".")).ok();
+    let dir = dir.filter(|dir| dir.join(PINS).is_file())?;
+    let export = dir.parent().filter(|up| up.ends_with(BACKUPS))?.parent()?;
+    Some((dir.clone(), export.to_owned()))
 }
 
 pub(super) fn time_text() -> String {
-    let now = OffsetDateTime::now_utc();
-    let (hour, minute, second) = now.to_hms();
-    format!("{}T{hour:02}:{minute:02}:{second:02}Z", now.date())
+    Time::from(now()).whole_seconds().to_string()
 }
 
 /// Writes the files into a new directory, whose name starts with the time.
@@ -163,10 +164,11 @@ fn store(
     let hash = hex::encode(&Sha256::digest(&text)[..4]);
     let name = format!("{}-{hash}", time_text().replace(':', ""));
     let dir = export.join(BACKUPS).join(name);
-    fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
-    pins.finish(&dir.join(PINS))?;
+    let failed = |e| write_error(&dir, &e);
+    fs::create_dir_all(&dir).map_err(failed)?;
+    pins.finish(&dir.join(PINS)).map_err(failed)?;
     write_file(&dir.join(RECORDS), text.as_bytes())?;
-    sync_parent(&dir)?;
+    sync_parent(&dir).map_err(failed)?;
     Ok(dir)
 }
 

@@ -2,15 +2,12 @@
 
 use std::path::Path;
 
-use ipfs_cluster_protocol::{
-    api::error::truncate_for_error,
-    units::{format_count, format_size},
-};
+use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
 use serde::Serialize;
 
 use super::{
     IncompletePins,
-    backup::{Backup, hash_file},
+    backup::Backup,
     directory::{
         CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives,
         read_error,
@@ -23,10 +20,11 @@ use crate::{
             Archives,
             walk::{Subtree, Walk},
         },
+        backup::examine_pins,
         status::progress_bar,
     },
     exit::{CommandError, ExitReason},
-    output::{Text, report_failure, table::printable},
+    output::{Text, report_failure, table::printable, units::counted},
 };
 
 /// Result of a check.
@@ -49,8 +47,9 @@ struct CheckReport {
 
 impl Text for CheckReport {
     fn text(&self) -> String {
-        let [pins, incomplete] = [self.pins, self.incomplete.count].map(format_count);
-        let (index, archives, bytes) = (self.index, self.archives, format_size(self.bytes));
+        let [pins, incomplete] = [self.pins, self.incomplete.count].map(|n| counted(n, "pin"));
+        let archives = counted(self.archives as u64, "archive");
+        let (index, bytes) = (self.index, format_size(self.bytes));
         let verdict = match (self.incomplete.count, self.faults.len()) {
             (0, 0) if !self.is_latest => {
                 "The export may lack the latest writes, because the peer had no quorum.".into()
@@ -60,13 +59,14 @@ impl Text for CheckReport {
                 printable(&truncate_for_error(&self.selection))
             ),
             (0, 0) => "The export is complete: each block of each pin has the right hash.".into(),
-            (0, faults) => format!("The export is damaged: {faults} files are missing or faulty."),
-            _ => format!("The export is incomplete: {incomplete} pins lack content."),
+            (0, faults) => format!(
+                "The export is damaged in {}.",
+                counted(faults as u64, "file")
+            ),
+            _ => format!("The export is incomplete: it lacks content of {incomplete}."),
         };
         let time = printable(&self.time);
-        format!(
-            "{pins} pins as of {time} (index {index}), in {archives} archives ({bytes})\n{verdict}\n"
-        )
+        format!("{pins} as of {time} (index {index}), in {archives} ({bytes})\n{verdict}\n")
     }
 }
 
@@ -98,8 +98,8 @@ pub(in crate::cmd) async fn scan_content(
     }
     for (number, hash) in (1..).zip(manifest.iter().flat_map(|m| &m.roots_sha256)) {
         let name = archive_name(ROOTS, number);
-        match hash_file(&dir.join(&name)) {
-            Ok(found) if found == *hash => {}
+        match examine_pins(&dir.join(&name)) {
+            Ok((_, found)) if found == *hash => {}
             Ok(_) => faults.push(format!("{name}: the file has changed")),
             Err(error) => faults.push(format!("{name}: {error}")),
         }

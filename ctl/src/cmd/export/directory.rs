@@ -13,14 +13,20 @@
 use std::{
     fmt::Display,
     fs::{self, File, TryLockError},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
 use ipfs_cluster_protocol::{api::input::decode_file, id::Cid};
 use serde::{Deserialize, Serialize};
 
-use crate::{cmd::read_input, exit::CommandError};
+use crate::{
+    cmd::{
+        partial_file::{PARTIAL_SUFFIX, replace_file},
+        read_input,
+    },
+    exit::CommandError,
+};
 
 pub(in crate::cmd) const MANIFEST: &str = "manifest.json";
 pub(in crate::cmd) const BACKUPS: &str = "backups";
@@ -29,7 +35,6 @@ pub(super) const ROOTS: &str = "roots";
 /// Version of the layout.
 pub(super) const FORMAT: u32 = 1;
 const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
-const PARTIAL: &str = "partial";
 
 /// Description of a finished run.
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,7 +133,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with(CONTENT) && name.ends_with(&format!(".car.{PARTIAL}")) {
+        if name.starts_with(CONTENT) && name.ends_with(&format!(".car{PARTIAL_SUFFIX}")) {
             fs::remove_file(&path).map_err(failed)?;
         }
     }
@@ -172,60 +177,11 @@ pub(super) fn describe_content(dir: &Path) -> Result<Vec<ListedArchive>, Command
         .collect()
 }
 
-/// File that is being written. Dropping it removes it.
-#[derive(Debug)]
-pub(super) struct PartialFile {
-    file: File,
-    path: PathBuf,
-}
-
-impl PartialFile {
-    pub(super) fn create(path: &Path) -> Result<Self, CommandError> {
-        let mut name = path.as_os_str().to_owned();
-        name.push(format!(".{PARTIAL}"));
-        let path = PathBuf::from(name);
-        let file = File::create(&path).map_err(|e| write_error(&path, &e))?;
-        Ok(Self { file, path })
-    }
-
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
-        let written = self.file.write_all(bytes);
-        written.map_err(|e| write_error(&self.path, &e))
-    }
-
-    /// Syncs the file, and gives it its name.
-    pub(super) fn finish(self, path: &Path) -> Result<(), CommandError> {
-        let finished = self.file.sync_all();
-        let finished = finished.and_then(|()| fs::rename(&self.path, path));
-        finished.map_err(|e| write_error(path, &e))?;
-        sync_parent(path)
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        // A finished file has another name.
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
-/// Makes the name of a file durable, on file systems that can sync directories.
-pub(super) fn sync_parent(path: &Path) -> Result<(), CommandError> {
-    use io::ErrorKind::{InvalidInput, Unsupported};
-    let parent = path.parent().unwrap_or(path);
-    match File::open(parent).and_then(|dir| dir.sync_all()) {
-        Err(e) if !matches!(e.kind(), InvalidInput | Unsupported) => Err(write_error(parent, &e)),
-        _ => Ok(()),
-    }
-}
-
 /// Replaces a file unless it has this content.
 pub(super) fn write_file(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
     let has_size = fs::metadata(path).is_ok_and(|old| old.len() == bytes.len() as u64);
     if has_size && fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(());
     }
-    let mut file = PartialFile::create(path)?;
-    file.write(bytes)?;
-    file.finish(path)
+    replace_file(path, bytes).map_err(|e| write_error(path, &e))
 }

@@ -142,11 +142,11 @@ impl Download<'_> {
         });
         match verified {
             Ok(data) => {
-                self.writer.write(cid, &data)?;
                 match links(cid, &data) {
                     Ok(links) => self.walk.push_children(&subtree, &links),
                     Err(error) => failures.add(&subtree, error.to_string()),
                 }
+                self.writer.write(cid, data)?;
                 if !self.bar.is_hidden() {
                     let written = format_size(self.writer.written.bytes);
                     self.bar.set_message(format!("{written} written"));

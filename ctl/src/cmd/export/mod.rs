@@ -12,13 +12,14 @@ mod writer;
 
 use std::{
     collections::BTreeSet,
+    fmt::Display,
     fs,
     path::{Path, PathBuf},
     time::Instant,
 };
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, pin::Pin, query::Query},
     content::car::{CAR_ROOTS_MAX, block_key, encode_header},
@@ -38,7 +39,7 @@ use self::{
     writer::{ArchiveWriter, Written},
 };
 pub(super) use self::{
-    backup::{Backup, PINS},
+    backup::{Backup, PINS, export_of_backup},
     check::scan_content,
     directory::{BACKUPS, MANIFEST, Manifest},
 };
@@ -46,14 +47,14 @@ use super::{
     CommandContext,
     archives::{
         Archives, NOT_FOUND,
-        walk::{Incomplete, Subtree, Walk},
+        walk::{Subtree, Walk},
     },
     selection::ConditionFlags,
     status::progress_bar,
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{Text, table::printable},
+    output::{Text, table::printable, units::counted},
 };
 
 /// Minimum size limit of an archive in bytes. Each block must fit.
@@ -105,11 +106,14 @@ struct IncompletePins {
     /// Binary CIDs of all of them.
     #[serde(skip)]
     cids: BTreeSet<Box<[u8]>>,
+    /// Number of those that the cluster no longer has.
+    #[serde(skip)]
+    unpinned: u64,
 }
 
 impl IncompletePins {
     /// Prints and records a pin.
-    fn add(&mut self, pin: &Pin, lack: &Incomplete) {
+    fn add(&mut self, pin: &Pin, lack: &dyn Display) {
         let (cid, name, error) = (pin.cid, pin.name.clone(), lack.to_string());
         eprintln!(
             "{}",
@@ -144,15 +148,16 @@ struct ExportReport {
 impl Text for ExportReport {
     fn text(&self) -> String {
         let exported = self.pins - self.incomplete.count;
-        let [exported, pins, blocks] = [exported, self.pins, self.new.blocks].map(format_count);
         format!(
-            "{exported} of {pins} pins and {} records as of index {} are in {}\n\
-             new: {blocks} blocks, {} in {} archives ({})\n",
-            self.records,
+            "{} of {} and {} as of index {} are in {}\nnew: {}, {} in {} ({})\n",
+            format_count(exported),
+            counted(self.pins, "pin"),
+            counted(self.records as u64, "record"),
             self.index,
             self.directory.display(),
+            counted(self.new.blocks, "block"),
             format_size(self.new.bytes),
-            self.new.archives,
+            counted(self.new.archives, "archive"),
             self.elapsed
         )
     }
@@ -165,10 +170,10 @@ impl CommandContext {
         }
         let exported = self.write_export(&args).await;
         let report = exported.map_err(|error| match error {
-            CommandError::Request(Error::Api {
-                code: 404 | 405, ..
-            }) => CommandError::local("exporting", "the peer is too old for an export")
-                .with_hint("upgrade the peer, or contact another one with --host"),
+            CommandError::Request(error) if error.is_unsupported() => {
+                CommandError::local("exporting", "the peer is too old for an export")
+                    .with_hint("upgrade the peer, or contact another one with --host")
+            }
             other => other,
         })?;
         self.encoding.print(&report)?;
@@ -179,10 +184,12 @@ impl CommandContext {
             eprintln!("incomplete: the peer has no quorum, so the latest writes may be missing");
             eprintln!("next: export again through a peer with a quorum");
         }
-        if report.incomplete.count > 0 {
+        if report.incomplete.count > report.incomplete.unpinned {
             eprintln!(
                 "next: find the cause with `ipfs-cluster-ctl pin explain CID`, and export again"
             );
+        } else if report.incomplete.count > 0 {
+            eprintln!("next: export again");
         }
         Ok(match report.is_latest && report.incomplete.count == 0 {
             true => ExitReason::Success,
@@ -215,7 +222,7 @@ impl CommandContext {
         let (new, failures) = self
             .download(args, previous.as_ref(), &backup, &complete)
             .await?;
-        let incomplete = find_incomplete(dir, &backup, complete, &failures).await?;
+        let incomplete = find_incomplete(&self.client, dir, &backup, complete, &failures).await?;
         let roots_sha256 = write_roots(dir, &backup, &incomplete)?;
         let summary = &backup.records.summary;
         let name = backup.dir.file_name().unwrap_or_default();
@@ -236,8 +243,8 @@ impl CommandContext {
         manifest.write(dir)?;
         backup.remind_of_keys();
         if let Some(old) = previous.filter(|old| old.pins > manifest.pins) {
-            let (pins, name) = (format_count(old.pins), printable(&old.backup));
-            eprintln!("note: the previous run had {pins} pins; {BACKUPS}/{name} lists them");
+            let (pins, name) = (counted(old.pins, "pin"), printable(&old.backup));
+            eprintln!("note: the previous run had {pins}, listed in {BACKUPS}/{name}");
         }
         Ok(ExportReport {
             directory: dir.clone(),
@@ -374,6 +381,7 @@ fn complete_pins(dir: &Path, previous: &Manifest, backup: &Backup) -> Result<Wal
 
 /// Finds and prints the pins that the failed blocks belong to.
 async fn find_incomplete(
+    client: &Client,
     dir: &Path,
     backup: &Backup,
     mut walk: Walk,
@@ -394,7 +402,18 @@ async fn find_incomplete(
                 let error = failures.errors.get(&block_key(cid));
                 *reason = error.map_or("no peer has sent it", |e| e).to_owned();
             }
-            incomplete.add(&pin, &lack);
+            let is_listed = incomplete.listed.len() < LISTED_PINS_MAX;
+            if is_listed
+                && matches!(
+                    client.allocation(pin.cid).await,
+                    Err(Error::Api { code: 404, .. })
+                )
+            {
+                incomplete.add(&pin, &"it was unpinned during the export");
+                incomplete.unpinned += 1;
+            } else {
+                incomplete.add(&pin, &lack);
+            }
         }
     }
     Ok(incomplete)

@@ -1,22 +1,35 @@
 //! Writes blocks into archives of limited size.
+//!
+//! The caller hashes, one thread writes, and another syncs the previous archive.
 
 use std::{
     collections::BTreeSet,
+    io::{self, Write},
     path::{Path, PathBuf},
+    sync::mpsc::{Receiver, SyncSender, sync_channel},
     thread::{self, JoinHandle},
 };
 
+use bytes::Bytes;
 use ipfs_cluster_protocol::{
     content::car::{BlockKey, block_key, encode_header, section_head},
     id::Cid,
 };
 use serde::Serialize;
 
-use super::directory::{CONTENT, PartialFile, archive_name};
-use crate::exit::CommandError;
+use super::directory::{CONTENT, archive_name, write_error};
+use crate::{cmd::partial_file::PartialFile, exit::CommandError};
 
 /// Size in bytes from which on data is written at once.
-const BUFFER_BYTES: usize = 128 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Size in bytes from which on blocks go to the thread.
+const BATCH_BYTES: usize = 1024 * 1024;
+/// Maximum number of batches that wait for the thread.
+const WAITING_BATCHES_MAX: usize = 8;
+
+/// Heads of sections with their blocks.
+type Batch = Vec<(Vec<u8>, Bytes)>;
+type Thread<T> = Option<JoinHandle<Result<T, CommandError>>>;
 
 /// New content of a run.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
@@ -28,6 +41,75 @@ pub(super) struct Written {
 
 #[derive(Debug)]
 pub(super) struct ArchiveWriter {
+    keys: BTreeSet<BlockKey>,
+    batch: Batch,
+    batch_bytes: usize,
+    batches: SyncSender<Batch>,
+    /// Returns the number of its archives.
+    thread: Thread<u64>,
+    pub(super) written: Written,
+}
+
+impl ArchiveWriter {
+    pub(super) fn new(dir: &Path, last_number: u64, bytes_max: u64) -> Self {
+        let files = ArchiveFiles {
+            dir: dir.to_owned(),
+            bytes_max,
+            number: last_number,
+            open: None,
+            buffer: Vec::new(),
+            syncing: None,
+        };
+        let (batches, received) = sync_channel(WAITING_BATCHES_MAX);
+        Self {
+            keys: BTreeSet::new(),
+            batch: Vec::new(),
+            batch_bytes: 0,
+            batches,
+            thread: Some(thread::spawn(move || files.write_all(&received))),
+            written: Written::default(),
+        }
+    }
+
+    /// Appends a block, unless this writer has already written it.
+    pub(super) fn write(&mut self, cid: &Cid, data: Bytes) -> Result<(), CommandError> {
+        if !self.keys.insert(block_key(cid)) {
+            return Ok(());
+        }
+        let head = section_head(cid, data.len());
+        self.written.blocks += 1;
+        self.written.bytes += data.len() as u64;
+        self.batch_bytes += head.len() + data.len();
+        self.batch.push((head, data));
+        if self.batch_bytes >= BATCH_BYTES {
+            self.batch_bytes = 0;
+            // Only an error ends the thread early.
+            if self.batches.send(std::mem::take(&mut self.batch)).is_err() {
+                join(&mut self.thread)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the last archive, and waits until all are durable.
+    pub(super) fn finish(mut self) -> Result<Written, CommandError> {
+        let _ = self.batches.send(self.batch);
+        drop(self.batches);
+        self.written.archives = join(&mut self.thread)?;
+        Ok(self.written)
+    }
+}
+
+fn join<T: Default>(thread: &mut Thread<T>) -> Result<T, CommandError> {
+    let panicked = |_| Err(CommandError::local("writing the export", "internal error"));
+    match thread.take() {
+        Some(thread) => thread.join().unwrap_or_else(panicked),
+        None => Ok(T::default()),
+    }
+}
+
+/// State of the thread that writes.
+struct ArchiveFiles {
     dir: PathBuf,
     bytes_max: u64,
     /// Number of the latest archive.
@@ -35,32 +117,21 @@ pub(super) struct ArchiveWriter {
     /// Current archive with its size.
     open: Option<(PartialFile, u64)>,
     buffer: Vec<u8>,
-    /// Thread that syncs the previous archive.
-    syncing: Option<JoinHandle<Result<(), CommandError>>>,
-    keys: BTreeSet<BlockKey>,
-    pub(super) written: Written,
+    /// Syncs the previous archive.
+    syncing: Thread<()>,
 }
 
-impl ArchiveWriter {
-    pub(super) fn new(dir: &Path, last_number: u64, bytes_max: u64) -> Self {
-        Self {
-            dir: dir.to_owned(),
-            bytes_max,
-            number: last_number,
-            open: None,
-            buffer: Vec::new(),
-            syncing: None,
-            keys: BTreeSet::new(),
-            written: Written::default(),
-        }
+impl ArchiveFiles {
+    /// Returns the number of the new archives. After an error, the current one is removed.
+    fn write_all(mut self, batches: &Receiver<Batch>) -> Result<u64, CommandError> {
+        let (before, mut sections) = (self.number, batches.iter().flatten());
+        let written = sections.try_for_each(|(head, data)| self.write(&head, &data));
+        let closed = written.and_then(|()| self.close());
+        join(&mut self.syncing).and(closed)?;
+        Ok(self.number - before)
     }
 
-    /// Appends a block, unless this writer has already written it.
-    pub(super) fn write(&mut self, cid: &Cid, data: &[u8]) -> Result<(), CommandError> {
-        if !self.keys.insert(block_key(cid)) {
-            return Ok(());
-        }
-        let head = section_head(cid, data.len());
+    fn write(&mut self, head: &[u8], data: &[u8]) -> Result<(), CommandError> {
         let len = (head.len() + data.len()) as u64;
         if self
             .open
@@ -69,7 +140,11 @@ impl ArchiveWriter {
         {
             self.close()?;
         }
-        // After an error, the archive is dropped.
+        let appended = self.append(head, data);
+        appended.map_err(|e| write_error(&self.path(), &e))
+    }
+
+    fn append(&mut self, head: &[u8], data: &[u8]) -> io::Result<()> {
         let (mut file, size) = match self.open.take() {
             Some(open) => open,
             None => {
@@ -77,17 +152,15 @@ impl ArchiveWriter {
                 (PartialFile::create(&self.path())?, self.buffer.len() as u64)
             }
         };
-        self.buffer.extend(head);
+        self.buffer.extend_from_slice(head);
         if self.buffer.len() + data.len() < BUFFER_BYTES {
             self.buffer.extend_from_slice(data);
         } else {
-            file.write(&self.buffer)?;
-            file.write(data)?;
+            file.write_all(&self.buffer)?;
+            file.write_all(data)?;
             self.buffer.clear();
         }
-        self.open = Some((file, size + len));
-        self.written.blocks += 1;
-        self.written.bytes += data.len() as u64;
+        self.open = Some((file, size + (head.len() + data.len()) as u64));
         Ok(())
     }
 
@@ -99,28 +172,12 @@ impl ArchiveWriter {
         let Some((mut file, _)) = self.open.take() else {
             return Ok(());
         };
-        file.write(&self.buffer)?;
-        self.wait_for_sync()?;
-        let path = self.path();
-        self.syncing = Some(thread::spawn(move || file.finish(&path)));
-        self.written.archives += 1;
+        join(&mut self.syncing)?;
+        let (path, rest) = (self.path(), std::mem::take(&mut self.buffer));
+        self.syncing = Some(thread::spawn(move || {
+            let finished = file.write_all(&rest).and_then(|()| file.finish(&path));
+            finished.map_err(|e| write_error(&path, &e))
+        }));
         Ok(())
-    }
-
-    fn wait_for_sync(&mut self) -> Result<(), CommandError> {
-        let panicked = |_| {
-            Err(CommandError::local(
-                "writing the export",
-                "the sync has failed",
-            ))
-        };
-        let thread = self.syncing.take();
-        thread.map_or(Ok(()), |thread| thread.join().unwrap_or_else(panicked))
-    }
-
-    /// Completes the last archive, and waits until all are durable.
-    pub(super) fn finish(mut self) -> Result<Written, CommandError> {
-        let closed = self.close();
-        self.wait_for_sync().and(closed).map(|()| self.written)
     }
 }

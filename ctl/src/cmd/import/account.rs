@@ -23,6 +23,8 @@ pub(super) enum LeftOut {
     ShardPart,
     /// Upload that had not ended at the time of an export.
     Unfinished,
+    /// Request whose content the service could not fetch.
+    Failed,
 }
 
 impl LeftOut {
@@ -33,6 +35,7 @@ impl LeftOut {
             Self::Expired => "expired",
             Self::Duplicate => "repeated",
             Self::Unfinished => "unfinished uploads",
+            Self::Failed => "failed at the source",
             Self::ShardPart => "parts of sharded pins",
         }
     }

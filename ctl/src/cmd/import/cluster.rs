@@ -1,9 +1,11 @@
 //! Lists the pins of another cluster through its REST API, which Go IPFS Cluster also has.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::{
-    api::{name::NameInfo, site::SiteInfo},
+    api::{deny::DenylistInfo, name::NameInfo, site::SiteInfo, time::Time, token::TokenInfo},
     limits::ORIGINS_MAX,
     units::format_count,
 };
@@ -14,6 +16,7 @@ use super::{addresses::node_addresses, intake::Intake, source::Service};
 use crate::{
     cmd::list::{Entry, InvalidLine, pin_of_object},
     exit::CommandError,
+    output::units::now,
 };
 
 /// Number of pins in a page.
@@ -24,7 +27,7 @@ const PEERS_MAX: usize = 10_000;
 const NODES_MAX: usize = 10;
 /// Maximum number of addresses of each node.
 const ADDRESSES_MAX: usize = 4;
-/// Maximum number of sites, names or keys that a gap names.
+/// Maximum number of records or keys that a gap names.
 const NAMED_MAX: usize = 5;
 
 /// Peer of the other cluster.
@@ -132,7 +135,7 @@ fn entry_of_pin(pin: &Map<String, Value>, nodes: &Nodes) -> Result<Entry, Invali
     Ok(entry)
 }
 
-/// Adds gaps for the sites and names that the target lacks. Go IPFS Cluster has neither.
+/// Adds gaps for the records that the target lacks. Go IPFS Cluster has none.
 async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'_>) {
     let sites = service.client().get::<Vec<SiteInfo>>("/sites").await;
     let mut sites = (service.optional("sites", sites, intake.account)).unwrap_or_default();
@@ -147,7 +150,13 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
     let names = (service.optional("names", names, intake.account)).unwrap_or_default();
     let names = names.into_iter().map(|name| (name.name, name.key));
     let names = missing_names(target, names.collect()).await;
-    for (kind, missing) in [("sites", hosts.collect()), ("IPNS names", names)] {
+    let lacking = [
+        ("sites", hosts.collect()),
+        ("IPNS names", names),
+        ("deny rules", missing_rules(service, target, intake).await),
+        ("tokens", missing_tokens(service, target).await),
+    ];
+    for (kind, missing) in lacking {
         if !missing.is_empty() {
             let (name, missing) = (service.name(), name_some(&missing));
             intake.account.add_gap(
@@ -157,6 +166,28 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
             );
         }
     }
+}
+
+async fn missing_rules(service: &Service, target: &Client, intake: &mut Intake<'_>) -> Vec<String> {
+    let old = service.client().get::<DenylistInfo>("/denylist").await;
+    let rules = |list: DenylistInfo| BTreeSet::from_iter(list.rules.into_iter().map(|r| r.rule));
+    let old = service.optional("deny rules", old, intake.account);
+    let (old, known) = (old.map(rules), target.denylist().await.map(rules));
+    Vec::from_iter(&old.unwrap_or_default() - &known.unwrap_or_default())
+}
+
+/// Compares the names of the tokens, if the login can list those of the source.
+async fn missing_tokens(service: &Service, target: &Client) -> Vec<String> {
+    let old = service.client().get::<Vec<TokenInfo>>("/tokens").await;
+    let names = |tokens: Vec<TokenInfo>| {
+        let valid = tokens.into_iter().filter(|token| {
+            let end = token.expires_at.and_then(Time::timestamp);
+            end.is_none_or(|end| end > now())
+        });
+        BTreeSet::from_iter(valid.map(|token| token.name))
+    };
+    let (old, known) = (old.map(names), target.tokens().await.map(names));
+    Vec::from_iter(&old.unwrap_or_default() - &known.unwrap_or_default())
 }
 
 /// Takes IPNS names with the labels of their keys. Returns the label or the name of each one that a

@@ -68,7 +68,7 @@ pub(super) struct MissingPin {
 }
 
 impl CommandContext {
-    /// Checks the copies of pins until no pin is being fetched, or until a time. With `retries`, a
+    /// Checks the copies of different pins until no pin is being fetched, or until a time. With `retries`, a
     /// failed pin gets another attempt before it counts as not found.
     pub(super) async fn check_copies(
         &self,
@@ -76,8 +76,6 @@ impl CommandContext {
         until: Option<Instant>,
         retries: bool,
     ) -> Result<Copies, CommandError> {
-        open.sort_unstable();
-        open.dedup();
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins are safe {elapsed}");
         bar.set_length(open.len() as u64);
         let mut safe = Copies::default();

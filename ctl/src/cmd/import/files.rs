@@ -16,6 +16,7 @@ use crate::{
         list::{Columns, Ended, ExportPage, read_export},
     },
     exit::CommandError,
+    output::units::counted,
 };
 
 /// Maximum number of entries that wait for the cluster.
@@ -110,12 +111,19 @@ impl PagedLists {
         let next = "save all pages of the list, and import their files with one command";
         for list in self.0.into_values() {
             let (rows, (total, file)) = (list.rows.len() as u64, list.total);
+            let has_pages = list.continued.is_some();
             if let unread @ 1.. = total.saturating_sub(rows) {
                 let [total, rows] = [total, rows].map(format_count);
                 let problem = format!("{file} counts {total} entries, but the pages have {rows}");
                 account.add_gap(unread, problem, next);
             } else if let Some(file) = list.continued.filter(|_| !list.has_last_page) {
                 account.add_gap(0, format!("{file} refers to a further page"), next);
+            } else if total == 0 && has_pages {
+                let rows = counted(rows, "entry");
+                eprintln!(
+                    "note: the pages state no total, so a missing page goes unnoticed; \
+                     check that the service has {rows}"
+                );
             }
         }
     }

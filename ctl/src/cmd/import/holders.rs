@@ -12,15 +12,14 @@ use super::{account::Account, copies::Copies};
 use crate::{cmd::CommandContext, exit::CommandError, output::table::printable};
 
 impl CommandContext {
-    /// Waits for the copies of binary CIDs. Then adds a gap for each holder that does not respond.
+    /// Waits for the copies of sorted binary CIDs. Then adds a gap for each holder that does not respond.
     pub(super) async fn wait_for_holders(
         &self,
-        mut cids: Vec<Box<[u8]>>,
+        cids: Vec<Box<[u8]>>,
         until: Option<Instant>,
         account: &mut Account,
     ) -> Result<Copies, CommandError> {
         let next = "start the peer, or remove it with `ipfs-cluster-ctl peers rm`";
-        cids.sort_unstable();
         for peer in self.silent_holders(&cids).await? {
             eprintln!("warning: {} does not respond; {next}", printable(&peer));
         }

@@ -1,14 +1,12 @@
 //! Selects the entries of the sources that need a pin, and adapts their options to this cluster.
 
-use std::{
-    collections::HashSet,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::HashSet;
 
 use ipfs_cluster_protocol::{
     api::{link::ContentLink, pin::PinOptions, time::Time},
     limits::ORIGINS_MAX,
     pin::PinType,
+    time::Timestamp,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -23,6 +21,7 @@ use crate::{
         list::{DELETED_KEY, Entry, InvalidLine, OPTIONS},
     },
     exit::CommandError,
+    output::units::now,
 };
 
 /// Number of pages that wait for the cluster.
@@ -100,18 +99,17 @@ impl Intake<'_> {
 struct Selection<'a> {
     /// Options in the command line.
     options: &'a PinOptions,
-    /// Start of the command in milliseconds since 1970.
-    now: u128,
+    /// Start of the command.
+    now: Timestamp,
     /// Hashes of the previous pins.
     seen: HashSet<[u8; 16]>,
 }
 
 impl<'a> Selection<'a> {
     fn new(options: &'a PinOptions) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
             options,
-            now: now.unwrap_or_default().as_millis(),
+            now: now(),
             seen: HashSet::new(),
         }
     }
@@ -123,7 +121,7 @@ impl<'a> Selection<'a> {
         }
         let expiry = keys.get("expire_at").map(Time::deserialize);
         let expiry = expiry.and_then(|time| time.ok()?.timestamp());
-        if expiry.is_some_and(|time| u128::from(time.0) <= self.now) {
+        if expiry.is_some_and(|time| time <= self.now) {
             return Err(LeftOut::Expired);
         }
         let pin_type = keys.remove("type");
@@ -138,6 +136,7 @@ impl<'a> Selection<'a> {
             keys.remove("replication_factor_min");
             keys.remove("replication_factor_max");
         }
+        // Older peers would ignore the origins in the command line for such an entry.
         if let Some(Value::Array(origins)) = keys.get_mut("origins") {
             let wanted = self.options.origins.iter();
             let wanted: Vec<Value> = wanted.map(|origin| origin.as_str().into()).collect();

@@ -3,7 +3,7 @@
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Client;
 use serde::Deserialize;
-use serde_json::Map;
+use serde_json::{Map, Value};
 
 use super::{
     addresses::node_addresses,
@@ -21,6 +21,10 @@ use crate::{
 const PAGE_PINS: usize = 1000;
 /// Name of the pin for the root of the mutable files.
 const FILES_NAME: &str = "mutable files of Kubo";
+/// Label of the key that is the identity of the node.
+const OWN_KEY: &str = "self";
+/// Empty directory, which a new node publishes with that key.
+const INITIAL_PATH: &str = "/ipfs/QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -125,14 +129,30 @@ async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut 
     }
 }
 
-/// Adds a gap for the IPNS keys that the cluster lacks. The key `self` is the identity of the node.
+/// Returns the path that a node has published with its identity, apart from the initial one.
+async fn own_name(service: &Service) -> Option<String> {
+    let endpoint = "/name/resolve?offline=true&recursive=false&nocache=true";
+    let resolved = service.client().post::<Value>(endpoint).await.ok()?;
+    let path = resolved["Path"].as_str()?;
+    (path != INITIAL_PATH).then(|| path.to_owned())
+}
+
+/// Adds a gap for the IPNS keys that the cluster lacks.
 async fn check_keys(service: &Service, target: &Client, intake: &mut Intake<'_>) {
     let keys = service.client().post::<Keys>("/key/list").await;
     let keys = service.optional("keys", keys, intake.account);
     let keys = keys.and_then(|list| list.keys).unwrap_or_default();
-    let keys = keys.into_iter().filter(|key| key.name != "self");
-    let keys = keys.map(|key| (key.id, Some(key.name)));
-    let missing = missing_names(target, keys.collect()).await;
+    let keys = keys.into_iter().map(|key| (key.id, Some(key.name)));
+    let mut missing = missing_names(target, keys.collect()).await;
+    let has_own_key = missing.extract_if(.., |key| key == OWN_KEY).count() > 0;
+    if has_own_key && let Some(path) = own_name(service).await {
+        let name = service.name();
+        intake.account.add_gap(
+            0,
+            format!("{name} publishes {path} with its key `{OWN_KEY}`, which this cluster lacks"),
+            "stop Kubo, run `ipfs key rotate --oldkey NAME`, start it, and repeat the command",
+        );
+    }
     if !missing.is_empty() {
         let (name, keys) = (service.name(), name_some(&missing));
         intake.account.add_gap(

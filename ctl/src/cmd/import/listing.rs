@@ -75,6 +75,13 @@ pub(super) struct Listing {
     accepts_large_pages: bool,
     /// Time with more requests than the largest page contains.
     crowded_time: Option<Time>,
+    /// Size of the first page if it seemed complete. Some services return fewer requests than the
+    /// limit and count only these, so a page of this size may lack some.
+    doubtful_size: Option<usize>,
+    /// Time with a page of the doubtful size.
+    doubtful_time: Option<Time>,
+    /// Number of the requests so far.
+    found: usize,
 }
 
 impl Listing {
@@ -85,12 +92,17 @@ impl Listing {
             includes_borders: false,
             accepts_large_pages: true,
             crowded_time: None,
+            doubtful_size: None,
+            doubtful_time: None,
+            found: 0,
         }
     }
 
     /// Returns a time whose requests the service did not list completely.
     pub(super) fn crowded_time(&self) -> Option<Time> {
+        let cuts_pages = self.doubtful_size.is_some_and(|size| self.found > size);
         self.crowded_time
+            .or(self.doubtful_time.filter(|_| cuts_pages))
     }
 
     /// Returns the parameters of the next page, or `None` at the end.
@@ -136,8 +148,17 @@ impl Listing {
         let Some(range) = self.open.pop() else {
             return Ok(Vec::new());
         };
+        let requests = self.select(range, page)?;
+        self.found += requests.len();
+        Ok(requests)
+    }
+
+    fn select<T>(&mut self, range: TimeRange, page: Page<T>) -> Result<Vec<T>, IgnoredTimes> {
         let listed = page.requests.len();
         let is_complete = listed < self.limit(range) && page.count <= listed as u64;
+        if is_complete && range == TimeRange::ALL {
+            self.doubtful_size = Some(listed);
+        }
         let mut requests: Vec<(Nanos, T)> = page
             .requests
             .into_iter()
@@ -154,11 +175,12 @@ impl Listing {
         let mut times: Vec<Nanos> = requests.iter().map(|(time, _)| *time).collect();
         let all = |requests: Vec<(Nanos, T)>| requests.into_iter().map(|(_, r)| r).collect();
         let order = order(&times);
-        // Some services return fewer requests than the limit, and count only these.
-        if is_complete && order.is_none() {
+        let finds_borders = includes_borders && !self.includes_borders;
+        let obeys_times = listed > 0 && (times.len() == listed || finds_borders);
+        if is_complete && order.is_none() && !(obeys_times && self.doubtful_size == Some(listed)) {
             return Ok(all(requests));
         }
-        if includes_borders && !self.includes_borders {
+        if finds_borders {
             self.includes_borders = true;
             self.open.push(range);
             return Ok(Vec::new());
@@ -191,7 +213,10 @@ impl Listing {
                 Ok(Vec::new())
             }
             None if self.has_one_time(range) => {
-                self.crowded_time = to_time(oldest);
+                match is_complete {
+                    true => self.doubtful_time = to_time(oldest),
+                    false => self.crowded_time = to_time(oldest),
+                }
                 Ok(all(requests))
             }
             None => {
@@ -258,6 +283,8 @@ mod tests {
         /// Whether `count` is only the number of listed requests.
         counts_listed: bool,
         large_pages: bool,
+        /// Maximum number of requests in a page, whatever the limit is.
+        page_max: usize,
     }
 
     impl Service {
@@ -283,7 +310,7 @@ mod tests {
                 Order::Any => found.sort_by_key(|(id, _)| (id + number) * 7919 % 10_007),
             }
             let count = found.len();
-            found.truncate(limit);
+            found.truncate(limit.min(self.page_max));
             let count = if self.counts_listed {
                 found.len()
             } else {
@@ -320,6 +347,7 @@ mod tests {
         includes_borders: false,
         counts_listed: false,
         large_pages: false,
+        page_max: usize::MAX,
     };
     const START: Nanos = 1_795_000_000_000_000_000;
 
@@ -371,6 +399,30 @@ mod tests {
     }
 
     #[test]
+    fn small_pages_are_complete_or_reported() {
+        let orders = [Order::NewestFirst, Order::OldestFirst, Order::Any];
+        for (page_max, variant) in (1..14).flat_map(|size| (0..12).map(move |n| (size, n))) {
+            let service = Service {
+                order: orders[variant / 4],
+                includes_borders: variant & 1 != 0,
+                counts_listed: variant & 2 != 0,
+                page_max,
+                ..SPECIFIED
+            };
+            for (count, per_time) in (0..30).flat_map(|count| [1, 2, 3].map(|n| (count, n))) {
+                let (found, _, crowded) = service.list(&times(count, per_time, SECOND));
+                let case = format!("{service:?}: {count} requests, {per_time} per time");
+                assert!(found.values().all(|times| *times == 1), "{case}");
+                match crowded {
+                    Some(_) => assert!(per_time >= page_max && count > page_max, "{case}"),
+                    // A page with the only time looks the same whether or not it is cut.
+                    None => assert!(found.len() == count || count <= per_time, "{case}"),
+                }
+            }
+        }
+    }
+
+    #[test]
     fn service_that_ignores_times_is_an_error() {
         let mut listing = Listing::new();
         let page = |from: Nanos| Page {
@@ -395,7 +447,7 @@ mod tests {
             order in 0usize..3, includes_borders: bool, counts_listed: bool, large_pages: bool,
         ) {
             let order = [Order::NewestFirst, Order::OldestFirst, Order::Any][order];
-            let service = Service { order, includes_borders, counts_listed, large_pages };
+            let service = Service { order, includes_borders, counts_listed, large_pages, ..SPECIFIED };
             let times = times(count, per_time, [1, 1000, 1_000_000, SECOND][precision]);
             let (found, _, crowded) = service.list(&times);
             prop_assert_eq!(crowded, None);

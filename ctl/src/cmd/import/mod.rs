@@ -125,7 +125,9 @@ impl CommandContext {
             (true, Some(timeout)) => Instant::now().checked_add(timeout),
             (true, None) => None,
         };
-        let imported = std::mem::take(&mut account.imported);
+        let mut imported = std::mem::take(&mut account.imported);
+        imported.sort_unstable();
+        imported.dedup();
         let checked = async {
             match args.wait {
                 true => self.wait_for_holders(imported, until, &mut account).await,

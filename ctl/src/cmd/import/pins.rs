@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{
+    account::LeftOut,
     addresses::node_addresses,
     intake::Intake,
     listing::{Listing, Page},
@@ -95,7 +96,26 @@ pub(super) async fn list_requests(
         let next = format!("repeat the command while the pins do not change, or {export}");
         intake.account.add_gap(unread, problem, next);
     }
+    if let failed @ 1.. = count_failed(service).await {
+        *intake.account.left_out.entry(LeftOut::Failed).or_default() += failed;
+    }
     Ok(())
+}
+
+/// Returns the number of failed requests, or 0 if the service cannot select them.
+async fn count_failed(service: &Service) -> u64 {
+    let list = service
+        .client()
+        .get::<Value>("/pins?status=failed&limit=1000");
+    let list = list.await.unwrap_or_default();
+    let results = list["results"].as_array().map_or(&[][..], Vec::as_slice);
+    match !results.is_empty() && results.iter().all(|found| found["status"] == "failed") {
+        true => list["count"]
+            .as_u64()
+            .unwrap_or(0)
+            .clamp(results.len() as u64, u32::MAX.into()),
+        false => 0,
+    }
 }
 
 /// Recognizes Go IPFS Cluster by an error message, because an empty list has no `info`.

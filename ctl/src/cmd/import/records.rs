@@ -3,15 +3,25 @@
 use std::path::Path;
 
 use ipfs_cluster_ctl::client::Client;
-use ipfs_cluster_protocol::api::{
-    backup::{RecordBackup, RestoreOptions},
-    input::decode_file,
-};
+use ipfs_cluster_protocol::api::backup::{RecordBackup, RestoreOptions};
 
 use super::account::Account;
-use crate::{cmd::read_input, exit::CommandError};
+use crate::{
+    cmd::{backup::read_records, partial_file::with_suffix},
+    exit::CommandError,
+    output::units::counted,
+};
 
-const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Adds a gap for the tokens of a backup that a restore leaves out. `pins` is its file.
+pub(super) fn report_revoked(tokens: &[String], pins: &Path, account: &mut Account) {
+    if !tokens.is_empty() {
+        let (names, pins) = (tokens.join(", "), pins.display());
+        let problem = format!("tokens that may have been revoked are left out: {names}");
+        let next =
+            format!("to take the tokens, run `ipfs-cluster-ctl restore --revoked-tokens {pins}`");
+        account.add_gap(0, problem, next);
+    }
+}
 
 /// Adds a gap if the cluster lacks records of a backup, or has other ones. `pins` is its file.
 pub(super) async fn compare_records(
@@ -24,7 +34,7 @@ pub(super) async fn compare_records(
     (options.dry_run, options.overwrite) = (true, true);
     let result = client.restore_records(backup, options).await?;
     let kinds = result.restored.iter().filter(|(_, count)| **count > 0);
-    let mut kinds = Vec::from_iter(kinds.map(|(kind, count)| format!("{count} {kind}s")));
+    let mut kinds = Vec::from_iter(kinds.map(|(kind, count)| counted(*count, kind)));
     kinds.extend(result.errors.into_iter().take(1));
     if !kinds.is_empty() {
         let (pins, kinds) = (pins.display(), kinds.join(", "));
@@ -32,6 +42,7 @@ pub(super) async fn compare_records(
         let next = format!("take them with `ipfs-cluster-ctl restore --overwrite {pins}`");
         account.add_gap(0, problem, next);
     }
+    report_revoked(&result.revoked_tokens, pins, account);
     Ok(())
 }
 
@@ -42,17 +53,17 @@ pub(super) async fn compare_backup(
     entries: u64,
     account: &mut Account,
 ) -> Result<(), CommandError> {
-    let mut path = pins.as_os_str().to_owned();
-    path.push(".records");
-    let (path, action) = (Path::new(&path), "reading the records");
+    let path = with_suffix(pins, ".records");
     if !path.is_file() {
         return Ok(());
     }
-    let backup = RecordBackup::parse(&decode_file(&read_input(action, path, FILE_BYTES_MAX)?));
-    let backup =
-        backup.map_err(|e| CommandError::local(action, format!("{}: {e}", path.display())))?;
+    let (backup, _) = read_records(&path)?;
     if let unread @ 1.. = backup.summary.pins.saturating_sub(entries) {
-        let problem = format!("{} lacks {unread} pins of its backup", pins.display());
+        let problem = format!(
+            "{} lacks {} of its backup",
+            pins.display(),
+            counted(unread, "pin")
+        );
         account.add_gap(unread, problem, "use a complete copy of the backup");
     }
     compare_records(client, &backup, pins, account).await

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     cmd::bulk::count_if_any,
     exit::ExitReason,
-    output::{Text, table::printable},
+    output::{Text, table::printable, units::counted},
 };
 
 /// Result of an import.
@@ -112,7 +112,7 @@ impl ImportReport {
     }
 
     fn source_text(&self) -> String {
-        let [entries, taken] = [self.entries, self.taken].map(format_count);
+        let (entries, taken) = (counted(self.entries, "entry"), format_count(self.taken));
         let left_out = self.left_out.values().sum();
         let unread = self.entries.saturating_sub(self.pins + left_out);
         let others = [
@@ -126,7 +126,7 @@ impl ImportReport {
             None => "would be ",
         };
         let others = others.concat();
-        let mut text = format!("source: {entries} entries, {taken} {would}taken{others}\n");
+        let mut text = format!("source: {entries}, {taken} {would}taken{others}\n");
         let reasons = self.left_out.iter();
         let reasons = reasons.map(|(reason, count)| count_if_any(*count, reason.words()));
         if let Some(reasons) = reasons.collect::<String>().strip_prefix(", ") {
@@ -149,8 +149,10 @@ fn copies_text(copies: &Copies) -> String {
         [copies.safe, copies.fetching, copies.missing].map(format_count);
     let mut text = format!("copies: {safe} safe, {fetching} still fetching, {missing} not found\n");
     let groups = copies.pins_by_copies.iter().rev().map(|(copies, pins)| {
-        let noun = if *copies == 1 { "copy" } else { "copies" };
-        count_if_any(*pins, &format!("with {copies} {noun}"))
+        count_if_any(
+            *pins,
+            &format!("with {}", counted((*copies).into(), "copy")),
+        )
     });
     if let Some(groups) = groups.collect::<String>().strip_prefix(", ") {
         let _ = writeln!(text, "pins now: {groups}");

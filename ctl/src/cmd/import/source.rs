@@ -64,6 +64,11 @@ impl Source {
             .map(|(scheme, _)| scheme.to_ascii_lowercase());
         match scheme.as_deref() {
             _ if is_file => Ok(Self::File(text.into())),
+            Some("http" | "https") if is_url_of_file(text) => {
+                let text = "the URL refers to a file instead of an API";
+                let hint = "download the file and import it, or run `ipfs-cluster-ctl add --format car URL`";
+                Err(CommandError::local("parsing the source", text).with_hint(hint))
+            }
             Some("http" | "https") => Self::parse_url(text).map_err(error),
             _ if text.starts_with('/') => match Target::parse(text) {
                 Ok(target) => Ok(Self::Server(target, String::new(), ServerKind::Multiaddr)),
@@ -101,6 +106,14 @@ impl Source {
         let path = path.strip_suffix("/pins").unwrap_or(path);
         Ok(Self::Server(target, path.to_owned(), ServerKind::Url))
     }
+}
+
+fn is_url_of_file(url: &str) -> bool {
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    let name = path.splitn(4, '/').nth(3).unwrap_or_default();
+    let extension = Path::new(name).extension().unwrap_or_default();
+    let is_known = |known| extension.eq_ignore_ascii_case(known);
+    ["car", "csv", "json", "txt"].into_iter().any(is_known) || query.contains("format=car")
 }
 
 /// Returns the token of the service from a file or the environment, or an empty text.
@@ -317,6 +330,14 @@ mod tests {
         );
         assert_eq!(parse("-"), Source::File("-".into()));
         assert_eq!(parse("Cargo.toml"), Source::File("Cargo.toml".into()));
+        for url in [
+            "https://a.example/x.CAR?a=b",
+            "https://a.example/ipfs/x?format=car",
+        ] {
+            let error = Source::parse(url).unwrap_err();
+            assert!(error.hint().unwrap().contains("add --format car"), "{url}");
+        }
+        assert!(Source::parse("https://pins.car").is_ok());
         for text in ["missing.csv", "/missing/x.csv", "http://u:p@a.example/"] {
             let error = Source::parse(text).unwrap_err();
             assert!(error.hint().is_some(), "{error}");

@@ -10,7 +10,6 @@ use ipfs_cluster_protocol::{
     content::car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
     id::Cid,
     placement::MAX_SIZE_KEY,
-    units::format_count,
 };
 use serde_json::Map;
 
@@ -28,7 +27,7 @@ use crate::{
         status::progress_bar,
     },
     exit::CommandError,
-    output::table::printable,
+    output::{table::printable, units::counted},
 };
 
 /// Binary CIDs of roots, with the number of the file that has only this root.
@@ -103,8 +102,8 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
         if count == 1 && rootless.contains(&file) {
             roots.insert(first, Some(file));
         } else if let Ok(first) = Cid::from_bytes(&first) {
-            let (path, count) = (paths[file].display(), format_count(count));
-            let problem = format!("{count} DAGs in {path} belong to no root, such as {first}");
+            let (path, count) = (paths[file].display(), counted(count, "DAG"));
+            let problem = format!("{path} has {count} outside of all roots, such as {first}");
             account.add_gap(0, problem, "import all parts of the DAG with one command");
         }
     }
@@ -172,8 +171,8 @@ impl CommandContext {
         }
         if incomplete > 0 {
             let problem = format!(
-                "{} roots lack blocks, and are not pinned",
-                format_count(incomplete)
+                "{} with missing blocks cannot be pinned",
+                counted(incomplete, "root")
             );
             let next =
                 "import all parts with one command, or name a node with the rest in --origin";

@@ -1,9 +1,6 @@
 //! Imports a directory of `export`: content and pins first, then the records.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::BulkMode;
@@ -31,12 +28,15 @@ use crate::{
         export::{PINS, scan_content},
         import::{
             account::{Account, LeftOut},
-            records::compare_records,
+            records::{compare_records, report_revoked},
         },
         list::Entry,
     },
     exit::CommandError,
-    output::table::printable,
+    output::{
+        table::printable,
+        units::{counted, now},
+    },
 };
 
 /// Options that select the peers of a pin: factors, preferred peers and rules.
@@ -55,11 +55,9 @@ fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
 
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let expiry = pin.expire_at.timestamp().map(|at| u128::from(at.0));
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
     let mut owners = saved.iter().map(|claim| claim.owner.kind.as_str());
-    if expiry.is_some_and(|at| at <= now.unwrap_or_default().as_millis()) {
+    if pin.expire_at.timestamp().is_some_and(|at| at <= now()) {
         Some(LeftOut::Expired)
     } else if !saved.is_empty() && owners.all(|kind| matches!(kind, "upload" | "deployment")) {
         Some(LeftOut::Unfinished)
@@ -271,9 +269,9 @@ impl CommandContext {
             }
         }
         if import.incomplete > 0 {
-            let (dir, count) = (export.dir.display(), format_count(import.incomplete));
+            let (dir, count) = (export.dir.display(), counted(import.incomplete, "pin"));
             let next = "import another copy of the export, or name a source in --origin";
-            let problem = format!("{dir} lacks content of {count} pins");
+            let problem = format!("{dir} lacks content of {count}");
             import.account.add_gap(0, problem, next);
         }
         drop(import);
@@ -299,27 +297,17 @@ impl CommandContext {
         let result = self.client.restore_records(records, options).await?;
         let verb = if options.dry_run { "would be " } else { "" };
         for (kind, count) in result.restored.iter().filter(|(_, count)| **count > 0) {
-            eprintln!("{count} {}s {verb}restored.", printable(kind));
+            eprintln!("{} {verb}restored.", counted(*count, &printable(kind)));
         }
+        let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {
-            let problem = format!("{} records were rejected: {error}", result.errors.len());
+            let records = counted(result.errors.len() as u64, "record");
+            let problem = format!("the cluster has rejected {records}: {error}");
             account.add_gap(0, problem, "remove the cause, and repeat the command");
         } else if !options.dry_run {
-            let pins = export.backup.dir.join(PINS);
-            compare_records(&self.client, records, &pins, account).await?;
+            return compare_records(&self.client, records, &pins, account).await;
         }
-        if !result.revoked_tokens.is_empty() {
-            let (names, pins) = (
-                result.revoked_tokens.join(", "),
-                export.backup.dir.join(PINS),
-            );
-            let problem = format!("tokens that may have been revoked are left out: {names}");
-            let next = format!(
-                "to take the tokens, run `ipfs-cluster-ctl restore --revoked-tokens {}`",
-                pins.display()
-            );
-            account.add_gap(0, problem, next);
-        }
+        report_revoked(&result.revoked_tokens, &pins, account);
         Ok(())
     }
 }

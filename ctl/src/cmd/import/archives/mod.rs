@@ -18,9 +18,10 @@ use crate::{
         CommandContext,
         archives::is_archive,
         bulk::BulkJob,
-        export::{BACKUPS, Backup, MANIFEST, Manifest, PINS},
+        export::{BACKUPS, Backup, MANIFEST, Manifest, export_of_backup},
     },
     exit::CommandError,
+    output::units::counted,
 };
 
 /// Maximum number of nested directories with archives.
@@ -36,14 +37,12 @@ struct Export {
 impl Export {
     /// Returns `None` unless the path is an export or a directory in its `backups`.
     fn open(path: &Path) -> Result<Option<Self>, CommandError> {
-        if path.join(PINS).is_file()
-            && let Ok(path) = fs::canonicalize(path)
-            && let Some(backups) = path.parent().filter(|parent| parent.ends_with(BACKUPS))
-        {
+        if let Some((backup, dir)) = export_of_backup(path) {
+            let (manifest, backup) = (None, Backup::open(&backup)?);
             return Ok(Some(Self {
-                dir: backups.parent().unwrap_or(backups).to_owned(),
-                manifest: None,
-                backup: Backup::open(&path)?,
+                dir,
+                manifest,
+                backup,
             }));
         }
         // A directory of archives may have the manifest of another program.
@@ -119,8 +118,9 @@ impl CommandContext {
                     return Err(CommandError::local("reading the source", text).with_hint(hint));
                 }
                 if let Some(first) = others.first() {
-                    let (count, first) = (others.len(), first.display());
-                    let problem = format!("{count} files are not CAR archives, such as {first}");
+                    let (files, first) =
+                        (counted(others.len() as u64, "other file"), first.display());
+                    let problem = format!("the CAR archives are next to {files}, such as {first}");
                     account.add_gap(0, problem, "unpack them, or name only the archives");
                 }
             }
