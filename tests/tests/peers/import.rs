@@ -69,7 +69,7 @@ pub(crate) fn kubo_pins() {
         assert_eq!(peer.ctl(&["key", "import", "blog", path]).0, 0);
         let (code, out, err) = peer.ctl(&import);
         assert_eq!(code, 0, "{out}{err}");
-        run(&["name", "publish", "--allow-offline", &cid]);
+        run(&["name", "publish", "--offline", "--allow-offline", &cid]);
         let (code, out, err) = peer.ctl(&import);
         let line = format!("publishes /ipfs/{cid} with its key `self`");
         assert!(code == 4 && out.contains(&line), "{out}{err}");
