@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
 };
-use ipfs_cluster_tests::{Cluster, Setup, import_file, random_bytes, run_test};
+use ipfs_cluster_tests::{Cluster, Setup, http, import_file, random_bytes, run_test};
 
 use crate::{add, cat, export::expect};
 
@@ -100,7 +100,7 @@ fn incomplete_and_damaged_archives_are_refused() {
             (4, format!("import {lacking}"), missing.as_str()),
             (2, format!("add --format car {lacking}"), &missing),
             (4, format!("import --wait {lacking}"), "Keep the source"),
-            (4, format!("import {leaves}"), "3 DAGs in"),
+            (4, format!("import {leaves}"), "3 DAGs"),
             (2, format!("add --format car {leaves}"), "names no root"),
             (
                 4,
@@ -115,7 +115,57 @@ fn incomplete_and_damaged_archives_are_refused() {
                 "{line}: {text}"
             );
         }
+        // The peer has stored the blocks of the first DAG by now.
+        let other = self::dag();
+        let lacking = write_car(dir, "other.car", &[other.root], &other.blocks[1..]);
+        // Go IPFS Cluster responds to a cut archive with 500.
+        for (file, status) in [(lacking, 400), (leaves, 400), (cut, 500)] {
+            let (path, archive) = ("/add?format=car&stream-channels=false", fs::read(file));
+            let response = http::upload(peer.rest_port(), path, &archive.unwrap()).await;
+            assert_eq!(response.unwrap().status, status);
+        }
         assert_eq!(expect(peer, 0, "pin ls -q"), "");
+    });
+}
+
+#[test]
+fn dags_outside_roots_cause_warning() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let add = |flags: &str, dags: &[&Dag], is_root_first: bool| {
+            let mut blocks = Vec::from_iter(dags.iter().flat_map(|dag| dag.blocks.clone()));
+            if is_root_first {
+                blocks.reverse();
+            }
+            let file = write_car(temp.path(), "x.car", &[dags[0].root], &blocks);
+            expect(peer, 0, &format!("add --format car {flags} {file}"))
+        };
+        let [a, b, c] = &[dag(), dag(), dag()];
+        for is_root_first in [false, true] {
+            assert_eq!(add("-Q", &[a], is_root_first), format!("{}\n", a.root));
+            let text = add("-Q", &[a, b], is_root_first);
+            let warning = format!(
+                "warning: upload contains 1 DAG outside its roots, {};",
+                b.root
+            );
+            assert!(text.contains(&warning), "{text}");
+            let text = add("-Q", &[a, b, c], is_root_first);
+            let names = |dag: &Dag| format!("2 DAGs outside its roots, such as {};", dag.root);
+            assert!(
+                text.contains(&names(b)) || text.contains(&names(c)),
+                "{text}"
+            );
+        }
+        assert_eq!(expect(peer, 0, "pin ls -q"), format!("{}\n", a.root));
+        let archive = fs::read(temp.path().join("x.car")).unwrap();
+        for (query, warns) in [("", true), ("no-pin=true", false), ("shard=true", false)] {
+            let path = format!("/add?format=car&{query}");
+            let response = http::upload(peer.rest_port(), &path, &archive).await;
+            let text = response.unwrap().text();
+            assert!(text.contains(&a.root.to_string()), "{query}: {text}");
+            assert_eq!(text.contains("warning"), warns, "{query}: {text}");
+        }
     });
 }
 

@@ -1,8 +1,10 @@
 //! Imports uploads in CAR format: one archive in each part. A DAG may span several archives.
 //!
+//! Blocks outside the roots get no pin. The last result warns of them.
+//!
 //! **Invariant:** no root is reported or pinned before the end of the last archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use indexmap::IndexMap;
@@ -12,10 +14,10 @@ use ipfs_cluster_protocol::{
     content::{
         Block,
         car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
+        hash::inline_data,
         links::links,
     },
     id::Cid,
-    limits::DAG_SEEN_MAX,
 };
 
 use super::{
@@ -47,11 +49,21 @@ struct Archives {
     missing: MissingBlocks,
     /// Roots from the headers, with the number of their first part.
     roots: IndexMap<Cid, usize>,
-    /// Binary CIDs and parts of the blocks without a parent, in archives that may name no root.
+    /// Binary CIDs and parts of the blocks without a parent. `missing` limits their number.
     tops: BTreeMap<BlockKey, (Box<[u8]>, usize)>,
+    /// Whether only the DAGs of the roots get pins. Otherwise `tops` omits archives with a root.
+    pins_only_roots: bool,
 }
 
 impl Archives {
+    fn new(params: &AddParams) -> Self {
+        Self {
+            // Shards keep all blocks of the upload.
+            pins_only_roots: !params.no_pin && !params.shard,
+            ..Self::default()
+        }
+    }
+
     fn add_blocks(&mut self, archive: &CarArchive, blocks: &[Block]) {
         let is_rootless = archive.roots.iter().all(may_be_placeholder);
         for block in blocks {
@@ -60,7 +72,7 @@ impl Archives {
                 self.tops.remove(&block_key(link));
             }
             let is_top = self.missing.add_links(0, block, links);
-            if is_top && is_rootless && self.tops.len() < DAG_SEEN_MAX {
+            if is_top && (is_rootless || self.pins_only_roots) {
                 let top = (block.cid.to_bytes().into(), self.parts.len());
                 self.tops.insert(block_key(&block.cid), top);
             }
@@ -94,7 +106,8 @@ impl Archives {
         if missing.is_above_limit() && self.parts.iter().any(|part| part.is_rootless) {
             return Err(AddError::CarSize);
         }
-        for (cid, part) in self.tops.values() {
+        let tops = self.tops.values();
+        for (cid, part) in tops.filter(|(_, part)| self.parts[*part].is_rootless) {
             let cid = Cid::from_bytes(cid).ok();
             if let Some(cid) = cid.filter(|cid| !self.roots.contains_key(cid))
                 && found.insert(*part, cid).is_some()
@@ -114,6 +127,23 @@ impl Archives {
         let roots = self.roots.keys().filter(|r| !self.missing.has_block(r));
         let lacking = roots.copied().chain(self.missing.missing_links(0));
         lacking.take(NAMED_BLOCKS_MAX).collect()
+    }
+
+    /// Returns a warning if the archives contain DAGs that get no pin.
+    fn unpinned_warning(&self) -> Option<String> {
+        let roots: BTreeSet<BlockKey> = self.roots.keys().map(block_key).collect();
+        let tops = self.tops.iter().filter(|(key, _)| !roots.contains(key));
+        let cids = tops.filter_map(|(_, (cid, _))| Cid::from_bytes(cid).ok());
+        let mut cids = cids.filter(|cid| inline_data(cid).is_none());
+        let first = cids.next().filter(|_| self.pins_only_roots)?;
+        let dags = match cids.count() {
+            0 => format!("1 DAG outside its roots, {first}"),
+            others => format!("{} DAGs outside its roots, such as {first}", others + 1),
+        };
+        Some(format!(
+            "upload contains {dags}; a garbage collection removes blocks without a pin; keep a DAG \
+             with `ipfs-cluster-ctl pin add CID`"
+        ))
     }
 
     /// Returns the result of each root. Its size is 0 if several roots share the archive.
@@ -162,7 +192,7 @@ pub(super) async fn import(
         return Err(AddError::NoCopy);
     }
     let mut session = start_upload(target.clone(), params, parts.bytes).await?;
-    let (mut archives, mut read, mut reported) = (Archives::default(), 0, 0);
+    let (mut archives, mut read, mut reported) = (Archives::new(params), 0, 0);
     while let MultipartEvent::Part(head) = parts.next().await? {
         if ["application/x-directory", "application/symlink"].contains(&head.media_type.as_str()) {
             return Err(AddError::CarKind);
@@ -217,6 +247,9 @@ pub(super) async fn import(
         roots.extend(output.cid.map(|cid| UploadRoot { cid, bytes }));
         output.allocations = session.allocations();
         outputs.put(output).await?;
+    }
+    if let Some(warning) = archives.unpinned_warning() {
+        outputs.warn(&warning);
     }
     session.end_of_blocks().await?;
     report_shards(&mut *session, outputs).await?;

@@ -162,7 +162,14 @@ impl UploadApi {
         }
     }
 
-    fn error(self, error: &ApiError) -> Response {
+    fn error(self, error: AddError) -> Response {
+        let error = match error {
+            // Errors that Go IPFS Cluster also has keep its status 500.
+            AddError::CarIncomplete(_) | AddError::CarWithoutRoot(_) | AddError::CarSize => {
+                self.invalid("", error)
+            }
+            error => error.into(),
+        };
         match self {
             Self::Rest => error.rest(),
             Self::Ipfs { .. } => error.kubo(),
@@ -224,7 +231,7 @@ pub(super) async fn upload(
                     let lines = futures::stream::iter(lines).map(Ok).boxed();
                     with_position(response::chunked_output(lines), position)
                 }
-                Err(error) => api.error(&error.into()),
+                Err(error) => api.error(error),
             }
         }
         true => stream_outputs(target, params, parts, api),
@@ -233,7 +240,7 @@ pub(super) async fn upload(
             let mut sink = OutputSink::new(OutputTarget::Array(&mut outputs), api);
             match import(target, params, &mut parts, &mut sink, api).await {
                 Ok(position) => with_position(api.array(&outputs), position),
-                Err(error) => api.error(&error.into()),
+                Err(error) => api.error(error),
             }
         }
     };
@@ -277,7 +284,7 @@ async fn import(
         AddFormat::UnixFs => import_files(target, params, parts, outputs, api).await,
     };
     if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {
-        outputs.warn(single_copy);
+        outputs.warn_of_single_copy(single_copy);
     }
     let flushed = outputs.flush().await;
     if imported.is_err() {

@@ -47,13 +47,21 @@ impl<'a> OutputSink<'a> {
         Ok(())
     }
 
-    /// Adds the warning to the latest result.
-    pub(super) fn warn(&mut self, single_copy: &SingleCopy) {
-        if let Some(latest) = &mut self.latest {
-            latest.warning = single_copy.to_string();
-            if !latest.allocations.is_empty() {
-                latest.allocations = vec![single_copy.peer.clone()];
+    /// Adds a warning to those of the latest result.
+    pub(super) fn warn(&mut self, text: &str) {
+        if let Some(AddedOutput { warning, .. }) = &mut self.latest {
+            if !warning.is_empty() {
+                warning.push_str("; ");
             }
+            warning.push_str(text);
+        }
+    }
+
+    /// Makes the latest result name the only peer with the content.
+    pub(super) fn warn_of_single_copy(&mut self, single_copy: &SingleCopy) {
+        self.warn(&single_copy.to_string());
+        if let Some(latest) = self.latest.as_mut().filter(|o| !o.allocations.is_empty()) {
+            latest.allocations = vec![single_copy.peer.clone()];
         }
     }
 
