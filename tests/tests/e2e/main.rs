@@ -39,6 +39,7 @@ mod maintenance;
 mod membership;
 mod names;
 mod operations;
+mod origins;
 mod other_cluster;
 mod overview;
 mod owners;

@@ -21,7 +21,6 @@ use ipfs_cluster_runtime::{
     env::Connect,
     http::{
         client::{HttpClient, HttpError, ResponseBody},
-        proxy::Proxy,
         response::{describe, is_redirect, retry_after},
         tls::TlsConnect,
         url::HttpUrl,
@@ -197,7 +196,7 @@ enum Failure {
 
 impl Gateway {
     fn new(name: &str, url: HttpUrl, connect: Result<Arc<dyn Connect>, String>) -> Self {
-        let client = connect.map(|connect| (new_client(&url, &connect), connect));
+        let client = connect.and_then(|connect| Ok((new_client(&url, &connect)?, connect)));
         Self {
             name: name.to_owned(),
             url,
@@ -262,6 +261,7 @@ impl Gateway {
         let subdomain = self.subdomain(&response);
         let subdomain = subdomain.map(|url| (new_client(&url, &connect), url));
         if let Some((client, url)) = &subdomain {
+            let client = client.as_ref().map_err(|e| Failure::OfBlock(e.clone()))?;
             response = send(client, url, url.path()).await?;
         }
         let status = response.status();
@@ -294,12 +294,12 @@ impl Gateway {
     }
 }
 
-/// Creates the client of a gateway. A connection with TLS opens the tunnel of a proxy itself.
-fn new_client(url: &HttpUrl, connect: &Arc<dyn Connect>) -> HttpClient {
-    let (addr, max) = (url.addr(), REQUESTS_PER_SERVER_MAX);
-    match Proxy::for_http(connect, &addr).filter(|_| !url.is_https()) {
-        Some(proxy) => HttpClient::with_proxy(proxy, addr, max),
-        None => HttpClient::with_connections(connect.clone(), addr, max),
+/// Creates the client of a gateway. For HTTPS, `connect` has TLS and uses the proxy.
+fn new_client(url: &HttpUrl, connect: &Arc<dyn Connect>) -> Result<HttpClient, String> {
+    match url.is_https() {
+        // `HttpUrl::client` would read the certificate authorities again for each redirect.
+        true => Ok(HttpClient::new(connect.clone(), url.addr())),
+        false => url.client(connect),
     }
 }
 
@@ -313,7 +313,15 @@ async fn send(
     response.map_err(|error| match error {
         // A gateway searches for a long time if it lacks a block.
         HttpError::Timeout { .. } => Failure::OfBlock("no response in time".into()),
-        HttpError::Connect { source, .. } => Failure::OfGateway(source.to_string(), None),
+        HttpError::Connect { source, .. } => {
+            let mut cause = source.to_string();
+            if cause.contains("invalid peer certificate") {
+                cause.push_str(
+                    "; check the URL, or name the authority in SSL_CERT_FILE of the peer",
+                );
+            }
+            Failure::OfGateway(cause, None)
+        }
         HttpError::Protocol { text, .. } => Failure::OfGateway(text, None),
     })
 }
