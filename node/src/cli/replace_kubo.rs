@@ -56,6 +56,12 @@ impl CommandContext {
         let (dir, disk) = (&self.config_dir, &*self.env.disk);
         let _owner = OwnerGuard::new(dir);
         let kubo = self.configured_kubo().await?;
+        // Without the state, the pins that the cluster expects on this peer are unknown.
+        directory::check_go_state(dir, disk).map_err(|error| {
+            let step = "Start the peer with Kubo until it has joined its cluster, then repeat this \
+                        command.";
+            CommandError::new("replacing Kubo", format_args!("{error}\n{step}"))
+        })?;
         let mut values = Vec::new();
         if let Some(folder) = &args.repo_folder {
             let folder = std::path::absolute(folder).map_err(failed)?;

@@ -70,7 +70,7 @@ pub(crate) fn is_member(dir: &Path, disk: &dyn Disk) -> bool {
 }
 
 /// Rejects a directory with pins of Go IPFS Cluster that were not imported.
-pub(crate) fn check_go_state(dir: &Path, disk: &dyn Disk) -> Result<(), PeerError> {
+pub fn check_go_state(dir: &Path, disk: &dyn Disk) -> Result<(), PeerError> {
     let found = config::find_go_state(dir, disk);
     if found.is_empty() || disk.exists(&dir.join(DataDir::NAME)) {
         return Ok(());

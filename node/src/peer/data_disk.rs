@@ -10,12 +10,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ipfs_cluster_consensus::storage::DataDir;
+use ipfs_cluster_consensus::{OfflinePeer, storage::DataDir};
 use ipfs_cluster_control::{
-    config::{Config, IpfsConnector},
+    config::{Config, IpfsConnector, find_go_state},
     tracker::owns_pins,
 };
-use ipfs_cluster_protocol::api::hint::with_hint;
+use ipfs_cluster_protocol::{
+    api::hint::with_hint,
+    id::{PeerId, PinSeq},
+    state::query,
+};
 use ipfs_cluster_runtime::env::{Disk, Env, wall_clock};
 
 /// File in the store with its ID.
@@ -26,16 +30,25 @@ const EXPECTED_ID_FILE: &str = "ipfs-store-id";
 const NEW_DISK_FILE: &str = "new-disk";
 /// File in a store that `replace-kubo` has created and not yet completed.
 const COPY_FILE: &str = "copy-of-kubo";
+/// File in the configuration directory of a peer that has used Kubo after its embedded node.
+const KUBO_FILE: &str = "used-kubo";
+/// Name of [`DataDir::OWNED_PINS`] in earlier versions.
+const FORMER_OWNED_PINS: &str = "ledger";
 /// File that the stores of all versions contain.
 const FORMAT_FILE: &str = "format";
 /// Maximum size of an ID in bytes.
 const ID_BYTES_MAX: u64 = 1024;
+
+/// Next step of a peer whose content may be in Kubo.
+const REPLACE_KUBO: &str = "if the peer used Kubo, restore the section ipfs_connector.ipfshttp and \
+                            run `ipfs-cluster-service replace-kubo`";
 
 /// Locations of the store of a peer and of its configuration.
 #[derive(Debug, Clone)]
 pub struct DataDisk {
     config_dir: PathBuf,
     store: PathBuf,
+    peer: PeerId,
     /// ID for a store that has none.
     new_id: String,
 }
@@ -44,6 +57,27 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Option<Vec<u8>> {
     disk.read(path, ID_BYTES_MAX)
         .ok()
         .filter(|id| !id.is_empty())
+}
+
+/// Records that the peer starts with Kubo, so that a former store of the embedded node gets outdated.
+pub(super) async fn remember_kubo(config_dir: PathBuf, env: &Env) {
+    if !env.disk.exists(&config_dir.join(EXPECTED_ID_FILE)) {
+        return;
+    }
+    let (disk, executor) = (env.disk.clone(), env.executors.serial_executor("data-disk"));
+    let written = executor.run(move || disk.write_atomic(&config_dir.join(KUBO_FILE), &[]));
+    if let Ok(Err(error)) = written.await {
+        tracing::warn!(%error, "failed to record change of IPFS node");
+    }
+}
+
+fn remove_marker(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<()> {
+    let marker = dir.join(name);
+    if disk.exists(&marker) {
+        disk.remove_file(&marker)?;
+        disk.sync_dir(dir)?;
+    }
+    Ok(())
 }
 
 impl DataDisk {
@@ -56,6 +90,7 @@ impl DataDisk {
         Some(Self {
             config_dir: config.dir.clone(),
             store: ipfs.repo_folder.clone(),
+            peer: config.identity.peer_id.clone(),
             new_id: format!("{} {}\n", config.identity.peer_id, wall_clock().0),
         })
     }
@@ -79,6 +114,8 @@ impl DataDisk {
             Some(_) => read_id(disk, &self.store.join(ID_FILE)) == expected,
             // Earlier versions wrote no ID.
             None if has_store => true,
+            // Go IPFS Cluster has always used Kubo.
+            None if !find_go_state(&self.config_dir, disk).is_empty() => false,
             // The store would be on the disk of the state, so it is missing after a change from Kubo.
             None if is_inside => !owns_pins(disk, &owned_pins),
             None => !disk.exists(&owned_pins),
@@ -98,17 +135,18 @@ impl DataDisk {
             steps.push("mount its disk, or correct ipfs_connector.embedded.repo_folder");
         }
         if is_partial || expected.is_none() {
-            steps.push(
-                "if the peer used Kubo, restore the section ipfs_connector.ipfshttp and run \
-                 `ipfs-cluster-service replace-kubo`",
-            );
+            steps.push(REPLACE_KUBO);
         }
+        Err(self.refusal(message, &steps))
+    }
+
+    fn refusal(&self, message: String, steps: &[&str]) -> String {
+        let (store, steps) = (self.store.display(), steps.join("; "));
         let hint = format!(
-            "{}; to continue with a new disk and fetch the content from other peers, run `mkdir -p \
-             {store} && touch {store}/{NEW_DISK_FILE}`",
-            steps.join("; ")
+            "{steps}; to continue with a new disk and fetch the content from other peers, run `mkdir \
+             -p {store} && touch {store}/{NEW_DISK_FILE}`"
         );
-        Err(with_hint(message, hint))
+        with_hint(message, hint)
     }
 
     /// Marks a new store as an unfinished copy of Kubo, with which the peer does not start. Returns
@@ -123,7 +161,7 @@ impl DataDisk {
 
     /// Removes the mark of [`Self::begin_copy`].
     pub fn end_copy(&self, disk: &dyn Disk) -> io::Result<()> {
-        self.remove_marker(disk, COPY_FILE)
+        remove_marker(disk, &self.store, COPY_FILE)
     }
 
     /// Lets the next start use the store, whichever store the peer had before.
@@ -131,21 +169,49 @@ impl DataDisk {
         disk.write_atomic(&self.store.join(NEW_DISK_FILE), &[])
     }
 
-    fn remove_marker(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
-        let marker = self.store.join(name);
-        if disk.exists(&marker) {
-            disk.remove_file(&marker)?;
-            disk.sync_dir(&self.store)?;
-        }
-        Ok(())
-    }
-
-    /// Runs [`Self::check`] outside of the runtime.
+    /// Runs [`Self::check`] outside of the runtime. Also refuses a change from Kubo if the peer holds
+    /// pins that the cluster does not own, such as all pins from Go IPFS Cluster.
     pub(super) async fn verify(&self, env: &Env) -> Result<(), String> {
         let (this, disk) = (self.clone(), env.disk.clone());
         let executor = env.executors.serial_executor("data-disk");
-        let checked = executor.run(move || this.check(&*disk)).await;
-        checked.map_err(|e| e.to_string())?
+        let checked = executor.run(move || this.check(&*disk).map(|()| this.follows_kubo(&*disk)));
+        let follows_kubo = checked.await.map_err(|e| e.to_string())??;
+        if !follows_kubo || !Box::pin(self.holds_pins(env)).await? {
+            return Ok(());
+        }
+        let store = self.store.display();
+        let message = format!("{store} lacks the pins that this peer has stored in Kubo");
+        Err(self.refusal(message, &[REPLACE_KUBO]))
+    }
+
+    /// Returns whether the last start used Kubo, and no operator has accepted the store since.
+    fn follows_kubo(&self, disk: &dyn Disk) -> bool {
+        let state = self.config_dir.join(DataDir::NAME);
+        let owned_pins = [DataDir::OWNED_PINS, FORMER_OWNED_PINS];
+        let has_run = owned_pins.iter().any(|name| disk.exists(&state.join(name)));
+        let has_store = disk.exists(&self.store.join(FORMAT_FILE));
+        has_run
+            && (!has_store || disk.exists(&self.config_dir.join(KUBO_FILE)))
+            && !disk.exists(&self.store.join(NEW_DISK_FILE))
+    }
+
+    /// Returns whether the state of the stopped peer assigns a pin to the peer.
+    async fn holds_pins(&self, env: &Env) -> Result<bool, String> {
+        let offline = OfflinePeer::open(env, &self.config_dir).await;
+        let offline = offline.map_err(|e| e.to_string())?;
+        let applied = offline.apply_committed(&self.peer).await;
+        applied.map_err(|e| e.to_string())?;
+        let peer = self.peer.clone();
+        let read = offline.state().read(move |state| {
+            let Some(member) = query::member(state, &peer)? else {
+                return Ok(false);
+            };
+            let page = query::allocated_seqs(state, member.number, PinSeq(0), 1)?;
+            Ok(!page.items.is_empty())
+        });
+        let holds_pins = read.await.map_err(|e| e.to_string())?;
+        offline.close().await.map_err(|e| e.to_string())?;
+        Ok(holds_pins)
     }
 
     /// Records the opened store for the next start. A full disk must not prevent this start.
@@ -175,6 +241,7 @@ impl DataDisk {
             disk.write_atomic(&expected, &id)?;
         }
         self.end_copy(disk)?;
-        self.remove_marker(disk, NEW_DISK_FILE)
+        remove_marker(disk, &self.config_dir, KUBO_FILE)?;
+        remove_marker(disk, &self.store, NEW_DISK_FILE)
     }
 }

@@ -44,7 +44,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DataDisk, StartError, join, running::RunningPeer, servers, wanted_pins::AllocatedPins,
+    DataDisk, StartError, data_disk::remember_kubo, join, running::RunningPeer, servers,
+    wanted_pins::AllocatedPins,
 };
 
 /// Maximum number of queued pin sizes. Other peers with the pin report further sizes.
@@ -86,8 +87,9 @@ pub(crate) async fn start_and_report(
 ) -> Result<RunningPeer, StartError> {
     let env = env.with_reserves(data_directories(&config));
     let data_disk = DataDisk::of(&config);
-    if let Some(disk) = &data_disk {
-        disk.verify(&env).await.map_err(StartError::Config)?;
+    match &data_disk {
+        Some(disk) => disk.verify(&env).await.map_err(StartError::Config)?,
+        None => remember_kubo(config.dir.clone(), &env).await,
     }
     let mut workers = Tasks::new();
     let https = Https::open(&config, &env)

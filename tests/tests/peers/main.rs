@@ -251,6 +251,26 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         replace_kubo::incomplete_pin_needs_force,
     ),
+    (
+        "replaced_kubo_by_edit_is_refused",
+        KUBO,
+        replace_kubo::edited_config_is_refused,
+    ),
+    (
+        "replaced_kubo_without_pins_needs_no_command",
+        KUBO,
+        replace_kubo::peer_without_pins_switches_freely,
+    ),
+    (
+        "replaced_kubo_needs_import_of_go_state",
+        KUBO,
+        replace_kubo::go_state_needs_import,
+    ),
+    (
+        "replaced_kubo_of_earlier_version_is_checked",
+        KUBO,
+        replace_kubo::state_of_earlier_version_is_read,
+    ),
     ("https_serves_kubo_with_http2", KUBO, https::kubo),
     (
         "acme_renews_after_ordering_peer_dies",

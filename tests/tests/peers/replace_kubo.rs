@@ -2,12 +2,23 @@
 
 use std::fs;
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, http, random_bytes, run_test};
+use futures::TryStreamExt;
+use ipfs_cluster_ipfs::{
+    IpfsNode,
+    copy::{DagPart, copy_dag},
+    embedded::PinDepth,
+};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, cluster::loopback_env, extract_stored_peers, http, random_bytes, run_test,
+};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
+    embedded_node,
     kubo::KuboDaemon,
     origins::{add_file, assert_content, ctl},
+    pin, read,
 };
 
 async fn cluster_with(kubo: &KuboDaemon) -> Cluster {
@@ -35,12 +46,32 @@ fn replace(peer: &Peer, flags: &[&str], code: i32) -> String {
 async fn assert_refused(peer: &mut Peer) {
     let file = peer.dir.join("service.json");
     let former = fs::read(&file).unwrap();
-    peer.edit_config(|config| config["ipfs_connector"] = json!({"embedded": {}}));
+    select_embedded(peer);
+    let start = peer.log().len();
     peer.spawn(&[]);
     assert_eq!(peer.wait_ready_or_exit().await, Err(Some(1)));
-    let log = peer.log_tail();
+    let log = &peer.log()[start..];
     assert!(log.contains("replace-kubo"), "{log}");
     fs::write(file, former).unwrap();
+}
+
+fn select_embedded(peer: &Peer) {
+    let node = json!({"embedded": {"Routing.Type": "none"}});
+    peer.edit_config(|config| config["ipfs_connector"] = node);
+}
+
+fn select_kubo(peer: &Peer, kubo: &KuboDaemon) {
+    let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+    let node = json!({"ipfshttp": {"node_multiaddress": address}});
+    peer.edit_config(|config| config["ipfs_connector"] = node);
+}
+
+/// Pins content that a user has pinned on Kubo before, so that the cluster does not own the pin.
+async fn adopt_pin(peer: &Peer, kubo: &KuboDaemon) -> (String, Vec<u8>) {
+    let (cid, bytes) = add_file(kubo, &peer.dir, &[]);
+    ctl(peer, &["pin", "add", &cid]);
+    peer.wait_for_ctl(&["status", &cid], "PINNED").await;
+    (cid, bytes)
 }
 
 async fn node_pins(peer: &Peer) -> Value {
@@ -130,4 +161,122 @@ pub(crate) fn incomplete_pin_needs_force() {
         assert_content(&cluster.peers[0], &cid, &bytes);
         assert!(!cluster.peers[0].dir.join("ipfs").exists());
     });
+}
+
+pub(crate) fn edited_config_is_refused() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut cluster = cluster_with(&kubo).await;
+        let peer = &mut cluster.peers[0];
+        let first = adopt_pin(peer, &kubo).await;
+        peer.stop().await;
+        assert_refused(peer).await;
+        replace(peer, &[], 0);
+        cluster.restart(0).await;
+
+        // After a return to Kubo, the store of the embedded node lacks newer pins.
+        cluster.peers[0].stop().await;
+        select_kubo(&cluster.peers[0], &kubo);
+        cluster.restart(0).await;
+        let peer = &mut cluster.peers[0];
+        let second = adopt_pin(peer, &kubo).await;
+        peer.stop().await;
+        assert_refused(peer).await;
+        replace(peer, &[], 0);
+        drop(kubo);
+        cluster.restart(0).await;
+        cluster.peers[0].stop().await;
+        cluster.restart(0).await;
+        for (cid, bytes) in [first, second] {
+            assert_content(&cluster.peers[0], &cid, &bytes);
+        }
+    });
+}
+
+pub(crate) fn peer_without_pins_switches_freely() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut cluster = cluster_with(&kubo).await;
+        cluster.peers[0].stop().await;
+        select_embedded(&cluster.peers[0]);
+        cluster.restart(0).await;
+        assert!(cluster.peers[0].dir.join("ipfs/format").exists());
+    });
+}
+
+pub(crate) fn go_state_needs_import() {
+    run_test(async {
+        let (kubo, temp) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let mut peer = Peer::init("go", temp.path(), loopback_env("go"));
+        select_kubo(&peer, &kubo);
+        fs::create_dir(peer.dir.join("raft")).unwrap();
+        fs::write(peer.dir.join("raft/raft.db"), "bolt").unwrap();
+        for flags in [&[][..], &["--force"]] {
+            let text = replace(&peer, flags, 1);
+            assert!(
+                text.contains("state import") && !text.contains("deleted"),
+                "{text}"
+            );
+        }
+        assert!(!peer.dir.join("ipfs").exists() && !peer.dir.join("service.json.kubo").exists());
+
+        let pins = peer.dir.join("pins.json");
+        fs::write(&pins, "").unwrap();
+        let mut import = peer.command(&[
+            "state",
+            "import",
+            "--force",
+            "--allow-empty",
+            pins.to_str().unwrap(),
+        ]);
+        let output = import.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_refused(&mut peer).await;
+        assert!(replace(&peer, &[], 0).ends_with("\nKubo can be deleted.\n"));
+    });
+}
+
+pub(crate) fn state_of_earlier_version_is_read() {
+    // The first version has another format of the state, and has lost some blocks.
+    for (commit, is_whole) in [("86b8e19", false), ("af89e51", true)] {
+        let (kubo, temp) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let expected = extract_stored_peers(commit, temp.path());
+        let mut peer = Peer::existing("c0", &temp.path().join("c0"), loopback_env("c0"));
+        let (store, former) = (peer.dir.join("ipfs"), temp.path().join("former"));
+        fs::rename(&store, &former).unwrap();
+        select_kubo(&peer, &kubo);
+        run_test(async {
+            assert_refused(&mut peer).await;
+            let text = replace(&peer, &[], 1);
+            let (pins, everywhere) = (expected.pins.iter(), json!(-1));
+            for pin in pins.filter(|pin| pin.get("replication_factor_min") == Some(&everywhere)) {
+                let line = format!("not copied: {}", pin["cid"].as_str().unwrap());
+                assert!(text.contains(&line), "{commit}: {line}: {text}");
+            }
+            assert!(
+                text.contains("not copied") && !text.contains("deleted"),
+                "{text}"
+            );
+            if !is_whole {
+                return;
+            }
+            let (node, client) = (embedded_node(&former).await, kubo.client());
+            let pins: Vec<_> = node.pins().await.unwrap().try_collect().await.unwrap();
+            for (cid, _) in &pins {
+                let (source, part) = (node.local_blocks(), DagPart::new(*cid, PinDepth::All));
+                copy_dag(&client, &*source, part, |_| {}).await.unwrap();
+                pin(&client, *cid).await;
+            }
+            assert!(replace(&peer, &[], 0).ends_with("\nKubo can be deleted.\n"));
+            let (node, mut files) = (embedded_node(&store).await, 0);
+            for (cid, _) in pins {
+                if let Some(digest) = expected.files.get(&cid.to_string()) {
+                    let found = Sha256::digest(read(&*node, cid).await);
+                    assert_eq!(format!("{found:x}"), *digest);
+                    files += 1;
+                }
+            }
+            assert!(files > 0);
+        });
+    }
 }
