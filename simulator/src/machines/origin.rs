@@ -7,6 +7,7 @@ use ipfs_cluster_ipfs::{IpfsNode as _, embedded};
 use ipfs_cluster_runtime::env::Env;
 
 use super::{
+    gateway::Gateway,
     host::Program,
     kubo::{RunningNode, config},
 };
@@ -22,6 +23,8 @@ pub(crate) struct OriginNode {
     pub cid_count: u64,
     /// Number of rounds whose shared files the node stores.
     pub claim_rounds: u64,
+    /// Gateway on the same host, with other files.
+    pub gateway: Option<Gateway>,
     /// Handle of the node, available once it has stored all files.
     pub running: RunningNode,
 }
@@ -45,7 +48,10 @@ impl OriginNode {
             node.block_put(blocks).await.map_err(|e| e.to_string())?;
         }
         self.running.put(Some(node));
-        pending().await
+        match self.gateway {
+            Some(gateway) => gateway.run(&*env.listen).await.map_err(|e| e.to_string()),
+            None => pending().await,
+        }
     }
 }
 

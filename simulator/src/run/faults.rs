@@ -459,6 +459,9 @@ impl Run {
                 host.disk().set_faults(|disk| *disk = DiskFaults::default());
             }
         }
+        if let Some((_, gateway)) = &self.gateway {
+            gateway.end_faults();
+        }
         self.start(&peers)?;
         for peer in self.kubos.keys().copied().collect::<Vec<_>>() {
             self.set_ipfs_fault(peer, IpfsFault::None)?;

@@ -12,6 +12,8 @@ use ipfs_cluster_protocol::{
 const LARGE_EVERY: u64 = 8;
 const LARGE_BYTES: usize = 48 * 1024;
 const SMALL_BYTES: usize = 200;
+/// Numbers of the files that only the gateway has. They have the form of uploaded files.
+pub(crate) const GATEWAY_FILES: Range<u64> = 900_000..900_008;
 /// Numbers of the content that only clients have. Each [`Form`] has a part of the range.
 pub(crate) const UPLOADS: Range<u64> = 1_000_000..4_000_000;
 /// Size of an uploaded file, and of its chunks.
@@ -121,6 +123,9 @@ impl Part {
 
 /// Returns the content with this number.
 pub(crate) fn bytes(number: u64) -> Vec<u8> {
+    if GATEWAY_FILES.contains(&number) {
+        return words(number).take(UPLOAD_BYTES).collect();
+    }
     if let Some(form) = Form::of(number) {
         let len = match form {
             Form::File => UPLOAD_BYTES,
@@ -162,6 +167,7 @@ pub(super) fn add_params(number: u64) -> AddParams {
             UPLOAD_CHUNKER.clone_into(&mut params.chunker);
             (params.shard, params.options.shard_size) = (true, SHARED_SHARD_BYTES);
         }
+        None if GATEWAY_FILES.contains(&number) => UPLOAD_CHUNKER.clone_into(&mut params.chunker),
         Some(Form::Block) | None => {}
     }
     params
