@@ -143,8 +143,8 @@ impl DataDisk {
     fn refusal(&self, message: String, steps: &[&str]) -> String {
         let (store, steps) = (self.store.display(), steps.join("; "));
         let hint = format!(
-            "{steps}; to continue with a new disk and fetch the content from other peers, run `mkdir \
-             -p {store} && touch {store}/{NEW_DISK_FILE}`"
+            "{steps}; to use this directory as it is and fetch what it lacks from other peers, run \
+             `mkdir -p {store} && touch {store}/{NEW_DISK_FILE}`"
         );
         with_hint(message, hint)
     }
@@ -164,11 +164,6 @@ impl DataDisk {
         remove_marker(disk, &self.store, COPY_FILE)
     }
 
-    /// Lets the next start use the store, whichever store the peer had before.
-    pub fn accept(&self, disk: &dyn Disk) -> io::Result<()> {
-        disk.write_atomic(&self.store.join(NEW_DISK_FILE), &[])
-    }
-
     /// Runs [`Self::check`] outside of the runtime. Also refuses a change from Kubo if the peer holds
     /// pins that the cluster does not own, such as all pins from Go IPFS Cluster.
     pub(super) async fn verify(&self, env: &Env) -> Result<(), String> {
@@ -180,7 +175,7 @@ impl DataDisk {
             return Ok(());
         }
         let store = self.store.display();
-        let message = format!("{store} lacks the pins that this peer has stored in Kubo");
+        let message = format!("{store} may lack pins, because the last start used Kubo");
         Err(self.refusal(message, &[REPLACE_KUBO]))
     }
 
@@ -224,6 +219,13 @@ impl DataDisk {
 
     /// After a crash between two of the writes, the next start passes the check again.
     fn write_ids(&self, disk: &dyn Disk) -> io::Result<()> {
+        self.accept(disk)?;
+        self.end_copy(disk)?;
+        remove_marker(disk, &self.store, NEW_DISK_FILE)
+    }
+
+    /// Makes this store the one of the peer, until the peer starts with Kubo.
+    pub fn accept(&self, disk: &dyn Disk) -> io::Result<()> {
         let path = self.store.join(ID_FILE);
         let id = match read_id(disk, &path) {
             Some(id) => id,
@@ -240,8 +242,6 @@ impl DataDisk {
         if read_id(disk, &expected).as_ref() != Some(&id) {
             disk.write_atomic(&expected, &id)?;
         }
-        self.end_copy(disk)?;
-        remove_marker(disk, &self.config_dir, KUBO_FILE)?;
-        remove_marker(disk, &self.store, NEW_DISK_FILE)
+        remove_marker(disk, &self.config_dir, KUBO_FILE)
     }
 }

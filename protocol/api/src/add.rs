@@ -245,7 +245,8 @@ pub struct AddedOutput {
     /// Peers that received the blocks. Absent if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allocations: Vec<PeerId>,
-    /// Warning in the last result if only one peer has stored the upload. Absent if empty.
+    /// Warning in the last result if only one peer has stored the upload, or if it has DAGs outside its
+    /// roots. Absent if empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub warning: String,
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -13,6 +13,11 @@ use ipfs_cluster_tests::{
     run_test, wait_until,
 };
 use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    task::spawn_blocking,
+};
 
 use crate::{add, cat};
 
@@ -298,33 +303,42 @@ fn pin_removed_during_export_is_not_called_lost() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
-        add(peer, "", &random_bytes(8_000_000)).await;
-        // The search for this block keeps the run from ending.
         let lost = random_cid();
         expect(peer, 0, &format!("pin add --no-status {lost}"));
-        let mut export = Command::new(binary::ctl());
-        export.args([
-            "--host",
-            &peer.addresses().rest[0],
-            "export",
-            "--archive-size",
-            "3MB",
-        ]);
-        export
-            .arg(temp.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
-        let run = export.spawn().unwrap();
-        wait_for_file(&temp.path().join("content-000001.car")).await;
-        expect(peer, 0, &format!("pin rm {lost}"));
-        let output = run.wait_with_output().unwrap();
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(4), "{text}");
+        let port = peer.rest_port();
+        let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = relay.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = relay.accept().await {
+                tokio::spawn(unpin_before_blocks(client, port, lost.clone()));
+            }
+        });
+        let dir = temp.path().display().to_string();
+        let export = spawn_blocking(move || binary::run_ctl(&host, &["export", &dir]));
+        let (code, _, text) = export.await.unwrap();
         assert!(
-            text.contains("unpinned during the export") && !text.contains("explain"),
+            code == 4 && text.contains("unpinned during the export"),
             "{text}"
         );
+        assert!(!text.contains("explain"), "{text}");
     });
+}
+
+/// Forwards a connection to a peer, and removes a pin before each request for blocks.
+async fn unpin_before_blocks(client: TcpStream, port: u16, cid: String) -> io::Result<()> {
+    let (mut requests, mut to_client) = client.into_split();
+    let (mut responses, mut to_peer) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+    let mut buffer = vec![0; 64 * 1024];
+    while let read @ 1.. = requests.read(&mut buffer).await? {
+        if buffer.starts_with(b"POST /ipfs/blocks") {
+            http::request(port, "DELETE", &format!("/pins/{cid}"))
+                .await
+                .unwrap();
+        }
+        to_peer.write_all(&buffer[..read]).await?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -128,6 +128,7 @@ fn https_origin_needs_trusted_certificate() {
         peer.stop().await;
         let chain = gateway.dir.join("chain.pem");
         peer.set_env("SSL_CERT_FILE", chain.to_str().unwrap());
+        peer.set_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2m");
         peer.spawn(&[]);
         peer.wait_ready().await;
         peer.wait_for_ctl(&["status", &cid], "PINNED").await;

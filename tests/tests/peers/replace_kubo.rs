@@ -172,6 +172,13 @@ pub(crate) fn edited_config_is_refused() {
         peer.stop().await;
         assert_refused(peer).await;
         replace(peer, &[], 0);
+        // The embedded node has never run.
+        select_kubo(peer, &kubo);
+        cluster.restart(0).await;
+        let peer = &mut cluster.peers[0];
+        peer.stop().await;
+        assert_refused(peer).await;
+        replace(peer, &[], 0);
         cluster.restart(0).await;
 
         // After a return to Kubo, the store of the embedded node lacks newer pins.

@@ -19,7 +19,7 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, pin::Pin, query::Query},
     content::car::{CAR_ROOTS_MAX, block_key, encode_header},
@@ -395,6 +395,7 @@ async fn find_incomplete(
     let bar = progress_bar("{spinner} {msg}");
     skim_all(&mut archives, paths.collect(), &bar).await;
     bar.finish_and_clear();
+    let mut responds = true;
     for pin in backup.pins()? {
         let pin = pin?.pin;
         if let Err(mut lack) = walk.check(&archives, Subtree::of(&pin)).await {
@@ -402,13 +403,15 @@ async fn find_incomplete(
                 let error = failures.errors.get(&block_key(cid));
                 *reason = error.map_or("no peer has sent it", |e| e).to_owned();
             }
-            let is_listed = incomplete.listed.len() < LISTED_PINS_MAX;
-            if is_listed
-                && matches!(
-                    client.allocation(pin.cid).await,
-                    Err(Error::Api { code: 404, .. })
-                )
-            {
+            let mut status = 200;
+            if responds && incomplete.listed.len() < LISTED_PINS_MAX {
+                status = client
+                    .allocation(pin.cid)
+                    .await
+                    .map_or_else(|e| e.status(), |_| 200);
+                responds = matches!(status, 200 | 404);
+            }
+            if status == 404 {
                 incomplete.add(&pin, &"it was unpinned during the export");
                 incomplete.unpinned += 1;
             } else {

@@ -154,7 +154,7 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
         ("sites", hosts.collect()),
         ("IPNS names", names),
         ("deny rules", missing_rules(service, target, intake).await),
-        ("tokens", missing_tokens(service, target).await),
+        ("tokens", missing_tokens(service, target, intake).await),
     ];
     for (kind, missing) in lacking {
         if !missing.is_empty() {
@@ -176,9 +176,13 @@ async fn missing_rules(service: &Service, target: &Client, intake: &mut Intake<'
     Vec::from_iter(&old.unwrap_or_default() - &known.unwrap_or_default())
 }
 
-/// Compares the names of the tokens, if the login can list those of the source.
-async fn missing_tokens(service: &Service, target: &Client) -> Vec<String> {
+async fn missing_tokens(
+    service: &Service,
+    target: &Client,
+    intake: &mut Intake<'_>,
+) -> Vec<String> {
     let old = service.client().get::<Vec<TokenInfo>>("/tokens").await;
+    let old = service.optional("tokens", old, intake.account);
     let names = |tokens: Vec<TokenInfo>| {
         let valid = tokens.into_iter().filter(|token| {
             let end = token.expires_at.and_then(Time::timestamp);

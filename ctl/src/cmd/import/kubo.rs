@@ -1,7 +1,7 @@
 //! Lists the pins, the mutable files and the keys of a Kubo node.
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::Client;
+use ipfs_cluster_ctl::client::{Client, Error};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -130,9 +130,13 @@ async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut 
 }
 
 /// Returns the path that a node has published with its identity, apart from the initial one.
-async fn own_name(service: &Service) -> Option<String> {
+async fn own_name(service: &Service, intake: &mut Intake<'_>) -> Option<String> {
     let endpoint = "/name/resolve?offline=true&recursive=false&nocache=true";
-    let resolved = service.client().post::<Value>(endpoint).await.ok()?;
+    let resolved = match service.client().post::<Value>(endpoint).await {
+        // The node has no valid record.
+        Err(e) if matches!(e.error, Error::Api { code: 500, .. }) => return None,
+        response => service.optional("names", response, intake.account)?,
+    };
     let path = resolved["Path"].as_str()?;
     (path != INITIAL_PATH).then(|| path.to_owned())
 }
@@ -145,7 +149,7 @@ async fn check_keys(service: &Service, target: &Client, intake: &mut Intake<'_>)
     let keys = keys.into_iter().map(|key| (key.id, Some(key.name)));
     let mut missing = missing_names(target, keys.collect()).await;
     let has_own_key = missing.extract_if(.., |key| key == OWN_KEY).count() > 0;
-    if has_own_key && let Some(path) = own_name(service).await {
+    if has_own_key && let Some(path) = own_name(service, intake).await {
         let name = service.name();
         intake.account.add_gap(
             0,

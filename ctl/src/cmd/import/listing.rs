@@ -80,6 +80,8 @@ pub(super) struct Listing {
     doubtful_size: Option<usize>,
     /// Time with a page of the doubtful size.
     doubtful_time: Option<Time>,
+    /// Whether the service cannot select by time, so that nothing confirms its first page.
+    pub(super) rests_on_count: bool,
     /// Number of the requests so far.
     found: usize,
 }
@@ -94,6 +96,7 @@ impl Listing {
             crowded_time: None,
             doubtful_size: None,
             doubtful_time: None,
+            rests_on_count: false,
             found: 0,
         }
     }
@@ -143,6 +146,16 @@ impl Listing {
         is_large
     }
 
+    /// Returns to a first page that seemed complete, after the service has rejected the times. Returns
+    /// `false` if there is none.
+    pub(super) fn return_to_first_page(&mut self) -> bool {
+        let is_possible = self.doubtful_size.is_some() && self.found == 0 && !self.rests_on_count;
+        if is_possible {
+            (self.open, self.rests_on_count) = (vec![TimeRange::ALL], true);
+        }
+        is_possible
+    }
+
     /// Processes the next page. Returns the requests that no other page contributes.
     pub(super) fn add<T>(&mut self, page: Page<T>) -> Result<Vec<T>, IgnoredTimes> {
         let Some(range) = self.open.pop() else {
@@ -151,6 +164,12 @@ impl Listing {
         let requests = self.select(range, page)?;
         self.found += requests.len();
         Ok(requests)
+    }
+
+    fn refine(&mut self, time: Nanos) {
+        while time % self.precision != 0 {
+            self.precision /= 1000;
+        }
     }
 
     fn select<T>(&mut self, range: TimeRange, page: Page<T>) -> Result<Vec<T>, IgnoredTimes> {
@@ -166,18 +185,15 @@ impl Listing {
             .collect();
         let borders = [range.until, range.from.saturating_sub(self.precision)];
         let includes_borders = requests.iter().any(|(time, _)| borders.contains(time));
-        for (time, _) in &requests {
-            while time % self.precision != 0 {
-                self.precision /= 1000;
-            }
-        }
+        requests.iter().for_each(|(time, _)| self.refine(*time));
         requests.retain(|(time, _)| range.contains(*time));
         let mut times: Vec<Nanos> = requests.iter().map(|(time, _)| *time).collect();
         let all = |requests: Vec<(Nanos, T)>| requests.into_iter().map(|(_, r)| r).collect();
         let order = order(&times);
         let finds_borders = includes_borders && !self.includes_borders;
-        let obeys_times = listed > 0 && (times.len() == listed || finds_borders);
-        if is_complete && order.is_none() && !(obeys_times && self.doubtful_size == Some(listed)) {
+        let is_full = listed > 0 && self.doubtful_size == Some(listed);
+        self.rests_on_count |= is_full && times.len() < listed && !finds_borders;
+        if is_complete && (self.rests_on_count || (order.is_none() && !is_full)) {
             return Ok(all(requests));
         }
         if finds_borders {
@@ -419,6 +435,25 @@ mod tests {
                     None => assert!(found.len() == count || count <= per_time, "{case}"),
                 }
             }
+        }
+    }
+
+    #[test]
+    fn small_account_needs_no_selection_by_time() {
+        for (count, rejects) in [(1, false), (5, false), (30, false), (1, true), (5, true)] {
+            let (mut listing, mut found) = (Listing::new(), 0);
+            while let Some(query) = listing.next_query() {
+                if rejects && query.pairs().count() > 2 {
+                    assert!(listing.reduce_page() || listing.return_to_first_page());
+                    continue;
+                }
+                let mut first = Query::default();
+                first.push("limit", PAGE_LIMIT);
+                let page = SPECIFIED.page(&times(count, 1, SECOND), &first, 0);
+                found += listing.add(page.unwrap()).unwrap().len();
+            }
+            assert_eq!((found, listing.crowded_time()), (count, None));
+            assert!(listing.rests_on_count || count == 1, "{count}");
         }
     }
 

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     cmd::list::{Entry, InvalidLine, text_values},
     exit::CommandError,
+    output::units::counted,
 };
 
 /// Value of `info.source` in the requests of Go IPFS Cluster and of this program.
@@ -61,6 +62,7 @@ pub(super) async fn list_requests(
         let list = match list.await {
             Ok(list) => list,
             Err(e) if e.error.status() == 400 && listing.reduce_page() => continue,
+            Err(e) if e.error.status() == 400 && listing.return_to_first_page() => continue,
             Err(e) => return Err(service.describe(&e)),
         };
         // The first page has no condition for the time.
@@ -95,6 +97,9 @@ pub(super) async fn list_requests(
         let problem = format!("{name} counts {count} pins, but lists {listed}");
         let next = format!("repeat the command while the pins do not change, or {export}");
         intake.account.add_gap(unread, problem, next);
+    } else if listing.rests_on_count {
+        let pins = counted(listed, "pin");
+        eprintln!("note: {name} cannot list further pages; check that the account has {pins}");
     }
     if let failed @ 1.. = count_failed(service).await {
         *intake.account.left_out.entry(LeftOut::Failed).or_default() += failed;

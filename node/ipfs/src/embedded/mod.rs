@@ -19,6 +19,7 @@ pub(crate) mod fetch;
 mod gc;
 mod gc_guard;
 mod members;
+mod node;
 mod pin;
 mod pin_check;
 mod pin_store;
@@ -46,25 +47,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    api::{
-        network::{ProviderSearch, Reachability},
-        peers::SparedBlocks,
-    },
-    content::{Block, hash::check_supported, ipns},
+    content::hash::check_supported,
     id::{Cid, PeerId},
-    pin::PinMode,
-    rpc::PinAnnouncement,
 };
 use ipfs_cluster_runtime::{
     env::{Disk, Env},
     net::{InvalidKey, KeyPair, NetError},
 };
 use parking_lot::Mutex;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::task::JoinSet;
 
 use self::{
     bitswap::Bitswap,
-    gc_guard::UploadGuard,
     members::Membership,
     pin_check::PinChecks,
     pin_store::PinStore,
@@ -74,11 +68,7 @@ use self::{
     store::BlockStore,
     swarm::{IpfsSwarm, KnownServers},
 };
-use super::{
-    AnnouncementTotals, BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo,
-    NodePinRequest, PinProgress, RepoStat, Upload, denylist::Denylist, integrity::StoredBlocks,
-    read,
-};
+use super::{BlockSource, IpfsError, IpfsStream, denylist::Denylist, read};
 
 pub use self::{
     members::Members,
@@ -451,192 +441,6 @@ impl Drop for Embedded {
     }
 }
 
-#[async_trait]
-impl IpfsNode for Embedded {
-    async fn id(&self) -> Result<NodeInfo, IpfsError> {
-        Ok(NodeInfo {
-            id: self.peer_id().clone(),
-            addresses: self.addresses(),
-        })
-    }
-
-    async fn version(&self) -> Result<String, IpfsError> {
-        Ok(env!("CARGO_PKG_VERSION").to_owned())
-    }
-
-    async fn pin(
-        &self,
-        request: NodePinRequest,
-        progress: Box<dyn FnMut(PinProgress) + Send>,
-    ) -> Result<(), IpfsError> {
-        let session = self.bitswap.storing_session();
-        self.pin_dag(request, Some(session), progress)
-            .await
-            .map(drop)
-    }
-
-    fn roots_ahead(&self) -> usize {
-        search_ahead::PINS_MAX * usize::from(self.search_ahead.is_some())
-    }
-
-    async fn fetch_root(&self, cid: Cid, origins: &[String]) -> Result<(), IpfsError> {
-        match &self.search_ahead {
-            Some(ahead) => Box::pin(ahead.fetch_root(self, cid, origins)).await,
-            None => Ok(()),
-        }
-    }
-
-    fn provider_search(&self, cid: &Cid) -> Option<ProviderSearch> {
-        self.search_ahead.as_ref()?.finder.report(cid)
-    }
-
-    async fn may_pin_local(&self, cid: Cid) -> bool {
-        matches!(self.has_block(cid).await, Ok(true))
-    }
-
-    async fn pin_local(&self, request: NodePinRequest) -> Result<bool, IpfsError> {
-        self.pin_dag(request, None, Box::new(|_| {})).await
-    }
-
-    async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
-        self.remove_pin(cid).await
-    }
-
-    async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        Ok(self.pins.get(&cid).await?.map(|pin| pin.mode))
-    }
-
-    async fn missing_content(&self, cid: Cid) -> Result<Option<String>, IpfsError> {
-        match self.pins.get(&cid).await? {
-            Some(pin) => self.find_bad_block(cid, pin.depth()).await,
-            None => Err(IpfsError::NotPinned),
-        }
-    }
-
-    fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
-        Arc::new(verify::OwnBlocks::of(self))
-    }
-
-    fn damage_reports(&self) -> watch::Receiver<u64> {
-        self.store.damage().reports()
-    }
-
-    fn set_damage_checked(&self, reports: u64) {
-        self.store.damage().set_checked(reports);
-    }
-
-    async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
-        let pins = self.pin_records().map_ok(|(cid, pin)| (cid, pin.mode));
-        Ok(pins.boxed())
-    }
-
-    async fn repo_stat(&self) -> Result<RepoStat, IpfsError> {
-        Ok(RepoStat {
-            repo_size: self.store.used_bytes().await?,
-            storage_max: self.store.capacity().await?.bytes,
-        })
-    }
-
-    async fn free_space(&self) -> Result<u64, IpfsError> {
-        Ok(self.store.free_space().await?)
-    }
-
-    async fn capacity(&self) -> Result<crate::Capacity, IpfsError> {
-        Ok(self.store.capacity().await?)
-    }
-
-    async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {
-        self.collect_garbage().await
-    }
-
-    fn spared_blocks(&self) -> SparedBlocks {
-        self.store.gc_guard().spared()
-    }
-
-    async fn swarm_connect(&self, address: String) -> Result<(), IpfsError> {
-        self.connect_peer(vec![address]).await
-    }
-
-    async fn connect_peer(&self, addresses: Vec<String>) -> Result<(), IpfsError> {
-        let connected = self.swarm.connect(&addresses).await;
-        let (peer, result) = connected.map_err(IpfsError::Rejected)?;
-        let failed = |cause| IpfsError::Rejected(format!("connect {peer} failure: peer {cause}"));
-        result.map_err(failed)?;
-        self.bitswap.prefer(&peer);
-        Ok(())
-    }
-
-    fn reachability(&self) -> Option<Reachability> {
-        self.swarm.reachability()
-    }
-
-    async fn swarm_peers(&self) -> Result<Vec<PeerId>, IpfsError> {
-        let connected = self.swarm.connected_peers().into_iter();
-        Ok(connected.map(|connected| connected.peer).collect())
-    }
-
-    fn set_members(&self, members: &[PeerId]) {
-        self.swarm.set_members(members);
-        self.bitswap.set_members(members);
-    }
-
-    fn join_cluster(&self, members: Arc<dyn Members>) {
-        self.membership.set(members);
-    }
-
-    fn dht_servers(&self) -> Vec<String> {
-        self.dht_servers.list()
-    }
-
-    fn announce_again(&self, cid: &Cid) {
-        self.announcer.pinned(cid);
-    }
-
-    async fn announcement(&self, cid: &Cid) -> PinAnnouncement {
-        self.announcer.announcement(cid).await
-    }
-
-    fn announcement_totals(&self) -> Option<AnnouncementTotals> {
-        self.announcer.totals()
-    }
-
-    fn denylist(&self) -> &Denylist {
-        &self.denylist
-    }
-
-    async fn put_name_record(&self, name: &PeerId, record: &[u8]) -> Result<(), IpfsError> {
-        self.dht_put(ipns::routing_key(name), record.to_vec())
-            .await
-            .map(drop)
-    }
-
-    async fn name_records(&self, name: &PeerId) -> Vec<Vec<u8>> {
-        let in_dht = self.dht_get(ipns::routing_key(name));
-        let (in_dht, routed) = tokio::join!(in_dht, self.routing.name_records(name));
-        [in_dht, routed].concat()
-    }
-
-    fn begin_upload(&self) -> Box<dyn Upload> {
-        Box::new(EmbeddedUpload {
-            guard: self.store.gc_guard().begin_upload(),
-            store: self.store.clone(),
-            bitswap: self.bitswap.clone(),
-        })
-    }
-
-    fn block_source(&self) -> Arc<dyn BlockSource> {
-        Arc::new(self.bitswap.session())
-    }
-
-    fn member_source(&self) -> Arc<dyn BlockSource> {
-        self.cluster_blocks()
-    }
-
-    fn client_source(&self) -> Arc<dyn BlockSource> {
-        Arc::new(self.bitswap.session().giving_up())
-    }
-}
-
 #[derive(Debug)]
 struct LocalBlocks {
     store: BlockStore,
@@ -659,26 +463,5 @@ impl BlockSource for LocalBlocks {
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.denylist.check_resolution(path)?;
         read::resolve(self, path).await
-    }
-}
-
-#[derive(Debug)]
-struct EmbeddedUpload {
-    guard: UploadGuard,
-    store: BlockStore,
-    bitswap: Bitswap,
-}
-
-#[async_trait]
-impl Upload for EmbeddedUpload {
-    async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
-        self.guard.protect(blocks.iter().map(|block| &block.cid));
-        self.store.put(blocks.clone()).await?;
-        self.bitswap.blocks_stored(&blocks);
-        Ok(())
-    }
-
-    fn complete(self: Box<Self>) {
-        self.guard.complete();
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use ipfs_cluster_protocol::{
     content::{
-        DAG_CBOR, DagRoot, RAW, directory::DirectoryTree, hash::build_cid, ipld,
+        Block, DAG_CBOR, DagRoot, RAW, directory::DirectoryTree, hash::build_cid, ipld,
         options::ImportOptions, unixfs::Attributes,
     },
     id::{Cid, WideCid},
@@ -19,6 +19,7 @@ use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::cluster::free_port;
 use ipfs_cluster_tests::import_file;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use super::*;
 use crate::{IpfsError, IpfsNode, NodePinRequest, PinProgress};
