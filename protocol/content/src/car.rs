@@ -15,7 +15,7 @@ use ipfs_cluster_core::{
 
 use super::{
     Block,
-    hash::inline_data,
+    hash::{inline_data, multihash_key},
     ipld::{self, CborError},
     protobuf::put_varint,
 };
@@ -282,17 +282,13 @@ fn block(section: Bytes) -> Result<CarItem, CarError> {
     Ok(CarItem::Block(Block { cid, data }))
 }
 
-/// First bytes of the digest of a block. Archives may use several CIDs for the same block.
+/// Identity of a block. Archives may use several CIDs for the same block.
 pub type BlockKey = u128;
 
-/// Returns the key of a block. Inline blocks can share one.
+/// Returns the key of a block.
 #[must_use]
 pub fn block_key(cid: &Cid) -> BlockKey {
-    let mut key = [0; size_of::<BlockKey>()];
-    for (to, from) in key.iter_mut().zip(cid.0.hash().digest()) {
-        *to = *from;
-    }
-    BlockKey::from_be_bytes(key)
+    BlockKey::from_be_bytes(multihash_key(&cid.0.hash().to_bytes()))
 }
 
 /// Returns whether a root only marks an archive without roots: the empty inline block.

@@ -187,6 +187,14 @@ pub fn inline_data(cid: &Cid) -> Option<&[u8]> {
     (hash.code() == IDENTITY).then(|| hash.digest())
 }
 
+/// Returns a short key for a multihash. A part of the multihash would not do: a mistyped or an inline
+/// CID could then stand for another block.
+#[must_use]
+pub fn multihash_key(multihash: &[u8]) -> [u8; 16] {
+    let digest = Sha256::digest(multihash);
+    digest.first_chunk().copied().unwrap_or_default()
+}
+
 /// Computes a CID with the given version, codec, hash function and digest length, as in the prefix
 /// of a bitswap block. Returns `None` if the combination is invalid.
 #[must_use]

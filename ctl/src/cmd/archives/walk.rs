@@ -4,10 +4,7 @@ use std::{collections::BTreeSet, fmt};
 
 use ipfs_cluster_protocol::{
     api::pin::Pin,
-    content::{
-        car::{BlockKey, block_key},
-        hash::inline_data,
-    },
+    content::car::{BlockKey, block_key},
     id::Cid,
     pin::PinType,
 };
@@ -90,9 +87,9 @@ impl Walk {
         }
     }
 
-    /// Marks a subtree as visited. Returns whether it is new. The key of an inline block is not unique.
+    /// Marks a subtree as visited. Returns whether it is new.
     pub(in crate::cmd) fn visit(&mut self, subtree: &Subtree) -> bool {
-        inline_data(&subtree.cid).is_some() || self.visited.insert(subtree.key())
+        self.visited.insert(subtree.key())
     }
 
     /// Returns the next subtree that was not visited yet.

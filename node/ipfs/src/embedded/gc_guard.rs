@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::{api::peers::SparedBlocks, id::Cid};
+use ipfs_cluster_protocol::{api::peers::SparedBlocks, content::hash::multihash_key, id::Cid};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -37,12 +37,12 @@ const UNPINNED_BLOCK_TTL: Duration = Duration::from_secs(3600);
 /// Idle time after which the node assumes that no upload is active.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Last bytes of a multihash, which identify a block.
+/// Hash of a multihash, which identifies a block in memory.
 pub(super) type BlockKey = [u8; 16];
 
 /// Returns the key of a multihash, or `None` if the multihash is too short for a stored block.
 pub(super) fn block_key(multihash: &[u8]) -> Option<BlockKey> {
-    multihash.last_chunk().copied()
+    (multihash.len() >= size_of::<BlockKey>()).then(|| multihash_key(multihash))
 }
 
 pub(super) fn cid_key(cid: &Cid) -> Option<BlockKey> {

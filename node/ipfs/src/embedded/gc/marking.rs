@@ -22,7 +22,6 @@ use ipfs_cluster_protocol::{
     content::{
         DAG_PB, RAW,
         dag_pb::DagPbNode,
-        hash::inline_data,
         links::{LinksError, links},
         unixfs::leaf_len,
     },
@@ -170,11 +169,6 @@ impl Marks {
     /// Marks a block and returns whether its links must be followed.
     fn mark(&mut self, cid: &Cid) -> bool {
         let codec = cid.0.codec();
-        // Different inline blocks can have the same key. They cannot contain themselves, so
-        // following each of them terminates.
-        if inline_data(cid).is_some() {
-            return codec != RAW;
-        }
         let Some(key) = cid_key(cid) else {
             return codec != RAW;
         };
@@ -210,8 +204,7 @@ impl Marks {
                 return Ok(());
             };
             let (cid, mut links) = read.map_err(|error| incomplete_pin(&root, &error))?;
-            let key = cid_key(&cid).filter(|_| inline_data(&cid).is_none());
-            if let Some(key) = key {
+            if let Some(key) = cid_key(&cid) {
                 let block = (key, cid.0.codec());
                 if links.is_empty() {
                     self.leaves.insert(block, LEAVES_MAX);

@@ -126,6 +126,24 @@ fn corrupt(got: Result<Option<Bytes>, StoreError>, cid: &Cid) {
 }
 
 #[tokio::test]
+async fn similar_cids_neither_find_nor_remove_a_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, kept) = (open(dir.path(), u64::MAX).await, block(b"only copy"));
+    store.put(vec![kept.clone()]).await.unwrap();
+    for at in 4..kept.cid.to_bytes().len() {
+        let mut bytes = kept.cid.to_bytes();
+        bytes[at] ^= 1;
+        let typo = Cid::from_bytes(&bytes).unwrap();
+        assert_eq!(store.block_sizes(vec![typo]).await.unwrap(), [None]);
+        assert_eq!(store.get(&typo).await, Ok(None));
+    }
+    // An inline node can end with its link.
+    let inline = build_cid(1, RAW, 0, 0, &kept.cid.to_bytes()).unwrap();
+    store.hash_blocks(vec![inline]).await.unwrap();
+    assert_eq!(store.get(&kept.cid).await, Ok(Some(kept.data)));
+}
+
+#[tokio::test]
 async fn corrupt_block_file_is_quarantined_and_replaceable() {
     let dir = tempfile::tempdir().unwrap();
     let a = large(b"some block");
