@@ -90,6 +90,15 @@ impl ServiceClient {
         Ok(ItemStream::new(response))
     }
 
+    /// Returns the header `Server` of the response to a command in the RPC of Kubo, whatever its status.
+    pub async fn server_name(&self, endpoint: &str) -> Result<Option<String>, ServiceError> {
+        let path = format!("{}{endpoint}", self.path);
+        let response = self
+            .client
+            .exchange(Method::POST, &path, None, empty_body());
+        Ok(response.await?.header("server").map(str::to_owned))
+    }
+
     async fn send(&self, method: Method, endpoint: &str) -> Result<ApiResponse, ServiceError> {
         let path = format!("{}{endpoint}", self.path);
         let response = self.client.exchange(method, &path, None, empty_body());

@@ -93,7 +93,7 @@ impl CommandContext {
         };
         let totals = copy_pins(&transfer, folder).await;
         let lacking = match totals.is_ok() && lock.is_some() {
-            true => Box::pin(self.count_lacking_pins(&node)).await,
+            true => Box::pin(self.compare_with_cluster(&node)).await,
             false => Ok(0),
         };
         node.shutdown().await;
@@ -160,7 +160,7 @@ impl CommandContext {
         incomplete: u64,
     ) -> Result<ExitCode, CommandError> {
         let (dir, disk) = (&self.config_dir, &*self.env.disk);
-        let keys = kubo.key_names().await;
+        let keys = used_keys(kubo).await;
         let network = kubo.network_use().await.ok();
         let is_public = network.is_some_and(|network| network.is_public);
         let routing = if is_public { "autoclient" } else { "none" };
@@ -229,6 +229,17 @@ async fn copy_pins(transfer: &Transfer<'_>, folder: &Path) -> Result<Totals, Com
         }
     }
     Ok(totals)
+}
+
+/// Returns the keys that only Kubo has, each with a remark if it needs a further step.
+async fn used_keys(kubo: &Kubo) -> Result<Vec<String>, IpfsError> {
+    let mut keys = kubo.key_names().await?;
+    keys.extend(kubo.own_name().await?.map(|path| {
+        format!(
+            "self, for {path}; stop Kubo and label it with `ipfs key rotate --oldkey NAME` first"
+        )
+    }));
+    Ok(keys)
 }
 
 /// Returns the last lines after a switch, or the reason to keep Kubo.

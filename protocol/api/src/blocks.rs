@@ -16,6 +16,13 @@ pub type BlockResult = Result<Bytes, String>;
 /// Returns the head and the rest of a frame.
 #[must_use]
 pub fn encode_frame(block: BlockResult) -> [Bytes; 2] {
+    // Bitswap and Kubo can bring larger blocks than an upload.
+    let block = block.and_then(|data| match data.len() {
+        ..=BLOCK_BYTES_MAX => Ok(data),
+        len => Err(format!(
+            "the block has {len} bytes, and the limit is {BLOCK_BYTES_MAX}"
+        )),
+    });
     let (kind, data) = block.map_or_else(|error| (1, error.into()), |data| (0, data));
     let len = u32::try_from(data.len()).unwrap_or(u32::MAX);
     [[&[kind][..], &len.to_be_bytes()].concat().into(), data]
@@ -44,6 +51,13 @@ pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<BlockResult>, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn oversized_block_becomes_an_error_of_its_own() {
+        let frame = encode_frame(Ok(vec![0; BLOCK_BYTES_MAX + 1].into()));
+        let block = take_frame(&mut frame.concat()[..].into()).unwrap().unwrap();
+        assert!(block.unwrap_err().contains("the limit is"));
+    }
 
     #[test]
     fn frames_are_decoded_from_single_bytes() {

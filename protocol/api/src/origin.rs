@@ -29,7 +29,9 @@ pub(crate) fn gateway_multiaddr(url: &str) -> Result<String, &'static str> {
         return Err("peers send no query to a gateway; use a gateway that needs no token");
     }
     if !["", "/", "/ipfs", "/ipfs/"].contains(&path) {
-        return Err("the URL of a gateway has no path; use one such as https://ipfs.example.org");
+        return Err(
+            "the URL contains a path; name only the gateway, such as https://ipfs.example.org",
+        );
     }
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),
@@ -90,7 +92,7 @@ mod tests {
             ("https://me:secret@a.example", "without a login"),
             ("https://me:secret/x@a.example", "without a login"),
             ("https://a.example/?token=secret", "no query"),
-            ("https://a.example/ipfs/secret", "has no path"),
+            ("https://a.example/ipfs/secret", "contains a path"),
             ("https://a.example:0", "invalid port"),
             ("https://a.example:65536", "invalid port"),
             ("https://", "invalid host"),

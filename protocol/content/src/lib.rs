@@ -49,6 +49,9 @@ pub const CBOR: u64 = 0x51;
 /// Multicodec of JSON without links.
 pub const JSON: u64 = 0x0200;
 
+/// CID of the empty directory, which a new Kubo node pins and publishes.
+pub const EMPTY_DIRECTORY: &str = "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";
+
 /// Block and its CID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Block {

@@ -5,6 +5,7 @@ use ipfs_cluster_core::id::Cid;
 use super::{
     CBOR, DAG_CBOR, DAG_JSON, DAG_PB, JSON, RAW,
     dag_pb::{DagPbError, DagPbNode},
+    hash::inline_data,
     ipld::{self, CborError},
 };
 
@@ -41,6 +42,22 @@ pub fn links(cid: &Cid, block: &[u8]) -> Result<Vec<Cid>, LinksError> {
         DAG_JSON => json_links(block),
         other => Err(LinksError::Codec(other)),
     }
+}
+
+/// Adds the links of the inline blocks in a list, which archives may omit.
+#[must_use]
+pub fn with_inline_links(mut cids: Vec<Cid>) -> Vec<Cid> {
+    // Each inline block is shorter than its parent, so the list ends.
+    let mut next = 0;
+    while let Some(cid) = cids.get(next).copied() {
+        cids.extend(
+            inline_data(&cid)
+                .and_then(|data| links(&cid, data).ok())
+                .unwrap_or_default(),
+        );
+        next += 1;
+    }
+    cids
 }
 
 /// Returns the CID of each object with the form `{"/": "<CID>"}`.

@@ -4,8 +4,10 @@ use std::{fs, path::Path};
 
 use ipfs_cluster_protocol::{
     content::{
-        Block,
+        Block, DAG_CBOR,
         car::{encode_header, section},
+        hash::build_cid,
+        ipld::{self, Ipld},
         options::ImportOptions,
     },
     id::Cid,
@@ -187,5 +189,26 @@ fn url_is_downloaded_and_added() {
             "{text}"
         );
         assert_eq!(expect(peer, 0, "pin ls -q").lines().count(), 2);
+    });
+}
+
+#[test]
+fn blocks_below_inline_blocks_belong_to_their_root() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        for command in ["import --wait", "add --format car --wait"] {
+            let mut file = dag();
+            let link = |cid: Cid| ipld::encode(DAG_CBOR, &Ipld::Link(cid.into())).unwrap();
+            let inline = build_cid(1, DAG_CBOR, 0, 0, &link(file.root)).unwrap();
+            let cid = build_cid(1, DAG_CBOR, 0x12, 32, &link(inline)).unwrap();
+            let data = link(inline).into();
+            file.blocks.push(Block { cid, data });
+            let path = write_car(temp.path(), "a.car", &[cid], &file.blocks);
+            let text = expect(peer, 0, &format!("{command} {path}"));
+            assert!(!text.contains("outside"), "{text}");
+            expect(peer, 0, "verify --wait");
+            assert!(cat(peer, &file.root.to_string()).await == file.bytes);
+        }
     });
 }

@@ -20,7 +20,7 @@ use ipfs_cluster_tests::{
 };
 use serde_json::json;
 
-use crate::{add, run_test, single_peer};
+use crate::{add, export::expect, run_test, single_peer};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Number of pins after which `ipfs-cluster-ctl` sends a request to the cluster.
@@ -191,6 +191,10 @@ fn import_from_other_cluster_reports_missing_content() {
                         pins now: 2 with 1 copy\n";
         assert!(out.ends_with(&format!("{expected}{COMPLETE}")), "{out}");
         assert_eq!(crate::cat(peer, &cids[0]).await, first);
+        for port in [other.proxy_port(), other.rest_port()] {
+            let text = expect(peer, 1, &format!("import http://127.0.0.1:{port}/api/v0"));
+            assert!(text.contains("is the IPFS proxy of a cluster"), "{text}");
+        }
         let missing = random_cid();
         let pinned = other
             .request("POST", &format!("/pins/{missing}?name=lost"))
@@ -627,5 +631,33 @@ fn part_of_a_download_is_not_added() {
             assert!(code == 1 && err.contains(&status[..3]), "{out}{err}");
         }
         assert!(pins(peer).await.is_empty());
+    });
+}
+
+#[test]
+fn pins_get_missing_labels_and_other_ones_are_reported() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (dir, cid) = (temp.path().display(), add(peer, "", b"contract").await);
+        expect(peer, 0, &format!("export {dir}/copy"));
+        expect(peer, 0, &format!("pin rm {cid}"));
+        let row = |name: &str| {
+            let metadata = json!({"customer": "17", "sync-list": "other"});
+            json!({"cid": cid, "name": name, "metadata": metadata}).to_string()
+        };
+        fs::write(temp.path().join("list.json"), row("a.pdf")).unwrap();
+        let import = format!("import --wait {dir}/copy/content-000001.car {dir}/list.json");
+        let text = expect(peer, 0, &import);
+        let pin = crate::get(peer, &format!("/allocations/{cid}")).await;
+        assert_eq!(pin["name"], "a.pdf", "{text}");
+        assert_eq!(pin["metadata"], json!({"customer": "17"}));
+        let row = |name: &str| json!({"cid": cid, "name": name}).to_string();
+        for (rows, is_taken) in [(row("a.pdf"), true), (row("a.pdf") + &row("b.pdf"), false)] {
+            fs::write(temp.path().join("list.json"), rows).unwrap();
+            let text = expect(peer, 0, &import);
+            assert_eq!(text.contains(COMPLETE), is_taken, "{text}");
+            assert_eq!(text.contains("metadata for 1 pin\n"), !is_taken, "{text}");
+        }
     });
 }

@@ -107,6 +107,7 @@ pub(crate) fn content_outlives_kubo() {
         let former = fs::read(peer.dir.join("service.json")).unwrap();
         let text = replace(peer, &[], 0);
         assert!(text.contains("Routing.Type is none"), "{text}");
+        assert!(text.contains("does not know 3 of the pins"), "{text}");
         assert!(text.ends_with("\nKubo can be deleted.\n"), "{text}");
         assert!(fs::read(peer.dir.join("service.json.kubo")).unwrap() == former);
         assert!(replace(peer, &[], 1).contains("already selects"));
@@ -124,6 +125,11 @@ pub(crate) fn content_outlives_kubo() {
         assert_eq!(pins[&root]["Name"], "mutable files of Kubo");
         assert_eq!(pins[&direct]["Type"], "direct");
         assert_eq!(pins[&removed.0], Value::Null);
+        let outside = peer.dir.join("pins-outside-cluster.json");
+        ctl(peer, &["import", "--wait", outside.to_str().unwrap()]);
+        peer.wait_for_ctl(&["pin", "ls", &foreign.0], "photos")
+            .await;
+        peer.wait_for_ctl(&["pin", "ls", &direct], "Direct").await;
         // The cluster still owns its pins.
         peer.wait_for_ctl(&["status", &early.0], "PINNED").await;
         ctl(peer, &["pin", "rm", "--wait", &early.0]);
@@ -140,6 +146,7 @@ pub(crate) fn incomplete_pin_needs_force() {
         peer.stop().await;
         assert_refused(peer).await;
         kubo.run(&["key", "gen", "blog"]);
+        kubo.run(&["name", "publish", "--offline", "--allow-offline", &cid]);
         // Mutable files do not protect their blocks from this command.
         let (file, _) = add_file(&kubo, &peer.dir, &["--pin=false", "--to-files=/notes"]);
         let leaves = kubo.run(&["refs", &file]);
@@ -154,7 +161,7 @@ pub(crate) fn incomplete_pin_needs_force() {
         assert!(!peer.dir.join("service.json.kubo").exists());
         let text = replace(peer, &[&folder, "--force"], 1);
         assert!(text.contains(&named) && !text.contains("deleted"), "{text}");
-        assert!(text.contains("\n  blog\n"), "{text}");
+        assert!(text.contains("\n  blog\n  self, for "), "{text}");
         drop(kubo);
 
         cluster.restart(0).await;

@@ -22,13 +22,15 @@ use ipfs_cluster_protocol::{
     content::{
         DAG_PB, RAW,
         car::{
-            BlockKey, CarError, CarItem, CarReader, block_key, encode_header, parse_section_head,
+            BlockKey, CAR_ROOTS_MAX, CarError, CarItem, CarReader, block_key, encode_header,
+            parse_section_head,
         },
         hash::{inline_data, verify},
         links::links,
     },
     id::Cid,
-    limits::CID_BYTES_MAX,
+    limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX},
+    units::format_size,
 };
 use tokio::task::yield_now;
 
@@ -200,6 +202,10 @@ impl Archives {
 fn describe(error: &CarError) -> String {
     match error {
         CarError::Eof => "the archive is cut off".to_owned(),
+        CarError::Section(1_000_000..) => format!(
+            "{error}; the limits are {} for a block and {CAR_ROOTS_MAX} roots",
+            format_size(BLOCK_BYTES_MAX as u64)
+        ),
         other => other.to_string(),
     }
 }

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::api::bulk::BulkResult;
 use serde::Serialize;
 
+use super::labels::Labels;
 use crate::cmd::bulk::BulkReport;
 
 /// Maximum number of failed lines in the JSON output.
@@ -62,6 +63,9 @@ pub(super) struct Account {
     pub(super) left_out: BTreeMap<LeftOut, u64>,
     /// Number of entries that the sources have, but that the command could not read.
     pub(super) unread: u64,
+    pub(super) labels: Labels,
+    /// Number of pins that lack a name or metadata of the sources.
+    pub(super) other_labels: u64,
     pub(super) gaps: Vec<Gap>,
     /// Names of the sources without entries.
     pub(super) empty_sources: Vec<String>,

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{addresses::node_addresses, intake::Intake, source::Service};
+use super::{addresses::node_addresses, intake::Intake, kubo::check_own_nodes, source::Service};
 use crate::{
     cmd::list::{Entry, InvalidLine, pin_of_object},
     exit::CommandError,
@@ -69,6 +69,9 @@ pub(super) async fn list_cluster(
         let hint = "select the new cluster with --host";
         return Err(CommandError::local("reading the source", text).with_hint(hint));
     }
+    let addresses = nodes.iter().filter_map(|(_, addresses)| addresses.first());
+    let ids = addresses.filter_map(|address| Some(address.rsplit_once('/')?.1.to_owned()));
+    check_own_nodes(service, target, &Vec::from_iter(ids), intake).await?;
     let endpoint = "/allocations?filter=all";
     // Go IPFS Cluster ignores the parameter.
     let latest = format!("{endpoint}&consistency=linearizable");

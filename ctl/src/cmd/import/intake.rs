@@ -84,6 +84,13 @@ impl Intake<'_> {
                 Ok(Entry::Link(link, keys)) => self.selection.adapt(link, keys),
                 _ => Ok(()),
             };
+            if let (
+                Ok(()) | Err(LeftOut::Duplicate),
+                Ok(Entry::Link(ContentLink::Cid(cid), keys)),
+            ) = (selected, &entry)
+            {
+                self.account.labels.add(cid, keys);
+            }
             match selected {
                 Ok(()) => pins.push((number, entry)),
                 Err(reason) => self.account.leave_out(reason),
@@ -158,6 +165,18 @@ fn pin_hash(link: &ContentLink, keys: &Map<String, Value>) -> [u8; 16] {
         hasher.update([0]);
         hasher.update(keys.get(key).map(Value::to_string).unwrap_or_default());
     }
+    // So can one with a name or a key that the first entry lacks.
+    let name = keys.get("name").and_then(Value::as_str);
+    hasher.update([u8::from(name.is_some_and(|name| !name.is_empty()))]);
+    for (key, _) in keys
+        .get("metadata")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
+        hasher.update([0]);
+        hasher.update(key);
+    }
     let hash = hasher.finalize();
     hash.first_chunk().copied().unwrap_or_default()
 }
@@ -191,6 +210,7 @@ mod tests {
             (json!({"type": "clusterdag-pin"}), Err(LeftOut::ShardPart)),
             (json!({"mode": "direct"}), Ok(json!({"mode": "direct"}))),
             (json!({"type": "meta-pin", "mode": "direct"}), Ok(json!({}))),
+            (json!({"name": "first"}), Ok(json!({"name": "first"}))),
             (json!({"name": "other"}), Err(LeftOut::Duplicate)),
             (never.clone(), Ok(never)),
         ] {

@@ -2,6 +2,7 @@
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_protocol::content::EMPTY_DIRECTORY;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -23,8 +24,6 @@ const PAGE_PINS: usize = 1000;
 const FILES_NAME: &str = "mutable files of Kubo";
 /// Label of the key that is the identity of the node.
 const OWN_KEY: &str = "self";
-/// Empty directory, which a new node publishes with that key.
-const INITIAL_PATH: &str = "/ipfs/QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -81,14 +80,8 @@ pub(super) async fn list_node(
 ) -> Result<(), CommandError> {
     let node = service.request(async |client| client.post::<Node>("/id").await);
     let node = node.await.map_err(|e| service.describe(&e))?;
-    if !node.id.is_empty() && is_node_of(target, &node.id).await? {
-        let problem = format!(
-            "{} is the IPFS node of a peer of this cluster",
-            service.name()
-        );
-        let next = "keep this node, or move its content with `ipfs-cluster-service replace-kubo`";
-        intake.account.add_gap(0, problem, next);
-    }
+    reject_proxy(service).await?;
+    check_own_nodes(service, target, &[node.id], intake).await?;
     let origins = node_addresses(node.addresses.unwrap_or_default().into_iter());
     for mode in ["recursive", "direct"] {
         let endpoint = format!("/pin/ls?stream=true&names=true&type={mode}");
@@ -106,11 +99,38 @@ pub(super) async fn list_node(
     Ok(())
 }
 
-/// Returns whether a peer stores its copies on the IPFS node with this ID.
-async fn is_node_of(cluster: &Client, node: &str) -> Result<bool, CommandError> {
-    let peers: Vec<_> = cluster.peers().await?.try_collect().await?;
+/// Fails for the IPFS proxy of a cluster. Its list lacks the options, and repeats pins in each mode.
+async fn reject_proxy(service: &mut Service) -> Result<(), CommandError> {
+    let server = service.request(async |client| client.server_name("/pin/ls?arg=bafkqaaa").await);
+    let server = server.await.map_err(|e| service.describe(&e))?;
+    if server.is_some_and(|name| name.starts_with("ipfs-cluster")) {
+        let text = format!("{} is the IPFS proxy of a cluster", service.name());
+        let hint = "import from the REST API of that cluster, by default http://HOST:9094";
+        return Err(CommandError::local("reading the source", text).with_hint(hint));
+    }
+    Ok(())
+}
+
+/// Adds a gap if a peer stores its copies on an IPFS node with one of these IDs.
+pub(super) async fn check_own_nodes(
+    service: &Service,
+    target: &Client,
+    nodes: &[String],
+    intake: &mut Intake<'_>,
+) -> Result<(), CommandError> {
+    if nodes.iter().all(String::is_empty) {
+        return Ok(());
+    }
+    let peers: Vec<_> = target.peers().await?.try_collect().await?;
     let mut ids = peers.iter().filter_map(|peer| peer.ipfs.id.as_ref());
-    Ok(ids.any(|id| id.to_string() == node))
+    if ids.any(|id| nodes.contains(&id.to_string())) {
+        let name = service.name();
+        let problem =
+            format!("{name} stores its content on the IPFS node of a peer of this cluster");
+        let next = "keep this node, or move its content with `ipfs-cluster-service replace-kubo`";
+        intake.account.add_gap(0, problem, next);
+    }
+    Ok(())
 }
 
 async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut Intake<'_>) {
@@ -138,7 +158,7 @@ async fn own_name(service: &Service, intake: &mut Intake<'_>) -> Option<String> 
         response => service.optional("names", response, intake.account)?,
     };
     let path = resolved["Path"].as_str()?;
-    (path != INITIAL_PATH).then(|| path.to_owned())
+    (!path.ends_with(EMPTY_DIRECTORY)).then(|| path.to_owned())
 }
 
 /// Adds a gap for the IPNS keys that the cluster lacks.

@@ -16,6 +16,7 @@ mod files;
 mod holders;
 mod intake;
 mod kubo;
+mod labels;
 mod listing;
 mod pins;
 mod records;
@@ -28,7 +29,7 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::api::time::Time;
 
 use self::{
-    account::Account,
+    account::{Account, LeftOut},
     intake::Intake,
     report::ImportReport,
     source::{KUBO_PATH, ServerKind, Service, Source, read_token},
@@ -100,7 +101,8 @@ impl CommandContext {
         };
         let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
         let mut account = Account::default();
-        if !self.import_archives(&job, &mut paths, &mut account).await? {
+        let archives = self.import_archives(&job, &mut paths, !services.is_empty(), &mut account);
+        if !archives.await? {
             return Ok(ExitReason::Cancelled);
         }
         if let Some(end) = job.options.expire_at.filter(|_| args.wait) {
@@ -119,6 +121,12 @@ impl CommandContext {
         }
         if args.dry_run {
             return self.print_import(&ImportReport::new(account, None, false));
+        }
+        // A new pin has the labels of its only entry.
+        if account.sent.unchanged + account.sent.raised > 0
+            || account.left_out.contains_key(&LeftOut::Duplicate)
+        {
+            account.other_labels = account.labels.count_others(&self.client).await?;
         }
         let until = match (args.wait, timeout) {
             (false, _) => Some(Instant::now()),

@@ -37,6 +37,8 @@ pub(super) struct ImportReport {
     taken: u64,
     left_out: BTreeMap<LeftOut, u64>,
     gaps: Vec<Gap>,
+    /// Number of pins that keep another name or other metadata than an entry has.
+    other_labels: u64,
     /// State of all pins in the source. `None` with `--dry-run`.
     #[serde(flatten)]
     copies: Option<Copies>,
@@ -63,6 +65,7 @@ impl ImportReport {
             taken: account.sent.lines.saturating_sub(account.failures),
             left_out: account.left_out,
             gaps: account.gaps,
+            other_labels: account.other_labels,
             copies,
             complete: None,
             failures: account.failures,
@@ -95,6 +98,9 @@ impl ImportReport {
             steps.push(
                 "to hash the copies that existed before, run `ipfs-cluster-ctl verify --wait`",
             );
+        }
+        if self.other_labels > 0 {
+            steps.push("keep a list of the source for the other names and metadata");
         }
         if copies.fetching > 0 {
             steps.push("keep the source running, and repeat the command with --wait");
@@ -132,12 +138,19 @@ impl ImportReport {
         if let Some(reasons) = reasons.collect::<String>().strip_prefix(", ") {
             let _ = writeln!(text, "left out: {reasons}");
         }
+        if self.other_labels > 0 {
+            let pins = counted(self.other_labels, "pin");
+            let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
+        }
         text
     }
 
     fn verdict(&self) -> &'static str {
         match self.complete {
             None => "The copies are unchecked; for a verdict, repeat the command with --wait.",
+            Some(true) if self.other_labels > 0 => {
+                "No content of the source would be lost: each of its pins has all copies."
+            }
             Some(true) => "Nothing of the source would be lost: each of its pins has all copies.",
             Some(false) => "Keep the source: a part of it could be lost.",
         }

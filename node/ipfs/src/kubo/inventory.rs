@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::Cid, pin::PinMode};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -104,6 +104,22 @@ impl Kubo {
         let list: KeyListResponse = self.rpc.post_json(command, self.timeouts.request).await?;
         let names = list.keys.into_iter().flatten().map(|key| key.name);
         Ok(names.filter(|name| name != "self").collect())
+    }
+
+    /// Returns the path that the node publishes with its own key, unless it is the initial one.
+    pub async fn own_name(&self) -> Result<Option<String>, IpfsError> {
+        let command = Command::new("name/resolve")
+            .with_argument("offline", true)
+            .with_argument("recursive", false)
+            .with_argument("nocache", true);
+        let resolved: Value = match self.rpc.post_json(command, self.timeouts.request).await {
+            Err(IpfsError::Rejected(_) | IpfsError::NotFound(_)) => return Ok(None),
+            resolved => resolved?,
+        };
+        let path = resolved["Path"].as_str();
+        Ok(path
+            .filter(|path| !path.ends_with(EMPTY_DIRECTORY))
+            .map(str::to_owned))
     }
 
     /// Returns how the node uses the public network.

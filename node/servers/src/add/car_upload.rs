@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
         Block,
         car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
         hash::inline_data,
-        links::links,
+        links::{links, with_inline_links},
     },
     id::Cid,
 };
@@ -67,7 +67,7 @@ impl Archives {
     fn add_blocks(&mut self, archive: &CarArchive, blocks: &[Block]) {
         let is_rootless = archive.roots.iter().all(may_be_placeholder);
         for block in blocks {
-            let links = links(&block.cid, &block.data).unwrap_or_default();
+            let links = with_inline_links(links(&block.cid, &block.data).unwrap_or_default());
             for link in &links {
                 self.tops.remove(&block_key(link));
             }
@@ -131,7 +131,8 @@ impl Archives {
 
     /// Returns a warning if the archives contain DAGs that get no pin.
     fn unpinned_warning(&self) -> Option<String> {
-        let roots: BTreeSet<BlockKey> = self.roots.keys().map(block_key).collect();
+        let roots = with_inline_links(self.roots.keys().copied().collect());
+        let roots: BTreeSet<BlockKey> = roots.iter().map(block_key).collect();
         let tops = self.tops.iter().filter(|(key, _)| !roots.contains(key));
         let cids = tops.filter_map(|(_, (cid, _))| Cid::from_bytes(cid).ok());
         let mut cids = cids.filter(|cid| inline_data(cid).is_none());

@@ -2,20 +2,30 @@
 //!
 //! Kubo lacks such a pin if it was still fetching, or if it has started with another repository.
 
+use std::{
+    fs::{self, File},
+    io::{BufWriter, Write},
+    path::Path,
+};
+
+use futures::TryStreamExt;
 use ipfs_cluster_consensus::{OfflinePeer, storage::DataDir};
 use ipfs_cluster_control::config::Identity;
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::{id::PinSeq, state::query};
+use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::PinSeq, state::query};
+use serde_json::json;
 
 use super::{failed, printable};
 use crate::cli::{CommandContext, CommandError};
 
 /// Number of pins per read.
 const PAGE_PINS: usize = 1000;
+/// File in the configuration directory with the pins of Kubo that the cluster does not have.
+const OUTSIDE_FILE: &str = "pins-outside-cluster.json";
 
 impl CommandContext {
-    /// Prints and counts the pins of the stopped peer that a node lacks.
-    pub(super) async fn count_lacking_pins(&self, node: &Embedded) -> Result<u64, CommandError> {
+    /// Prints and counts the pins of the stopped peer that a node lacks. Also lists its other pins.
+    pub(super) async fn compare_with_cluster(&self, node: &Embedded) -> Result<u64, CommandError> {
         let (dir, disk) = (&self.config_dir, &*self.env.disk);
         if !disk.exists(&dir.join(DataDir::NAME).join(DataDir::STATE)) {
             return Ok(0);
@@ -38,7 +48,42 @@ impl CommandContext {
             }
             from = page.next;
         }
+        list_outside_pins(&offline, node, &dir.join(OUTSIDE_FILE)).await?;
         offline.close().await.map_err(failed)?;
         Ok(lacking)
     }
+}
+
+/// Writes the pins of a node that the cluster does not have to a file for `import`.
+async fn list_outside_pins(
+    offline: &OfflinePeer,
+    node: &Embedded,
+    path: &Path,
+) -> Result<(), CommandError> {
+    let write_failed = |e| failed(format_args!("failed to write {}: {e}", path.display()));
+    let mut file = BufWriter::new(File::create(path).map_err(write_failed)?);
+    let (mut pages, mut count) = (node.pin_records().try_chunks(PAGE_PINS), 0);
+    while let Some(page) = pages.try_next().await.map_err(|e| failed(e.1))? {
+        let cids = Vec::from_iter(page.iter().map(|(cid, _)| *cid));
+        let known = offline
+            .state()
+            .read(move |read| query::pins_by_cid(read, &cids));
+        for ((cid, record), pin) in page.iter().zip(known.await.map_err(failed)?) {
+            if pin.is_none() && cid.to_string() != EMPTY_DIRECTORY {
+                let line = json!({"cid": cid, "name": record.name, "mode": record.mode});
+                writeln!(file, "{line}").map_err(write_failed)?;
+                count += 1;
+            }
+        }
+    }
+    file.flush().map_err(write_failed)?;
+    if count == 0 {
+        return fs::remove_file(path).map_err(write_failed);
+    }
+    println!(
+        "The cluster does not know {count} of the pins, so it neither replicates nor exports them. \
+         To change this, run `ipfs-cluster-ctl import --wait {}` after the start of the peer.",
+        path.display()
+    );
+    Ok(())
 }

@@ -7,7 +7,10 @@ use std::{
 
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
-    content::car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
+    content::{
+        car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
+        links::with_inline_links,
+    },
     id::Cid,
     placement::MAX_SIZE_KEY,
 };
@@ -43,7 +46,7 @@ struct Tops {
 
 impl Tops {
     fn add(&mut self, file: usize, cid: &Cid, links: &[Cid]) {
-        for key in links.iter().map(block_key) {
+        for key in with_inline_links(links.to_vec()).iter().map(block_key) {
             self.blocks.remove(&key);
             self.linked.insert(key);
         }
@@ -70,7 +73,7 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
         let found = &mut |cid: &Cid, links: &[Cid]| tops.add(file, cid, links);
         let scan = archives.scan(path, &bar, found).await;
         if let Some(fault) = scan.fault {
-            let next = "download or write the archive again";
+            let next = "download the archive again; if Kubo can read it with `ipfs dag import`, import that node";
             account.add_gap(0, format!("{}: {fault}", path.display()), next);
             damaged.insert(file);
         }
@@ -88,7 +91,9 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
             if !is_placeholder(&cid) && (!may_be_placeholder(&cid) || archives.size(&cid).is_some())
             {
                 rootless.remove(&file);
-                tops.blocks.remove(&block_key(&cid));
+                for linked in with_inline_links(vec![cid]) {
+                    tops.blocks.remove(&block_key(&linked));
+                }
                 roots.entry(bytes).or_insert(only);
             }
         }
@@ -111,11 +116,12 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
 }
 
 impl CommandContext {
-    /// Returns `false` after an interruption.
+    /// With `is_named`, pins get the names of their files. Returns `false` after an interruption.
     pub(super) async fn import_car_files(
         &self,
         job: &BulkJob,
         paths: &[PathBuf],
+        is_named: bool,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
@@ -158,7 +164,7 @@ impl CommandContext {
                 let entries = batch.iter().map(|(Subtree { cid, .. }, _)| {
                     let file = roots.get(&cid.to_bytes()[..]).copied().flatten();
                     let stem = file.and_then(|file| paths[file].file_stem());
-                    let name = stem.filter(|_| job.options.name.is_empty());
+                    let name = stem.filter(|_| is_named);
                     let name = name.map(|name| ("name".to_owned(), name.to_string_lossy().into()));
                     Entry::Link(ContentLink::Cid(*cid), Map::from_iter(name))
                 });

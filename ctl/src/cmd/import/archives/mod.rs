@@ -101,6 +101,7 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         paths: &mut Vec<PathBuf>,
+        has_services: bool,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (mut exports, mut cars) = (Vec::new(), Vec::new());
@@ -125,9 +126,11 @@ impl CommandContext {
                 }
             }
         }
+        // Lists have better names than files.
+        let is_named = job.options.name.is_empty() && paths.is_empty() && !has_services;
         let imported = async {
             // The rules of an export could reject other content.
-            let mut goes_on = self.import_car_files(job, &cars, account).await?;
+            let mut goes_on = self.import_car_files(job, &cars, is_named, account).await?;
             for export in &exports {
                 goes_on = goes_on && self.import_export(job, export, account).await?;
             }

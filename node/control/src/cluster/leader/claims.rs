@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     Leader, NOTHING_TO_WRITE,
-    pin_writes::{PinWrite, check_request, keeps_changing, raised_with_origins},
+    pin_writes::{PinWrite, check_request, keeps_changing, raised_by_import},
 };
 
 /// Returns the condition that a pin is as the leader has read it.
@@ -120,11 +120,11 @@ impl Leader {
                 self.read_state(move |state| read_pin(state, &cid)).await?;
             let mut spec = match current.as_ref().and_then(Pin::operator_spec) {
                 Some(own)
-                    if !has_requests && (!raises || raised_with_origins(own, &wanted) == *own) =>
+                    if !has_requests && (!raises || raised_by_import(own, &wanted) == *own) =>
                 {
                     return self.nothing_to_write(session).await;
                 }
-                Some(own) if raises => raised_with_origins(own, &wanted),
+                Some(own) if raises => raised_by_import(own, &wanted),
                 Some(own) => own.clone(),
                 None => check_request(&wanted, &self.0.monitor).map(|()| wanted.clone())?,
             };

@@ -16,12 +16,30 @@ use tokio::time::Instant;
 use super::{Leader, claims::unchanged};
 use crate::monitor::Monitor;
 
-/// Returns the options of a pin after a repeated import. The wanted origins come first, and the
-/// earlier ones follow as far as they fit.
+/// Starts of the keys in the metadata that decide where a pin is, and which list removes it.
+const CONTROLLING_KEYS: [&str; 2] = ["placement-", "sync-"];
+
+/// Returns the options of a pin after a repeated import. The pin gets the name and the metadata that
+/// it lacks. The wanted origins come first, and the earlier ones follow as far as they fit.
 ///
 /// The state machine uses [`PinSpec::raised_to`], whose result must be the same in all versions.
-pub(in crate::cluster) fn raised_with_origins(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
+pub(in crate::cluster) fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
     let mut raised = own.raised_to(wanted);
+    let mut labeled = raised.clone();
+    if labeled.name.is_empty() {
+        labeled.name.clone_from(&wanted.name);
+    }
+    for (key, value) in &wanted.metadata {
+        if !CONTROLLING_KEYS.iter().any(|start| key.starts_with(start)) {
+            labeled
+                .metadata
+                .entry(key.clone())
+                .or_insert_with(|| value.clone());
+        }
+    }
+    if labeled.check_restored_limits().is_ok() {
+        raised = labeled;
+    }
     if wanted.origins.iter().all(|o| own.origins.contains(o)) {
         return raised;
     }

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::PinChange;
-use crate::cluster::leader::pin_writes::raised_with_origins;
+use crate::cluster::leader::pin_writes::raised_by_import;
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -62,7 +62,7 @@ impl PinChange {
                         .is_some_and(|origin| origin.equals(restored))
             }
             (Self::Raise(wanted), KnownPin::Exists { spec, .. }) => {
-                has_options(spec, &raised_with_origins(spec, wanted))
+                has_options(spec, &raised_by_import(spec, wanted))
             }
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
@@ -256,7 +256,7 @@ mod tests {
         wanted.origins = vec!["/dns/new".into(), "/dns/old63".into()];
         let raise = PinChange::Raise(wanted.clone());
         assert!(!raise.is_contained_in(&existing(&pin), true));
-        pin.spec = raised_with_origins(&pin.spec, &wanted);
+        pin.spec = raised_by_import(&pin.spec, &wanted);
         let origins = &pin.spec.origins;
         assert_eq!(origins[..3], ["/dns/new", "/dns/old63", "/dns/old0"]);
         assert_eq!(origins.len(), 64);
