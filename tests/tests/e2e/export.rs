@@ -247,7 +247,7 @@ fn unreadable_pins_and_damaged_files_are_named() {
             text.contains("content-000001.car: the file is missing"),
             "{text}"
         );
-        expect(peer, 0, &format!("export {dir}"));
+        assert!(expect(peer, 0, &format!("export {dir}")).contains("content-000001.car is gone"));
         expect(peer, 0, &format!("export --check {dir}"));
         assert!(files(temp.path()).contains_key("content-000002.car"));
         fs::remove_file(temp.path().join("roots-000001.car")).unwrap();
@@ -348,6 +348,13 @@ fn hidden_directories_are_imported_and_expiry_prevents_the_verdict() {
         let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
         let (dir, cid) = (temp.path().display(), add(peer, "", b"hidden").await);
         expect(peer, 0, &format!("export {dir}/export"));
+        for source in [format!("{dir}"), format!("{dir}/export/content-000001.car")] {
+            let text = expect(peer, 1, &format!("import {source}"));
+            assert!(
+                text.contains(&format!("{dir}/export is an export")),
+                "{text}"
+            );
+        }
         fs::create_dir_all(temp.path().join("cars/.hidden")).unwrap();
         let [from, to] = ["export/content-000001.car", "cars/.hidden/a.car"];
         fs::rename(temp.path().join(from), temp.path().join(to)).unwrap();

@@ -12,9 +12,12 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::api::{query::Query, time::Time};
+use ipfs_cluster_protocol::{
+    api::{query::Query, time::Time},
+    content::options::ImportOptions,
+};
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, binary, http, random_bytes, random_cid,
+    Cluster, Peer, Setup, binary, http, import_file, random_bytes, random_cid,
     server::{Request, Server},
     wait_until,
 };
@@ -642,12 +645,14 @@ fn pins_get_missing_labels_and_other_ones_are_reported() {
         let (dir, cid) = (temp.path().display(), add(peer, "", b"contract").await);
         expect(peer, 0, &format!("export {dir}/copy"));
         expect(peer, 0, &format!("pin rm {cid}"));
+        let [from, to] = ["copy/content-000001.car", "a.car"].map(|name| temp.path().join(name));
+        fs::rename(from, to).unwrap();
         let row = |name: &str| {
             let metadata = json!({"customer": "17", "sync-list": "other"});
             json!({"cid": cid, "name": name, "metadata": metadata}).to_string()
         };
         fs::write(temp.path().join("list.json"), row("a.pdf")).unwrap();
-        let import = format!("import --wait {dir}/copy/content-000001.car {dir}/list.json");
+        let import = format!("import --wait {dir}/a.car {dir}/list.json");
         let text = expect(peer, 0, &import);
         let pin = crate::get(peer, &format!("/allocations/{cid}")).await;
         assert_eq!(pin["name"], "a.pdf", "{text}");
@@ -658,6 +663,46 @@ fn pins_get_missing_labels_and_other_ones_are_reported() {
             let text = expect(peer, 0, &import);
             assert_eq!(text.contains(COMPLETE), is_taken, "{text}");
             assert_eq!(text.contains("metadata for 1 pin\n"), !is_taken, "{text}");
+        }
+    });
+}
+
+#[test]
+fn changes_during_the_wait_prevent_the_verdict() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let other = other_cluster(temp.path()).await;
+        let url = format!("http://127.0.0.1:{}", other.rest_port());
+        let early = add(&other, "", b"early").await;
+        for problem in ["was removed during the import", "has gained 1 pin during"] {
+            // The import waits until this content exists.
+            let bytes = random_bytes(1000);
+            let (late, _) = import_file(&bytes.clone().into(), &ImportOptions::default());
+            expect(&other, 0, &format!("pin add --no-status {}", late.cid));
+            let mut import = Command::new(binary::ctl());
+            import.args([
+                "--host",
+                &peer.addresses().rest[0],
+                "import",
+                "--wait",
+                &url,
+            ]);
+            let import = import.stdout(Stdio::piped()).spawn().unwrap();
+            peer.wait_for_ctl(&["pin", "ls"], &late.cid.to_string())
+                .await;
+            peer.wait_for_ctl(&["status", &early], "PINNED").await;
+            match problem.contains("removed") {
+                true => expect(peer, 0, &format!("pin rm {early}")),
+                false => add(&other, "", b"new").await,
+            };
+            add(peer, "no-pin=true", &bytes).await;
+            let output = import.wait_with_output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(
+                output.status.code() == Some(4) && text.contains(problem),
+                "{text}"
+            );
         }
     });
 }

@@ -150,6 +150,14 @@ pub(super) fn archive_number(name: &str, kind: &str) -> Option<u64> {
     (archive_name(kind, number) == name).then_some(number)
 }
 
+/// Returns whether a file has the name of an archive in an export.
+pub(in crate::cmd) fn is_named_by_export(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    archive_number(&name, CONTENT)
+        .or(archive_number(&name, ROOTS))
+        .is_some()
+}
+
 /// Returns the numbers and paths of the archives of a kind, in order.
 pub(super) fn list_archives(dir: &Path, kind: &str) -> Result<Vec<(u64, PathBuf)>, CommandError> {
     let mut found = Vec::new();

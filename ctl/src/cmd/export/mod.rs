@@ -41,7 +41,7 @@ use self::{
 pub(super) use self::{
     backup::{Backup, PINS, export_of_backup},
     check::scan_content,
-    directory::{BACKUPS, MANIFEST, Manifest},
+    directory::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
 };
 use super::{
     CommandContext,
@@ -242,9 +242,8 @@ impl CommandContext {
         };
         manifest.write(dir)?;
         backup.remind_of_keys();
-        if let Some(old) = previous.filter(|old| old.pins > manifest.pins) {
-            let (pins, name) = (counted(old.pins, "pin"), printable(&old.backup));
-            eprintln!("note: the previous run had {pins}, listed in {BACKUPS}/{name}");
+        if let Some(previous) = &previous {
+            note_losses(previous, &manifest);
         }
         Ok(ExportReport {
             directory: dir.clone(),
@@ -335,6 +334,19 @@ impl CommandContext {
             eprintln!("the export is unfinished; repeat the command to continue");
         }
         failures.and_then(|failures| Ok((written?, failures)))
+    }
+}
+
+/// Prints what the previous run had and this one lacks.
+fn note_losses(old: &Manifest, new: &Manifest) {
+    if old.pins > new.pins {
+        let (pins, name) = (counted(old.pins, "pin"), printable(&old.backup));
+        eprintln!("note: the previous run had {pins}, listed in {BACKUPS}/{name}");
+    }
+    let names = BTreeSet::from_iter(new.archives.iter().map(|archive| &archive.name));
+    if let Some(lost) = old.archives.iter().find(|old| !names.contains(&old.name)) {
+        let name = printable(&lost.name);
+        eprintln!("note: {name} is gone, so older runs in {BACKUPS} may lack content");
     }
 }
 

@@ -85,6 +85,13 @@ impl Account {
         self.elapsed += report.elapsed;
     }
 
+    /// Returns the different CIDs, sorted.
+    pub(super) fn take_imported(&mut self) -> Vec<Box<[u8]>> {
+        self.imported.sort_unstable();
+        self.imported.dedup();
+        std::mem::take(&mut self.imported)
+    }
+
     pub(super) fn leave_out(&mut self, reason: LeftOut) {
         *self.left_out.entry(reason).or_default() += 1;
     }

@@ -72,21 +72,27 @@ impl CommandContext {
     /// failed pin gets another attempt before it counts as not found.
     pub(super) async fn check_copies(
         &self,
-        mut open: Cids,
+        all: &[Box<[u8]>],
         until: Option<Instant>,
         retries: bool,
     ) -> Result<Copies, CommandError> {
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins are safe {elapsed}");
-        bar.set_length(open.len() as u64);
-        let mut safe = Copies::default();
+        bar.set_length(all.len() as u64);
+        let (mut safe, mut open) = (Copies::default(), all.to_vec());
         let mut retried = retries.then(HashSet::new);
         loop {
             let started_at = Instant::now();
+            let is_whole = open.len() == all.len();
             let round = self.check_round(&open, &mut safe, &mut retried).await?;
             let mut copies = round.unsafe_pins;
             open = round.open;
             bar.set_position(safe.safe);
             self.retry_pins(&round.failed).await?;
+            // A safe pin may have been removed since, or have lost its peer.
+            if copies.fetching == 0 && !is_whole {
+                (safe, open) = (Copies::default(), all.to_vec());
+                continue;
+            }
             if copies.fetching == 0 || until.is_some_and(|until| Instant::now() >= until) {
                 bar.finish_and_clear();
                 copies.safe = safe.safe;
@@ -147,7 +153,7 @@ impl CommandContext {
 }
 
 impl Copies {
-    fn add(&mut self, pin: PinCopies) {
+    fn add(&mut self, mut pin: PinCopies) {
         if pin.state != CopiesState::Unknown {
             *self.pins_by_copies.entry(pin.copies).or_default() += 1;
         }
@@ -155,6 +161,10 @@ impl Copies {
             CopiesState::Enough => self.safe += 1,
             CopiesState::Fetching | CopiesState::Failing => self.fetching += 1,
             CopiesState::Unknown => self.unchecked += 1,
+            CopiesState::NotPinned => {
+                pin.error = "the pin was removed during the import".to_owned();
+                self.add_missing(pin);
+            }
             _ => self.add_missing(pin),
         }
     }

@@ -15,16 +15,16 @@ impl CommandContext {
     /// Waits for the copies of sorted binary CIDs. Then adds a gap for each holder that does not respond.
     pub(super) async fn wait_for_holders(
         &self,
-        cids: Vec<Box<[u8]>>,
+        cids: &[Box<[u8]>],
         until: Option<Instant>,
         account: &mut Account,
     ) -> Result<Copies, CommandError> {
         let next = "start the peer, or remove it with `ipfs-cluster-ctl peers rm`";
-        for peer in self.silent_holders(&cids).await? {
+        for peer in self.silent_holders(cids).await? {
             eprintln!("warning: {} does not respond; {next}", printable(&peer));
         }
-        let copies = self.check_copies(cids.clone(), until, true).await?;
-        for peer in self.silent_holders(&cids).await? {
+        let copies = self.check_copies(cids, until, true).await?;
+        for peer in self.silent_holders(cids).await? {
             let problem = format!("{peer} does not respond, so its copies are unchecked");
             account.add_gap(0, problem, next);
         }
@@ -45,7 +45,9 @@ impl CommandContext {
             if cids.binary_search(&pin.cid.to_bytes().into()).is_ok() {
                 let holders =
                     silent.extract_if(.., |p| is_anywhere || pin.allocations.contains(&p.id));
-                names.extend(holders.map(|peer| format!("peer {} {}", peer.peername, peer.id)));
+                names.extend(holders.map(|peer| {
+                    format!("peer {}", format!("{} {}", peer.peername, peer.id).trim())
+                }));
             }
         }
         Ok(names)

@@ -40,7 +40,10 @@ use super::{
     flags::{PinFlags, optional_duration},
     list::Columns,
 };
-use crate::exit::{CommandError, ExitReason};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::units::counted,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -111,9 +114,7 @@ impl CommandContext {
         }
         // All paths from here on are lists.
         let list = async |intake: &mut Intake<'_>| {
-            for (service, kind) in &mut services {
-                self.list_service(service, *kind, intake).await?;
-            }
+            self.list_services(&mut services, intake).await?;
             files::list_files(&self.client, &paths, args.columns.as_ref(), intake).await
         };
         if !self.import_entries(&job, &mut account, list).await? {
@@ -133,14 +134,21 @@ impl CommandContext {
             (true, Some(timeout)) => Instant::now().checked_add(timeout),
             (true, None) => None,
         };
-        let mut imported = std::mem::take(&mut account.imported);
-        imported.sort_unstable();
-        imported.dedup();
         let checked = async {
-            match args.wait {
-                true => self.wait_for_holders(imported, until, &mut account).await,
-                false => self.check_copies(imported, until, false).await,
+            let imported = account.take_imported();
+            if !args.wait {
+                return self.check_copies(&imported, until, false).await;
             }
+            let copies = self
+                .wait_for_holders(&imported, until, &mut account)
+                .await?;
+            if account.sent.applied > 0
+                && account.gaps.is_empty()
+                && copies.safe == imported.len() as u64
+            {
+                self.find_new_pins(job, &mut services, &mut account).await;
+            }
+            Ok(copies)
         };
         let copies = tokio::select! {
             biased;
@@ -151,6 +159,47 @@ impl CommandContext {
             copies = Box::pin(checked) => copies?,
         };
         self.print_import(&ImportReport::new(account, Some(copies), args.wait))
+    }
+
+    /// Adds a gap if services have gained pins during the wait for the copies.
+    async fn find_new_pins(
+        &self,
+        mut job: BulkJob,
+        services: &mut [(Service, ServerKind)],
+        account: &mut Account,
+    ) {
+        if services.is_empty() || account.failures > 0 {
+            return;
+        }
+        job.mode.dry_run = true;
+        let mut again = Account::default();
+        let list = async |intake: &mut Intake<'_>| self.list_services(services, intake).await;
+        let listed = self.import_entries(&job, &mut again, list).await;
+        let problem = match (listed, again.sent.applied.saturating_sub(again.sent.raised)) {
+            (Ok(true), 0) => return account.gaps.append(&mut again.gaps),
+            (Ok(true), new) => format!(
+                "the source has gained {} during the import",
+                counted(new, "pin")
+            ),
+            (Ok(false), _) => "the search for newer pins was interrupted".to_owned(),
+            (Err(error), _) => format!("the source may have newer pins: {error}"),
+        };
+        account.add_gap(
+            0,
+            problem,
+            "stop the writes to the source, and repeat the command",
+        );
+    }
+
+    async fn list_services(
+        &self,
+        services: &mut [(Service, ServerKind)],
+        intake: &mut Intake<'_>,
+    ) -> Result<(), CommandError> {
+        for (service, kind) in services {
+            self.list_service(service, *kind, intake).await?;
+        }
+        Ok(())
     }
 
     async fn list_service(

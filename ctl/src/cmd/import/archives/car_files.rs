@@ -116,7 +116,7 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
 }
 
 impl CommandContext {
-    /// With `is_named`, pins get the names of their files. Returns `false` after an interruption.
+    /// Returns `false` after an interruption. With `is_named`, pins get the names of their files.
     pub(super) async fn import_car_files(
         &self,
         job: &BulkJob,

@@ -8,6 +8,7 @@ mod exports;
 mod upload;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -18,7 +19,7 @@ use crate::{
         CommandContext,
         archives::is_archive,
         bulk::BulkJob,
-        export::{BACKUPS, Backup, MANIFEST, Manifest, export_of_backup},
+        export::{BACKUPS, Backup, MANIFEST, Manifest, export_of_backup, is_named_by_export},
     },
     exit::CommandError,
     output::units::counted,
@@ -94,6 +95,34 @@ fn find_files(
     Ok(())
 }
 
+/// Fails for the archives of an intact export. They lack its options, and contain removed pins.
+fn check_not_of_export(cars: &[PathBuf], account: &mut Account) -> Result<(), CommandError> {
+    let dirs = cars.iter().filter(|path| is_named_by_export(path));
+    for dir in BTreeSet::from_iter(dirs.map(|path| path.with_file_name("."))) {
+        let name = dir.components().as_path().display();
+        match Export::open(&dir) {
+            Ok(None) => {}
+            Ok(Some(_)) => {
+                let text =
+                    format!("{name} is an export, whose archives lack names, options and sites");
+                let hint = format!("run `ipfs-cluster-ctl import --wait {name}`");
+                return Err(CommandError::local("reading the source", text).with_hint(hint));
+            }
+            Err(_) => {
+                let problem = format!(
+                    "the archives in {name} lack the names, options and sites of their export"
+                );
+                account.add_gap(
+                    0,
+                    problem,
+                    format!("import a directory in {name}/{BACKUPS}"),
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 impl CommandContext {
     /// Imports the archives and exports among the paths, and removes them. Returns `false` after an
     /// interruption.
@@ -126,6 +155,7 @@ impl CommandContext {
                 }
             }
         }
+        check_not_of_export(&cars, account)?;
         // Lists have better names than files.
         let is_named = job.options.name.is_empty() && paths.is_empty() && !has_services;
         let imported = async {
