@@ -197,14 +197,21 @@ fn blocks_below_inline_blocks_belong_to_their_root() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
-        for command in ["import --wait", "add --format car --wait"] {
+        let commands = ["import --wait", "add --format car --wait"];
+        for (command, is_rootless) in commands.into_iter().flat_map(|c| [(c, false), (c, true)]) {
             let mut file = dag();
             let link = |cid: Cid| ipld::encode(DAG_CBOR, &Ipld::Link(cid.into())).unwrap();
             let inline = build_cid(1, DAG_CBOR, 0, 0, &link(file.root)).unwrap();
             let cid = build_cid(1, DAG_CBOR, 0x12, 32, &link(inline)).unwrap();
             let data = link(inline).into();
             file.blocks.push(Block { cid, data });
-            let path = write_car(temp.path(), "a.car", &[cid], &file.blocks);
+            // Some tools also write inline blocks.
+            if is_rootless {
+                let data = link(file.root).into();
+                file.blocks.push(Block { cid: inline, data });
+            }
+            let roots = Vec::from_iter(Some(cid).filter(|_| !is_rootless));
+            let path = write_car(temp.path(), "a.car", &roots, &file.blocks);
             let text = expect(peer, 0, &format!("{command} {path}"));
             assert!(!text.contains("outside"), "{text}");
             expect(peer, 0, "verify --wait");

@@ -71,7 +71,9 @@ impl Archives {
             for link in &links {
                 self.tops.remove(&block_key(link));
             }
-            let is_top = self.missing.add_links(0, block, links);
+            // No link waits for an inline block.
+            let is_top =
+                self.missing.add_links(0, block, links) && inline_data(&block.cid).is_none();
             if is_top && (is_rootless || self.pins_only_roots) {
                 let top = (block.cid.to_bytes().into(), self.parts.len());
                 self.tops.insert(block_key(&block.cid), top);
@@ -134,8 +136,7 @@ impl Archives {
         let roots = with_inline_links(self.roots.keys().copied().collect());
         let roots: BTreeSet<BlockKey> = roots.iter().map(block_key).collect();
         let tops = self.tops.iter().filter(|(key, _)| !roots.contains(key));
-        let cids = tops.filter_map(|(_, (cid, _))| Cid::from_bytes(cid).ok());
-        let mut cids = cids.filter(|cid| inline_data(cid).is_none());
+        let mut cids = tops.filter_map(|(_, (cid, _))| Cid::from_bytes(cid).ok());
         let first = cids.next().filter(|_| self.pins_only_roots)?;
         let dags = match cids.count() {
             0 => format!("1 DAG outside its roots, {first}"),
