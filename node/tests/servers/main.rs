@@ -7,6 +7,7 @@ mod bulk;
 mod claims;
 mod events;
 mod health;
+mod kubo_clients;
 mod library;
 mod lists;
 mod proxy;
@@ -19,6 +20,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
+use ipfs_cluster_control::cluster::HealthCheck;
 use ipfs_cluster_control::config::{
     self,
     init::{InitOptions, IpfsKind, init},
@@ -28,6 +30,7 @@ use ipfs_cluster_runtime::{
     env::{Addr, real},
     http::{client::HttpClient, empty_body, full_body},
 };
+use ipfs_cluster_tests::stubs::until;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -110,6 +113,9 @@ impl Peer {
         let running = Box::pin(peer::start(loaded.config, env, StartOptions::default()));
         let running = running.await.unwrap();
         timeout(TIMEOUT, running.wait_until_ready()).await.unwrap();
+        // Uploads also need the first metrics.
+        let failed = || running.cluster().failed_checks(HealthCheck::ReadyForWrites);
+        until("the peer accepts writes", || failed().is_empty()).await;
         let addresses = running.addresses();
         Self {
             rest: Client::new(&addresses.rest),

@@ -34,7 +34,7 @@ fn dag() -> Dag {
     }
 }
 
-fn write_car(dir: &Path, name: &str, roots: &[Cid], blocks: &[Block]) -> String {
+pub(crate) fn write_car(dir: &Path, name: &str, roots: &[Cid], blocks: &[Block]) -> String {
     let sections = blocks
         .iter()
         .flat_map(|block| section(&block.cid, &block.data));
@@ -81,7 +81,7 @@ fn split_rootless_and_combined_archives_are_pinned() {
             assert!(text.starts_with("5 pins: 0 added"), "{text}");
         }
         assert_eq!(expect(peer, 0, "pin ls -q").lines().count(), 10);
-        assert_eq!(expect(peer, 0, "pin ls -q --name piped").lines().count(), 1);
+        assert_eq!(expect(peer, 0, "pin ls -q --name piped").lines().count(), 2);
     });
 }
 

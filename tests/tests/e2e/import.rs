@@ -432,12 +432,13 @@ fn pins_of_ipfs_node_are_imported() {
         );
         let pin = crate::get(peer, &format!("/allocations/{direct}")).await;
         assert_eq!(pin["mode"], "direct");
-        for (port, path, expected) in [(peer.rest_port(), "", 1), (peer.proxy_port(), "/api/v0", 4)]
-        {
-            let own = format!("http://127.0.0.1:{port}{path}");
-            let (code, out, err) = peer.ctl(&["import", "--wait", &own]);
-            assert_eq!(code, expected, "{out}{err}");
-        }
+        let own = format!("import --wait http://127.0.0.1:{}", peer.rest_port());
+        assert!(expect(peer, 1, &own).contains("belongs to the cluster"));
+        let text = expect(&node, 4, &format!("import --wait {address}"));
+        assert!(
+            text.contains("on the IPFS node of a peer of this cluster"),
+            "{text}"
+        );
         // A Pinning Service API has another URL.
         let url = format!("http://127.0.0.1:{rpc}");
         let (code, _, err) = peer.ctl(&["import", &url]);
