@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
         list::{DirectoryReader, EntryKind, entry_info},
         path::{ContentPath, is_file_name},
         read::FileReader,
+        resolver::PathResolver,
     },
     id::Cid,
     limits::PATH_DEPTH_MAX,
@@ -21,7 +22,7 @@ use tar::{Builder, EntryType, Header};
 use super::{
     IpfsError, IpfsStream, SeenBlocks, Source,
     links::{DagWalk, VisitedBlock},
-    read::{self, LinkMemory, PathWalk, ReadAhead},
+    read::{self, LinkMemory, ReadAhead},
 };
 
 /// Walks a DAG. If `unique`, each block is visited once, even if it has several CIDs.
@@ -54,13 +55,13 @@ pub fn dag_blocks(source: &Source, root: Cid, unique: bool) -> IpfsStream<Block>
     blocks.boxed()
 }
 
-/// Returns the directory blocks that a client needs to resolve a path. Large directories have
+/// Returns the blocks that a client needs to resolve a path. Large directories have
 /// several blocks.
 pub fn path_blocks(source: &Source, path: ContentPath) -> IpfsStream<Block> {
-    let start = (source.clone(), PathWalk::new(path));
-    let blocks = stream::try_unfold(start, async |(source, mut walk)| {
-        let block = walk.next_block(&*source).await?;
-        Ok(block.map(|block| (block, (source, walk))))
+    let start = (source.clone(), PathResolver::new(path));
+    let blocks = stream::try_unfold(start, async |(source, mut resolver)| {
+        let block = read::follow_block(&*source, &mut resolver).await?;
+        Ok(block.map(|block| (block, (source, resolver))))
     });
     blocks.boxed()
 }
@@ -177,6 +178,8 @@ struct TarStream {
     root: Option<ContentEntry>,
     /// Path of the last entry within the archive. Names may not be UTF-8.
     path: Vec<u8>,
+    /// Path of the last entry, if its name leads to an earlier directory.
+    moved: Option<Vec<u8>>,
     /// Directories from the root to the last entry.
     directories: Vec<OpenDirectory>,
     memory: LinkMemory,
@@ -220,6 +223,7 @@ pub async fn tar_stream(source: &Source, path: &str) -> Result<IpfsStream<Bytes>
         source: source.clone(),
         root: Some(entry),
         path: name.into_bytes(),
+        moved: None,
         directories: vec![],
         memory: LinkMemory::default(),
         file: None,
@@ -241,7 +245,8 @@ impl TarStream {
             self.ended = true;
             return Ok(end);
         };
-        let path = Path::new(OsStr::from_bytes(&self.path));
+        let moved = self.moved.take();
+        let path = Path::new(OsStr::from_bytes(moved.as_ref().unwrap_or(&self.path)));
         let header = entry_header(path, &entry);
         let path = path.display();
         let header = header.map_err(|e| IpfsError::Rejected(format!("{path}: {e}")))?;
@@ -283,6 +288,10 @@ impl TarStream {
                 self.directories.pop();
                 continue;
             };
+            if name.starts_with(b"../") && entry.kind == ContentKind::File {
+                self.moved = Some(self.path_above(&entry.name)?);
+                return Ok(Some(entry));
+            }
             check_file_name(&entry.name)?;
             if directory.symlinks.contains(&name) {
                 let path = String::from_utf8_lossy(&self.path);
@@ -297,6 +306,17 @@ impl TarStream {
             return Ok(Some(entry));
         }
         Ok(None)
+    }
+
+    /// Returns the path of a file such as `../name`, which Kubo accepts if it stays below the root.
+    fn path_above(&self, name: &str) -> Result<Vec<u8>, IpfsError> {
+        let last = name.trim_start_matches("../");
+        let levels = (name.len() - last.len()) / "../".len();
+        let above = self.directories.iter().rev().nth(levels);
+        match above.filter(|dir| is_file_name(last) && !dir.symlinks.contains(last.as_bytes())) {
+            Some(dir) => Ok([&self.path[..dir.path_len], b"/", last.as_bytes()].concat()),
+            None => Err(invalid_name(name)),
+        }
     }
 
     /// Returns the next bytes of a file, or its padding. The content must have the size in the
@@ -325,13 +345,14 @@ impl TarStream {
     }
 }
 
+fn invalid_name(name: &str) -> IpfsError {
+    IpfsError::Rejected(format!("{name:?} is not a valid file name in an archive"))
+}
+
 fn check_file_name(name: &str) -> Result<(), IpfsError> {
-    match is_file_name(name) {
-        true => Ok(()),
-        false => Err(IpfsError::Rejected(format!(
-            "{name:?} is not a valid file name in an archive"
-        ))),
-    }
+    is_file_name(name)
+        .then_some(())
+        .ok_or_else(|| invalid_name(name))
 }
 
 /// Encodes the header of an entry.

@@ -37,7 +37,7 @@ use ipfs_cluster_protocol::{
     content::{
         Block,
         hash::{VerifyError, verify},
-        path::PathError,
+        path::{ContentPath, PathError},
     },
     id::{Cid, PeerId},
     limits::DAG_SEEN_MAX,
@@ -517,6 +517,11 @@ pub trait Upload: Send + Sync + fmt::Debug {
 pub trait BlockSource: Send + Sync + fmt::Debug {
     /// Returns a block from the local store or from the network.
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError>;
+
+    /// Fails if a rule denies a path below a CID.
+    fn check_path(&self, _path: &ContentPath) -> Result<(), IpfsError> {
+        Ok(())
+    }
 
     /// Resolves a path to a CID.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {

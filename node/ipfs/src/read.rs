@@ -3,7 +3,7 @@
 //! **Invariant:** the memory of a request does not grow with the directories. A few small blocks
 //! that link to each other many times form a directory tree of any size.
 
-use std::{collections::VecDeque, iter, sync::Arc, vec};
+use std::{collections::VecDeque, iter, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -13,8 +13,9 @@ use ipfs_cluster_protocol::{
         Block, RAW,
         dag_pb::DagPbLink,
         list::{DirectoryReader, EntryInfo, EntryKind, entry_info},
-        path::{ContentPath, DirectoryLookup},
+        path::ContentPath,
         read::FileReader,
+        resolver::PathResolver,
         unixfs::Attributes,
     },
     id::Cid,
@@ -37,52 +38,43 @@ const COLLECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Estimated size in bytes of a link or an entry without its name.
 const ENTRY_BYTES: usize = 256;
 
-/// Resolves a path through directories.
+/// Resolves a path that ends at a block.
 pub(super) async fn resolve(
     source: &(impl BlockSource + ?Sized),
     path: &str,
 ) -> Result<Cid, IpfsError> {
-    let mut walk = PathWalk::new(ContentPath::parse(path)?);
-    while walk.next_block(source).await?.is_some() {}
-    Ok(walk.current)
+    let rest = follow(source, PathResolver::new(ContentPath::parse(path)?)).await?;
+    match rest.segments.is_empty() {
+        true => Ok(rest.root),
+        false => Err(IpfsError::Rejected(format!(
+            "{path} is a value within the block {}; read it with `ipfs dag get`",
+            rest.root
+        ))),
+    }
 }
 
-/// Resolution of a path, block by block.
-pub(super) struct PathWalk {
-    /// CID that the names so far resolve to.
-    current: Cid,
-    names: vec::IntoIter<String>,
-    /// Unfinished lookup in a directory of several blocks.
-    lookup: Option<DirectoryLookup>,
+/// Follows a path. Returns its last block, with the names of a value within that block.
+pub async fn follow(
+    source: &(impl BlockSource + ?Sized),
+    mut resolver: PathResolver,
+) -> Result<ContentPath, IpfsError> {
+    while follow_block(source, &mut resolver).await?.is_some() {}
+    Ok(resolver.rest().clone())
 }
 
-impl PathWalk {
-    pub(super) fn new(path: ContentPath) -> Self {
-        Self {
-            current: path.root,
-            names: path.segments.into_iter(),
-            lookup: None,
-        }
-    }
-
-    /// Reads the next directory block. Returns `None` after the last name.
-    pub(super) async fn next_block(
-        &mut self,
-        source: &(impl BlockSource + ?Sized),
-    ) -> Result<Option<Block>, IpfsError> {
-        let lookup = self.lookup.take();
-        let next = lookup.or_else(|| Some(DirectoryLookup::new(self.current, &self.names.next()?)));
-        let Some(mut lookup) = next else {
-            return Ok(None);
-        };
-        let cid = lookup.next_block();
-        let data = source.get(&cid).await?;
-        match lookup.push_block(&data)? {
-            Some(found) => self.current = found,
-            None => self.lookup = Some(lookup),
-        }
-        Ok(Some(Block { cid, data }))
-    }
+/// Reads the next block of a path. Returns `None` at its end.
+pub async fn follow_block(
+    source: &(impl BlockSource + ?Sized),
+    resolver: &mut PathResolver,
+) -> Result<Option<Block>, IpfsError> {
+    let Some(cid) = resolver.next_block() else {
+        return Ok(None);
+    };
+    // A rule can start at any node.
+    source.check_path(resolver.rest())?;
+    let data = source.get(&cid).await?;
+    resolver.push_block(&data)?;
+    Ok(Some(Block { cid, data }))
 }
 
 /// Returns the name, type and size of the entry at a path.

@@ -4,7 +4,8 @@
 //!   builds directories, the large ones as a `hamt`. [`options`] contains their settings.
 //! - Blocks: [`dag_pb`], [`unixfs`] and [`ipld`] encode them, and [`hash`] names and verifies them.
 //! - Reading: [`links`] returns the children of any block, [`read`] the bytes of a file, and
-//!   [`list`] the entries of a directory. [`path`] resolves names in directories.
+//!   [`list`] the entries of a directory. [`path`] finds names in directories, and [`resolver`]
+//!   follows whole paths.
 //! - Archives: [`car`]. Records of names: [`ipns`].
 //!
 //! **Invariant:** blocks come from untrusted peers. No function here panics on any bytes, recurses
@@ -15,6 +16,7 @@ pub mod chunker;
 pub mod dag_pb;
 pub mod directory;
 pub mod file;
+mod git;
 mod hamt;
 pub mod hash;
 pub mod ipld;
@@ -25,6 +27,7 @@ pub mod options;
 pub mod path;
 pub mod protobuf;
 pub mod read;
+pub mod resolver;
 pub mod unixfs;
 
 #[cfg(test)]
@@ -44,6 +47,10 @@ pub const DAG_PB: u64 = 0x70;
 pub const DAG_CBOR: u64 = 0x71;
 /// Multicodec of dag-json nodes.
 pub const DAG_JSON: u64 = 0x0129;
+/// Multicodec of signed or encrypted objects, as Ceramic writes them.
+pub const DAG_JOSE: u64 = 0x85;
+/// Multicodec of Git objects.
+pub const GIT_RAW: u64 = 0x78;
 /// Multicodec of CBOR without links.
 pub const CBOR: u64 = 0x51;
 /// Multicodec of JSON without links.

@@ -3,10 +3,11 @@
 use ipfs_cluster_core::id::Cid;
 
 use super::{
-    CBOR, DAG_CBOR, DAG_JSON, DAG_PB, JSON, RAW,
+    CBOR, DAG_CBOR, DAG_JOSE, DAG_JSON, DAG_PB, GIT_RAW, JSON, RAW,
     dag_pb::{DagPbError, DagPbNode},
+    git,
     hash::inline_data,
-    ipld::{self, CborError},
+    ipld::{self, CborError, Ipld},
 };
 
 /// Links of one block. More links fit into a block of 2 MiB only if their digests are shorter than
@@ -28,6 +29,9 @@ pub enum LinksError {
     /// The block is not valid dag-json.
     #[error("dag-json: {0}")]
     DagJson(String),
+    /// The block is no Git object.
+    #[error("git-raw: invalid object")]
+    Git,
 }
 
 /// Returns all links of a block in their order, including repeated ones.
@@ -40,8 +44,29 @@ pub fn links(cid: &Cid, block: &[u8]) -> Result<Vec<Cid>, LinksError> {
         }
         DAG_CBOR => Ok(ipld::links(block)?),
         DAG_JSON => json_links(block),
+        DAG_JOSE => jose_links(block),
+        GIT_RAW => git::links(block).ok_or(LinksError::Git),
         other => Err(LinksError::Codec(other)),
     }
+}
+
+/// Fails if [`links`] does not know the codec of a CID. Kubo knows the same ones.
+pub fn check_codec(cid: &Cid) -> Result<(), LinksError> {
+    match links(cid, &[]) {
+        Err(error @ LinksError::Codec(_)) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the payload of a signature if it is a CID, and the links in the headers.
+fn jose_links(block: &[u8]) -> Result<Vec<Cid>, LinksError> {
+    let others = ipld::links(block)?;
+    let value = ipld::decode(DAG_CBOR, block).unwrap_or(Ipld::Null);
+    let payload = match value.get("payload") {
+        Some(Ipld::Bytes(bytes)) => Cid::from_bytes(bytes).ok(),
+        _ => None,
+    };
+    Ok(payload.into_iter().chain(others).collect())
 }
 
 /// Adds the links of the inline blocks in a list, which archives may omit.
@@ -213,19 +238,32 @@ mod tests {
     }
 
     #[test]
+    fn signature_links_to_its_payload() {
+        let links_of = |key: &str, bytes: Vec<u8>| {
+            let value = Ipld::Map(vec![(key.to_owned(), Ipld::Bytes(bytes))]);
+            links(&cid(DAG_JOSE), &ipld::encode(DAG_CBOR, &value).unwrap())
+        };
+        assert_eq!(links_of("payload", cid(RAW).to_bytes()), Ok(vec![cid(RAW)]));
+        assert_eq!(links_of("payload", b"{}".to_vec()), Ok(vec![]));
+        assert_eq!(links_of("ciphertext", cid(RAW).to_bytes()), Ok(vec![]));
+    }
+
+    #[test]
     fn unknown_codec_is_named_in_error() {
-        let error = links(&cid(0x78), b"").unwrap_err();
+        let error = links(&cid(0x90), b"").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "no decoder registered for multicodec code 120 (0x78)"
+            "no decoder registered for multicodec code 144 (0x90)"
         );
+        assert_eq!(check_codec(&cid(0x90)), Err(error));
+        assert_eq!(check_codec(&cid(DAG_CBOR)), Ok(()));
         assert_eq!(links(&cid(RAW), b"anything"), Ok(vec![]));
     }
 
     proptest! {
         #[test]
         fn garbage_never_panics(bytes in any::<Vec<u8>>()) {
-            for codec in [DAG_PB, DAG_CBOR, DAG_JSON] {
+            for codec in [DAG_PB, DAG_CBOR, DAG_JSON, DAG_JOSE, GIT_RAW] {
                 let _ = links(&cid(codec), &bytes);
             }
         }

@@ -1,4 +1,4 @@
-//! Resolves paths such as `/ipfs/<cid>/dir/file`, one name at a time.
+//! Parses paths such as `/ipfs/<cid>/dir/file`, and finds names in directories.
 
 use ipfs_cluster_core::{
     id::{Cid, IdError},
@@ -9,6 +9,7 @@ use super::{
     DAG_PB,
     dag_pb::{DagPbError, DagPbNode},
     hamt::{HamtNode, NameHash},
+    ipld::IpldError,
     unixfs::{UnixFsError, UnixFsType},
 };
 
@@ -69,16 +70,25 @@ pub enum PathError {
     /// The UnixFS data of a node is invalid.
     #[error(transparent)]
     UnixFs(#[from] UnixFsError),
+    /// A dag-cbor or dag-json node is invalid.
+    #[error(transparent)]
+    Ipld(#[from] IpldError),
+    /// A path leads through too many nodes that are only links.
+    #[error("path has too many links, stopped at {0}")]
+    TooManyLinks(Cid),
 }
 
 impl ContentPath {
-    /// Parses `<cid>/…` or `/ipfs/<cid>/…`. Skips empty names, as Kubo does.
+    /// Parses `<cid>/…`, `/ipfs/<cid>/…` or `/ipld/<cid>/…`. Skips empty names, as Kubo does.
     pub fn parse(path: &str) -> Result<Self, PathError> {
         let invalid = |reason: String| PathError::Invalid {
             path: path.chars().take(256).collect(),
             reason,
         };
-        let rest = path.strip_prefix("/ipfs/").unwrap_or(path);
+        let rest = ["/ipfs/", "/ipld/"]
+            .iter()
+            .find_map(|n| path.strip_prefix(n));
+        let rest = rest.unwrap_or(path);
         if rest.starts_with('/') {
             return Err(invalid("path does not start with /ipfs/".into()));
         }

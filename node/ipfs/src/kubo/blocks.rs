@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::{Kubo, rpc::Command};
-use crate::{BlockSource, IpfsError, Upload};
+use crate::{BlockSource, IpfsError, Upload, denylist::Subject};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
 const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
@@ -125,6 +125,10 @@ impl BlockSource for Kubo {
         let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
         verify(cid, &block)?;
         Ok(block)
+    }
+
+    fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
+        self.denylist.check(&Subject::of_path(path))
     }
 
     /// Resolves a path on the node, which also knows IPNS names.

@@ -1,22 +1,22 @@
-//! Commands for DAG nodes and blocks: `block/put`, `dag/get`, `dag/put` and `dag/stat`.
+//! Commands for DAG nodes and blocks: `block/put`, `dag/get`, `dag/put`, `dag/resolve` and `dag/stat`.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, StatusCode};
-use ipfs_cluster_ipfs::{
-    BlockSource, IpfsError, IpfsNode, NodePinRequest, embedded::Embedded, export,
-};
+use ipfs_cluster_ipfs::{IpfsError, IpfsNode, NodePinRequest, embedded::Embedded, export, read};
 use ipfs_cluster_protocol::{
-    api::{error::parse_cid, json},
+    api::json,
     content::{
-        Block, DAG_CBOR, DAG_JSON, DAG_PB, RAW,
+        Block, CBOR, DAG_CBOR, DAG_JOSE, DAG_JSON, DAG_PB, GIT_RAW, RAW,
         hash::{self, HashFunction},
         ipld::{self, Ipld},
+        path::ContentPath,
+        resolver::PathResolver,
     },
     id::Cid,
-    limits::{BLOCK_BYTES_MAX, DAG_SEEN_MAX, PATH_DEPTH_MAX},
+    limits::{BLOCK_BYTES_MAX, DAG_SEEN_MAX},
     pin::PinMode,
 };
 use serde::Serialize;
@@ -34,10 +34,10 @@ const CODECS: [(&str, u64); 9] = [
     ("dag-pb", DAG_PB),
     ("dag-cbor", DAG_CBOR),
     ("dag-json", DAG_JSON),
-    ("cbor", 0x51),
-    ("json", 0x0200),
-    ("git-raw", 0x78),
-    ("dag-jose", 0x85),
+    ("cbor", CBOR),
+    ("json", ipfs_cluster_protocol::content::JSON),
+    ("git-raw", GIT_RAW),
+    ("dag-jose", DAG_JOSE),
     ("libp2p-key", 0x72),
 ];
 
@@ -58,50 +58,38 @@ fn hash_function(name: &str) -> Result<HashFunction, ApiError> {
         .ok_or_else(|| ApiError::internal(format_args!("unrecognized multihash function: {name}")))
 }
 
-/// Returns the value at a path.
-async fn resolve_value(source: &dyn BlockSource, path: &str) -> Result<Ipld, IpfsError> {
-    let rest = ["/ipfs/", "/ipld/"]
-        .iter()
-        .find_map(|n| path.strip_prefix(n));
-    let mut segments = rest
-        .unwrap_or_default()
-        .split('/')
-        .filter(|s| !s.is_empty());
-    let root = segments.next().unwrap_or_default();
-    let mut cid: Cid = parse_cid(root).map_err(IpfsError::rejected)?;
-    let mut value = block_value(source, &cid).await?;
-    for segment in segments.take(PATH_DEPTH_MAX) {
-        let below = value.get(segment).or_else(|| link_by_name(&value, segment));
-        let missing = || IpfsError::NotFound(format!("no link named {segment:?} under {cid}"));
-        value = below.cloned().ok_or_else(missing)?;
-        while let Ipld::Link(next) = value {
-            cid = *next;
-            value = block_value(source, &cid).await?;
-        }
-    }
-    Ok(value)
-}
-
-async fn block_value(source: &dyn BlockSource, cid: &Cid) -> Result<Ipld, IpfsError> {
-    let block = source.get(cid).await?;
-    ipld::decode(cid.0.codec(), &block).map_err(IpfsError::rejected)
-}
-
-/// Returns the link with this name of a DAG-PB node.
-fn link_by_name<'a>(value: &'a Ipld, name: &str) -> Option<&'a Ipld> {
-    let Ipld::List(links) = value.get("Links")? else {
-        return None;
-    };
-    let named = |link: &&Ipld| matches!(link.get("Name"), Some(Ipld::Text(n)) if n == name);
-    links.iter().find(named)?.get("Hash")
+/// Returns the last block of the path in a request, with the names of a value within that block.
+pub(super) async fn follow(
+    node: &Embedded,
+    request: &IpfsRequest,
+    configure: fn(PathResolver) -> PathResolver,
+) -> Result<ContentPath, ApiError> {
+    let path = ContentPath::parse(&request.path()?).map_err(IpfsError::from)?;
+    let resolver = configure(PathResolver::new(path));
+    Ok(read::follow(&*request.block_source(node), resolver).await?)
 }
 
 pub(super) async fn get(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
     let codec = codec(request.text("output-codec"), DAG_JSON)?;
-    let value = resolve_value(&*request.block_source(&node), &request.path()?).await?;
-    let bytes = ipld::encode(codec, &value).map_err(ApiError::internal)?;
+    let ContentPath { root, segments } = follow(&node, &request, PathResolver::with_fields).await?;
+    let block = request.block_source(&node).get(&root).await?;
+    let whole = ipld::decode(root.0.codec(), &block).map_err(ApiError::internal)?;
+    let value = segments
+        .iter()
+        .try_fold(&whole, |value, name| value.get(name));
+    let bytes = ipld::encode(codec, value.unwrap_or(&Ipld::Null)).map_err(ApiError::internal)?;
     let content = stream::iter([Ok(Bytes::from(bytes))]).boxed();
     Ok(content::file("text/plain", content))
+}
+
+pub(super) async fn resolve(
+    node: Arc<Embedded>,
+    request: IpfsRequest,
+) -> Result<Response, ApiError> {
+    let last = follow(&node, &request, PathResolver::with_fields).await?;
+    let cid = CidLink { cid: last.root };
+    let rest: String = last.segments.iter().flat_map(|name| ["/", name]).collect();
+    response::ok(&serde_json::json!({"Cid": cid, "RemPath": rest}))
 }
 
 #[derive(Serialize)]
@@ -127,8 +115,13 @@ fn encode_block(
     (input, store): (u64, u64),
     function: HashFunction,
 ) -> Result<Block, ApiError> {
-    let value = ipld::decode(input, data).map_err(ApiError::internal)?;
-    let data = ipld::encode(store, &value).map_err(ApiError::internal)?;
+    // A block of dag-jose is valid dag-cbor. Other inputs would need a conversion of its fields.
+    let (from, to) = match (input, store) {
+        (DAG_JOSE, DAG_JOSE) => (DAG_CBOR, DAG_CBOR),
+        codecs => codecs,
+    };
+    let value = ipld::decode(from, data).map_err(ApiError::internal)?;
+    let data = ipld::encode(to, &value).map_err(ApiError::internal)?;
     if data.len() > BLOCK_BYTES_MAX {
         return Err(ApiError::internal(format_args!(
             "node of {} bytes exceeds the maximum block size of {BLOCK_BYTES_MAX} bytes",
@@ -212,7 +205,10 @@ async fn store_parts<T: Serialize>(
         lines.extend(json::to_line(&output(block)).map_err(ApiError::internal)?);
     }
     let cids: Vec<Cid> = blocks.iter().map(|block| block.cid).collect();
-    node.block_put(blocks).await?;
+    match is_pinned {
+        true => node.block_put(blocks).await?,
+        false => node.put_loose_blocks(blocks).await?,
+    }
     if is_pinned {
         for cid in cids {
             let pin = NodePinRequest::new(cid, PinMode::Recursive, "");

@@ -1,10 +1,12 @@
 //! Decides writes on pins and on requests of the Pinning Service API.
 
 use ipfs_cluster_protocol::{
+    api::hint::with_hint,
     claim::{Claim, ClaimCommand, Owner},
     command::{Command, IfRev, LEVEL_REQUESTS, Session},
+    content::links::check_codec,
     id::{Cid, PeerId},
-    pin::{Holders, Pin, PinSpec, PinType, Replication},
+    pin::{Holders, Pin, PinMode, PinSpec, PinType, Replication},
     placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
     rpc::{WriteError, Written},
@@ -63,6 +65,15 @@ pub(in crate::cluster) fn check_request(
     let is_past = |at: Timestamp| at <= monitor.corrected_clock();
     if spec.expire_at.is_some_and(is_past) {
         return Err(WriteError::invalid("pin.ExpireAt set before current time"));
+    }
+    if let Err(error) = check_codec(&spec.cid)
+        && spec.mode == PinMode::Recursive
+    {
+        let text = format!("cannot follow the links of {}: {error}", spec.cid);
+        return Err(WriteError::invalid(with_hint(
+            text,
+            "pin only this block with the mode direct",
+        )));
     }
     spec.check_limits().map_err(WriteError::invalid)
 }

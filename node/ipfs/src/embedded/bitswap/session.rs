@@ -15,7 +15,7 @@ use futures::{
     stream::{self, BoxStream, FuturesUnordered},
 };
 use ipfs_cluster_protocol::{
-    content::{Block, hash::check_supported},
+    content::{Block, hash::check_supported, path::ContentPath},
     id::{Cid, PeerId},
 };
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use super::{
     BitswapShared,
     client::{ReceivedBlock, SessionId, SessionScope},
 };
-use crate::{BlockSource, IpfsError, read};
+use crate::{BlockSource, IpfsError, denylist::Subject};
 
 /// Time after which the node searches for providers of a block that no peer has.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
@@ -448,9 +448,8 @@ impl BlockSource for Session {
         fetched.unwrap_or(Err(IpfsError::Stalled(limit)))
     }
 
-    async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
-        self.bitswap.denylist.check_resolution(path)?;
-        read::resolve(self, path).await
+    fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
+        self.bitswap.denylist.check(&Subject::of_path(path))
     }
 }
 
