@@ -61,6 +61,18 @@ fn name_has_content_on_all_ways() {
         assert_pages(peer, &pages).await;
         let page = visit(peer, &at_path, "").await;
         assert_eq!(page.header("cache-control"), Some("public, max-age=300"));
+        assert_eq!(page.header("x-ipfs-path"), Some(&*path));
+        let record = visit(peer, &format!("{at_path}?format=ipns-record"), "").await;
+        let file = format!("attachment; filename=\"{name}.ipns-record\"");
+        assert!(
+            record
+                .header("content-disposition")
+                .unwrap()
+                .starts_with(&file)
+        );
+        let id: ipfs_cluster_protocol::id::PeerId = name.parse().unwrap();
+        let moved = format!("{path}/a?b");
+        assert_pages(peer, &[(&format!("127.0.0.1/ipns/{id}/a?b"), 302, &moved)]).await;
         assert_eq!(cat(peer, &path).await, b"second");
         assert_eq!(ctl(peer, &["cat", &path]), "second");
         let listed = &get(peer, "/names").await[0];

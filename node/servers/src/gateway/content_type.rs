@@ -3,28 +3,67 @@
 //! Many links lead to a file without a name. Browsers save content of an unknown type instead of
 //! displaying it.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use futures::TryStreamExt;
 use ipfs_cluster_ipfs::{BlockSource, IpfsError, read};
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::{api::content::ContentEntry, id::Cid};
+use serde::de::IgnoredAny;
+use tokio::time::timeout;
+
+use super::ranges::Part;
 
 /// Number of bytes that determine the type.
 const SAMPLE_BYTES: u64 = 8192;
+/// Maximum time for a sample that the response does not contain.
+const OPTIONAL_SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
+const UTF8_TEXT: &str = "text/plain; charset=utf-8";
 const BOM_UTF8: &[u8] = b"\xef\xbb\xbf";
 
-/// Returns the content type of a file.
+/// Returns the content type of a file. `part` is the first range that the client has requested.
 pub(super) async fn of_file(
     source: &Arc<dyn BlockSource>,
-    name: &str,
+    entry: &ContentEntry,
     cid: Cid,
+    part: Option<Part>,
 ) -> Result<String, IpfsError> {
-    if let Some(known) = of_name(name) {
+    if let Some(known) = of_name(&entry.name) {
         return Ok(known);
     }
-    let content = read::read_file(source, cid, (0, SAMPLE_BYTES)).await?;
-    let sample: Vec<_> = content.try_collect().await?;
-    Ok(of_content(&sample.concat()).to_owned())
+    let mut sample = Vec::new();
+    let read = async {
+        let mut chunks = read::read_file(source, cid, (0, SAMPLE_BYTES)).await?;
+        while let Some(chunk) = chunks.try_next().await? {
+            sample.extend_from_slice(&chunk);
+        }
+        Ok::<_, IpfsError>(())
+    };
+    match part {
+        // A range must not depend on blocks outside of it.
+        Some((from, len)) if from > 0 || len < entry.size.min(SAMPLE_BYTES) => {
+            let _ = timeout(OPTIONAL_SAMPLE_TIMEOUT, read).await;
+        }
+        _ => read.await?,
+    }
+    let is_whole = sample.len() as u64 >= entry.size;
+    Ok(match of_content(&sample) {
+        _ if sample.is_empty() && !is_whole => "application/octet-stream",
+        UTF8_TEXT if is_json(&sample, is_whole) => "application/json",
+        found => found,
+    }
+    .to_owned())
+}
+
+/// Returns whether a text is an object or an array, or the start of one.
+fn is_json(sample: &[u8], is_whole: bool) -> bool {
+    let mut text = sample.strip_prefix(BOM_UTF8).unwrap_or(sample);
+    // The parser takes a number that is cut off for an invalid one.
+    while !is_whole && let [start @ .., b'.' | b'e' | b'E' | b'+' | b'-'] = text {
+        text = start;
+    }
+    let parsed = || serde_json::from_slice::<IgnoredAny>(text);
+    matches!(text.trim_ascii_start(), [b'{' | b'[', ..])
+        && parsed().map_or_else(|error| !is_whole && error.is_eof(), |_| true)
 }
 
 fn of_name(name: &str) -> Option<String> {
@@ -51,7 +90,7 @@ fn of_content(sample: &[u8]) -> &'static str {
         Some("text/xml") if memchr::memmem::find(markup, b"<svg").is_some() => "image/svg+xml",
         // The signatures of other formats, such as "BM", are also the start of texts.
         Some(known @ ("text/html" | "text/xml" | "application/pdf")) => known,
-        _ if is_utf8(sample) => "text/plain; charset=utf-8",
+        _ if is_utf8(sample) => UTF8_TEXT,
         // The browser detects the encoding.
         _ => "text/plain",
     }
@@ -99,6 +138,21 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(of_name(name).as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn json_is_recognized_by_each_of_its_starts() {
+        let json = "\u{feff} {\"a\\u00e4\": [1.5e3, -2, true, null, \"ä\"]}\n".as_bytes();
+        assert!(is_json(json, true));
+        for len in 5..json.len() - 1 {
+            assert!(
+                is_json(&json[..len], false) && !is_json(&json[..len], true),
+                "{len}"
+            );
+        }
+        for other in ["12", "\"a\"", "[link](a)", "{a}", "{}\n{}"] {
+            assert!(!is_json(other.as_bytes(), false), "{other}");
         }
     }
 

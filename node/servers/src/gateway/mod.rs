@@ -5,16 +5,22 @@
 //! trustless gateway on `specs.ipfs.tech`.
 //!
 //! [`request`] parses a request and resolves its path. [`content_type`] detects the types of files.
-//! [`directory`] renders directory listings.
+//! [`content_response`] sends content, also in [`ranges`]. [`directory`] and [`dag_page`] render the
+//! [`generated`] pages.
 //!
 //! [`service`] routes a request by its host. The host contains a root ([`subdomain`]), or [`names`]
 //! finds the root of a website, a DNSLink or an IPNS key. On such hosts, [`website`] applies
 //! [`redirects`]. [`pages`] keeps small responses in memory.
 
+mod codec;
+mod content_response;
 mod content_type;
+mod dag_page;
 mod directory;
+mod generated;
 mod names;
 mod pages;
+mod ranges;
 mod request;
 mod service;
 mod subdomain;
@@ -27,22 +33,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
 use ipfs_cluster_control::{
     cluster::Cluster,
     config::EmbeddedIpfs,
     features::{names::SearchScope, sites::redirects},
 };
 use ipfs_cluster_ipfs::{
-    BlockSource, IpfsError, IpfsNode, IpfsStream, denylist::Subject, embedded::Embedded, export,
-    read,
+    BlockSource, IpfsError, IpfsNode, denylist::Subject, embedded::Embedded, export, read,
 };
 use ipfs_cluster_protocol::{
-    api::{
-        content::{ContentEntry, ContentKind},
-        query::escape_component,
-    },
+    api::content::{ContentEntry, ContentKind},
     content::{DAG_PB, RAW, car, hash::inline_data, list::entry_info},
     id::Cid,
 };
@@ -55,23 +55,22 @@ use tokio::time::timeout;
 use warp::Filter;
 
 use self::{
+    codec::Codec,
+    content_response::{ContentResponse, Disposition, IMMUTABLE_CACHE, not_modified, set},
+    generated::{Mount, Place},
     names::Names,
-    request::{Codec, DagScope, Format, GatewayRequest},
+    request::{DagScope, Format, GatewayRequest},
     service::GatewayService,
 };
 use super::{
     error::ApiError,
     filters::{always, by_path, recovered, request},
-    response::{self, Body, BoxError, Response, empty_body},
+    response::{self, Response, empty_body},
     routing::{RESOURCES, Resource, RoutingApi},
 };
 
-/// `Cache-Control` of content, which never changes for a CID.
-const IMMUTABLE_CACHE: HeaderValue =
-    HeaderValue::from_static("public, max-age=29030400, immutable");
-/// `Cache-Control` of directory listings, whose appearance depends on the version of this program.
-const LISTING_CACHE: HeaderValue =
-    HeaderValue::from_static("public, max-age=604800, stale-while-revalidate=2678400");
+/// Header with the requested path, before any name is resolved.
+const IPFS_PATH: HeaderName = HeaderName::from_static("x-ipfs-path");
 
 /// CORS headers of all responses. All pages may read public content.
 const CORS_HEADERS: [(HeaderName, &str); 4] = [
@@ -88,31 +87,15 @@ const CORS_HEADERS: [(HeaderName, &str); 4] = [
     ),
 ];
 
-/// Display of the content in a browser, with the file name.
-enum Disposition {
-    Inline(String),
-    Attachment(String),
-}
-
-/// Response with content.
-struct ContentResponse {
-    content_type: HeaderValue,
-    etag: String,
-    cache: HeaderValue,
-    disposition: Option<Disposition>,
-    /// Size in bytes, if it is known.
-    len: Option<u64>,
-    body: IpfsStream<Bytes>,
-}
-
 /// Handles a request for a path. `source` contains the blocks that the client may read.
 async fn handle<B>(
     node: &Embedded,
     source: &Arc<dyn BlockSource>,
     request: &Request<B>,
+    mount: Option<Mount<'_>>,
 ) -> Response {
     match *request.method() {
-        Method::GET | Method::HEAD => get(node, source, request).await,
+        Method::GET | Method::HEAD => get(node, source, request, mount).await,
         Method::OPTIONS => response::new(StatusCode::NO_CONTENT, empty_body()),
         _ => response::text(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD or OPTIONS\n"),
     }
@@ -130,24 +113,27 @@ fn complete(method: &Method, mut response: Response) -> Response {
     response
 }
 
-async fn get<B>(node: &Embedded, source: &Arc<dyn BlockSource>, request: &Request<B>) -> Response {
+async fn get<B>(
+    node: &Embedded,
+    source: &Arc<dyn BlockSource>,
+    request: &Request<B>,
+    mount: Option<Mount<'_>>,
+) -> Response {
     if let Some(response) = request::respond_without_content(request) {
         return response;
     }
-    let parsed = match GatewayRequest::parse(request) {
+    let mut parsed = match GatewayRequest::parse(request) {
         Ok(parsed) => parsed,
         Err(error) => return ApiError::bad_request(error).gateway(),
     };
-    let response = respond(node, source, &parsed, request.headers()).await;
+    let response = respond(node, source, &mut parsed, (request.headers(), mount)).await;
     let mut response = response.unwrap_or_else(|error| error.gateway());
     let status = response.status();
     if status == StatusCode::PRECONDITION_FAILED {
         *response.body_mut() = empty_body();
     }
     let headers = response.headers_mut();
-    if let Ok(path) = HeaderValue::from_str(request.uri().path()) {
-        headers.insert("x-ipfs-path", path);
-    }
+    set(headers, IPFS_PATH, request.uri().path());
     if parsed.varies {
         headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     }
@@ -158,17 +144,25 @@ async fn get<B>(node: &Embedded, source: &Arc<dyn BlockSource>, request: &Reques
     response
 }
 
+/// Headers of a request, and the address of its website. Only generated pages depend on them.
+type Client<'a> = (&'a HeaderMap, Option<Mount<'a>>);
+
 async fn respond(
     node: &Embedded,
     source: &Arc<dyn BlockSource>,
-    request: &GatewayRequest,
-    headers: &HeaderMap,
+    request: &mut GatewayRequest,
+    client @ (headers, _): Client<'_>,
 ) -> Result<Response, ApiError> {
-    node.denylist().check(&Subject::of_path(&request.path))?;
+    let subject = Subject::of_path(&request.path);
+    node.denylist().check(&subject)?;
+    if request.has_trailing_slash {
+        node.denylist().check(&subject.index_page())?;
+    }
     let roots = request::resolve_roots(node, source, request).await?;
     let cid = *roots.last().unwrap_or(&request.path.root);
     // Status 304 needs no block.
     node.denylist().check_cid(&cid)?;
+    request.adapt_format(&cid);
     let etag = match request.format {
         Format::UnixFs => format!("\"{cid}\""),
         Format::Raw => format!("\"{cid}.raw\""),
@@ -177,15 +171,18 @@ async fn respond(
         Format::Car => format!("W/\"{cid}.car.{:016x}\"", request.etag_variant()),
     };
     // A client that has a part of another version needs the whole content.
-    let other_version = headers.get(header::IF_RANGE).filter(|tag| **tag != *etag);
-    let whole = other_version.map(|_| request.without_range());
-    let request = whole.as_ref().unwrap_or(request);
+    if headers
+        .get(header::IF_RANGE)
+        .is_some_and(|tag| *tag != *etag)
+    {
+        request.ranges.clear();
+    }
     let mut response = if request::matches_etag(headers, &etag) {
         not_modified(&etag, IMMUTABLE_CACHE)
     } else {
         match request.format {
-            Format::UnixFs => unixfs(source, request, cid, headers).await?,
-            Format::Codec(codec) => encoded_block(source, request, (cid, codec), headers).await?,
+            Format::UnixFs => unixfs(source, request, cid, client).await?,
+            Format::Codec(codec) => encoded_block(source, request, (cid, codec), client).await?,
             Format::Raw => raw_block(source, request, cid, etag).await?,
             Format::Car => archive(source, request, &roots, etag).await?,
             Format::Tar if ![DAG_PB, RAW].contains(&cid.0.codec()) => {
@@ -197,8 +194,7 @@ async fn respond(
                 let mut response = ContentResponse::new("application/x-tar", etag, None);
                 response.disposition =
                     Some(Disposition::Attachment(request.download_name(&cid, "tar")));
-                response.body = export::tar_stream(source, &path).await?;
-                response.full()
+                response.whole(export::tar_stream(source, &path).await?)
             }
         }
     };
@@ -209,26 +205,22 @@ async fn respond(
     Ok(response)
 }
 
-/// Returns the response to a client that already has the content.
-fn not_modified(etag: &str, cache: HeaderValue) -> Response {
-    let mut response = response::new(StatusCode::NOT_MODIFIED, empty_body());
-    let headers = response.headers_mut();
-    headers.insert(header::CACHE_CONTROL, cache);
-    let etag = HeaderValue::from_str(etag);
-    headers.extend(etag.ok().map(|etag| (header::ETAG, etag)));
-    response
-}
-
 /// Returns a file, a directory listing, or the target of a symlink.
 async fn unixfs(
     source: &Arc<dyn BlockSource>,
     request: &GatewayRequest,
     cid: Cid,
-    headers: &HeaderMap,
+    (headers, mount): Client<'_>,
 ) -> Result<Response, IpfsError> {
-    let block = source.get(&cid).await?;
+    let (block, place) = (source.get(&cid).await?, || Place::new(&request.path, mount));
     let Ok(description) = entry_info(&cid, &block) else {
-        return Ok(unknown_block(request, cid, block));
+        let page = request
+            .wants_page
+            .then(|| dag_page::respond(&place(), cid, &block, headers));
+        return match page.flatten() {
+            Some(page) => Ok(page),
+            None => unknown_block(request, cid, block).await,
+        };
     };
     let entry = ContentEntry::new(request.file_name(), cid, description);
     match entry.kind {
@@ -236,9 +228,8 @@ async fn unixfs(
         ContentKind::Symlink => {
             let target = Bytes::from(entry.target.unwrap_or_default());
             let len = Some(target.len() as u64);
-            let mut response = ContentResponse::new("inode/symlink", format!("\"{cid}\""), len);
-            response.body = stream::iter([Ok(target)]).boxed();
-            Ok(response.full())
+            let response = ContentResponse::new("inode/symlink", format!("\"{cid}\""), len);
+            response.of_block(&request.ranges, target).await
         }
         ContentKind::Directory => {
             if !request.has_trailing_slash {
@@ -249,7 +240,7 @@ async fn unixfs(
             {
                 return file(source, request, &index, (index_cid, cid)).await;
             }
-            directory::listing(source, request, cid, headers).await
+            directory::listing(source, &place(), cid, headers).await
         }
     }
 }
@@ -263,7 +254,10 @@ async fn file(
 ) -> Result<Response, IpfsError> {
     let content_type = match request.format {
         Format::Codec(codec) => codec.media_type.to_owned(),
-        _ => content_type::of_file(source, &entry.name, cid).await?,
+        _ => {
+            let first = ranges::select(&request.ranges, entry.size).map(|p| p.first().copied());
+            content_type::of_file(source, entry, cid, first.map(Option::unwrap_or_default)).await?
+        }
     };
     let mut response =
         ContentResponse::new(&content_type, format!("\"{known_as}\""), Some(entry.size));
@@ -273,19 +267,12 @@ async fn file(
         (false, true) => Some(Disposition::Inline(entry.name.clone())),
         (false, false) => None,
     };
-    match request.range {
-        None => {
-            response.body = read::read_file(source, cid, (0, u64::MAX)).await?;
-            Ok(response.full())
-        }
-        Some(range) => match range.resolve(entry.size) {
-            Some((from, len)) => {
-                response.body = read::read_file(source, cid, (from, len)).await?;
-                Ok(response.partial(from, len, entry.size))
-            }
-            None => Ok(unsatisfiable(entry.size)),
-        },
-    }
+    let source = source.clone();
+    let read = move |part| {
+        let source = source.clone();
+        async move { read::read_file(&source, cid, part).await }
+    };
+    response.of_ranges(&request.ranges, read).await
 }
 
 /// Returns a block in the requested codec. The gateway does not convert between codecs.
@@ -293,15 +280,15 @@ async fn encoded_block(
     source: &Arc<dyn BlockSource>,
     request: &GatewayRequest,
     (cid, codec): (Cid, &Codec),
-    headers: &HeaderMap,
+    client: Client<'_>,
 ) -> Result<Response, ApiError> {
     let code = cid.0.codec();
     if codec.accepts(code) {
         let block = source.get(&cid).await?;
-        return Ok(data_block(request, (cid, codec), block));
+        return Ok(data_block(request, (cid, codec), block).await?);
     }
     if codec.accepts_files() && [DAG_PB, RAW].contains(&code) {
-        return Ok(unixfs(source, request, cid, headers).await?);
+        return Ok(unixfs(source, request, cid, client).await?);
     }
     let text = format!(
         "cannot convert {cid} to {}; omit the format, or use format=raw",
@@ -311,19 +298,27 @@ async fn encoded_block(
 }
 
 /// Returns a block that is not UnixFS.
-fn unknown_block(request: &GatewayRequest, cid: Cid, block: Bytes) -> Response {
+async fn unknown_block(
+    request: &GatewayRequest,
+    cid: Cid,
+    block: Bytes,
+) -> Result<Response, IpfsError> {
     if let Some(codec) = Codec::by_code(cid.0.codec()) {
-        return data_block(request, (cid, codec), block);
+        return data_block(request, (cid, codec), block).await;
     }
     let kind = match cid.0.codec() {
         DAG_PB | RAW => "application/vnd.ipld.raw",
         _ => "application/octet-stream",
     };
     let response = ContentResponse::new(kind, format!("\"{cid}\""), Some(block.len() as u64));
-    response.with_block(request, block)
+    response.of_block(&request.ranges, block).await
 }
 
-fn data_block(request: &GatewayRequest, (cid, codec): (Cid, &Codec), block: Bytes) -> Response {
+async fn data_block(
+    request: &GatewayRequest,
+    (cid, codec): (Cid, &Codec),
+    block: Bytes,
+) -> Result<Response, IpfsError> {
     let etag = match request.format {
         Format::Codec(_) => format!("\"{cid}.{}\"", codec.name),
         _ => format!("\"{cid}\""),
@@ -334,7 +329,7 @@ fn data_block(request: &GatewayRequest, (cid, codec): (Cid, &Codec), block: Byte
         true => Disposition::Inline(name),
         false => Disposition::Attachment(name),
     });
-    response.with_block(request, block)
+    response.of_block(&request.ranges, block).await
 }
 
 async fn raw_block(
@@ -347,7 +342,7 @@ async fn raw_block(
     let mut response =
         ContentResponse::new("application/vnd.ipld.raw", etag, Some(block.len() as u64));
     response.disposition = Some(Disposition::Attachment(request.download_name(&cid, "bin")));
-    Ok(response.with_block(request, block))
+    response.of_block(&request.ranges, block).await
 }
 
 /// Returns a CAR archive with the blocks of the path and the requested part of the DAG.
@@ -385,117 +380,7 @@ async fn archive(
     let kind = format!("application/vnd.ipld.car; version=1; order=dfs; dups={dups}");
     let mut response = ContentResponse::new(&kind, etag, None);
     response.disposition = Some(Disposition::Attachment(request.download_name(&last, "car")));
-    response.body = stream::iter([Ok(header.into())]).chain(sections).boxed();
-    Ok(response.full())
-}
-
-fn unsatisfiable(size: u64) -> Response {
-    let text = "range exceeds the content\n";
-    let mut response = response::text(StatusCode::RANGE_NOT_SATISFIABLE, text);
-    if let Ok(value) = HeaderValue::from_str(&format!("bytes */{size}")) {
-        response.headers_mut().insert(header::CONTENT_RANGE, value);
-    }
-    response
-}
-
-impl ContentResponse {
-    fn new(kind: &str, etag: String, len: Option<u64>) -> Self {
-        let octets = HeaderValue::from_static("application/octet-stream");
-        Self {
-            content_type: HeaderValue::from_str(kind).unwrap_or(octets),
-            etag,
-            cache: IMMUTABLE_CACHE,
-            disposition: None,
-            len,
-            body: stream::empty().boxed(),
-        }
-    }
-
-    /// Returns the requested range of a block.
-    fn with_block(mut self, request: &GatewayRequest, block: Bytes) -> Response {
-        let size = block.len() as u64;
-        match request.range.map(|range| range.resolve(size)) {
-            None => {
-                self.body = stream::iter([Ok(block)]).boxed();
-                self.full()
-            }
-            Some(Some((from, len))) => {
-                let (start, end) = (from as usize, (from + len) as usize);
-                self.body = stream::iter([Ok(block.slice(start..end))]).boxed();
-                self.partial(from, len, size)
-            }
-            Some(None) => unsatisfiable(size),
-        }
-    }
-
-    fn full(self) -> Response {
-        self.build(StatusCode::OK, None)
-    }
-
-    /// Returns `len` bytes starting at `from`. `size` is the size of the whole content.
-    fn partial(mut self, from: u64, len: u64, size: u64) -> Response {
-        self.len = Some(len);
-        let last = (from + len).saturating_sub(1);
-        self.build(
-            StatusCode::PARTIAL_CONTENT,
-            Some(format!("bytes {from}-{last}/{size}")),
-        )
-    }
-
-    fn build(self, status: StatusCode, range: Option<String>) -> Response {
-        let mut response = response::new(status, body(self.body));
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, self.content_type);
-        headers.insert(header::CACHE_CONTROL, self.cache);
-        let mut set = |name: HeaderName, text: String| {
-            headers.extend(HeaderValue::from_str(&text).ok().map(|value| (name, value)));
-        };
-        set(header::ETAG, self.etag);
-        if let Some(len) = self.len {
-            set(header::CONTENT_LENGTH, len.to_string());
-            set(header::ACCEPT_RANGES, "bytes".to_owned());
-        } else {
-            set(header::ACCEPT_RANGES, "none".to_owned());
-        }
-        if let Some(range) = range {
-            set(header::CONTENT_RANGE, range);
-        }
-        match &self.disposition {
-            None => {}
-            Some(Disposition::Inline(name)) => {
-                set(
-                    header::CONTENT_DISPOSITION,
-                    content_disposition("inline", name),
-                );
-            }
-            Some(Disposition::Attachment(name)) => {
-                set(
-                    header::CONTENT_DISPOSITION,
-                    content_disposition("attachment", name),
-                );
-                set(header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned());
-            }
-        }
-        response
-    }
-}
-
-/// Formats `Content-Disposition`, with an ASCII name for old clients.
-fn content_disposition(what: &str, name: &str) -> String {
-    let plain = |c: char| (c.is_ascii_graphic() || c == ' ') && !matches!(c, '"' | '\\');
-    let ascii: String = name
-        .chars()
-        .map(|c| if plain(c) { c } else { '_' })
-        .collect();
-    let escaped = escape_component(name);
-    format!("{what}; filename=\"{ascii}\"; filename*=UTF-8''{escaped}")
-}
-
-/// Returns a body that closes the connection after an error, so that clients detect incomplete
-/// content.
-fn body(pieces: IpfsStream<Bytes>) -> Body {
-    let frames = pieces.map(|piece| piece.map(Frame::data).map_err(BoxError::from));
-    StreamBody::new(frames).boxed_unsync()
+    Ok(response.whole(stream::iter([Ok(header.into())]).chain(sections).boxed()))
 }
 
 /// Serves the gateway, and the routing API if configured.

@@ -21,11 +21,11 @@ impl Names {
 
     /// Follows a name to its content. Returns `None` if the name does not exist.
     pub(super) async fn resolve(&self, name: &str) -> Result<Option<Website>, ApiError> {
-        let path = format!("/ipns/{name}");
-        let resolved = self.resolver.resolve(&path, self.scope).await?;
-        Ok(resolved.map(|resolved| Website {
+        let resolved = self.resolver.resolve_with_aliases(name, self.scope).await?;
+        Ok(resolved.map(|(resolved, aliases)| Website {
             base: escape_path(&resolved.path),
-            name: Some((path, resolved.max_age)),
+            name: Some((format!("/ipns/{name}"), resolved.max_age)),
+            aliases,
         }))
     }
 

@@ -1,6 +1,4 @@
 //! Parses gateway requests and resolves their paths.
-//!
-//! A path leads from its root through directories, and through the links of CBOR and JSON nodes.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -8,22 +6,27 @@ use std::{
 };
 
 use http::{HeaderMap, Request, StatusCode, Uri, header};
-use ipfs_cluster_ipfs::{BlockSource, IpfsError, embedded::Embedded};
+use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded, read};
 use ipfs_cluster_protocol::{
     api::query::{Query, escape_component, unescape},
-    content::{
-        CBOR, DAG_CBOR, DAG_JSON, JSON,
-        ipld::{self, Ipld},
-        path::ContentPath,
-    },
+    content::{path::ContentPath, resolver::PathResolver},
     id::Cid,
 };
 
+use super::{
+    codec::Codec,
+    ranges::{self, ByteRange},
+};
 use crate::{
     error::ApiError,
     response::{self, Response},
     routing::records::names_record,
 };
+
+const NO_RECORD: &str = "IPNS records are only available for paths below /ipns/";
+
+/// First and last byte of the file range in a CAR archive. Negative values count from the end.
+type EntityBytes = (i64, Option<i64>);
 
 /// Requested format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,18 +44,14 @@ pub(super) enum Format {
 }
 
 impl Format {
-    fn by_name(name: &str) -> Result<Self, String> {
-        Ok(match name {
-            "raw" => Self::Raw,
-            "car" => Self::Car,
-            "tar" => Self::Tar,
-            other => Self::Codec(Codec::by_name(other).ok_or_else(|| {
-                format!(
-                    "unsupported format {other:?}; use raw, car, tar, json, cbor, dag-json or \
-                     dag-cbor"
-                )
-            })?),
-        })
+    /// Returns `None` for other values, which pages have for their own use.
+    fn by_name(name: &str) -> Option<Self> {
+        match name {
+            "raw" => Some(Self::Raw),
+            "car" => Some(Self::Car),
+            "tar" => Some(Self::Tar),
+            other => Codec::by_name(other).map(Self::Codec),
+        }
     }
 
     /// Returns the value of the option `format`.
@@ -91,40 +90,6 @@ impl DagScope {
     }
 }
 
-/// Range in a `Range` header.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ByteRange {
-    /// First and last byte. Without the last byte, the range extends to the end.
-    From(u64, Option<u64>),
-    /// Number of bytes at the end.
-    Suffix(u64),
-}
-
-impl ByteRange {
-    /// Parses `bytes=A-B`, `bytes=A-` or `bytes=-N`. For several ranges, the gateway returns the
-    /// whole content, as HTTP permits.
-    fn parse(text: &str) -> Option<Self> {
-        let (from, to) = text.trim().strip_prefix("bytes=")?.split_once('-')?;
-        match (from.trim(), to.trim()) {
-            ("", n) => Some(Self::Suffix(n.parse().ok()?)),
-            (from, "") => Some(Self::From(from.parse().ok()?, None)),
-            (from, to) => {
-                let (from, to) = (from.parse().ok()?, to.parse().ok()?);
-                (from <= to).then_some(Self::From(from, Some(to)))
-            }
-        }
-    }
-
-    /// Returns the offset and length in content of `size` bytes, or `None` if the range is outside.
-    pub(super) fn resolve(self, size: u64) -> Option<(u64, u64)> {
-        let (from, end) = match self {
-            Self::From(from, to) => (from, to.map_or(size, |to| to.saturating_add(1).min(size))),
-            Self::Suffix(n) => (size.saturating_sub(n), size),
-        };
-        (from < end).then(|| (from, end - from))
-    }
-}
-
 /// Parsed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GatewayRequest {
@@ -138,13 +103,16 @@ pub(super) struct GatewayRequest {
     /// URL with the format, if it differs from the requested one.
     pub(super) content_location: Option<String>,
     pub(super) scope: DagScope,
-    /// First and last byte of the file range in a CAR archive. Negative values count from the end.
-    pub(super) entity_bytes: Option<(i64, Option<i64>)>,
+    pub(super) entity_bytes: Option<EntityBytes>,
     /// Whether a CAR archive contains a block once for each link.
     pub(super) repeat_blocks: bool,
     /// Whether the node must not fetch blocks for the request.
     pub(super) cached_only: bool,
-    pub(super) range: Option<ByteRange>,
+    pub(super) ranges: Vec<ByteRange>,
+    /// Whether the client prefers JSON or CBOR, but also takes other types.
+    is_format_optional: bool,
+    /// Whether the client is a browser that displays the response.
+    pub(super) wants_page: bool,
     /// Whether the browser saves the content instead of displaying it.
     pub(super) download: bool,
     filename: String,
@@ -166,17 +134,14 @@ impl GatewayRequest {
         let accept: Vec<&str> = accept.filter_map(|value| value.to_str().ok()).collect();
         let accept = accept.join(",");
         let accepted = format_from_accept(&accept)?;
-        let format = match query.get("format") {
-            "" => accepted,
-            name => Format::by_name(name)?,
-        };
-        check_car_options(&query)?;
-        let scope = DagScope::parse(query.get("dag-scope"))?;
-        let bytes = match query.get("entity-bytes") {
-            "" => None,
-            text => Some(
-                parse_entity_bytes(text).ok_or("invalid entity-bytes; use FROM:TO or FROM:*")?,
-            ),
+        if query.get("format") == "ipns-record" {
+            return Err(NO_RECORD.to_owned());
+        }
+        let named = Format::by_name(query.get("format"));
+        let format = named.unwrap_or(accepted);
+        let (scope, entity_bytes) = match format {
+            Format::Car => parse_car_options(&query)?,
+            _ => (DagScope::All, None),
         };
         let repeat_blocks = parse_repeat_blocks(&query, &accept);
         let is_negotiated = accepted != Format::UnixFs && accepted.name() != query.get("format");
@@ -190,31 +155,36 @@ impl GatewayRequest {
         });
         Ok(Self {
             has_trailing_slash: raw.ends_with('/'),
-            varies: query.get("format").is_empty(),
+            varies: named.is_none(),
             content_location,
             path,
             path_and_query: target,
             format,
-            scope: if bytes.is_some() {
-                DagScope::Entity
-            } else {
-                scope
-            },
-            entity_bytes: bytes,
+            scope,
+            entity_bytes,
             repeat_blocks,
             cached_only: text(header::CACHE_CONTROL)
                 .is_some_and(|v| v.split(',').any(|v| v.trim() == "only-if-cached")),
-            range: text(header::RANGE).and_then(ByteRange::parse),
+            ranges: text(header::RANGE).map(ranges::parse).unwrap_or_default(),
+            is_format_optional: named.is_none()
+                && matches!(format, Format::Codec(codec) if codec.accepts_files())
+                && accept.contains("*/*"),
+            wants_page: accept.contains("text/html") && query.get("download") != "true",
             download: query.get("download") == "true",
             filename: query.get("filename").to_owned(),
         })
     }
 
-    /// Returns a request for the whole content.
-    pub(super) fn without_range(&self) -> Self {
-        Self {
-            range: None,
-            ..self.clone()
+    /// Returns whether the client takes files with their own types.
+    pub(super) fn takes_files(&self) -> bool {
+        self.format == Format::UnixFs || self.is_format_optional
+    }
+
+    /// Drops an optional format that the content does not have.
+    pub(super) fn adapt_format(&mut self, cid: &Cid) {
+        let fits = matches!(self.format, Format::Codec(codec) if codec.accepts(cid.0.codec()));
+        if self.is_format_optional && !fits {
+            (self.format, self.content_location) = (Format::UnixFs, None);
         }
     }
 
@@ -320,7 +290,7 @@ fn format_from_accept(accept: &str) -> Result<Format, String> {
             "application/vnd.ipld.car" => Format::Car,
             "application/x-tar" => Format::Tar,
             "application/vnd.ipfs.ipns-record" => {
-                return Err("IPNS records are only available for paths below /ipns/".to_owned());
+                return Err(NO_RECORD.to_owned());
             }
             "text/html" | "*/*" => Format::UnixFs,
             other => match Codec::by_media_type(other) {
@@ -336,6 +306,19 @@ fn format_from_accept(accept: &str) -> Result<Format, String> {
         }
     }
     Ok(preferred)
+}
+
+/// Returns the part of the DAG in a CAR archive.
+fn parse_car_options(query: &Query) -> Result<(DagScope, Option<EntityBytes>), String> {
+    check_car_options(query)?;
+    let scope = DagScope::parse(query.get("dag-scope"))?;
+    match query.get("entity-bytes") {
+        "" => Ok((scope, None)),
+        text => match parse_entity_bytes(text) {
+            Some(bytes) => Ok((DagScope::Entity, Some(bytes))),
+            None => Err("invalid entity-bytes; use FROM:TO or FROM:*".to_owned()),
+        },
+    }
 }
 
 /// Rejects options of CAR archives that the gateway does not support.
@@ -393,53 +376,25 @@ pub(super) fn matches_etag(headers: &HeaderMap, etag: &str) -> bool {
         .any(|tag| tag.trim() == "*" || strong(tag) == strong(etag))
 }
 
-/// Resolves the path. Returns the CIDs of all files and directories on the path, the requested one
-/// last.
+/// Resolves the path. Returns the CIDs of all nodes on the path, the requested one last.
 pub(super) async fn resolve_roots(
     node: &Embedded,
     source: &Arc<dyn BlockSource>,
     request: &GatewayRequest,
 ) -> Result<Vec<Cid>, ApiError> {
-    let mut at = request.path.root;
-    require_local(node, request, at).await?;
-    let mut roots = vec![at];
-    // Value inside a CBOR or JSON block.
-    let mut within: Option<Ipld> = None;
-    for name in &request.path.segments {
-        let next = match (within.take(), at.0.codec()) {
-            (Some(value), _) => child(&value, &at, name)?,
-            (None, DAG_CBOR | DAG_JSON) => {
-                let block = source.get(&at).await?;
-                let value = ipld::decode(at.0.codec(), &block);
-                let value = value.map_err(|e| IpfsError::Rejected(e.to_string()))?;
-                child(&value, &at, name)?
-            }
-            (None, _) => {
-                let cid = source.resolve(&format!("/ipfs/{at}/{name}")).await?;
-                Ipld::Link(cid.into())
-            }
-        };
-        match next {
-            Ipld::Link(cid) => {
-                at = *cid;
-                require_local(node, request, at).await?;
-                roots.push(at);
-            }
-            other => within = Some(other),
-        }
+    let mut resolver = PathResolver::new(request.path.clone());
+    while let Some(cid) = resolver.next_block() {
+        require_local(node, request, cid).await?;
+        read::follow_block(&**source, &mut resolver).await?;
     }
-    match within {
-        None => Ok(roots),
-        Some(_) => Err(ApiError::new(
+    require_local(node, request, resolver.rest().root).await?;
+    match resolver.rest().segments.is_empty() {
+        true => Ok(resolver.nodes()),
+        false => Err(ApiError::new(
             StatusCode::NOT_IMPLEMENTED,
             "path ends inside a block; the gateway only supports paths to links".to_owned(),
         )),
     }
-}
-
-fn child(value: &Ipld, at: &Cid, name: &str) -> Result<Ipld, IpfsError> {
-    let missing = || IpfsError::NotFound(format!("no link named {name:?} under {at}"));
-    value.get(name).cloned().ok_or_else(missing)
 }
 
 /// Returns an error if the client only accepts local content and the block is not local.
@@ -455,83 +410,6 @@ async fn require_local(
         StatusCode::PRECONDITION_FAILED,
         format!("{cid} is not cached, and the request contains only-if-cached"),
     ))
-}
-
-/// Codec of structured data.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Codec {
-    /// Value of the option `format`.
-    pub(super) name: &'static str,
-    pub(super) media_type: &'static str,
-    /// Code in CIDs.
-    code: u64,
-    /// Code of the variant with links.
-    with_links: Option<u64>,
-    /// File extension.
-    pub(super) extension: &'static str,
-    /// Whether browsers can display the data.
-    pub(super) is_text: bool,
-}
-
-const CODECS: [Codec; 4] = [
-    Codec {
-        name: "json",
-        media_type: "application/json",
-        code: JSON,
-        with_links: Some(DAG_JSON),
-        extension: "json",
-        is_text: true,
-    },
-    Codec {
-        name: "cbor",
-        media_type: "application/cbor",
-        code: CBOR,
-        with_links: Some(DAG_CBOR),
-        extension: "cbor",
-        is_text: false,
-    },
-    Codec {
-        name: "dag-json",
-        media_type: "application/vnd.ipld.dag-json",
-        code: DAG_JSON,
-        with_links: None,
-        extension: "json",
-        is_text: true,
-    },
-    Codec {
-        name: "dag-cbor",
-        media_type: "application/vnd.ipld.dag-cbor",
-        code: DAG_CBOR,
-        with_links: None,
-        extension: "cbor",
-        is_text: false,
-    },
-];
-
-impl Codec {
-    pub(super) fn by_name(name: &str) -> Option<&'static Self> {
-        CODECS.iter().find(|c| c.name == name)
-    }
-
-    pub(super) fn by_media_type(text: &str) -> Option<&'static Self> {
-        CODECS.iter().find(|c| c.media_type == text)
-    }
-
-    pub(super) fn by_code(code: u64) -> Option<&'static Self> {
-        CODECS.iter().find(|c| c.code == code)
-    }
-
-    /// Returns whether blocks with this code need no conversion. Data with links is also valid
-    /// without.
-    pub(super) fn accepts(&self, code: u64) -> bool {
-        self.code == code || self.with_links == Some(code)
-    }
-
-    /// Returns whether clients may request files in this codec. The gateway does not check the
-    /// content.
-    pub(super) fn accepts_files(&self) -> bool {
-        self.with_links.is_some()
-    }
 }
 
 #[cfg(test)]
@@ -557,7 +435,7 @@ mod tests {
             |query: &str| parse_request(&format!("/ipfs/{CID}{query}"), &car).map(|a| a.format);
         assert_eq!(format(""), Ok(Format::Car));
         assert_eq!(format("?format=raw"), Ok(Format::Raw));
-        assert!(format("?format=x").is_err());
+        assert_eq!(format("?format=webp"), Ok(Format::Car));
         let json = format("?format=dag-json").unwrap();
         assert!(matches!(json, Format::Codec(c) if c.name == "dag-json"));
         let repeats = |query: &str, accept| {
@@ -575,27 +453,6 @@ mod tests {
         );
         assert_eq!(browser.file_name(), "a b");
         assert!(parse_request("/ipfs/nothing", &[]).is_err());
-    }
-
-    #[test]
-    fn byte_range_is_clamped_to_file_size() {
-        let of = |text: &str, size| ByteRange::parse(text).unwrap().resolve(size);
-        assert_eq!(of("bytes=0-9", 100), Some((0, 10)));
-        assert_eq!(of("bytes=90-200", 100), Some((90, 10)));
-        assert_eq!(of("bytes=5-", 100), Some((5, 95)));
-        assert_eq!(of("bytes=-7", 100), Some((93, 7)));
-        assert_eq!(of("bytes=-700", 100), Some((0, 100)));
-        assert_eq!(of("bytes=100-", 100), None);
-        assert_eq!(of("bytes=-0", 100), None);
-        for bad in [
-            "bytes=9-5",
-            "bytes=1-2,4-5",
-            "lines=1-2",
-            "bytes=-",
-            "bytes=a-b",
-        ] {
-            assert_eq!(ByteRange::parse(bad), None, "{bad}");
-        }
     }
 
     #[test]
@@ -662,9 +519,7 @@ mod tests {
             seeds.extend(vec![text.as_bytes().to_vec(); 500]);
         }
         corrupt::fuzz(&seeds, |_, text| {
-            if let Some(range) = ByteRange::parse(text) {
-                let _ = range.resolve(7);
-            }
+            ranges::select(&ranges::parse(text), 7);
             for path in [format!("/ipfs/{text}"), format!("/ipfs/{CID}{text}")] {
                 let request = Request::get(path).header(header::RANGE, text).body(());
                 if let Ok(parsed) = request.as_ref().map(GatewayRequest::parse) {
@@ -676,24 +531,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_never_panics(range in ".{0,30}", path in "[a-z/%0-9]{0,30}", query in "[a-z=&:*]{0,30}") {
-            if let Some(range) = ByteRange::parse(&range) {
-                let _ = range.resolve(7);
-            }
+        fn garbage_never_panics(path in "[a-z/%0-9]{0,30}", query in "[a-z=&:*]{0,30}") {
             if let Ok(request) = Request::get(format!("/ipfs/{path}?{query}")).body(()) {
                 let _ = GatewayRequest::parse(&request);
             }
         }
-    }
-
-    #[test]
-    fn json_accepts_dag_json_but_not_vice_versa() {
-        let json = Codec::by_name("json").unwrap();
-        let linked = Codec::by_media_type("application/vnd.ipld.dag-json").unwrap();
-        assert!(json.accepts(JSON) && json.accepts(DAG_JSON) && json.accepts_files());
-        assert!(linked.accepts(DAG_JSON) && !linked.accepts(JSON) && !linked.accepts_files());
-        assert!(!json.accepts(DAG_CBOR) && !linked.accepts(DAG_CBOR));
-        assert_eq!(Codec::by_code(DAG_CBOR).unwrap().name, "dag-cbor");
-        assert!(Codec::by_name("dag-pb").is_none());
     }
 }

@@ -5,13 +5,20 @@ use std::{sync::Arc, time::Duration};
 use http::{Request, StatusCode};
 use ipfs_cluster_control::features::{names::Resolver, sites::redirects::RuleCache};
 use ipfs_cluster_ipfs::{BlockSource, IpfsNode, embedded::Embedded};
-use ipfs_cluster_protocol::api::{
-    name::parse_name,
-    site::{is_domain, split_name},
+use ipfs_cluster_protocol::{
+    api::{
+        name::parse_name,
+        query::Query,
+        site::{is_domain, split_name},
+    },
+    content::ipns::format_name,
 };
 
 use super::{
-    Endpoint, handle,
+    Endpoint,
+    content_response::Disposition,
+    generated::{Generated, Mount},
+    handle,
     names::Names,
     pages::{PageCache, page_key},
     request::{self, Format, GatewayRequest},
@@ -21,7 +28,7 @@ use super::{
 use crate::{
     error::ApiError,
     filters::{Matched, RequestBody},
-    response::Response,
+    response::{self, Response},
     routing::records::record_response,
 };
 
@@ -60,7 +67,7 @@ impl GatewayService {
             (Err(error), _) => return error.gateway(),
         };
         match found.endpoint {
-            Endpoint::Content => self.content(&request).await,
+            Endpoint::Content => self.content(&request, None).await,
             Endpoint::Names => {
                 let response = Box::pin(self.named_content(request.map(drop))).await;
                 response.unwrap_or_else(|error| error.gateway())
@@ -110,16 +117,30 @@ impl GatewayService {
         let uri = request.uri().clone();
         let (name, path) = split_name(uri.path()).unwrap_or_default();
         if request::wants_record(&request) {
-            return self.record(name, path).await;
+            return self.record(name, path, uri.query()).await;
+        }
+        // Unlike a peer ID, this form also fits into a host name.
+        if let Some(usual) = name.parse().ok().map(|id| format_name(&id))
+            && usual != name
+        {
+            let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
+            let location = format!("/ipns/{usual}{path}{query}");
+            return Ok(response::redirect(StatusCode::FOUND, &location));
         }
         let site = self.names.require(name).await?;
         *request.uri_mut() = self.allowed_uri(&site, path, uri.query())?;
-        let response = self.content(&request).await;
-        Ok(site.finish(response, &format!("/ipns/{name}")))
+        let prefix = format!("/ipns/{name}");
+        let response = self.content(&request, Some(site.mount(&prefix))).await;
+        Ok(site.finish(response, &prefix, path))
     }
 
     /// Returns the signed record of a key, which clients verify themselves.
-    async fn record(&self, name: &str, path: &str) -> Result<Response, ApiError> {
+    async fn record(
+        &self,
+        name: &str,
+        path: &str,
+        query: Option<&str>,
+    ) -> Result<Response, ApiError> {
         let id = parse_name(name).map_err(ApiError::bad_request)?;
         if path.len() > 1 {
             return Err(ApiError::bad_request(
@@ -128,7 +149,13 @@ impl GatewayService {
         }
         self.node.denylist().check_name(&id)?;
         let record = record_response(&self.names.resolver, &id, self.names.scope).await;
-        record.ok_or_else(|| Resolver::unknown_name(name).into())
+        let mut record = record.ok_or_else(|| Resolver::unknown_name(name))?;
+        let file = match Query::parse(query.unwrap_or_default()).get("filename") {
+            "" => format!("{name}.ipns-record"),
+            file => file.to_owned(),
+        };
+        Disposition::Attachment(file).add_to(record.headers_mut());
+        Ok(record)
     }
 
     /// Returns the blocks that clients may read.
@@ -140,14 +167,19 @@ impl GatewayService {
     }
 
     /// Responds to `/ipfs/CID/…`.
-    pub(super) async fn content<B>(&self, request: &Request<B>) -> Response {
+    pub(super) async fn content<B>(
+        &self,
+        request: &Request<B>,
+        mount: Option<Mount<'_>>,
+    ) -> Response {
         let (key, removals) = (page_key(request), self.node.removals());
         if let Some(page) = key.as_ref().and_then(|key| self.pages.get(key, removals)) {
             return page.response(request.headers());
         }
         // Without the box, each request for a cached page would move this large future.
-        let response = Box::pin(handle(&self.node, &self.source(), request)).await;
-        match key.filter(|_| response.status() == StatusCode::OK) {
+        let response = Box::pin(handle(&self.node, &self.source(), request, mount)).await;
+        let is_generated = response.extensions().get::<Generated>().is_some();
+        match key.filter(|_| response.status() == StatusCode::OK && !is_generated) {
             Some(key) => self.pages.keep(key, removals, response).await,
             None => response,
         }

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
         site::{is_domain, split_name},
     },
     content::{DAG_PB, ipns::format_name},
-    id::Cid,
+    id::{Cid, PeerId},
     limits::HOST_LABEL_BYTES_MAX,
 };
 use multibase::Base;
@@ -22,6 +22,9 @@ use crate::response::{self, Response};
 
 /// Prefix of the multihash of a CIDv0: SHA2-256, 32 bytes.
 const V0_MULTIHASH: [u8; 2] = [0x12, 0x20];
+/// Starts with the words of Kubo.
+const TOO_LONG: &str =
+    "CID incompatible with DNS label length limit of 63; use another host with /ipfs/CID";
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
@@ -91,12 +94,27 @@ pub(super) fn route_by_host<B>(request: &Request<B>, names: &[String]) -> HostRo
         None => HostRoute::Path,
         Some((label, "ipfs")) => match parse_cid(label) {
             Ok(cid) if label.len() <= HOST_LABEL_BYTES_MAX => HostRoute::Root(cid),
-            Ok(_) => rejected("CID is too long for a host name"),
+            Ok(_) => rejected(TOO_LONG),
             Err(e) => rejected(&e.to_string()),
         },
-        Some((label, "ipns")) => HostRoute::Name(name_of_label(label)),
+        Some((label, "ipns")) => match key_with_other_codec(label) {
+            Some(key) => {
+                let host = format!("{key}{}", host.get(label.len()..).unwrap_or_default());
+                redirect(request, &host, request.uri().path().trim_start_matches('/'))
+            }
+            None => HostRoute::Name(name_of_label(label)),
+        },
         Some(_) => HostRoute::Path,
     }
+}
+
+/// Returns the usual form of a key that a tool has converted as if it were the CID of a file.
+fn key_with_other_codec(label: &str) -> Option<String> {
+    let cid = parse_cid(label)
+        .ok()
+        .filter(|cid| cid.0.codec() == DAG_PB)?;
+    let id = PeerId::from_bytes(&cid.0.hash().to_bytes()).ok()?;
+    Some(format_name(&id))
 }
 
 /// Decodes a domain in one label: `my--site-org` stands for `my-site.org`.
@@ -142,17 +160,23 @@ fn redirect_to_subdomain<B>(request: &Request<B>, host: &str) -> HostRoute {
         return HostRoute::Path;
     }
     let Some(label) = dns_label(&parsed.path.root) else {
-        return rejected("CID is too long for a host name; use another host with /ipfs/CID");
+        return rejected(TOO_LONG);
     };
     redirect_to_host(request, &format!("{label}.ipfs.{host}"))
 }
 
 /// Redirects to the path after the root, on another host.
 fn redirect_to_host<B>(request: &Request<B>, host: &str) -> HostRoute {
-    let uri = request.uri();
-    let mut parts = uri.path().trim_start_matches('/').splitn(3, '/');
-    let rest = parts.nth(2).unwrap_or_default();
-    let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
+    let mut parts = request.uri().path().trim_start_matches('/').splitn(3, '/');
+    redirect(request, host, parts.nth(2).unwrap_or_default())
+}
+
+fn redirect<B>(request: &Request<B>, host: &str, rest: &str) -> HostRoute {
+    let query = request
+        .uri()
+        .query()
+        .map(|q| format!("?{q}"))
+        .unwrap_or_default();
     let scheme = match is_https(request.headers()) {
         true => "https",
         false => "http",
@@ -256,6 +280,14 @@ mod tests {
         let named = route("my--site-test.ipns.localhost", "/", &[]);
         assert!(matches!(named, HostRoute::Name(name) if name == "my-site.test"));
         assert!(matches!(route("a.b.localhost", "/", &[]), HostRoute::Path));
+    }
+
+    #[test]
+    fn key_with_codec_of_files_is_redirected() {
+        let key = format_name(&V0.parse().unwrap());
+        let label = dns_label(&V0.parse().unwrap()).unwrap();
+        let to = location(route(&format!("{label}.ipns.localhost:80"), "/a?b", &[]));
+        assert_eq!(to, format!("http://{key}.ipns.localhost:80/a?b"));
     }
 
     #[test]

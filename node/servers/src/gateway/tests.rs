@@ -1,5 +1,6 @@
 use std::{path::Path, time::Duration};
 
+use http_body_util::BodyExt;
 use ipfs_cluster_control::names::Resolver;
 use ipfs_cluster_ipfs::embedded::{self, EmbeddedConfig};
 use ipfs_cluster_protocol::content::{
@@ -16,6 +17,8 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::*;
+
+mod pages_and_ranges;
 
 /// Starts an embedded IPFS node on loopback. It waits 5 seconds for unavailable blocks.
 async fn embedded_node(dir: &Path) -> Arc<Embedded> {
@@ -62,6 +65,8 @@ async fn site() -> Site {
     add("r/large.txt", &bytes());
     add("r/page/index.html", b"<p>own</p>");
     add("r/_redirects", REDIRECTS);
+    add("r/token", br#"{"name": "Token #1"}"#);
+    add("r/empty", b"");
     add("r/twice/a", b"the same");
     add("r/twice/b", b"the same");
     for n in 0..40 {
@@ -125,7 +130,7 @@ impl Site {
             request = request.header(*name, *value);
         }
         let request = request.body(()).unwrap();
-        let response = self.service.content(&request).await;
+        let response = self.service.content(&request, None).await;
         let (head, body) = complete(request.method(), response).into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (head.status.as_u16(), head.headers, body)
@@ -285,6 +290,7 @@ const ACCEPT_CAR: (&str, &str) = (
     "accept",
     "application/vnd.ipld.car;version=1;order=dfs;dups=y",
 );
+const AXIOS: (&str, &str) = ("accept", "application/json, text/plain, */*");
 const WORKER: (&str, &str) = ("service-worker", "script");
 const IMMUTABLE: (&str, &str) = ("cache-control", "public, max-age=29030400, immutable");
 
@@ -304,6 +310,10 @@ const SPECIFICATION: &[Row] = &[
     ("/large.txt", &[("accept", "application/vnd.ipld.raw;q=0.5, text/html")], 200, &[("content-type", "text/plain; charset=utf-8")]),
     ("/large.txt", &[("accept", "*/*, application/vnd.ipld.raw")], 200, &[("content-type", "application/vnd.ipld.raw")]),
     ("/large.txt", &[("accept", "application/vnd.ipfs.ipns-record")], 400, &[]),
+    ("/large.txt", &[AXIOS], 200, &[("content-type", "text/plain; charset=utf-8"), ("content-location", "")]),
+    ("/large.txt?format=webp&dag-scope=x", &[], 200, &[("content-length", "5000"), ("vary", "Accept")]),
+    ("/token", &[], 200, &[("content-type", "application/json")]),
+    ("/empty", &[("range", "bytes=0-99")], 200, &[("content-length", "0")]),
     ("/large.txt?format=ipns-record", &[], 400, &[]),
     ("?format=tar", &[], 200, &[("content-type", "application/x-tar"), ("content-disposition", "*")]),
     ("?format=car&car-order=random", &[], 400, &[]),
@@ -314,7 +324,7 @@ const SPECIFICATION: &[Row] = &[
     ("/large.txt?download=true", &[], 200, &[("content-disposition", "attachment; filename=\"large.txt\"; filename*=UTF-8''large.txt")]),
     // Ranges
     ("/large.txt", &[("range", "bytes=0-9")], 206, &[("content-range", "bytes 0-9/5000"), ("content-length", "10")]),
-    ("/large.txt", &[("range", "bytes=0-9,20-29")], 200, &[("content-length", "5000")]),
+    ("/large.txt", &[("range", "bytes=0-9,20-29")], 206, &[("content-range", "")]),
     ("/large.txt", &[("range", "bytes=0-9"), ("if-range", "\"other\"")], 200, &[("content-length", "5000")]),
     ("/large.txt", &[("range", "bytes=9999-")], 416, &[("content-range", "bytes */5000")]),
     // Caches
@@ -363,7 +373,7 @@ async fn missing_root_and_probe_have_status_of_each_format() {
             let uri = format!("/ipfs/{}{format}", site.root);
             let request = Request::builder().method(method.clone()).uri(uri);
             let request = request.body(()).unwrap();
-            let response = handle(&empty, &empty.cluster_blocks(), &request).await;
+            let response = handle(&empty, &empty.cluster_blocks(), &request, None).await;
             assert_eq!(response.status(), 404, "{method} {format}");
             let probe = format!("/ipfs/bafkqaaa{format}");
             let (status, ..) = site.request_uri(method, &probe, &[]).await;
@@ -398,7 +408,7 @@ async fn content_of_other_member_leaves_no_copy() {
     node.swarm_connect(address).await.unwrap();
     let get = async |uri: String| {
         let request = Request::get(uri).body(()).unwrap();
-        let (head, body) = handle(&node, &node.cluster_blocks(), &request)
+        let (head, body) = handle(&node, &node.cluster_blocks(), &request, None)
             .await
             .into_parts();
         (head.status, body.collect().await.unwrap().to_bytes())
@@ -521,7 +531,7 @@ async fn directory_serves_index_page_or_listing() {
     let (status, headers, body) = site.get("/many/", &[]).await;
     let page = String::from_utf8(body.to_vec()).unwrap();
     assert_eq!((status, page.matches("<tr>").count()), (200, 41));
-    assert!(page.contains("<a href=\"./7%20%26\">7 &amp;</a>"), "{page}");
+    assert!(page.contains("/many/7%20%26\">7 &amp;</a>"), "{page}");
     let etag = headers["etag"].to_str().unwrap().to_owned();
     assert_eq!(site.get("/many/", &[("if-none-match", &etag)]).await.0, 304);
     let (status, headers, body) = site.get("/page/", &[]).await;
@@ -543,7 +553,6 @@ async fn directory_serves_index_page_or_listing() {
         status == 404 && text.starts_with("no link named \"none\""),
         "{text}"
     );
-    assert_eq!(site.get("?format=x", &[]).await.0, 400);
 }
 
 #[tokio::test]

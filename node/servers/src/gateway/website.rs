@@ -8,12 +8,11 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::features::sites::redirects::{self, on_same_host};
 use ipfs_cluster_ipfs::IpfsNode;
-use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
+use ipfs_cluster_protocol::{api::query::unescape_bytes, id::Cid};
 use tokio::time::timeout;
 
 use super::{
-    handle,
-    request::{Format, GatewayRequest},
+    IPFS_PATH, content_response::set, generated::Mount, handle, request::GatewayRequest,
     service::GatewayService,
 };
 use crate::{
@@ -34,6 +33,8 @@ pub(super) struct Website {
     /// `/ipns/NAME`, and the time for which clients may keep responses. `None` if the content never
     /// changes.
     pub(super) name: Option<(String, Duration)>,
+    /// Paths below `/ipns` that lead to the content, without escapes. Their deny rules apply.
+    pub(super) aliases: Vec<String>,
 }
 
 fn join(base: &str, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
@@ -49,6 +50,7 @@ impl Website {
         Self {
             base: format!("/ipfs/{root}"),
             name: None,
+            aliases: Vec::new(),
         }
     }
 
@@ -57,10 +59,29 @@ impl Website {
         join(&self.base, path, query)
     }
 
-    /// Converts a response of the path gateway for a client that finds the website at `prefix`.
-    pub(super) fn finish(&self, mut response: Response, prefix: &str) -> Response {
+    /// Returns the address of the website for a client that finds it at `prefix`.
+    pub(super) fn mount<'a>(&'a self, prefix: &'a str) -> Mount<'a> {
+        Mount {
+            prefix,
+            name: self.name.as_ref().map_or(&self.base, |(name, _)| name),
+            depth: self
+                .base
+                .split('/')
+                .filter(|name| !name.is_empty())
+                .skip(2)
+                .count(),
+        }
+    }
+
+    /// Converts a response of the path gateway for a client that has requested a path below `prefix`.
+    pub(super) fn finish(&self, mut response: Response, prefix: &str, path: &str) -> Response {
         let is_error = response.status().as_u16() >= 400;
         let headers = response.headers_mut();
+        set(
+            headers,
+            IPFS_PATH,
+            &[self.mount(prefix).name, path].concat(),
+        );
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
             let location = headers.get(&name).and_then(|value| value.to_str().ok());
             let below = location.and_then(|location| location.strip_prefix(&self.base));
@@ -97,9 +118,14 @@ impl GatewayService {
         path: &str,
         query: Option<&str>,
     ) -> Result<Uri, ApiError> {
-        if let Some((name, _)) = &site.name {
-            let path = unescape(path).unwrap_or_default();
-            self.node.denylist().check_path(&format!("{name}{path}"))?;
+        let denylist = self.node.denylist();
+        if !denylist.is_empty() {
+            let names = unescape_bytes(path.as_bytes()).unwrap_or_else(|| path.into());
+            let names = String::from_utf8_lossy(&names);
+            denylist.check_below(&site.aliases, &names)?;
+            if names.ends_with('/') {
+                denylist.check_below(&site.aliases, &format!("{names}index.html"))?;
+            }
         }
         site.uri(path, query)
     }
@@ -111,16 +137,8 @@ impl GatewayService {
             Ok(uri) => uri,
             Err(error) => return error.gateway(),
         };
-        let mut response = self.content(&request).await;
-        // A website can have its own use for parameters such as `format=webp`.
-        if response.status() == StatusCode::BAD_REQUEST
-            && site.name.is_some()
-            && let Ok(without_query) = site.uri(uri.path(), None)
-        {
-            *request.uri_mut() = without_query;
-            response = self.content(&request).await;
-        }
-        let is_page = |parsed: GatewayRequest| parsed.format == Format::UnixFs;
+        let mut response = self.content(&request, Some(site.mount(""))).await;
+        let is_page = |parsed: GatewayRequest| parsed.takes_files();
         if response.status() == StatusCode::NOT_FOUND
             && GatewayRequest::parse(&request).is_ok_and(is_page)
         {
@@ -129,7 +147,7 @@ impl GatewayService {
                 Err(error) => error.gateway(),
             };
         }
-        site.finish(response, "")
+        site.finish(response, "", uri.path())
     }
 
     /// Returns the response to a path that a website lacks.
@@ -150,7 +168,8 @@ impl GatewayService {
             .rules
             .find(&self.source(), &site.base, uri.path())
             .await;
-        let Some((status, to)) = rule.map_err(ApiError::internal)? else {
+        let invalid = |e| ApiError::internal(format_args!("could not parse _redirects: {e}"));
+        let Some((status, to)) = rule.map_err(invalid)? else {
             for path in ERROR_PAGES {
                 let page = self.error_page(site, path, StatusCode::NOT_FOUND).await?;
                 if page.is_some() {
@@ -166,8 +185,8 @@ impl GatewayService {
         if status != StatusCode::OK {
             return self.error_page(site, &to, status).await;
         }
-        *request.uri_mut() = site.uri(&to, None)?;
-        Ok(Some(self.content(&request).await))
+        *request.uri_mut() = self.allowed_uri(site, &to, None)?;
+        Ok(Some(self.content(&request, Some(site.mount(""))).await))
     }
 
     /// Returns a file of the latest former version that has it.
@@ -180,7 +199,13 @@ impl GatewayService {
         for base in self.names.former_bases(site).await {
             *request.uri_mut() = join(&base, uri.path(), uri.query()).ok()?;
             // A search in the network for a version without a pin would delay the response.
-            let old = handle(&self.node, &self.node.cluster_blocks(), &*request).await;
+            let old = handle(
+                &self.node,
+                &self.node.cluster_blocks(),
+                &*request,
+                Some(site.mount("")),
+            )
+            .await;
             if old.status().is_success() || old.status() == StatusCode::NOT_MODIFIED {
                 return Some(old);
             }
@@ -196,13 +221,15 @@ impl GatewayService {
         status: StatusCode,
     ) -> Result<Option<Response>, ApiError> {
         let mut request = Request::new(());
-        *request.uri_mut() = site.uri(path, None)?;
-        let mut page = self.content(&request).await;
+        let Ok(uri) = self.allowed_uri(site, path, None) else {
+            return Ok(None);
+        };
+        *request.uri_mut() = uri;
+        let mut page = self.content(&request, Some(site.mount(""))).await;
         if page.status() != StatusCode::OK {
             return Ok(None);
         }
         *page.status_mut() = status;
-        page.headers_mut().remove(header::ETAG);
         Ok(Some(page))
     }
 }

@@ -79,7 +79,9 @@ async fn read_rules(
         return Ok(None);
     };
     if file.size > FILE_BYTES_MAX {
-        return Err(format!("_redirects is larger than {FILE_BYTES_MAX} bytes"));
+        return Err(format!(
+            "_redirects file size cannot exceed {FILE_BYTES_MAX} bytes"
+        ));
     }
     let content = read::read_file(source, cid, (0, FILE_BYTES_MAX)).await;
     let content = content.map_err(|e| format!("failed to read _redirects: {e}"))?;
