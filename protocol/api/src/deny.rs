@@ -18,6 +18,8 @@ use super::{
 
 /// Maximum number of rules in a request.
 pub const RULES_PER_REQUEST_MAX: usize = 1024;
+/// First characters of a rule that permits content.
+pub const EXCEPTION_MARKS: [char; 3] = ['!', '+', '-'];
 /// Maximum size of the header of a file in bytes.
 const HEADER_BYTES_MAX: usize = 1024 * 1024;
 /// Start of the hint with the note of a rule.
@@ -134,16 +136,29 @@ impl<'a> RuleLine<'a> {
     fn parse(line: &'a [u8]) -> Result<Self, String> {
         let end = line.iter().position(u8::is_ascii_whitespace);
         let (rule, hints) = line.split_at(end.unwrap_or(line.len()));
-        let rule = unquote(str::from_utf8(rule).map_err(|_| "the rule is not UTF-8")?);
-        let mut names = rule.trim_start_matches('!').split('/');
-        names.find(|name| !["", "ipfs", "ipns"].contains(name));
-        let has_path = names.any(|name| !name.is_empty());
-        let mut words = hints.trim_ascii().split(u8::is_ascii_whitespace);
-        let is_hint = |word: &[u8]| word.first().is_none_or(|b| *b == b'#') || word.contains(&b':');
-        // The first part of a path with a space would deny other content.
-        match has_path && !words.next().is_none_or(is_hint) {
+        let rule = str::from_utf8(rule).map_err(|_| "the rule is not UTF-8")?;
+        let rule = unquote(rule.trim());
+        Ok(Self { rule, hints })
+    }
+
+    /// Returns the text between the rule and its first hint or comment, with the leading space. The
+    /// text is a remark, or the rest of a path with a space.
+    #[must_use]
+    pub fn loose_text(&self) -> &'a [u8] {
+        let is_hint =
+            |word: &[u8]| word.starts_with(b"#") || word.iter().any(|b| b":=".contains(b));
+        let words = self.hints.split_inclusive(u8::is_ascii_whitespace);
+        let len = words.take_while(|word| !is_hint(word)).map(<[u8]>::len);
+        self.hints[..len.sum()].trim_ascii_end()
+    }
+
+    /// Rejects a path with a space, because its first part would deny other content.
+    fn unambiguous(self) -> Result<Self, String> {
+        let mut names = self.rule.trim_start_matches(EXCEPTION_MARKS).split('/');
+        names.find(|name| !["", "ipfs", "ipld", "ipns"].contains(name));
+        match names.any(|name| !name.is_empty()) && !self.loose_text().is_empty() {
             true => Err("text follows the path; write a space as %20".to_owned()),
-            false => Ok(Self { rule, hints }),
+            false => Ok(self),
         }
     }
 
@@ -166,7 +181,7 @@ fn header_lines(file: &[u8]) -> Result<usize, String> {
     let start = &file[..file.len().min(HEADER_BYTES_MAX)];
     let lines = || lines(start);
     let is_before_rules = |line: &&[u8]| {
-        let starts = [&b"/"[..], b"!", b"Qm", b"baf"];
+        let starts = [&b"/"[..], b"!", b"+/", b"-/", b"Qm", b"baf"];
         !starts.iter().any(|start| line.starts_with(start))
     };
     // YAML also permits `---` before the header.
@@ -178,7 +193,7 @@ fn header_lines(file: &[u8]) -> Result<usize, String> {
         .find_map(|l| l.strip_prefix(b"version:"));
     let version = String::from_utf8_lossy(version.unwrap_or(b"1"));
     match unquote(version.split('#').next().unwrap_or_default().trim()) {
-        "1" => Ok(count),
+        "" | "0" | "1" => Ok(count),
         other => Err(format!(
             "unsupported version {:?}; use version 1",
             truncate_for_error(other)
@@ -186,8 +201,17 @@ fn header_lines(file: &[u8]) -> Result<usize, String> {
     }
 }
 
-/// Returns the rules of a file with their line numbers. Skips the header and the comments.
+/// Returns the rules of a file with their line numbers. Skips the header and the comments. A path
+/// with [loose text](RuleLine::loose_text) is an error.
 pub fn rule_lines(
+    file: &[u8],
+) -> Result<impl Iterator<Item = (u64, Result<RuleLine<'_>, String>)>, String> {
+    let lines = lenient_rule_lines(file)?;
+    Ok(lines.map(|(number, line)| (number, line.and_then(RuleLine::unambiguous))))
+}
+
+/// Returns the lines of [`rule_lines`], but accepts any text after a rule, as Kubo does.
+pub fn lenient_rule_lines(
     file: &[u8],
 ) -> Result<impl Iterator<Item = (u64, Result<RuleLine<'_>, String>)>, String> {
     let lines = (1..).zip(lines(file).map(<[u8]>::trim_ascii));
@@ -219,7 +243,13 @@ mod tests {
     #[test]
     fn space_in_path_is_rejected() {
         assert!(first_line("/ipfs/Qm/my file").unwrap_err().contains("%20"));
-        for line in ["/ipfs/Qm spam", "Qm/ spam", "/ipfs/Qm/a # spam", "Qm/a b:c"] {
+        let hints = [
+            "/ipfs/Qm/a # spam",
+            "Qm/a b:c",
+            "Qm/a  b=c d",
+            "+/ipfs/Qm spam",
+        ];
+        for line in ["/ipfs/Qm spam", "Qm/ spam"].into_iter().chain(hints) {
             assert!(first_line(line).is_ok(), "{line}");
         }
     }

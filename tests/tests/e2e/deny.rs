@@ -123,6 +123,109 @@ fn paths_sites_and_names_can_be_denied() {
     });
 }
 
+/// Checks that all readers agree on a path below `/ipfs` or `/ipns`.
+async fn assert_verdict(peer: &Peer, path: &str, is_denied: bool) {
+    let status = if is_denied { 410 } else { 200 };
+    let on_host = path.strip_prefix("/ipns/").map(str::to_owned);
+    let on_host = on_host.filter(|url| url.contains(".test/"));
+    for url in on_host.into_iter().chain([format!("127.0.0.1{path}")]) {
+        assert_eq!(visit(peer, &url, "").await.status, status, "{url}");
+    }
+    let (code, out, err) = peer.ctl(&["deny", "check", path]);
+    assert_eq!(code, if is_denied { 4 } else { 0 }, "{path}: {out}{err}");
+    // Only the gateway shows a page for a directory.
+    if path.ends_with('/') {
+        return;
+    }
+    let read = peer.request("GET", &format!("/ipfs/cat?arg={path}")).await;
+    assert_eq!(read.unwrap().status, status, "cat {path}");
+    let command = format!("/api/v0/cat?arg={path}");
+    let read = http::request(peer.proxy_port(), "POST", &command).await;
+    let read = read.unwrap();
+    let found = (read.status == 200, read.text().contains("denied by"));
+    assert_eq!(found, (!is_denied, is_denied), "proxy {path}: {read:?}");
+}
+
+#[test]
+fn gateway_check_cat_and_proxy_agree() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let setup = with_gateways(1).with_env("CLUSTER_DENYLISTS", dir.path().to_str().unwrap());
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let names = "index.html 404.html free by-cid by-path by-site by-alias listed any.exe \
+                     dir/a docs/a docs/b docs/index.html exact/a pages/index.html all/a all/b";
+        let mut files = Vec::from_iter(names.split(' ').map(|name| (name, name)));
+        let redirects = "/rewritten /by-site 200\n/missing /by-site 404";
+        files.extend([("empty", ""), ("_redirects", redirects)]);
+        let former = [("index.html", ""), ("old.js", "old"), ("kept.js", "kept")];
+        deploy(peer, &former).await;
+        let root = deploy(peer, &files).await;
+        let (site, www, docs) = ("/ipns/example.test", "/ipns/www.test", "/ipns/docs.test");
+        ctl(peer, &["site", "set", "www.test", site]);
+        ctl(peer, &["site", "set", "docs.test", &format!("{www}/docs")]);
+        ctl(peer, &["key", "gen", "blog"]);
+        let key = ctl(peer, &["name", "publish", "--key=blog", www]);
+        let key = format!("/ipns/{}", key.trim());
+        let cid = async |name: &str| {
+            let entry = get(peer, &format!("/ipfs/stat?arg={root}/{name}")).await;
+            entry["cid"].as_str().unwrap().to_owned()
+        };
+        let (file, directory, empty) = (cid("by-cid").await, cid("dir").await, cid("empty").await);
+        let rules = format!(
+            "{file} {directory} {root}/by-path {root}/pages/index.html {www}/by-alias \
+             {site}/by-site {site}/docs/a {site}/docs/index.html {site}/old.js {site}/404.html"
+        );
+        let arguments = ["deny", "add"].into_iter().chain(rules.split(' '));
+        ctl(peer, &Vec::from_iter(arguments));
+        assert_refused(peer, &["deny", "add", &empty], "empty block");
+        let list = format!("{root}/exact\nany.exe\n/ipfs/{empty}\n{site}/listed a=b\n");
+        let list = format!("{list}{root}/all/*\n+{root}/all/b\n");
+        fs::write(dir.path().join(".new"), list).unwrap();
+        fs::rename(dir.path().join(".new"), dir.path().join("a.deny")).unwrap();
+        until_shown(peer, "example.test/listed", "denied by a.deny").await;
+
+        // Number of roots under which a path is denied. Each root leads to the next.
+        let roots = [&*key, www, site, &root];
+        for (paths, denied) in [
+            (&["", "free", "empty", "docs/b", "exact/a", "all/b"][..], 0),
+            (&["by-alias"], 2),
+            (&["by-site", "listed", "docs/a", "docs/"], 3),
+            (
+                &["by-cid", "by-path", "dir/a", "any.exe", "pages/", "all/a"],
+                4,
+            ),
+        ] {
+            for (number, root) in roots.iter().enumerate() {
+                for path in paths {
+                    assert_verdict(peer, &format!("{root}/{path}"), number < denied).await;
+                }
+            }
+        }
+        for (path, is_denied) in [("", true), ("a", true), ("b", false)] {
+            assert_verdict(peer, &format!("{docs}/{path}"), is_denied).await;
+        }
+        assert_substitutes_are_denied(peer).await;
+    });
+}
+
+/// Checks the files that a website shows for paths that it lacks.
+async fn assert_substitutes_are_denied(peer: &Peer) {
+    for host in ["example.test", "www.test"] {
+        for (path, status, hidden) in [
+            ("rewritten", 410, "by-site"),
+            ("missing", 404, "by-site"),
+            ("unknown", 404, "404.html"),
+            ("old.js", 410, "old"),
+            ("kept.js", 200, ""),
+        ] {
+            let page = visit(peer, &format!("{host}/{path}"), "Referer: /\r\n").await;
+            assert_eq!(page.status, status, "{host}/{path}");
+            assert_ne!(page.text(), hidden, "{host}/{path}");
+        }
+    }
+}
+
 #[test]
 fn file_of_peer_applies_without_restart() {
     run_test(async {

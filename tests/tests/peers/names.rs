@@ -187,7 +187,7 @@ pub(crate) fn commands_work_through_proxy() {
         fs::write(&record, signed.unwrap().stdout).unwrap();
         let inspected = ipfs(&kubo, &["name", "inspect", "--verify", &rsa, &record]).unwrap();
         assert!(inspected.contains("Valid: true"), "{inspected}");
-        assert_eq!(proxy("key rm old self"), "old\nself");
+        assert_eq!(proxy("key rm old"), "old");
         assert!(proxy(&format!("name resolve {rsa}")).contains("could not resolve name"));
         proxy(&format!("name put {rsa} {record}"));
         assert_eq!(proxy(&format!("name resolve {rsa}")), "/ipfs/bafkqaaa");
@@ -216,6 +216,13 @@ pub(crate) fn peer_with_kubo_has_names_and_rules() {
                 .unwrap_err()
                 .contains("denied by")
         );
+        ipfs(&node, &["files", "cp", &format!("/ipfs/{cid}"), "/a"]).unwrap();
+        let directory = ipfs(&node, &["files", "stat", "--hash", "/"]).unwrap();
+        let path = format!("/ipfs/{directory}/a");
+        let refusal = ipfs(&node, &[&api, "cat", &path]).unwrap_err();
+        assert!(refusal.contains("denied by"), "{refusal}");
+        assert!(peer.ctl(&["cat", &path]).1.contains("denied by"));
+        assert_eq!(peer.ctl(&["deny", "check", &path]).0, 4);
     });
 }
 

@@ -3,6 +3,9 @@
 //! The rules of the cluster come from the replicated state, and always apply. Subscribed lists have
 //! the format `compact-denylist-format` on `specs.ipfs.tech`. In these lists, the last matching
 //! rule decides.
+//!
+//! [`Denylist::denied_by`] makes every decision. A read asks it about the path under each name that
+//! leads to the content, about the path below the CID, and about each block on the way.
 
 mod rules;
 mod subject;
@@ -18,7 +21,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::IpfsError;
+use crate::{BlockSource, IpfsError, read};
 
 pub use self::{
     rules::RuleList,
@@ -70,7 +73,9 @@ impl Denylist {
         self.cluster.borrow().version + self.subscribed.borrow().version
     }
 
-    fn is_empty(&self) -> bool {
+    /// Returns whether the peer has neither rules nor lists.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.cluster.borrow().hashes.is_empty() && self.subscribed.borrow().lists.is_empty()
     }
 
@@ -101,6 +106,32 @@ impl Denylist {
         }
     }
 
+    /// Returns [`IpfsError::Denied`] if a rule denies a path below one of several names for the same
+    /// directory.
+    pub fn check_below(&self, bases: &[String], path: &str) -> Result<(), IpfsError> {
+        (bases.iter()).try_for_each(|base| self.check_path(&[base, path].concat()))
+    }
+
+    /// Returns [`IpfsError::Denied`] if a rule denies a path, one of its directories, or the block at its
+    /// end. Other errors mean that the path does not resolve.
+    pub async fn check_content(
+        &self,
+        source: &dyn BlockSource,
+        path: &str,
+    ) -> Result<(), IpfsError> {
+        let Some(subject) = Subject::parse(path).ok().filter(|_| !self.is_empty()) else {
+            return Ok(());
+        };
+        self.check(&subject)?;
+        let path = subject.to_path();
+        // Kubo would resolve the path without showing the directories on the way.
+        let cid = match path.starts_with("/ipfs/") {
+            true => read::resolve(source, &path).await?,
+            false => source.resolve(&path).await?,
+        };
+        self.check_cid(&cid)
+    }
+
     /// Returns [`IpfsError::Denied`] if a rule denies a path or its root.
     pub fn check(&self, subject: &Subject) -> Result<(), IpfsError> {
         match self.denied_by(subject) {
@@ -115,6 +146,9 @@ impl Denylist {
     /// Returns the name of the list that denies a path or its root.
     #[must_use]
     pub fn denied_by(&self, subject: &Subject) -> Option<String> {
+        if subject.is_empty_block() {
+            return None;
+        }
         let denied = self.cluster.borrow();
         let is_listed = |hash| denied.hashes.binary_search(&hash).is_ok();
         if !denied.hashes.is_empty() && subject.hashes_up_to_root().any(is_listed) {

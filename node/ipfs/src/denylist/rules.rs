@@ -5,14 +5,18 @@
 use std::fmt;
 
 use ipfs_cluster_protocol::{
-    api::{deny::rule_lines, input::decode_file, query::unescape},
+    api::{
+        deny::{EXCEPTION_MARKS, RuleLine, lenient_rule_lines},
+        input::decode_file,
+        query::unescape_bytes,
+    },
     content::hash::HashFunction,
     deny::RuleHash,
     id::CidHash,
 };
 use multibase::Base;
 
-use super::subject::{Subject, sha256};
+use super::subject::{Subject, join, sha256};
 
 /// Maximum number of rules in a file.
 const RULES_MAX: usize = 5_000_000;
@@ -24,6 +28,11 @@ const RULE_BYTES_MAX: usize = 8 * 1024;
 const HASH_BYTES_MAX: usize = 128;
 /// Number of invalid lines that the log names.
 const LOGGED_LINES_MAX: u64 = 10;
+
+/// Text that replaces the root in the hash of a rule for a path below all roots.
+const ANY_ROOT: &str = "*";
+/// Minimum length of a word that is a mistyped CID rather than a file name.
+const CID_LIKE_BYTES_MIN: usize = 40;
 
 /// Position of a rule in the high bits, and whether it denies in the lowest bit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +48,14 @@ pub struct RuleList {
     prefixes: Vec<(RuleHash, Verdict, Box<str>)>,
     /// Functions of hashed rules, other than SHA-256.
     functions: Vec<HashFunction>,
+    /// Whether a rule is a SHA-256, which can also cover the legacy text of a path.
     has_legacy_hashes: bool,
+    /// Number of valid lines. An ambiguous line has several entries.
+    rules: usize,
+    /// Number of rules for a path below all roots.
+    rootless_rules: usize,
+    /// Number of those rules that are a single word.
+    words: usize,
     invalid_lines: u64,
 }
 
@@ -47,6 +63,30 @@ impl fmt::Debug for RuleList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("RuleList").field(&self.name).finish()
     }
+}
+
+/// Returns whether a rule that names no content can be a path. For Kubo, any text is one.
+fn is_rootless_path(rule: &str) -> bool {
+    let first = rule
+        .trim_start_matches('/')
+        .split('/')
+        .next()
+        .unwrap_or_default();
+    let is_like_cid = first.len() >= CID_LIKE_BYTES_MIN
+        && ["Qm", "baf", "k51"]
+            .iter()
+            .any(|start| first.starts_with(start));
+    let is_root = is_like_cid || ["ipfs", "ipld", "ipns"].contains(&&*first.to_ascii_lowercase());
+    let is_markup = rule.contains(['<', '>', '{', '}', '"', ':', ';', '\\']);
+    !is_root && !is_markup && rule.contains(|c: char| c.is_alphanumeric() || c == '*')
+}
+
+/// Returns the path of a rule without escapes, and whether the rule ends with `*`.
+fn decode(rule: &str) -> Result<(String, bool), String> {
+    let prefix = rule.strip_suffix('*');
+    let path = unescape_bytes(prefix.unwrap_or(rule).as_bytes());
+    let path = path.ok_or("invalid escape; write % as %25")?;
+    Ok((String::from_utf8_lossy(&path).into(), prefix.is_some()))
 }
 
 impl RuleList {
@@ -60,20 +100,24 @@ impl RuleList {
             name: name.to_owned(),
             ..Self::default()
         };
-        for (number, line) in rule_lines(&file)? {
-            if let Err(error) = line.and_then(|line| list.add(line.rule)) {
+        for (number, line) in lenient_rule_lines(&file)? {
+            if let Err(error) = line.and_then(|line| list.add(&line)) {
                 list.invalid_lines += 1;
                 if list.invalid_lines <= LOGGED_LINES_MAX {
                     tracing::warn!(list = name, line = number, error, "skipped invalid rule");
                 }
             }
-            if list.len() > RULES_MAX || list.prefixes.len() > PREFIX_RULES_MAX {
+            if list.exact.len() + list.prefixes.len() > RULES_MAX
+                || list.prefixes.len() > PREFIX_RULES_MAX
+            {
                 return Err(format!(
                     "more than {RULES_MAX} rules, or {PREFIX_RULES_MAX} with *; divide the list"
                 ));
             }
         }
-        if list.is_empty() && list.invalid_lines > 0 {
+        // Some lines of any text look like paths, such as `/*` in a style sheet.
+        let is_other_text = list.invalid_lines > 0 || (list.words > 0 && list.words == list.rules);
+        if list.rules == list.rootless_rules && is_other_text {
             return Err("no valid rule; use one /ipfs/CID or /ipns/NAME in each line".to_owned());
         }
         list.exact.sort_unstable();
@@ -82,27 +126,49 @@ impl RuleList {
         Ok(list)
     }
 
-    fn add(&mut self, rule: &str) -> Result<(), String> {
-        if rule.len() > RULE_BYTES_MAX {
+    fn add(&mut self, line: &RuleLine<'_>) -> Result<(), String> {
+        if line.rule.len() > RULE_BYTES_MAX {
             return Err(format!("longer than {RULE_BYTES_MAX} bytes"));
         }
-        let exception = rule.strip_prefix('!');
-        let verdict = Verdict((self.len() as u32) << 1 | u32::from(exception.is_none()));
-        let rule = exception.unwrap_or(rule);
+        let exception = line.rule.strip_prefix(EXCEPTION_MARKS);
+        let verdict = Verdict((self.rules as u32) << 1 | u32::from(exception.is_none()));
+        let rule = exception.unwrap_or(line.rule);
         if let Some(hash) = rule.strip_prefix("//") {
             let hash = self.parse_hash(hash).ok_or("invalid or unsupported hash")?;
             self.exact.push((hash, verdict));
-            return Ok(());
+        } else {
+            self.add_path(rule, line.loose_text(), verdict)?;
         }
-        let prefix = rule.strip_suffix('*');
-        let path = unescape(prefix.unwrap_or(rule)).ok_or("invalid escape")?;
-        let subject = Subject::parse(&path)?;
-        match prefix {
-            Some(_) => {
-                let root = sha256(subject.root_text());
-                self.prefixes.push((root, verdict, subject.path().into()));
+        self.rules += 1;
+        Ok(())
+    }
+
+    /// Adds each reading of a path. Kubo ends a path at a space, and reads `+` as a space. The author
+    /// of the line may mean both literally.
+    fn add_path(&mut self, rule: &str, loose_text: &[u8], verdict: Verdict) -> Result<(), String> {
+        let rootless = match Subject::parse(&decode(rule)?.0) {
+            Ok(_) => false,
+            Err(_) if loose_text.is_empty() && is_rootless_path(rule) => true,
+            Err(error) => return Err(error),
+        };
+        self.rootless_rules += usize::from(rootless);
+        self.words += usize::from(rootless && !rule.contains(['/', '.', '*']));
+        let with_spaces = rule.contains('+').then(|| rule.replace('+', " "));
+        let has_text = (1..RULE_BYTES_MAX).contains(&loose_text.len());
+        let with_text = has_text.then(|| [rule, &String::from_utf8_lossy(loose_text)].concat());
+        for reading in [Some(rule), with_spaces.as_deref(), with_text.as_deref()] {
+            let Some(Ok((text, is_prefix))) = reading.map(decode) else {
+                continue;
+            };
+            let (root, path) = match Subject::parse(&text) {
+                Ok(subject) => (subject.root_text(), subject.path().to_owned()),
+                Err(_) if rootless => (ANY_ROOT.to_owned(), join(text.split('/'))),
+                Err(_) => continue,
+            };
+            match is_prefix {
+                true => self.prefixes.push((sha256(root), verdict, path.into())),
+                false => self.exact.push((sha256(root + &path), verdict)),
             }
-            None => self.exact.push((subject.hash(), verdict)),
         }
         Ok(())
     }
@@ -118,6 +184,7 @@ impl RuleList {
         let hash = CidHash::from_bytes(&Base::Base58Btc.decode(text).ok()?).ok()?;
         let function = HashFunction::by_code(hash.code())?;
         if function == HashFunction::SHA2_256 {
+            self.has_legacy_hashes = true;
             return hash.digest().try_into().ok().map(RuleHash);
         }
         if function.digest(b"").size() != hash.size() {
@@ -137,12 +204,18 @@ impl RuleList {
         let others = others.map(|function| sha256(function.digest(text.as_bytes()).to_bytes()));
         let legacy = self.has_legacy_hashes.then(|| subject.legacy_text());
         let hashes = others.chain(legacy.map(sha256)).chain([sha256(&text)]);
+        let path = subject.path();
+        let below_any = (self.rootless_rules > 0 && !path.is_empty()).then_some(ANY_ROOT);
+        let hashes = hashes.chain(below_any.map(|root| sha256([root, path].concat())));
         let exact = hashes.filter_map(|hash| {
             let end = self.exact.partition_point(|(other, _)| *other <= hash);
             let (last, verdict) = self.exact[..end].last()?;
             (*last == hash).then_some(*verdict)
         });
-        let last = exact.chain(self.last_prefix(&root, subject.path())).max();
+        let roots = below_any.into_iter().chain([&*root]);
+        let last = exact
+            .chain(roots.filter_map(|root| self.last_prefix(root, path)))
+            .max();
         last.map(|verdict| verdict.0 & 1 == 1)
     }
 
@@ -162,7 +235,7 @@ impl RuleList {
     /// Returns the number of rules.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.exact.len() + self.prefixes.len()
+        self.rules
     }
 
     /// Returns whether the list has no rules.

@@ -1,9 +1,12 @@
 //! Paths that rules name, and their hashes.
 
-use std::fmt;
+use std::{fmt, sync::LazyLock};
 
 use ipfs_cluster_protocol::{
-    api::{error::truncate_for_error, input::clean_value, link::ContentLink, site::parse_host},
+    api::{
+        deny::EXCEPTION_MARKS, error::truncate_for_error, input::clean_value, link::ContentLink,
+        site::parse_host,
+    },
     content::{ipns, path::ContentPath},
     deny::RuleHash,
     id::{Cid, PeerId, WideCid},
@@ -14,6 +17,24 @@ use sha2::{Digest, Sha256};
 
 /// Start of a multihash with SHA-256.
 pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
+
+/// Blocks without content, which unrelated DAGs share. Kubo ignores rules for the same blocks.
+static EMPTY_BLOCKS: LazyLock<Vec<Cid>> = LazyLock::new(|| {
+    let cids = [
+        // UnixFS directory, also inlined.
+        "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn",
+        "bafyaabakaieac",
+        // Raw block, also inlined.
+        "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku",
+        "bafkqaaa",
+        // UnixFS file.
+        "QmbFMke1KXqnYyBBWxB74N4c5SBnJMVAiMNRcGu6x1AwQH",
+        // Map in dag-cbor and in dag-json.
+        "bafyreigbtj4x7ip5legnfznufuopl4sg4knzc2cof6duas4b3q2fy6swua",
+        "baguqeeraiqjw7i2vwntyuekgvulpp2det2kpwt6cd7tx5ayqybqpmhfk76fa",
+    ];
+    cids.iter().filter_map(|cid| cid.parse().ok()).collect()
+});
 
 /// Content at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,8 +56,40 @@ pub(super) fn sha256(bytes: impl AsRef<[u8]>) -> RuleHash {
     RuleHash(Sha256::digest(bytes).into())
 }
 
-fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names = names.filter(|name| !name.is_empty());
     names.flat_map(|name| ["/", name]).collect()
+}
+
+/// Returns the names of a path without `.` and `..`, which Kubo resolves before it reads a block.
+fn clean_names(path: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    names
+}
+
+/// Parses a domain. A DNSLink can have a name that is invalid for a host, such as one with `_`.
+fn parse_domain(text: &str) -> Result<String, String> {
+    let is_dns_name = text
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+    parse_host(text).or_else(|error| match is_dns_name {
+        true => Ok(text.trim_end_matches('.').to_ascii_lowercase()),
+        false => Err(error),
+    })
+}
+
+/// Parses the name of a key. Kubo accepts a CID with any codec.
+fn parse_key(text: &str) -> Result<PeerId, String> {
+    let of_cid = |cid: Cid| Base::Base58Btc.encode(cid.0.hash().to_bytes());
+    let key = text.parse().map_or_else(|_| text.to_owned(), of_cid);
+    key.parse().map_err(|e| format!("{e}"))
 }
 
 impl Subject {
@@ -61,12 +114,12 @@ impl Subject {
 
     /// Parses `CID/…`, `/ipfs/CID/…` or `/ipns/NAME/…` without escapes.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut names = text.split('/').filter(|name| !name.is_empty()).peekable();
+        let mut names = clean_names(text).into_iter().peekable();
         let namespace = names.next_if(|name| ["ipfs", "ipld", "ipns"].contains(name));
         let root = names.next().unwrap_or_default();
         let root = match namespace {
-            Some("ipns") if root.contains('.') => Root::Domain(parse_host(root)?),
-            Some("ipns") => Root::Key(root.parse().map_err(|e| format!("{e}"))?),
+            Some("ipns") if root.contains('.') => Root::Domain(parse_domain(root)?),
+            Some("ipns") => Root::Key(parse_key(root)?),
             _ => Root::Cid(root.parse().map_err(|e| format!("{e}"))?),
         };
         let path = join(names.take(PATH_DEPTH_MAX + 1));
@@ -81,6 +134,31 @@ impl Subject {
             let text = truncate_for_error(text);
             format!("invalid rule {text:?}: {cause}; use a CID, /ipfs/CID/PATH or /ipns/NAME")
         })
+    }
+
+    /// Returns whether the root is an empty file, directory or block, to which no rule applies.
+    #[must_use]
+    pub fn is_empty_block(&self) -> bool {
+        let Root::Cid(cid) = &self.root else {
+            return false;
+        };
+        (EMPTY_BLOCKS.iter()).any(|empty| empty.0.hash() == cid.0.hash())
+    }
+
+    /// Returns the page that a gateway shows for this path if the path ends with a slash.
+    #[must_use]
+    pub fn index_page(&self) -> Self {
+        Self {
+            root: self.root.clone(),
+            path: format!("{}/index.html", self.path),
+        }
+    }
+
+    /// Returns the whole path. `Display` shortens long paths.
+    #[must_use]
+    pub fn to_path(&self) -> String {
+        let root = self.parent_root();
+        format!("{}{}", root.as_ref().unwrap_or(self), self.path)
     }
 
     /// Returns the root of a longer path.
@@ -149,7 +227,7 @@ pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
         let text = truncate_for_error(text);
         format!("invalid rule {text:?}: {what} work only in the files of cluster.denylists")
     };
-    if text.starts_with('!') || text.ends_with('*') {
+    if text.starts_with(EXCEPTION_MARKS) || text.ends_with('*') {
         return Err(only_in_files("exceptions and rules with *"));
     }
     let Some(hash) = text.strip_prefix("//").filter(|hash| !hash.contains('/')) else {

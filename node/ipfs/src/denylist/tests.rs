@@ -43,6 +43,63 @@ fn plain_rules_match_paths_and_prefixes() {
     assert_rules("/ipns/a.test/x", &["/ipns/a.test/x"], &["/ipns/a.test"]);
 }
 
+#[test]
+fn lines_of_kubo_have_same_effect() {
+    for hints in ["reason=complaint", "a:b c=d", "complaint 17", "\t# note"] {
+        assert_rules(&format!("@/a {hints}"), &["@/a"], &["@", "@/b"]);
+    }
+    for mark in ["!", "+", "-"] {
+        assert_rules(&format!("@/a*\n{mark}@/a2"), &["@/a1"], &["@/a2"]);
+    }
+    assert_rules("@/a+b", &["@/a b", "@/a+b"], &["@/a"]);
+    assert_rules("@/a%2Bb", &["@/a+b"], &["@/a b"]);
+    assert_rules("@/a b.jpg x=y", &["@/a", "@/a b.jpg"], &["@/b.jpg"]);
+    assert_rules("@/a", &["@/./a", "@/b/../a"], &["@/a/.."]);
+    assert_rules("version: 0\n---\n@\u{a0}", &["@"], &[]);
+    assert_rules("/ipns/a_b.test", &["/ipns/A_b.test/x"], &["/ipns/a.test"]);
+    let key = "/ipns/QmVTF1yEejXd9iMgoRTFDxBv7HAz9kuZcQNBzHrceuK9HR";
+    let rule = "/ipns/bafybeidjwik6im54nrpfg7osdvmx7zojl5oaxqel5cmsz46iuelwf5acja";
+    assert_rules(rule, &[key], &["@"]);
+    let legacy = format_rule(&subject::sha256("a.test/x"));
+    assert_rules(&legacy, &["/ipns/a.test/x"], &["/ipns/a.test"]);
+}
+
+#[test]
+fn path_without_root_applies_below_all_roots() {
+    assert_rules("a/b", &["@/a/b", "/ipns/a.test/a/b"], &["@/a", "@/c/a/b"]);
+    assert_rules("/a/*\n+a/b", &["@/a", "@/a/c"], &["@", "@/a/b"]);
+    assert_rules("/ipns/a.test\nsecret", &["@/secret"], &["@"]);
+    assert_rules("*", &["@/a"], &["@"]);
+    let mistyped = &cid(1).to_string()[..45];
+    for line in [mistyped, "/ipfs/Qm/a", "/IPFS/a", "list of 2024", "name:"] {
+        let list = RuleList::parse("", format!("{}\n{line}", cid(2)).as_bytes()).unwrap();
+        assert_eq!((list.len(), list.invalid_lines()), (1, 1), "{line}");
+    }
+    for page in ["Forbidden", "<style>\n/*\nlogo.png\n*/"] {
+        assert!(RuleList::parse("", page.as_bytes()).is_err(), "{page}");
+    }
+}
+
+#[test]
+fn rules_for_empty_blocks_are_ignored() {
+    for cid in [
+        "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn",
+        "bafybeiczsscdsbs7ffqz55asqdf3smv6klcw3gofszvwlyarci47bgf354",
+        "bafyaabakaieac",
+        "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku",
+        "bafkqaaa",
+        "QmbFMke1KXqnYyBBWxB74N4c5SBnJMVAiMNRcGu6x1AwQH",
+        "bafyreigbtj4x7ip5legnfznufuopl4sg4knzc2cof6duas4b3q2fy6swua",
+        "baguqeeraiqjw7i2vwntyuekgvulpp2det2kpwt6cd7tx5ayqybqpmhfk76fa",
+    ] {
+        let legacy = subject::sha256(format!("{cid}/")).0;
+        let legacy = multibase::Base::Base16Lower.encode(legacy);
+        let hashed = format_rule(&parse_rule(cid).unwrap());
+        let rules = format!("/ipfs/{cid}\n/ipfs/{cid}/*\n//{legacy}\n{hashed}\n@");
+        assert_rules(&rules, &["@"], &[cid]);
+    }
+}
+
 /// The hashes are the examples of the specification.
 #[test]
 fn hashed_rules_match_examples_of_specification() {

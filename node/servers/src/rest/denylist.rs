@@ -1,6 +1,8 @@
 //! Handlers of `/denylist`.
 
-use ipfs_cluster_control::denylists::rules;
+use http::StatusCode;
+use ipfs_cluster_control::{cluster::RequestError, denylists::rules};
+use ipfs_cluster_protocol::api::hint::Reason;
 
 use crate::{
     error::ApiError,
@@ -12,8 +14,15 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     ok(&rules::list(&request.cluster).await?)
 }
 
-pub(super) fn check(request: &ApiRequest) -> Result<Response, ApiError> {
-    ok(&rules::check(&request.cluster, request.query.get("arg"))?)
+pub(super) async fn check(request: ApiRequest) -> Result<Response, ApiError> {
+    match rules::check_resolved(&request.cluster, request.query.get("arg")).await {
+        Err(RequestError::Cluster(cause)) => {
+            let message = format!("no rule names the path, but its content is unchecked: {cause}");
+            let reason = Reason::new(message, "check the CID of the content, or try again later");
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, reason))
+        }
+        checked => ok(&checked?),
+    }
 }
 
 pub(super) async fn set(mut request: ApiRequest, denied: bool) -> Result<Response, ApiError> {

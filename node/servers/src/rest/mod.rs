@@ -169,9 +169,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/denylist" Read => denylist::list(r).await;
         "denylist", "List the rules for refused content",
         json::<DenylistInfo>(), errors(&[500, 503]);
-    GET "/denylist/check" Read => denylist::check(&r);
+    GET "/denylist/check" Read => denylist::check(r).await;
         "denyCheck", "Return the list that denies content",
-        parameters(&[CONTENT]), json::<DenyCheck>(), errors(&[400]);
+        parameters(&[CONTENT]), json::<DenyCheck>(), errors(&[400, 504]);
     POST "/denylist/add" Admin => denylist::set(r, true).await;
         "denyAdd", "Refuse content on all peers", parameters(&[DENY]),
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);

@@ -1,9 +1,12 @@
 //! Rules that all peers of the cluster apply.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
-use ipfs_cluster_ipfs::denylist::{Subject, parse_rule};
+use ipfs_cluster_ipfs::{
+    IpfsError,
+    denylist::{Subject, parse_rule},
+};
 use ipfs_cluster_protocol::{
     api::deny::{
         DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
@@ -13,6 +16,7 @@ use ipfs_cluster_protocol::{
     limits::DENY_NOTE_BYTES_MAX,
     state::query,
 };
+use tokio::time::timeout;
 
 use crate::{
     cluster::{Cluster, ClusterError, RequestError},
@@ -21,6 +25,8 @@ use crate::{
 
 /// Number of CIDs per read of the state, and of concurrent unpins.
 const CIDS_PER_STEP: usize = 256;
+/// Maximum time to resolve the names and directories of a checked path.
+const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the rules of the cluster and the lists of this peer.
 pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
@@ -33,13 +39,87 @@ pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
     })
 }
 
-/// Returns the list that denies a CID, a path or a link on this peer.
+/// Returns the list that denies a CID, a path or a link on this peer. Resolves nothing, unlike
+/// [`check_resolved`].
 pub fn check(cluster: &Cluster, content: &str) -> Result<DenyCheck, RequestError> {
     let subject = Subject::parse_link(content).map_err(RequestError::invalid)?;
     Ok(DenyCheck {
         path: subject.to_string(),
         denied_by: cluster.ipfs().denylist().denied_by(&subject),
     })
+}
+
+/// Returns the list that denies a read of a CID, a path or a link on this peer.
+///
+/// # Errors
+/// Fails if a name or a directory on the way is unavailable, because a rule may deny its content.
+pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyCheck, RequestError> {
+    let subject = Subject::parse_link(content).map_err(RequestError::invalid)?;
+    let is_page = content.trim_end().ends_with('/');
+    let checked = async {
+        if is_page {
+            let page = subject.index_page().to_path();
+            let page = Features::of(cluster)
+                .names
+                .resolver
+                .content_path(page)
+                .await;
+            if let Err(denied @ ClusterError::Ipfs(IpfsError::Denied { .. })) = page {
+                return Err(denied);
+            }
+            cluster
+                .ipfs()
+                .denylist()
+                .check_path(&page.unwrap_or_default())?;
+        }
+        check_read(cluster, &subject.to_path()).await
+    };
+    let checked = timeout(RESOLUTION_TIMEOUT, checked).await;
+    let denied_by = match checked.unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT).into())) {
+        Err(ClusterError::Ipfs(IpfsError::Denied { list, .. })) => Some(list),
+        // The path leads to no content.
+        Ok(()) | Err(ClusterError::Ipfs(IpfsError::NotFound(_) | IpfsError::Rejected(_))) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let path = subject.to_string();
+    Ok(DenyCheck { path, denied_by })
+}
+
+/// Applies the rules to the arguments of a read that an external IPFS node executes. Returns only
+/// denials, because the node reports other errors in its own words.
+pub async fn check_arguments(cluster: &Cluster, paths: &[&str]) -> Result<(), ClusterError> {
+    let denylist = cluster.ipfs().denylist();
+    paths
+        .iter()
+        .try_for_each(|path| denylist.check_path(path))?;
+    let resolved = async {
+        for path in paths {
+            if let Err(denied @ ClusterError::Ipfs(IpfsError::Denied { .. })) =
+                check_read(cluster, path).await
+            {
+                return Err(denied);
+            }
+        }
+        Ok(())
+    };
+    timeout(RESOLUTION_TIMEOUT, resolved)
+        .await
+        .unwrap_or(Ok(()))
+}
+
+/// Takes the steps of a read up to the first block of the content, and returns their error.
+async fn check_read(cluster: &Cluster, path: &str) -> Result<(), ClusterError> {
+    // The source for clients would report a missing block like a missing name.
+    let (denylist, source) = (cluster.ipfs().denylist(), cluster.ipfs().block_source());
+    if denylist.is_empty() {
+        return Ok(());
+    }
+    let path = Features::of(cluster)
+        .names
+        .resolver
+        .content_path(path.to_owned())
+        .await?;
+    Ok(denylist.check_content(&*source, &path).await?)
 }
 
 /// Adds or removes rules. Returns when this peer applies the change.
@@ -59,6 +139,15 @@ pub async fn set(
     let hashes = request.rules.iter().map(|rule| parse_rule(rule));
     let hashes = hashes.collect::<Result<BTreeSet<RuleHash>, _>>();
     let hashes: Vec<_> = hashes.map_err(RequestError::invalid)?.into_iter().collect();
+    let mut subjects = request
+        .rules
+        .iter()
+        .flat_map(|rule| Subject::parse_link(rule));
+    if let Some(empty) = subjects.find(|subject| denied && subject.is_empty_block()) {
+        return Err(RequestError::invalid(format!(
+            "cannot deny {empty}: unrelated content shares this empty block; omit the rule"
+        )));
+    }
     cluster.wait_for_latest_writes().await?;
     let current = cluster.records::<DenyRule>();
     let is_listed = |hash: &&RuleHash| current.borrow().hashes.binary_search(hash).is_ok();

@@ -67,6 +67,16 @@ pub struct Resolved {
     pub previous: Option<String>,
 }
 
+impl Resolved {
+    fn join(self, below: &str) -> Self {
+        Self {
+            path: self.path + below,
+            previous: self.previous.map(|previous| previous + below),
+            ..self
+        }
+    }
+}
+
 /// Resolver of the names of a peer. Cheap to clone.
 #[derive(Clone)]
 pub struct Resolver {
@@ -179,10 +189,31 @@ impl Resolver {
         path: &str,
         scope: SearchScope,
     ) -> Result<Option<Resolved>, RequestError> {
-        let Some(mut resolved) = self.follow(path, scope).await? else {
+        let Some((name, below)) = split_name(path) else {
             return Ok(None);
         };
-        let path = truncate_for_error(path);
+        let denylist = self.ipfs.denylist();
+        denylist.check_path(path)?;
+        let Some((resolved, aliases)) = self.resolve_with_aliases(name, scope).await? else {
+            return Ok(None);
+        };
+        denylist.check_below(&aliases, below)?;
+        Ok(Some(resolved.join(below)))
+    }
+
+    /// Follows a name to its content. Also returns each `/ipns/…` on the way, because their rules
+    /// apply to the paths below the name.
+    pub async fn resolve_with_aliases(
+        &self,
+        name: &str,
+        scope: SearchScope,
+    ) -> Result<Option<(Resolved, Vec<String>)>, RequestError> {
+        let path = format!("/ipns/{name}");
+        let Some(mut resolved) = self.follow(&path, scope).await? else {
+            return Ok(None);
+        };
+        let mut aliases = vec![path.clone()];
+        let path = truncate_for_error(&path);
         for links in 1.. {
             let Some((name, below)) = split_name(&resolved.path) else {
                 break;
@@ -197,9 +228,9 @@ impl Resolver {
             let next = self.follow(&resolved.path, scope).await?;
             let mut next = next.ok_or_else(|| Self::unknown_name(name))?;
             next.max_age = next.max_age.min(resolved.max_age);
-            resolved = next;
+            aliases.push(std::mem::replace(&mut resolved, next).path);
         }
-        Ok(Some(resolved))
+        Ok(Some((resolved, aliases)))
     }
 
     /// Replaces the name at the start of a path by its target, which can be another name.
@@ -216,11 +247,7 @@ impl Resolver {
             Ok(id) => self.follow_key(&id, scope).await?,
             Err(_) => self.follow_domain(&name.to_ascii_lowercase()).await?,
         };
-        Ok(link.map(|link| Resolved {
-            path: link.path + below,
-            previous: link.previous.map(|previous| previous + below),
-            ..link
-        }))
+        Ok(link.map(|link| link.join(below)))
     }
 
     /// Returns the recent content of the websites to which `/ipns/NAME/…` leads, the latest first.
