@@ -242,7 +242,7 @@ impl Operation {
             "operationId": self.id,
             "summary": self.summary,
             "parameters": parameters,
-            "responses": self.responses(schemas),
+            "responses": self.responses(path, schemas),
         });
         let content = match self.body {
             RequestContent::Empty => None,
@@ -266,7 +266,7 @@ impl Operation {
         operation
     }
 
-    fn responses(self, schemas: &mut SchemaGenerator) -> Value {
+    fn responses(self, path: &str, schemas: &mut SchemaGenerator) -> Value {
         let mut responses = Map::new();
         let mut success = match self.response {
             ResponseContent::Empty => json!({"description": "Success."}),
@@ -316,7 +316,9 @@ impl Operation {
             responses.insert("503".to_owned(), failure);
         }
         responses.insert(status.to_owned(), success);
-        for status in [401, 403].iter().chain(self.errors) {
+        // Some values of a parameter, such as an empty one, lead to no route.
+        let no_route = path.contains('{').then_some(&404);
+        for status in [401, 403].iter().chain(no_route).chain(self.errors) {
             let error = json!({"$ref": "#/components/responses/Error"});
             responses.insert(status.to_string(), error);
         }
@@ -354,6 +356,9 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             true => operation["security"] = json!([]),
             false => operation["x-scope"] = route.scope.as_str().into(),
         }
+        if route.is_like_go {
+            operation["x-go-cluster"] = true.into();
+        }
         let methods = paths.entry(route.path).or_default();
         methods.insert(route.method.to_lowercase(), operation);
     }
@@ -365,6 +370,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             "description": "REST API of Go IPFS Cluster 1.1.6 with extensions: consistent reads, \
                             repair, content and metrics. The API ignores unknown parameters. \
                             `x-scope` is the scope that a token needs for an operation. \
+                            `x-go-cluster` marks the operations of Go IPFS Cluster, which reject some bad requests with status 500. \
                             The trailer X-Stream-Error reports an error during a streamed response. \
                             Behind a proxy that drops trailers, request frames with `X-Cluster-Stream: frames`.",
             "license": {"name": "MIT", "identifier": "MIT"},

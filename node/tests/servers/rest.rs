@@ -507,6 +507,8 @@ const MISTAKES: &str = r#"
 404 DELETE /keys/none
 400 POST /backup/names {"name":"abc"}
 400 POST /backup/names {"name":"{other}","key":{"label":"a","sealed":"%"}}
+404 GET /ipfs/cat?arg=/ipfs/bafkqaaa/x
+400 GET /ipfs/ls?arg=/ipfs/bafyaaaib/x
 400 GET /denylist/check?arg=abc
 400 POST /denylist/add {"rules":["abc"]}
 400 POST /denylist/add?unpin=x {"rules":[]}

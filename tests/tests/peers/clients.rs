@@ -1,14 +1,16 @@
 //! Runs published clients of the APIs.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, util::repository};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, http, util::repository, wait_until};
 
 use crate::{PYTHON, run_test, script};
 
 /// Error messages of the cluster and of an IPFS node for a CID that is not pinned.
 const NOT_IN_CLUSTER: &str = "not part of the pinset";
 const NOT_ON_NODE: &str = "not pinned or pinned indirectly";
+/// Maximum time for the start of a peer.
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts a peer and runs clients.
 fn with_peer(test: impl FnOnce(&Peer)) {
@@ -68,4 +70,25 @@ pub(crate) fn python() {
 /// Sends generated requests. The responses must match the OpenAPI document.
 pub(crate) fn schemathesis() {
     with_peer(|peer| run_python("python-clients/describe.py", &[&url(peer.rest_port())]));
+}
+
+/// Runs `@ipfs-shipyard/pinning-service-compliance`, which also expects refusals of wrong tokens.
+pub(crate) fn pinning_compliance() {
+    run_test(async {
+        let credentials = "compliance:password";
+        let setup = Setup::with_peers(1).with_closed_api();
+        let setup = setup.with_env("CLUSTER_API_BASICAUTHCREDENTIALS", credentials);
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        wait_until("a peer that accepts writes", DEADLINE, || async {
+            http::ok(peer.request("GET", "/health/ready?for=write").await)
+        })
+        .await;
+        let (pinning, rest) = (url(peer.pinning_port()), url(peer.rest_port()));
+        run(
+            "node",
+            "pinning-compliance/run.mjs",
+            &[&pinning, &rest, credentials],
+        );
+    });
 }

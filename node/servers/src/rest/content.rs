@@ -4,10 +4,11 @@ use futures::{StreamExt, TryStreamExt};
 use http::header;
 use ipfs_cluster_control::cluster::ClusterError;
 use ipfs_cluster_ipfs::{
-    IpfsError,
+    BlockSource, IpfsError,
     read::{self, LinkMemory},
 };
 use ipfs_cluster_protocol::content::{
+    hash::check_supported,
     list::{EntryKind, entry_info},
     path::ContentPath,
 };
@@ -24,21 +25,39 @@ async fn path(request: &ApiRequest) -> Result<String, ApiError> {
     Ok(request.cluster.resolver().content_path(path).await?)
 }
 
+/// Returns whether a read fails because of the path or its content, and not because of the node.
+async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> Option<bool> {
+    let (mut cid, names) = match ContentPath::parse(path) {
+        Ok(path) => (path.root, path.segments),
+        Err(_) if path.starts_with("/ipns/") => (source.resolve(path).await.ok()?, Vec::new()),
+        Err(_) => return Some(true),
+    };
+    let mut names = names.iter();
+    while check_supported(&cid).is_ok() {
+        let block = source.get(&cid).await.ok()?;
+        let Some(name) = names.next() else {
+            let info = entry_info(&cid, &block);
+            return Some(
+                !info.is_ok_and(|info| !needs_file || matches!(info.kind, EntryKind::File)),
+            );
+        };
+        match source.resolve(&format!("/ipfs/{cid}/{name}")).await {
+            Ok(next) => cid = next,
+            Err(error) => return Some(matches!(error, IpfsError::Rejected(_))),
+        }
+    }
+    Some(true)
+}
+
 /// Returns the error of a failed read. The IPFS node reports its own faults like a malformed path or
 /// content of the wrong kind, so this function examines both.
 async fn failure(request: &ApiRequest, path: &str, needs_file: bool, error: IpfsError) -> ApiError {
-    let is_mistake = async {
-        if !path.starts_with("/ipns/") && ContentPath::parse(path).is_err() {
-            return Some(true);
+    let source = request.cluster.ipfs().client_source();
+    match error {
+        IpfsError::Rejected(_) if is_mistake(&*source, path, needs_file).await == Some(true) => {
+            ApiError::bad_request(error)
         }
-        let source = request.cluster.ipfs().client_source();
-        let cid = source.resolve(path).await.ok()?;
-        let info = entry_info(&cid, &source.get(&cid).await.ok()?);
-        Some(!info.is_ok_and(|info| !needs_file || matches!(info.kind, EntryKind::File)))
-    };
-    match matches!(error, IpfsError::Rejected(_)) && is_mistake.await == Some(true) {
-        true => ApiError::bad_request(error),
-        false => error.into(),
+        error => error.into(),
     }
 }
 
