@@ -48,8 +48,8 @@ impl Client {
         uploads: Vec<UploadEntry>,
         params: &AddParams,
     ) -> Result<AddedStream, Error> {
-        let deploy = format!("&deploy={}", escape(host));
-        self.add_with(uploads, params, &deploy).await
+        let uploads = uploads.into_iter().map(Into::into).collect();
+        self.add_exact(uploads, params, Some(host)).await
     }
 
     /// Like [`Client::set_site`], and ends the oldest versions until `keep` are left.

@@ -176,7 +176,7 @@ impl DeployArgs {
         walk.add_path(directory, &mut tree)
             .map_err(|e| unreadable(directory, e))?;
         // Following a link without the flag could publish private files.
-        let mut entries = tree.uploads.iter();
+        let mut entries = tree.uploads.iter().map(|exact| &exact.entry);
         if let Some(link) = entries.find(|entry| matches!(entry.content, EntryContent::Symlink(_)))
         {
             let error = unreadable(
@@ -273,7 +273,7 @@ impl CommandContext {
         };
         let mut lines = self
             .client
-            .add_deployment(&host, tree.uploads, &params)
+            .add_exact(tree.uploads, &params, Some(&host))
             .await?;
         let mut last = None;
         while let Some(line) = lines.try_next().await? {

@@ -151,7 +151,10 @@ impl ApiError {
     /// Formats the error for the IPFS API.
     pub(crate) fn kubo(&self) -> Response {
         let status = match self {
-            Self::Cluster(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            // For status 404, `ipfs` prints "Command not found" instead of the message.
+            Self::Cluster(_) | Self::Status(StatusCode::NOT_FOUND, _) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
             Self::Status(status, _) => *status,
         };
         let body = KuboError {

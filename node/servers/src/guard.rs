@@ -172,7 +172,7 @@ impl Default for Cors {
 
 impl Cors {
     /// Returns the value of `Access-Control-Allow-Origin` if a page may send the request.
-    fn allowed_origin(&self, origin: &HeaderValue, method: &str) -> Option<HeaderValue> {
+    pub(crate) fn allowed_origin(&self, origin: &HeaderValue, method: &str) -> Option<HeaderValue> {
         if !self.methods.iter().any(|m| m.eq_ignore_ascii_case(method)) {
             return None;
         }

@@ -147,6 +147,7 @@ fn ipfs_commands(config: &ApiConfig, cluster: &Cluster) -> BoxedFilter<(Response
         };
         return is_command.map(refuse).boxed();
     };
+    let cors = Some(config.cors.clone());
     let config = ProxyConfig {
         listen: config.listen.clone(),
         access: config.access(cluster),
@@ -159,7 +160,7 @@ fn ipfs_commands(config: &ApiConfig, cluster: &Cluster) -> BoxedFilter<(Response
         extract_ttl: Duration::from_secs(300),
     };
     is_command
-        .and(proxy::filter(&config, cluster.clone()))
+        .and(proxy::filter(&config, cors, cluster.clone()))
         .boxed()
 }
 

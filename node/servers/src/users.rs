@@ -107,6 +107,7 @@ const READ_COMMANDS: &[&str] = &[
     "dag/get",
     "dag/resolve",
     "dag/stat",
+    "files/stat",
     "get",
     "id",
     "ls",
@@ -119,6 +120,7 @@ const READ_COMMANDS: &[&str] = &[
     "repo/version",
     "resolve",
     "routing/findprovs",
+    "stats/bw",
     "swarm/peers",
     "version",
 ];

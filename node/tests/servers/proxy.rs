@@ -363,7 +363,11 @@ async fn errors_return_500_with_recorded_message() {
         ),
         (
             &format!("pin/rm?arg={CID}"),
-            "pin is not part of the pinset",
+            "not pinned or pinned indirectly: pin is not part of the pinset",
+        ),
+        (
+            &format!("pin/update?arg={CID}&arg={CID}"),
+            "'from' cid was not recursively pinned already: pin is not part of the pinset",
         ),
         (&format!("pin/ls?arg={CID}"), &not_pinned),
         (
@@ -540,7 +544,7 @@ async fn embedded_node_executes_other_commands() {
     let gc = proxy.command("repo/gc").await;
     assert_eq!((gc.status, gc.trailer), (200, None), "{}", gc.text);
     assert_eq!(proxy.call("GET", "/api/v0/id").await.status, 405);
-    for path in ["/api/v0/config/show", "/"] {
+    for path in ["/api/v0/unknown", "/"] {
         assert_eq!(proxy.call("POST", path).await.status, 404, "{path}");
     }
     let page = proxy.call("GET", &format!("/ipfs/{cid}")).await;

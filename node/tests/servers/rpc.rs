@@ -413,7 +413,7 @@ async fn invalid_rpc_requests_are_rejected() {
         assert_eq!(message, expected, "{command}");
     }
     assert_eq!(peer.rpc.call("GET", "/api/v0/pin/ls").await.status, 405);
-    assert_eq!(peer.rpc.command("config/show").await.status, 404);
+    assert_eq!(peer.rpc.command("config/show").await.status, 501);
 
     let own = format!("http://localhost:{}", peer.rpc.port());
     for (origin, host, status) in [

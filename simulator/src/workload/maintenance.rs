@@ -1,6 +1,6 @@
 //! Client that requests the maintenance of a peer, with retries.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ipfs_cluster_ctl::client::Target;
 use ipfs_cluster_protocol::{
@@ -8,8 +8,15 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
 };
 
-use super::clients::Clients;
-use crate::world::World;
+use super::{
+    clients::Clients,
+    content,
+    http::{self, Body},
+};
+use crate::{
+    machines::peer::PROXY_PORT,
+    world::{HostId, World},
+};
 
 /// Time limit for each attempt.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -17,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of attempts.
 const TRIES_MAX: usize = 10_000;
+/// Maximum number of CIDs whose blocks a client tries to remove.
+const REMOVED_CIDS_MAX: usize = 64;
 
 /// Requested maintenance of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +34,8 @@ pub enum Maintenance {
     Cordon(Duration),
     /// The pins of the peer move to other peers.
     Drain,
-    /// The IPFS node of the peer removes blocks without a pin.
+    /// The IPFS node of the peer removes blocks without a pin. A client then tries to remove the
+    /// remaining blocks by name.
     CollectGarbage,
     /// Pins move between all peers until their fill levels are equal.
     Balance,
@@ -37,6 +47,9 @@ pub enum Maintenance {
 
 pub(super) struct MaintenanceRequest {
     pub(super) peer: PeerId,
+    pub(super) host: HostId,
+    /// Numbers of the CIDs of the workload.
+    pub(super) numbers: Arc<BTreeMap<Cid, u64>>,
     pub(super) change: Maintenance,
     /// Peers that receive the request, in turn.
     pub(super) via: Vec<Target>,
@@ -53,10 +66,32 @@ impl MaintenanceRequest {
                 "client requests {change:?} of {peer}: {result:?}"
             ));
             if result.is_ok() {
+                if change == Maintenance::CollectGarbage {
+                    self.remove_blocks().await;
+                }
                 return;
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    /// Sends `block/rm` for the first leaf and the root of content. The invariants notice if the peer
+    /// removes a block that a pin or an upload needs.
+    async fn remove_blocks(&self) {
+        let mut arguments = Vec::new();
+        let step = self.numbers.len().div_ceil(REMOVED_CIDS_MAX).max(1);
+        for (cid, number) in self.numbers.iter().step_by(step) {
+            arguments.push(cid.to_string());
+            arguments.extend(content::blocks(*number).first().map(|b| b.cid.to_string()));
+        }
+        let body = Body::file(arguments.join("\n").as_bytes());
+        let (connector, proxy) = (&*self.clients.connector, (self.host, PROXY_PORT));
+        let reply = http::send(connector, proxy, "POST /api/v0/block/rm", body);
+        let reply = tokio::time::timeout(TIMEOUT, reply).await;
+        let status = reply.ok().and_then(Result::ok).map(|reply| reply.status());
+        let peer = &self.peer;
+        self.world
+            .note(format_args!("client removes blocks of {peer}: {status:?}"));
     }
 
     async fn request(&self, target: Target) -> Result<(), String> {

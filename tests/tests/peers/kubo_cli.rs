@@ -69,6 +69,9 @@ const COMMANDS: &[CommandLine] = &[
     ("block put --mhlen=33 a", ""),
     ("block get {d}/sub", ""),
     ("block stat {d}/a", ""),
+    ("block rm {a}", ""),
+    ("files stat /ipfs/{d}", ""),
+    ("files stat --size /ipfs/{d}/a", ""),
     ("dag put --pin", "{\"a\": [1, \"x\"]}"),
     ("dag put --store-codec=dag-json --hash=sha2-512", "{\"a\": 1}"),
     ("dag get {d}", ""),
@@ -107,6 +110,8 @@ const SUCCESSFUL: &[&str] = &[
     "repo gc -q",
     "repo stat -s",
     "repo verify",
+    "repo version",
+    "stats bw",
     "swarm peers -v",
     "version",
 ];

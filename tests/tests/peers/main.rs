@@ -17,6 +17,7 @@ mod import;
 mod js_ipfs;
 mod kubo;
 mod kubo_cli;
+mod kubo_unixfs;
 mod libkubo;
 mod names;
 mod namespaces;
@@ -53,6 +54,7 @@ use libtest_mimic::{Arguments, Trial};
 
 const BROWSER: &str = "tests/peers/browser/node_modules";
 const HTTP_CLIENTS: &str = "tests/peers/http-clients/node_modules";
+const PINNING_COMPLIANCE: &str = "tests/peers/pinning-compliance/node_modules";
 const JS_IPFS: &str = "tests/peers/js-ipfs/node_modules";
 const HELIA: &str = "tests/peers/helia/node_modules";
 const UNIXFS_IMPORTER: &str = "tests/peers/unixfs-importer/node_modules";
@@ -78,6 +80,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         "schemathesis_finds_no_api_violations",
         PYTHON,
         clients::schemathesis,
+    ),
+    (
+        "pinning_service_passes_compliance_suite",
+        PINNING_COMPLIANCE,
+        clients::pinning_compliance,
     ),
     ("console_manages_pins", BROWSER, console::pins),
     (
@@ -144,6 +151,7 @@ const TESTS: &[(&str, &str, fn())] = &[
         public_network::helia_uses_routing_api,
     ),
     ("ipfs_commands_match_kubo", KUBO, kubo_cli::compare_output),
+    ("rare_unixfs_matches_kubo", KUBO, kubo_unixfs::compare_responses),
     ("export_is_read_by_kubo", KUBO, export::kubo_reads_export),
     ("pins_of_kubo_are_imported", KUBO, import::kubo_pins),
     (

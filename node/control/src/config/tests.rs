@@ -697,3 +697,22 @@ fn https_node_requires_tcp_address() {
         "{error}"
     );
 }
+
+#[test]
+fn variables_accept_json_and_refuse_its_fragments() {
+    let files = Files::fresh();
+    let load = |name, text| files.load(&vars(&[(name, text)])).map(|l| l.config);
+    for text in [r#"{"group": "a:b,c"}"#, r#"'{"group":"a:b,c"}'"#] {
+        let tags = load("CLUSTER_TAGS_TAGS", text).unwrap().tags_informer;
+        let expected = [("group".to_owned(), "a:b,c".to_owned())];
+        assert_eq!(tags.unwrap().tags, expected.into());
+    }
+    for text in ["{group:eu}", r#"{"group":"eu""#, r#""group":"eu""#] {
+        assert!(load("CLUSTER_TAGS_TAGS", text).is_err(), "{text}");
+    }
+    let config = load("CLUSTER_RESTAPI_CORSALLOWEDMETHODS", r#"["GET", "POST"]"#);
+    assert_eq!(
+        config.unwrap().rest.unwrap().cors_allowed_methods,
+        ["GET", "POST"]
+    );
+}

@@ -278,7 +278,9 @@ impl<T: ConfigValue> ConfigValue for Vec<T> {
     }
 
     fn json_from_text(text: &str) -> Option<Value> {
-        comma_list(text).map(T::json_from_text).collect()
+        // An IPv6 address can also start with a bracket, so invalid JSON is a list with commas.
+        let json = serde_json::from_str(text).ok().filter(Value::is_array);
+        json.or_else(|| comma_list(text).map(T::json_from_text).collect())
     }
 }
 
@@ -307,8 +309,12 @@ impl<T: ConfigValue> ConfigValue for BTreeMap<String, T> {
     }
 
     fn json_from_text(text: &str) -> Option<Value> {
+        if text.starts_with('{') {
+            return serde_json::from_str(text).ok();
+        }
         let pairs = comma_list(text).map(|pair| {
-            let (key, value) = pair.split_once(':')?;
+            // A quote in a key is a rest of JSON.
+            let (key, value) = pair.split_once(':').filter(|(key, _)| !key.contains('"'))?;
             Some((key.to_owned(), T::json_from_text(value)?))
         });
         pairs.collect::<Option<_>>().map(Value::Object)

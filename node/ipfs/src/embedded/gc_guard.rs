@@ -8,6 +8,9 @@
 //! blocks, so one pin does not release a part of an upload. Without a pin, the protection ends after
 //! one hour, but not before ten minutes without a new block.
 //!
+//! A client can store loose blocks, for which it has requested no pin. They have the same protection,
+//! except from a removal that names them.
+//!
 //! The exact sets have a limit. [`BlockFilter`]s contain further blocks, so they stay protected
 //! until the hour has passed, even if they are pinned and unpinned before.
 //!
@@ -97,6 +100,8 @@ struct CompletedUpload {
     number: u64,
     end: Instant,
     blocks: Vec<BlockKey>,
+    /// Whether the client has requested no pin.
+    is_loose: bool,
 }
 
 /// Blocks of an active upload.
@@ -251,6 +256,15 @@ impl GcGuard {
 
     /// Starts a garbage collection. It must also mark the blocks below the returned pins.
     pub(super) fn begin_gc(&self) -> (GcRun, Vec<(Cid, PinDepth)>) {
+        self.begin(|_| true)
+    }
+
+    /// Starts a removal of named blocks. Unlike a garbage collection, it may remove loose blocks.
+    pub(super) fn begin_removal(&self) -> (GcRun, Vec<(Cid, PinDepth)>) {
+        self.begin(|upload| !upload.is_loose)
+    }
+
+    fn begin(&self, is_spared: fn(&CompletedUpload) -> bool) -> (GcRun, Vec<(Cid, PinDepth)>) {
         let mut state = self.0.lock();
         state.expire(Instant::now());
         let mut used = BlockFilter::default();
@@ -258,7 +272,8 @@ impl GcGuard {
             used.insert(key);
         }
         state.used_since_gc_start = Some(used);
-        let waiting = state.completed.iter().flat_map(|upload| &upload.blocks);
+        let spared = state.completed.iter().filter(|upload| is_spared(upload));
+        let waiting = spared.flat_map(|upload| &upload.blocks);
         state.waiting_at_gc_start = waiting.copied().collect();
         state.spared = SparedBlocks::default();
         let fetches = state.fetches.values().map(|f| (f.root, f.depth));
@@ -272,7 +287,9 @@ impl GcGuard {
         remove: impl FnOnce() -> T,
     ) -> Option<T> {
         let mut state = self.0.lock();
-        (!state.spare(key)).then(remove)
+        // A queued job can outlive its canceled run, and only a run protects the blocks of fetches.
+        let is_running = state.used_since_gc_start.is_some();
+        (is_running && !state.spare(key)).then(remove)
     }
 
     /// Returns the blocks without a pin that the latest garbage collection has kept.
@@ -314,6 +331,15 @@ impl UploadGuard {
 
     /// Ends a complete upload. Its blocks wait for their pin.
     pub(super) fn complete(self) {
+        self.end(false);
+    }
+
+    /// Ends a complete upload for which the client has requested no pin.
+    pub(super) fn complete_loose(self) {
+        self.end(true);
+    }
+
+    fn end(self, is_loose: bool) {
         let now = Instant::now();
         let mut state = self.gc_guard.0.lock();
         let blocks = state.end_upload(self.id, now);
@@ -330,6 +356,7 @@ impl UploadGuard {
             number,
             end: now,
             blocks: blocks.into_keys().collect(),
+            is_loose,
         });
     }
 }
@@ -426,6 +453,13 @@ mod tests {
         gc_guard
             .remove_unless_protected(&cid_key(&cid(n)).unwrap(), || ())
             .is_none()
+    }
+
+    #[test]
+    fn job_of_canceled_run_removes_nothing() {
+        let (gc_guard, key) = (GcGuard::default(), cid_key(&cid(1)).unwrap());
+        drop(gc_guard.begin_removal());
+        assert_eq!(gc_guard.remove_unless_protected(&key, || ()), None);
     }
 
     fn pinned(gc_guard: &GcGuard, blocks: &[u32]) {

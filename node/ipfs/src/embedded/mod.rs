@@ -26,6 +26,7 @@ mod pin_store;
 mod provide;
 mod public;
 mod recent_blocks;
+mod remove;
 mod retrieval;
 mod routing;
 mod search_ahead;
@@ -47,7 +48,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    content::hash::check_supported,
+    content::{hash::check_supported, path::ContentPath},
     id::{Cid, PeerId},
 };
 use ipfs_cluster_runtime::{
@@ -68,12 +69,16 @@ use self::{
     store::BlockStore,
     swarm::{IpfsSwarm, KnownServers},
 };
-use super::{BlockSource, IpfsError, IpfsStream, denylist::Denylist, read};
+use super::{
+    BlockSource, IpfsError, IpfsStream,
+    denylist::{Denylist, Subject},
+};
 
 pub use self::{
     members::Members,
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
+    remove::BlockRemoval,
     retrieval::{GatewaySource, OriginGateways, is_http_address, server_url},
     verify::VerifyEvent,
     wanted::WantedPins,
@@ -81,18 +86,18 @@ pub use self::{
 pub use self::{
     public::{PublicNetwork, RoutingType, SwarmSettings},
     store::StoreError,
-    swarm::{ConnectedPeer, EntryPoint, PeerIdentity, check_bootstrap, check_routers},
+    swarm::{ConnectedPeer, EntryPoint, PeerIdentity, Traffic, check_bootstrap, check_routers},
 };
 
 /// Version of the directory layout, in the file `format`.
-const FORMAT: &str = "3";
+pub const FORMAT: &str = "3";
 /// Previous versions: without packs, and without `pins.redb`. This version can use such directories
 /// as they are.
 const PREVIOUS_FORMATS: [&str; 2] = ["1", "2"];
 /// Maximum size of the files `format` and `key` in bytes.
 const METADATA_BYTES_MAX: u64 = 64 * 1024;
-/// Header `User-Agent` of requests to HTTP routers and gateways.
-const USER_AGENT: &str = concat!("ipfs-cluster-embedded/", env!("CARGO_PKG_VERSION"));
+/// Name and version of the node, as other nodes, HTTP routers and gateways see them.
+pub const USER_AGENT: &str = concat!("ipfs-cluster-embedded/", env!("CARGO_PKG_VERSION"));
 /// Key of `service.json` for [`EmbeddedConfig::storage_max`].
 pub const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 /// Number of pins that are read from the table at once.
@@ -412,6 +417,16 @@ impl Embedded {
         self.swarm.connected_peers()
     }
 
+    /// Returns the protocols that the node offers to connected peers, sorted by name.
+    pub fn protocols(&self) -> Vec<String> {
+        self.swarm.protocols()
+    }
+
+    /// Returns the bytes that the node has exchanged with other IPFS nodes.
+    pub fn traffic(&self) -> Traffic {
+        self.swarm.traffic()
+    }
+
     /// Returns the direct or recursive pin of a CID.
     pub async fn pin_record(&self, cid: &Cid) -> Result<Option<PinRecord>, IpfsError> {
         Ok(self.pins.get(cid).await?)
@@ -460,8 +475,7 @@ impl BlockSource for LocalBlocks {
         })
     }
 
-    async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
-        self.denylist.check_resolution(path)?;
-        read::resolve(self, path).await
+    fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
+        self.denylist.check(&Subject::of_path(path))
     }
 }

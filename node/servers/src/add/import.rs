@@ -147,7 +147,9 @@ pub(super) struct UploadImport {
     /// Blocks of the next batch.
     blocks: Vec<Block>,
     blocks_bytes: usize,
-    /// Number of file bytes read so far.
+    /// Name in the progress lines. The API of Kubo reports each file, the REST API the whole upload.
+    progress_name: String,
+    /// Number of bytes read so far, of the file or of the upload.
     read: u64,
     /// Value of `read` in the latest progress line.
     reported: u64,
@@ -180,6 +182,7 @@ impl UploadImport {
             open: None,
             blocks: Vec::new(),
             blocks_bytes: 0,
+            progress_name: String::new(),
             read: 0,
             reported: 0,
             parts: 0,
@@ -212,6 +215,10 @@ impl UploadImport {
             "application/x-directory" => OpenPart::Directory(head.path, attributes),
             "application/symlink" => OpenPart::Symlink(head.path, Vec::new(), attributes),
             _ => {
+                if self.api != UploadApi::Rest {
+                    self.progress_name = String::from_utf8_lossy(&head.path).into_owned();
+                    (self.read, self.reported) = (0, 0);
+                }
                 let import = FileBuilder::new(&self.import_options)?;
                 OpenPart::File(head.path, import.with_attributes(attributes))
             }
@@ -256,7 +263,13 @@ impl UploadImport {
                 }
                 return Ok(());
             }
-            Some(OpenPart::File(path, import)) => (path, import.finish(&mut self.blocks)),
+            Some(OpenPart::File(path, import)) => {
+                // Kubo also reports the progress of an empty file.
+                if self.params.progress && self.read == 0 && self.api != UploadApi::Rest {
+                    outputs.put(self.progress_line()).await?;
+                }
+                (path, import.finish(&mut self.blocks))
+            }
             Some(OpenPart::Symlink(path, target, attributes)) => {
                 let naming = &self.import_options.cid_options;
                 let root = symlink(&target, naming, attributes, &mut self.blocks);
@@ -377,13 +390,17 @@ impl UploadImport {
         }
         while self.read - self.reported >= every {
             self.reported += (self.read - self.reported).min(PROGRESS_INTERVAL_BYTES);
-            let line = AddedOutput {
-                bytes: self.reported,
-                ..AddedOutput::default()
-            };
-            outputs.put(line).await?;
+            outputs.put(self.progress_line()).await?;
         }
         Ok(())
+    }
+
+    fn progress_line(&self) -> AddedOutput {
+        AddedOutput {
+            name: self.progress_name.clone(),
+            bytes: self.reported,
+            ..AddedOutput::default()
+        }
     }
 
     async fn report(

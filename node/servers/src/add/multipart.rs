@@ -269,7 +269,7 @@ fn parse_part_headers(bytes: &[u8]) -> Result<PartHeaders, MultipartError> {
         if name.eq_ignore_ascii_case("content-disposition") {
             head.path = clean_file_name(&file_name(value));
             if let Some((_, query)) = parameter(value, "name").unwrap_or_default().split_once('?') {
-                head.attributes = attributes_from_query(&Query::parse(query));
+                head.attributes = attributes(&Query::parse(query));
             }
         } else if name.eq_ignore_ascii_case("content-type") {
             let media_type = value.split(';').next().unwrap_or_default();
@@ -277,6 +277,19 @@ fn parse_part_headers(bytes: &[u8]) -> Result<PartHeaders, MultipartError> {
         }
     }
     Ok(head)
+}
+
+/// Reads the attributes of a part. `ipfs` sends the mode as `os.FileMode` of Go, which has other bits
+/// for setuid, setgid and sticky than POSIX.
+fn attributes(query: &Query) -> Attributes {
+    let mut attributes = attributes_from_query(query);
+    if let (Some(mode), Ok(go)) = (
+        &mut attributes.mode,
+        u32::from_str_radix(query.get("mode"), 8),
+    ) {
+        *mode |= ((go >> 12) & 0o6000) | ((go >> 11) & 0o1000);
+    }
+    attributes
 }
 
 /// Returns the bytes of the parameter `filename*` or `filename`. Each character of the header

@@ -3,12 +3,14 @@
 use futures::{FutureExt, future::ready};
 
 use super::{
-    add, content, dag, network, pins, repo,
+    add, content, dag, files, network, pins, repo,
     request::{Arguments, Command, CommandOption, client, enabled, flag, number, refused, text},
 };
 
 const ANNOUNCED_LATER: &str = "IPFS nodes announce pins in the background";
-const NO_MFS: &str = "there is no MFS; run \"ipfs files cp\" on an IPFS node with the CID";
+const NO_MFS: &str =
+    "there are no mutable files (MFS); run \"ipfs files cp\" on an IPFS node with the CID";
+const ONLY_TOTALS: &str = "the node counts only its total traffic";
 const NO_FILESTORE: &str = "the content must be stored in blocks";
 
 /// One argument, which can also be in the body.
@@ -101,6 +103,8 @@ pub(super) const COMMANDS: &[Command] = &[
         options: &[
             // The embedded node rejects larger blocks.
             flag("allow-big-block", ""),
+            // Older clients in JavaScript send the CID that they expect. Kubo ignores it.
+            client("cid", ""),
             text("cid-codec", ""),
             text("format", "f"),
             number("mhlen", ""),
@@ -108,6 +112,12 @@ pub(super) const COMMANDS: &[Command] = &[
             flag("pin", ""),
         ],
         run: |node, r| dag::block_put(node, r).boxed(),
+    },
+    Command {
+        name: "block/rm",
+        arguments: Arguments::Several("cid"),
+        options: &[flag("force", "f"), flag("quiet", "q")],
+        run: |node, r| repo::block_rm(node, r).boxed(),
     },
     Command {
         name: "block/stat",
@@ -164,6 +174,10 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: Arguments::Files,
         options: &[
             flag("allow-big-block", ""),
+            // Clients for Kubo before 0.10 always send these three options. Kubo ignores them.
+            client("cid", ""),
+            client("format", ""),
+            client("input-enc", ""),
             text("hash", ""),
             text("input-codec", ""),
             flag("pin", ""),
@@ -172,10 +186,28 @@ pub(super) const COMMANDS: &[Command] = &[
         run: |node, r| dag::put(node, r).boxed(),
     },
     Command {
+        name: "dag/resolve",
+        arguments: one(&["ref"]),
+        options: &[],
+        run: |node, r| dag::resolve(node, r).boxed(),
+    },
+    Command {
         name: "dag/stat",
         arguments: Arguments::Several("root"),
         options: &[client("progress", "p")],
         run: |node, r| dag::stat(node, r).boxed(),
+    },
+    Command {
+        name: "files/stat",
+        arguments: one(&["path"]),
+        options: &[
+            client("flush", "f"),
+            client("format", ""),
+            client("hash", ""),
+            client("size", ""),
+            refused("with-local", "", "run \"ipfs --offline dag stat\""),
+        ],
+        run: |node, r| files::stat(node, r).boxed(),
     },
     Command {
         name: "get",
@@ -282,7 +314,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "repo/stat",
         arguments: Arguments::None,
-        options: &[client("human", "H"), client("size-only", "s")],
+        options: &[client("human", "H"), flag("size-only", "s")],
         run: |node, r| repo::stat(node, r).boxed(),
     },
     Command {
@@ -300,6 +332,12 @@ pub(super) const COMMANDS: &[Command] = &[
         run: |node, r| repo::verify(node, r).boxed(),
     },
     Command {
+        name: "repo/version",
+        arguments: Arguments::None,
+        options: &[client("quiet", "q")],
+        run: |_, _| ready(repo::version()).boxed(),
+    },
+    Command {
         name: "resolve",
         arguments: one(&["name"]),
         options: &[
@@ -308,6 +346,17 @@ pub(super) const COMMANDS: &[Command] = &[
             client("recursive", "r"),
         ],
         run: |node, r| content::resolve(node, r).boxed(),
+    },
+    Command {
+        name: "stats/bw",
+        arguments: Arguments::None,
+        options: &[
+            text("interval", "i"),
+            refused("peer", "p", ONLY_TOTALS),
+            flag("poll", ""),
+            refused("proto", "t", ONLY_TOTALS),
+        ],
+        run: |node, r| network::bandwidth(node, r).boxed(),
     },
     Command {
         name: "swarm/connect",
@@ -322,8 +371,7 @@ pub(super) const COMMANDS: &[Command] = &[
             flag("direction", ""),
             flag("identify", ""),
             flag("latency", ""),
-            // The Go client of Kubo always requests the streams. The node does not know them.
-            client("streams", ""),
+            flag("streams", ""),
             flag("verbose", "v"),
         ],
         run: |node, r| ready(network::swarm_peers(&node, &r)).boxed(),

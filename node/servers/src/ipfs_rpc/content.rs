@@ -28,6 +28,7 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 
 use super::{
+    files::{GO_DIRECTORY, go_permissions},
     parse_path,
     request::{CidEncoder, IpfsRequest},
 };
@@ -73,16 +74,21 @@ impl LsLink {
     fn new(entry: ContentEntry, encoder: CidEncoder) -> Self {
         let nanos = entry.mtime_nsecs.unwrap_or_default();
         let mtime = entry.mtime.and_then(|at| Time::from_unix(at, nanos));
+        let mode = match go_permissions(entry.mode.unwrap_or_default()) {
+            mode @ 1.. if entry.kind == ContentKind::Directory => mode | GO_DIRECTORY,
+            mode => mode,
+        };
+        let target_size = entry.target.as_ref().map(|target| target.len() as u64);
         Self {
             hash: entry.cid.map_or_else(String::new, |c| encoder.encode(&c)),
-            size: entry.size,
+            size: target_size.unwrap_or(entry.size),
             r#type: match entry.kind {
                 ContentKind::Directory => 1,
                 ContentKind::File => 2,
                 ContentKind::Symlink => 4,
             },
             target: entry.target.unwrap_or_default(),
-            mode: entry.mode.unwrap_or_default(),
+            mode,
             mod_time: mtime.unwrap_or_default(),
             name: entry.name,
         }
@@ -213,29 +219,32 @@ pub(super) async fn cat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
         }
         let root = source.resolve(&parse_path(argument)?).await?;
         let info = entry_info(&root, &source.get(&root).await?).map_err(IpfsError::from)?;
-        match info.kind {
-            EntryKind::File => {}
+        // As in Kubo, the content of a symbolic link is its target.
+        let (size, target) = match info.kind {
+            EntryKind::File => (info.size, None),
             EntryKind::Directory => {
                 return Err(ApiError::internal("this dag node is a directory"));
             }
-            EntryKind::Symlink(_) => {
-                return Err(ApiError::internal(format_args!(
-                    "{argument} is a symbolic link"
-                )));
-            }
-        }
-        let Some(available) = info.size.checked_sub(offset).filter(|n| *n > 0) else {
-            offset -= info.size;
+            EntryKind::Symlink(target) => (target.len() as u64, Some(Bytes::from(target))),
+        };
+        let Some(available) = size.checked_sub(offset).filter(|n| *n > 0) else {
+            offset -= size;
             continue;
         };
         let selected = remaining.map_or(available, |max| max.min(available));
-        files.push((root, (offset, remaining.unwrap_or(u64::MAX))));
+        let target = target.map(|all| all.slice(offset as usize..(offset + selected) as usize));
+        files.push((root, target, (offset, remaining.unwrap_or(u64::MAX))));
         (offset, remaining) = (0, remaining.map(|max| max - selected));
         length += selected;
     }
-    let contents = stream::iter(files).then(move |(root, range)| {
+    let contents = stream::iter(files).then(move |(root, target, range)| {
         let source = source.clone();
-        async move { read::read_file(&source, root, range).await }
+        async move {
+            match target {
+                Some(target) => Ok(stream::iter([Ok(target)]).boxed()),
+                None => read::read_file(&source, root, range).await,
+            }
+        }
     });
     let mut response = file("text/plain", contents.try_flatten().boxed());
     let headers = response.headers_mut();
@@ -309,17 +318,14 @@ pub(super) async fn resolve(
     node: Arc<Embedded>,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let cid = request
-        .block_source(&node)
-        .resolve(&request.path()?)
-        .await?;
+    let last = super::dag::follow(&node, &request, |resolver| resolver).await?;
     let encoder = match request.text("cid-base") {
         "" => CidEncoder::of_path(request.argument(0)),
         _ => request.cid_encoder()?,
     };
-    ok(&ResolveOutput {
-        path: format!("/ipfs/{}", encoder.encode(&cid)),
-    })
+    let root = format!("/ipfs/{}", encoder.encode(&last.root));
+    let path = [vec![root], last.segments].concat().join("/");
+    ok(&ResolveOutput { path })
 }
 
 pub(super) async fn block_get(

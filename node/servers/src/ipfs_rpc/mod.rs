@@ -10,9 +10,12 @@ mod add;
 mod commands;
 mod content;
 mod dag;
+mod empty_directory;
+mod files;
 mod names;
 mod network;
 mod pins;
+mod refusal;
 mod repo;
 mod request;
 
@@ -28,12 +31,14 @@ use tokio::time::{Instant, timeout_at};
 use warp::{
     Filter,
     filters::BoxedFilter,
+    path::FullPath,
     reject::{self, Reject},
 };
 
 pub(super) use self::{
     add::upload,
     pins::{PinEntry, PinFilter, PinOutput, PinSelection},
+    refusal::read_to_end,
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
 };
@@ -48,7 +53,7 @@ use ipfs_cluster_runtime::{
     metrics::Metrics,
 };
 
-use self::commands::COMMANDS;
+use self::{commands::COMMANDS, empty_directory::WithEmptyDirectory};
 use super::{
     error::ApiError,
     filters::{Matched, RequestBody, always, by_path, recovered, request},
@@ -58,6 +63,7 @@ use super::{
     request::path_argument,
     response::{self, Response, STREAM_ERROR},
     service::redirect_to_clean_path,
+    users::COMMANDS_PATH,
 };
 
 type Handler = fn(Arc<Embedded>, IpfsRequest) -> BoxFuture<'static, Result<Response, ApiError>>;
@@ -78,6 +84,7 @@ pub async fn serve_ipfs_rpc(
     let filter = request()
         .and(command())
         .then(move |request: Request<_>, command| {
+            let request = read_to_end(request);
             let cors_headers = guard::kubo_cors_headers(request.headers());
             let (checked, node) = (hosts.check(request.headers()), node.clone());
             async move {
@@ -100,7 +107,7 @@ pub async fn serve_ipfs_rpc(
 
 /// Rejection of a command that the node does not support.
 #[derive(Debug)]
-struct UnknownCommand;
+struct UnknownCommand(String);
 
 impl Reject for UnknownCommand {}
 
@@ -109,8 +116,13 @@ impl Reject for UnknownCommand {}
 /// As in Kubo, this port serves no content at `/ipfs/`: pages would have the origin of the RPC and
 /// could call the RPC.
 pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
-    let unknown = || ready(Err::<&'static Command, _>(reject::custom(UnknownCommand)));
-    let unknown = ("{path}", warp::any().and_then(unknown).boxed());
+    let unknown = |path: FullPath| {
+        let name = path.as_str().trim_start_matches(COMMANDS_PATH).to_owned();
+        ready(Err::<&'static Command, _>(reject::custom(UnknownCommand(
+            name,
+        ))))
+    };
+    let unknown = ("{path}", warp::path::full().and_then(unknown).boxed());
     let commands = COMMANDS
         .iter()
         .chain(names::COMMANDS)
@@ -118,11 +130,8 @@ pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
     let commands = by_path(commands.chain([unknown]).collect());
     let command = warp::path!("api" / "v0" / ..).and(commands);
     recovered(command.boxed(), |rejection| {
-        let text = match rejection.find::<UnknownCommand>() {
-            Some(_) => "404 page not found: the embedded IPFS node does not support this command\n",
-            None => "404 page not found\n",
-        };
-        response::text(StatusCode::NOT_FOUND, text)
+        let unknown = rejection.find::<UnknownCommand>();
+        refusal::unsupported_command(unknown.map_or("", |command| &command.0))
     })
 }
 
@@ -228,10 +237,10 @@ pub(super) async fn respond_within(
 impl IpfsRequest {
     /// Returns the blocks of the node and, unless the client disables it, of the network.
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
-        match self.flag("offline") {
+        Arc::new(WithEmptyDirectory(match self.flag("offline") {
             true => node.local_blocks(),
             false => ipfs_cluster_ipfs::IpfsNode::client_source(node),
-        }
+        }))
     }
 
     /// Returns the path in the first argument.
@@ -250,4 +259,23 @@ fn parse_path(argument: &str) -> Result<String, ApiError> {
 pub(super) struct CidLink {
     #[serde(rename = "/")]
     pub(super) cid: Cid,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn documentation_lists_exactly_the_served_commands() {
+        let manual = include_str!("../../../../docs/api.md");
+        let (_, table) = manual.split_once("| topic | served commands |").unwrap();
+        let (table, _) = table.split_once("\n\n").unwrap();
+        let listed = table.split('`').skip(1).step_by(2);
+        let listed: BTreeSet<_> = listed.map(|name| name.replace(' ', "/")).collect();
+        let served = COMMANDS.iter().chain(names::COMMANDS);
+        let served: BTreeSet<_> = served.map(|command| command.name.to_owned()).collect();
+        assert_eq!(listed, served);
+    }
 }

@@ -8,7 +8,7 @@ use futures::{
 };
 use http::{HeaderValue, StatusCode};
 use ipfs_cluster_control::{
-    cluster::Cluster,
+    cluster::{Cluster, RequestError},
     names::{Resolver, SearchScope},
 };
 use ipfs_cluster_ipfs::embedded::Embedded;
@@ -98,7 +98,7 @@ fn without_cluster(
     _: IpfsRequest,
 ) -> BoxFuture<'static, Result<Response, ApiError>> {
     let text = "keys and names belong to the cluster; use the address of the IPFS proxy";
-    ready(Err(ApiError::new(StatusCode::NOT_FOUND, text))).boxed()
+    ready(Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text))).boxed()
 }
 
 /// Executes a command of [`COMMANDS`].
@@ -109,6 +109,7 @@ pub(super) async fn run(
 ) -> Result<Response, ApiError> {
     let (names, base) = (cluster.names(), NameBase::of(&request)?);
     let argument = request.argument(0).to_owned();
+    protect_default_key(command, &request.arguments)?;
     let output = match command.name {
         "key/export" if !["", KEY_FORMAT].contains(&request.text("format")) => {
             return Err(ApiError::bad_request(format!(
@@ -116,7 +117,10 @@ pub(super) async fn run(
             )));
         }
         "key/export" => {
-            let key = names.export_key(&argument).await?;
+            let key = names
+                .export_key(&argument)
+                .await
+                .map_err(key_error(&argument))?;
             tracing::info!(label = argument, "key exported");
             return Ok(file("application/octet-stream", key));
         }
@@ -135,13 +139,13 @@ pub(super) async fn run(
         }
         "key/rename" => {
             let renamed = names.rename_key(&argument, request.argument(1), request.flag("force"));
-            let (key, overwrite) = renamed.await?;
+            let (key, overwrite) = renamed.await.map_err(key_error(&argument))?;
             json!({"Was": argument, "Now": key.key, "Id": base.name(&key), "Overwrite": overwrite})
         }
         "key/rm" => {
             let mut keys = Vec::new();
             for label in &request.arguments {
-                keys.push(base.key(&names.remove_key(label).await?));
+                keys.push(base.key(&names.remove_key(label).await.map_err(key_error(label))?));
             }
             json!({"Keys": keys})
         }
@@ -165,6 +169,31 @@ pub(super) async fn run(
         _ => json!({"Path": resolve(cluster, &request).await?}),
     };
     kubo_ok(&output)
+}
+
+/// Refuses changes of the key `self`, like Kubo.
+fn protect_default_key(command: &Command, labels: &[String]) -> Result<(), ApiError> {
+    let action = match (command.name, labels.iter().position(|l| l == DEFAULT_KEY)) {
+        ("key/gen", Some(_)) => "create",
+        ("key/import", Some(_)) => "import",
+        ("key/rename", Some(0)) => "rename",
+        ("key/rename", Some(_)) => "overwrite",
+        ("key/rm", Some(_)) => "remove",
+        _ => return Ok(()),
+    };
+    Err(ApiError::internal(format_args!(
+        "cannot {action} key with name '{DEFAULT_KEY}'; use `ipfs-cluster-ctl key`"
+    )))
+}
+
+/// Returns a function that gives the error of a missing key the words of Kubo.
+fn key_error(label: &str) -> impl Fn(RequestError) -> ApiError {
+    move |error| match error {
+        RequestError::NotFound(_) => {
+            ApiError::internal(format_args!("no key named {label} was found"))
+        }
+        error => error.into(),
+    }
 }
 
 /// Base of the names in a response. `None` stands for a multihash in base58.

@@ -1,20 +1,29 @@
-//! Commands `id`, `version`, `swarm/connect` and `swarm/peers`.
+//! Commands `id`, `version`, `stats/bw`, `swarm/connect` and `swarm/peers`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use futures::{StreamExt, stream};
 use ipfs_cluster_ipfs::{
-    IpfsNode,
-    embedded::{ConnectedPeer, Embedded},
+    IpfsError, IpfsNode,
+    embedded::{ConnectedPeer, Embedded, FORMAT, USER_AGENT},
 };
-use ipfs_cluster_protocol::{api::time::format_go_duration, id::PeerId};
+use ipfs_cluster_protocol::{
+    api::time::{format_go_duration, parse_go_duration},
+    id::PeerId,
+};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::request::IpfsRequest;
 use crate::{
     error::ApiError,
-    response::{Response, kubo_ok, ok},
+    response::{Response, kubo_lines, kubo_ok, ok},
 };
+
+/// Time over which `stats/bw` measures the rates, unless the client polls at another interval.
+const RATE_INTERVAL: Duration = Duration::from_secs(1);
+const RATE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -29,7 +38,7 @@ pub(super) async fn version(node: Arc<Embedded>, _: IpfsRequest) -> Result<Respo
     ok(&VersionOutput {
         version: node.version().await?,
         commit: "",
-        repo: "",
+        repo: FORMAT,
         system: format!("{}/{}", std::env::consts::ARCH, std::env::consts::OS),
     })
 }
@@ -52,12 +61,16 @@ impl IdOutput {
         let peer = &connected.peer;
         let identity = connected.identity.as_ref();
         let address = |address: &String| format!("{address}/p2p/{peer}");
+        let sorted = |mut texts: Vec<String>| {
+            texts.sort();
+            texts
+        };
         Self {
             id: peer.to_string(),
             public_key: public_key(peer),
             addresses: identity.map(|identity| identity.addresses.iter().map(address).collect()),
             agent_version: identity.map_or_else(String::new, |i| i.agent_version.clone()),
-            protocols: identity.map(|identity| identity.protocols.clone()),
+            protocols: identity.map(|identity| sorted(identity.protocols.clone())),
         }
     }
 }
@@ -98,8 +111,8 @@ pub(super) async fn id(node: Arc<Embedded>, request: IpfsRequest) -> Result<Resp
         id: own.id.to_string(),
         public_key: public_key(&own.id),
         addresses: Some(own.addresses),
-        agent_version: node.version().await?,
-        protocols: None,
+        agent_version: USER_AGENT.to_owned(),
+        protocols: Some(node.protocols()),
     })
 }
 
@@ -119,6 +132,9 @@ struct SwarmPeer {
     /// 1: the peer opened the connection. 2: this node opened it.
     #[serde(skip_serializing_if = "Option::is_none")]
     direction: Option<u8>,
+    /// Always empty, because the node does not know the streams. Clients expect a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    streams: Option<[String; 0]>,
     identify: IdOutput,
 }
 
@@ -137,6 +153,7 @@ pub(super) fn swarm_peers(node: &Embedded, request: &IpfsRequest) -> Result<Resp
                 false => String::new(),
             },
             direction: is_shown("direction").then_some(if connected.is_incoming { 1 } else { 2 }),
+            streams: is_shown("streams").then_some([]),
             identify: match is_shown("identify") {
                 true => IdOutput::new(&connected),
                 false => IdOutput::default(),
@@ -168,4 +185,45 @@ pub(super) async fn swarm_connect(
         strings.push(format!("connect {peer} success"));
     }
     kubo_ok(&SwarmConnectOutput { strings })
+}
+
+/// Traffic in bytes, and in bytes per second.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BandwidthOutput {
+    total_in: u64,
+    total_out: u64,
+    rate_in: f64,
+    rate_out: f64,
+}
+
+async fn measure_bandwidth(node: &Embedded, interval: Duration) -> BandwidthOutput {
+    let (before, start) = (node.traffic(), Instant::now());
+    sleep(interval).await;
+    let (after, seconds) = (node.traffic(), start.elapsed().as_secs_f64());
+    BandwidthOutput {
+        total_in: after.received,
+        total_out: after.sent,
+        rate_in: (after.received - before.received) as f64 / seconds,
+        rate_out: (after.sent - before.sent) as f64 / seconds,
+    }
+}
+
+/// Reports the traffic once, or with `poll` until the client disconnects.
+pub(super) async fn bandwidth(
+    node: Arc<Embedded>,
+    request: IpfsRequest,
+) -> Result<Response, ApiError> {
+    let interval = match request.text("interval") {
+        "" => RATE_INTERVAL,
+        text => parse_go_duration(text)
+            .map_err(|_| ApiError::internal(format_args!("time: invalid duration {text:?}")))?,
+    };
+    if !request.flag("poll") {
+        return ok(&measure_bandwidth(&node, RATE_INTERVAL).await);
+    }
+    let lines = stream::repeat(node).then(move |node| async move {
+        Ok::<_, IpfsError>(measure_bandwidth(&node, interval.max(RATE_INTERVAL_MIN)).await)
+    });
+    Ok(kubo_lines(lines.boxed()))
 }

@@ -1,15 +1,16 @@
-//! Commands for the block store: `repo/gc`, `repo/stat` and `repo/verify`.
+//! Commands for the block store: `block/rm` and those below `repo/`.
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use ipfs_cluster_ipfs::{
     GcEvent, IpfsError, IpfsNode, IpfsStream, RepoStat,
-    embedded::{Embedded, VerifyEvent},
+    embedded::{BlockRemoval, Embedded, FORMAT, VerifyEvent},
 };
 use serde::Serialize;
+use serde_json::json;
 
-use super::{CidLink, request::IpfsRequest};
+use super::{CidLink, parse_path, request::IpfsRequest};
 use crate::{
     error::ApiError,
     response::{Response, kubo_lines, kubo_ok},
@@ -23,26 +24,74 @@ const GC_ERRORS_MAX: usize = 16;
 pub(crate) struct RepoStatOutput {
     repo_size: u64,
     storage_max: u64,
-    /// Always 0. The JavaScript client of Kubo requires the field.
+    /// Number of blocks of the embedded node, or 0 if they were not counted.
     num_objects: u64,
     repo_path: &'static str,
     version: &'static str,
 }
 
-impl From<RepoStat> for RepoStatOutput {
-    fn from(stat: RepoStat) -> Self {
-        Self {
+impl RepoStatOutput {
+    /// Adds the number of blocks of a node to the sizes, unless the client needs only the sizes.
+    pub(crate) async fn new(
+        stat: RepoStat,
+        node: Option<&Embedded>,
+        request: &IpfsRequest,
+    ) -> Result<Self, IpfsError> {
+        let mut num_objects = 0;
+        if let Some(node) = node.filter(|_| !request.flag("size-only")) {
+            let blocks = node.block_cids().await?;
+            num_objects = blocks.try_fold(0, |n, _| ready(Ok(n + 1))).await?;
+        }
+        Ok(Self {
             repo_size: stat.repo_size,
             storage_max: stat.storage_max,
-            num_objects: 0,
+            num_objects,
             repo_path: "",
             version: "",
-        }
+        })
     }
 }
 
-pub(super) async fn stat(node: Arc<Embedded>, _: IpfsRequest) -> Result<Response, ApiError> {
-    kubo_ok(&RepoStatOutput::from(node.repo_stat().await?))
+pub(super) async fn stat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+    kubo_ok(&RepoStatOutput::new(node.repo_stat().await?, Some(&node), &request).await?)
+}
+
+pub(super) fn version() -> Result<Response, ApiError> {
+    kubo_ok(&json!({"Version": FORMAT}))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BlockRmOutput {
+    hash: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// Removes blocks from this node, and reports each block in a line.
+pub(super) async fn block_rm(
+    node: Arc<Embedded>,
+    request: IpfsRequest,
+) -> Result<Response, ApiError> {
+    let (source, mut cids) = (request.block_source(&node), Vec::new());
+    for argument in &request.arguments {
+        cids.push(source.resolve(&parse_path(argument)?).await?);
+    }
+    let (results, mut lines) = (node.remove_blocks(&cids).await?, Vec::new());
+    for (cid, result) in cids.iter().zip(results) {
+        let error = match result {
+            BlockRemoval::Removed => None,
+            BlockRemoval::Missing if request.flag("force") => None,
+            BlockRemoval::Missing => Some(format!("ipld: could not find {cid}")),
+            BlockRemoval::Pinned => Some("pinned: remove the pins that contain the block".into()),
+            _ => Some("an upload keeps the block until it is pinned; try again in an hour".into()),
+        };
+        if error.is_some() || !request.flag("quiet") {
+            let hash = cid.to_string();
+            lines.push(Ok::<_, IpfsError>(BlockRmOutput { hash, error }));
+        }
+    }
+    Ok(kubo_lines(stream::iter(lines).boxed()))
 }
 
 #[derive(Serialize)]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::ready, stream};
 use ipfs_cluster_control::cluster::{Cluster, ClusterError, ItemStream};
+use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::{
     api::{link::ContentLink, pin::PinOptions, status::PinTypeFilter},
     id::Cid,
@@ -51,6 +52,15 @@ async fn pin_mode(cluster: &Cluster, cid: Cid) -> Result<Option<PinMode>, ApiErr
         Ok(pin) => Ok(Some(pin.spec.mode)),
         Err(ClusterError::NotPinned) => Ok(None),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns a function that adds the words of Kubo to the error for a missing pin. Programs search
+/// the message for these words, or for those of Go IPFS Cluster.
+fn missing_pin(words: &str) -> impl Fn(ClusterError) -> ApiError {
+    move |error| match error {
+        ClusterError::NotPinned => ApiError::internal(format_args!("{words}: {error}")),
+        error => error.into(),
     }
 }
 
@@ -101,7 +111,8 @@ pub(super) async fn rm(cluster: &Cluster, request: &IpfsRequest) -> Result<Respo
                 "{cid} is pinned recursively"
             )));
         }
-        let (pin, _) = cluster.unpin(cid).await?;
+        let unpinned = cluster.unpin(cid).await;
+        let (pin, _) = unpinned.map_err(missing_pin("not pinned or pinned indirectly"))?;
         pins.push(pin.spec.cid);
     }
     kubo_ok(&PinOutput::done(&pins, encoder))
@@ -191,20 +202,28 @@ pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<R
     };
     let from = cid(("from-path", request.argument(0))).await?;
     let to = cid(("to-path", request.argument(1))).await?;
-    if request.flag("unpin") {
-        cluster.replace_pin(from, to).await?;
+    let updated = if from == to {
+        cluster.allocation(from).await.map(drop)
+    } else if request.flag("unpin") {
+        cluster.replace_pin(from, to).await.map(drop)
     } else {
         let options = PinOptions {
             pin_update: Some(from),
             ..PinOptions::default()
         };
-        cluster.pin(to, options).await?;
-    }
+        cluster.pin(to, options).await.map(drop)
+    };
+    updated.map_err(missing_pin("'from' cid was not recursively pinned already"))?;
     kubo_ok(&PinOutput::done(&[from, to], request.cid_encoder()?))
 }
 
-pub(super) async fn repo_stat(cluster: &Cluster) -> Result<Response, ApiError> {
-    kubo_ok(&RepoStatOutput::from(cluster.repo_stat().await?))
+/// Returns the sizes of all peers, and the number of blocks of the embedded node.
+pub(super) async fn repo_stat(
+    cluster: &Cluster,
+    node: Option<&Embedded>,
+    request: &IpfsRequest,
+) -> Result<Response, ApiError> {
+    kubo_ok(&RepoStatOutput::new(cluster.repo_stat().await?, node, request).await?)
 }
 
 /// Lists the removed blocks of all peers. With `stream-errors`, the lines also contain errors.

@@ -15,6 +15,7 @@
 //! pages see no difference.
 
 mod cluster_commands;
+mod pages;
 mod put;
 
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
@@ -41,7 +42,7 @@ use super::{
     add::{self, UploadTarget},
     error::ApiError,
     filters::{self, Matched, RequestBody, always, by_path, request},
-    guard::{self, ForeignPage, KnownHosts},
+    guard::{self, Cors, ForeignPage, KnownHosts},
     ipfs_rpc::{self, FoundCommand, IpfsRequest},
     login::Access,
     middleware::ServerConfig,
@@ -115,7 +116,7 @@ pub async fn serve_proxy(
     cluster: Cluster,
     metrics: &Metrics,
 ) -> Result<Server, ListenError> {
-    let filter = filter(&config, cluster);
+    let filter = filter(&config, None, cluster);
     let server = ServerConfig {
         tls: config.access.tls,
         login: config.access.login,
@@ -126,12 +127,17 @@ pub async fn serve_proxy(
     server.serve(env, metrics, filter).await
 }
 
-/// Returns the filter that responds to all requests.
-pub(super) fn filter(config: &ProxyConfig, cluster: Cluster) -> BoxedFilter<(Response,)> {
+/// Returns the filter that responds to all requests. `cors` permits further web pages.
+pub(super) fn filter(
+    config: &ProxyConfig,
+    cors: Option<Cors>,
+    cluster: Cluster,
+) -> BoxedFilter<(Response,)> {
     let service = Arc::new(ProxyService {
         hosts: config
             .access
             .known_hosts(&config.listen, &config.allowed_hosts),
+        cors,
         cluster,
         node_headers: NodeHeaders::new(config),
         node: config.node.clone(),
@@ -147,6 +153,7 @@ pub(super) fn filter(config: &ProxyConfig, cluster: Cluster) -> BoxedFilter<(Res
 
 struct ProxyService {
     hosts: KnownHosts,
+    cors: Option<Cors>,
     cluster: Cluster,
     node_headers: NodeHeaders,
     node: ProxyTarget,
@@ -311,10 +318,25 @@ impl ProxyService {
         if let Some(redirect) = redirect_to_clean_path(request.uri()) {
             return redirect;
         }
-        match cluster_command {
+        let mut request = ipfs_rpc::read_to_end(request);
+        let page = self
+            .cors
+            .as_ref()
+            .and_then(|cors| pages::PermittedPage::of(cors, &request));
+        if let Some(page) = &page {
+            if let Some(response) = page.preflight(&request) {
+                return response;
+            }
+            pages::remove_browser_headers(request.headers_mut());
+        }
+        let mut response = match cluster_command {
             Some(command) => self.run_command(command, request).await,
             None => self.forward(node_command, request).await,
+        };
+        if let Some(page) = page {
+            page.allow(response.headers_mut());
         }
+        response
     }
 
     async fn run_command(
@@ -353,7 +375,13 @@ impl ProxyService {
         let timeout = request.timeout()?;
         let response = Box::pin(async {
             match command {
-                ClusterCommand::RepoStat => cluster_commands::repo_stat(cluster).await,
+                ClusterCommand::RepoStat => {
+                    let node = match &self.node {
+                        ProxyTarget::Embedded(node) => Some(&**node),
+                        ProxyTarget::Http(_) => None,
+                    };
+                    cluster_commands::repo_stat(cluster, node, &request).await
+                }
                 ClusterCommand::RepoGc => cluster_commands::repo_gc(cluster, &request).await,
                 ClusterCommand::PinAdd => cluster_commands::add(cluster, &request).await,
                 ClusterCommand::PinRm => cluster_commands::rm(cluster, &request).await,
@@ -402,7 +430,7 @@ impl ProxyService {
     /// Returns the response of the node.
     async fn forward(&self, command: FoundCommand, request: Request<RequestBody>) -> Response {
         match &self.node {
-            ProxyTarget::Http(client) => match self.check_denylist(request.uri()) {
+            ProxyTarget::Http(client) => match self.check_denylist(request.uri()).await {
                 Ok(()) => forward_to_kubo(client, request).await,
                 Err(denied) => denied.kubo(),
             },
@@ -413,17 +441,13 @@ impl ProxyService {
     }
 
     /// Checks the arguments of a command that reads content from Kubo.
-    fn check_denylist(&self, uri: &Uri) -> Result<(), ApiError> {
+    async fn check_denylist(&self, uri: &Uri) -> Result<(), ApiError> {
         if command_scope(uri.path()) != TokenScope::Read {
             return Ok(());
         }
-        let (query, denylist) = (
-            uri.query().unwrap_or_default(),
-            self.cluster.ipfs().denylist(),
-        );
-        Ok(Query::parse(query)
-            .get_all("arg")
-            .try_for_each(|path| denylist.check_path(path))?)
+        let query = Query::parse(uri.query().unwrap_or_default());
+        let paths = Vec::from_iter(query.get_all("arg"));
+        Ok(ipfs_cluster_control::denylists::rules::check_arguments(&self.cluster, &paths).await?)
     }
 }
 

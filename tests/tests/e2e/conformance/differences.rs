@@ -26,6 +26,7 @@ const RETRIED: &str = "failed pins are retried within seconds, so their status c
 const FOREIGN: &str = "writes from other websites are rejected";
 const SHORT: &str = "short names of options are accepted, as in Kubo";
 const OWNERS: &str = "the pin of the operator outlives the requests for its CID";
+const WORDS: &str = "the message also has the words of Kubo";
 const KINDS: &str = "`type` is used, as in Kubo";
 
 #[rustfmt::skip]
@@ -101,6 +102,10 @@ const DIFFERENCES: &[Difference] = &[
     ("proxy-ipfs-down", "ipfsdown-repo-stat", 200, "\"StorageMax\":20000000000", OBJECTS),
     ("proxy-plain", "dag-import-passthrough", 500, "{\"Message\":\"unexpected EOF\",\"Code\":0,\"Type\":\"error\"}", "the cluster pins the roots"),
     ("proxy-plain", "add-onlyhash", 200, "{\"Name\":\"hello.txt\",\"Hash\":\"QmV28EG5yaJwEwUQeYBtHqhNdAwEiqWM5Huvf1MxnV9aUJ\"", "Go returns an error and pins the file"),
+    ("proxy-plain", "pin-rm-again", 500, "not pinned or pinned indirectly: pin is not part of the pinset", WORDS),
+    ("proxy-plain", "pin-rm-slash", 500, "not pinned or pinned indirectly: pin is not part of the pinset", WORDS),
+    ("proxy-plain", "pin-update-notpinned", 500, "pinned already: pin is not part of the pinset", WORDS),
+    ("proxy-plain", "add-progress", 200, "{\"Name\":\"hello.txt\",\"Bytes\":12}\n{\"Name\":\"hello.txt\",\"Hash\":", "the progress names its file, as in Kubo"),
     ("proxy-plain", "add-w", 200, "{\"Name\":\"\",\"Hash\":\"QmPxrrERb7K1aEoih6b3u2ZBN51KWV2zwGHqNsQWikjJDJ\"", SHORT),
     ("proxy-plain", "add-to-files", 400, "option \\\"to-files\\\" is not supported", "Go ignores the option"),
     ("proxy-plain", "pin-ls-path", 200, "\"Type\":\"recursive\"", "paths are accepted, as in Kubo"),

@@ -13,7 +13,7 @@ const INTRODUCTION: &str = "\
 Environment variables override the file. The variable of a key consists of the prefix of its section and the name of the
 key without underscores. For example, `CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS` overrides `http_listen_multiaddress` in
 the section `api.restapi`. Dots become underscores, as in `CLUSTER_EMBEDDED_ROUTING_TYPE` for `Routing.Type`. Separate the
-items of a list by commas, and write objects as `KEY:VALUE,KEY:VALUE`.
+items of a list by commas, and write objects as `KEY:VALUE,KEY:VALUE`. Both can also be JSON.
 
 An empty variable empties a list, and has no effect on other keys. The log warns about unknown variables that start with `CLUSTER_`.
 `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select a [proxy](operations.md#reach-the-web-through-a-proxy).

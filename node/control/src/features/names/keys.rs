@@ -33,7 +33,7 @@ pub(super) fn check_label(label: &str) -> Result<(), RequestError> {
 
 impl Names {
     /// Generates a key, or imports a file of `ipfs key export`. A repeated import encrypts the key
-    /// again.
+    /// again. A key has one label, so an import under another one fails.
     pub async fn add_key(
         &self,
         label: &str,
@@ -69,6 +69,13 @@ impl Names {
     ) -> Result<NameInfo, RequestError> {
         self.0.wait_for_latest_writes().await?;
         self.check_unused(label, id)?;
+        if let Some(other) = self.table().get(id).and_then(Name::label)
+            && other != label
+        {
+            let message = format!("the cluster already has this key under the name {other:?}");
+            let hint = "a key has one name; use the existing name, or change it with `key rename`";
+            return Err(RequestError::Conflict(Reason::new(message, hint)));
+        }
         let key = NameKey {
             label: label.to_owned(),
             sealed: self.seal(id, private_key).await?,

@@ -225,7 +225,7 @@ impl Marks {
 impl Embedded {
     /// Marks the blocks that belong to pins, to the given unfinished pins, and to pins that the
     /// cluster wants on this node.
-    pub(super) async fn mark_pins(
+    pub(in super::super) async fn mark_pins(
         &self,
         unfinished: Vec<(Cid, PinDepth)>,
     ) -> Result<BlockFilter, IpfsError> {

@@ -379,3 +379,48 @@ async fn nearly_full_store_collects_garbage_automatically() {
     }
     assert_eq!(a.block_source().get(&cid).await.unwrap().len(), 100_000);
 }
+
+fn raw_block(data: &[u8]) -> Block {
+    let cid = build_cid(1, RAW, 0x12, 32, data).unwrap();
+    let data = Bytes::copy_from_slice(data);
+    Block { cid, data }
+}
+
+#[tokio::test]
+async fn removal_keeps_blocks_of_pins_and_uploads() {
+    use super::super::BlockRemoval::{InUse, Missing, Pinned, Removed};
+
+    let dir = tempfile::tempdir().unwrap();
+    let pins = Arc::new(ClusterPins::default());
+    let (config, env) = (EmbeddedConfig::on_loopback(dir.path()), real::env());
+    let started = start_in_cluster(config, pins.clone(), Default::default(), &env);
+    let a = started.await.unwrap();
+    let [small, below, wanted, running, completed, unnamed] =
+        [1, 2, 3, 4, 5, 6].map(|n| raw_block(&[n]));
+    let (large, root) = (raw_block(&vec![7; 500_000]), over(&[below.cid], 0x12));
+    let named = [&small, &large, &root, &below, &wanted, &running, &completed];
+    let mut cids = named.map(|block| block.cid).to_vec();
+    cids.push(cid(1));
+    let blocks = named.into_iter().chain([&unnamed]).cloned();
+    a.put_loose_blocks(blocks.collect()).await.unwrap();
+    pin(&a, root.cid, PinMode::Recursive).await;
+    let upload = a.begin_upload();
+    upload.put(vec![running]).await.unwrap();
+    a.block_put(vec![completed]).await.unwrap();
+
+    let unknown_pins = a.remove_blocks(&cids).await;
+    assert_eq!(unknown_pins, Err(IpfsError::rejected("no quorum")));
+    *pins.0.lock() = Some(vec![(wanted.cid, PinDepth::All)]);
+    assert_eq!(collect(&a).await.unwrap(), []);
+    let before = used(&a).await;
+    let expected = [
+        Removed, Removed, Pinned, Pinned, Pinned, InUse, InUse, Missing,
+    ];
+    assert_eq!(a.remove_blocks(&cids).await.unwrap(), expected);
+    assert_eq!(used(&a).await, before - 500_001);
+    for (cid, result) in cids.into_iter().zip(expected) {
+        let is_kept = matches!(result, Pinned | InUse);
+        assert_eq!(a.has_block(cid).await.unwrap(), is_kept);
+    }
+    assert!(a.has_block(unnamed.cid).await.unwrap());
+}

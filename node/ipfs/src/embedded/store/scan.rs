@@ -1,12 +1,20 @@
 //! Lists, verifies and removes the blocks of the store, one group at a time.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use ipfs_cluster_protocol::id::Cid;
 
 use super::{
-    super::block_filter::BlockFilter, BlockStore, BlockStoreShared, PARTITIONS, StoreError,
-    files::StoredBlock, partition_of,
+    super::{
+        block_filter::BlockFilter,
+        gc_guard::{BlockKey, cid_key},
+    },
+    BlockStore, BlockStoreShared, PARTITIONS, StoreError,
+    files::StoredBlock,
+    partition_of,
 };
 use crate::GcEvent;
 
@@ -14,7 +22,7 @@ use crate::GcEvent;
 const BLOCKS_REMOVED_PER_JOB: usize = 64;
 
 /// Group of blocks.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum BlockGroup {
     /// Files of one shard.
     Shard(String),
@@ -58,11 +66,42 @@ impl BlockStore {
         group: BlockGroup,
         marks: Arc<BlockFilter>,
     ) -> Result<Vec<GcEvent>, StoreError> {
-        let mut unmarked = self.blocks_in_group(group.clone()).await?;
-        unmarked.retain(|block| !marks.contains(&block.key));
+        self.remove_selected(group, |key| !marks.contains(key))
+            .await
+    }
+
+    /// Removes stored blocks unless they are protected. The caller has checked that no pin holds them.
+    pub(in super::super) async fn remove(&self, cids: &[Cid]) -> Result<Vec<GcEvent>, StoreError> {
+        let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
+        for cid in cids {
+            let Some(key) = cid_key(cid) else { continue };
+            let n = self.0.partition(cid);
+            let group = match self.0.partitions[n].packs.pack_of(&key) {
+                Some(number) => BlockGroup::Pack(n, number),
+                None => BlockGroup::Shard(self.0.files.block_path(cid).shard),
+            };
+            groups.entry(group).or_default().insert(key);
+        }
+        let mut events = Vec::new();
+        for (group, keys) in groups {
+            events.extend(
+                self.remove_selected(group, |key| keys.contains(key))
+                    .await?,
+            );
+        }
+        Ok(events)
+    }
+
+    async fn remove_selected(
+        &self,
+        group: BlockGroup,
+        is_selected: impl Fn(&BlockKey) -> bool,
+    ) -> Result<Vec<GcEvent>, StoreError> {
+        let mut selected = self.blocks_in_group(group.clone()).await?;
+        selected.retain(|block| is_selected(&block.key));
         let executor = &self.0.partitions[group.partition()].executor;
         let mut events = Vec::new();
-        for batch in unmarked.chunks(BLOCKS_REMOVED_PER_JOB) {
+        for batch in selected.chunks(BLOCKS_REMOVED_PER_JOB) {
             let (store, group, batch) = (self.0.clone(), group.clone(), batch.to_vec());
             let batch = executor.run(move || store.remove(&group, batch));
             events.extend(batch.await?);

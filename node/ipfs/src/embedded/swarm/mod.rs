@@ -24,6 +24,7 @@ mod peers;
 mod reachability;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod transport;
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
@@ -59,9 +60,10 @@ use self::{
     event_loop::{Command, EventLoop},
     manager::Manager,
     nat::AddressSource,
+    traffic::TrafficCounter,
 };
 use super::{
-    PublicNetwork, RoutingType, SwarmSettings,
+    PublicNetwork, RoutingType, SwarmSettings, USER_AGENT,
     bitswap::{StreamOpener, Version},
     is_http_address,
 };
@@ -75,6 +77,7 @@ pub(super) use self::{
 pub use self::{
     dht::{EntryPoint, check_bootstrap, check_routers},
     peers::{ConnectedPeer, PeerIdentity},
+    traffic::Traffic,
 };
 
 /// Timeout of a command to the event loop.
@@ -142,6 +145,7 @@ pub(super) struct IpfsSwarm {
     static_relays: PeerAddresses,
     uses_dht: bool,
     lookups: Arc<LookupPermits>,
+    traffic: Arc<TrafficCounter>,
     /// First peers in the DHT. Empty if the DHT is disabled.
     bootstrap: Arc<[(libp2p::PeerId, Multiaddr)]>,
 }
@@ -193,6 +197,27 @@ impl IpfsSwarm {
         let listening = self.shared.listening.lock();
         let addresses = listening.iter().map(|a| format!("{a}/p2p/{}", self.peer));
         addresses.collect()
+    }
+
+    /// Returns the protocols that the node accepts on a direct connection, sorted by name.
+    pub(super) fn protocols(&self) -> Vec<String> {
+        let always = [
+            identify::PROTOCOL_NAME,
+            identify::PUSH_PROTOCOL_NAME,
+            ping::PROTOCOL_NAME,
+            relay::STOP_PROTOCOL_NAME,
+        ];
+        let mut names = Vec::from(always.map(|name| name.to_string()));
+        names.extend(PROTOCOLS.map(|protocol| protocol.name.to_owned()));
+        if self.address_source == AddressSource::AutoNat {
+            names.push("/libp2p/autonat/2/dial-back".to_owned());
+        }
+        names.sort();
+        names
+    }
+
+    pub(super) fn traffic(&self) -> Traffic {
+        self.traffic.get()
     }
 
     /// Returns the filter of addresses that the node learns on the public network.
@@ -294,12 +319,14 @@ pub(super) async fn start(
         true => AddressSource::None,
     };
     let (accepted, inbound) = futures_mpsc::channel(ACCEPTED_STREAMS_MAX);
+    let traffic = Arc::<TrafficCounter>::default();
     let (mut swarm, dialable) = build(
         key.keypair(),
         accepted,
         public,
         address_source,
         settings,
+        traffic.clone(),
         env,
     )?;
     let listen = parse_addresses("listen address", listen)?;
@@ -321,6 +348,7 @@ pub(super) async fn start(
         static_relays: static_relays.into_iter().collect(),
         uses_dht,
         lookups: Arc::default(),
+        traffic,
         bootstrap: parse_peers(if uses_dht { &public.bootstrap } else { &[] })?.into(),
     };
     let mut event_loop = EventLoop {
@@ -361,20 +389,21 @@ fn build(
     public: &PublicNetwork,
     address_source: AddressSource,
     settings: &SwarmSettings,
+    traffic: Arc<TrafficCounter>,
     env: &Env,
 ) -> Result<(Swarm<Behaviour>, Dialable), NetError> {
     let filter = AddressFilter::new(parse_addresses("address filter", &public.address_filters)?);
     let local = key.public().to_peer_id();
     let (relay_transport, relay) = relay::client::new(local);
-    let (transport, dialable) = transport::build(key, relay_transport, settings, filter, env)?;
-    let agent = format!("ipfs-cluster-embedded/{}", env!("CARGO_PKG_VERSION"));
+    let (transport, dialable) =
+        transport::build(key, relay_transport, settings, filter, traffic, env)?;
     // On the public network, other nodes learn no addresses of the local network.
     let identify = identify::Config::new("ipfs/0.1.0".into(), key.public())
         .with_hide_listen_addrs(public.routing != RoutingType::None)
         .with_cache_size(0);
     let behaviour = Behaviour {
         connections: connections::Behaviour::new(CONNECTION_LIMITS),
-        identify: identify::Behaviour::new(identify.with_agent_version(agent)),
+        identify: identify::Behaviour::new(identify.with_agent_version(USER_AGENT.to_owned())),
         ping: ping::Behaviour::default(),
         streams: streams::Behaviour::new(accepted, &PROTOCOLS),
         dht: streams::Behaviour::new(futures_mpsc::channel(0).0, &[]),

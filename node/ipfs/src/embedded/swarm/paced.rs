@@ -1,4 +1,4 @@
-//! Delays repeated reads after the end of a stream.
+//! Delays repeated reads after the end of a stream, and reports the traffic.
 //!
 //! The AutoNAT client of libp2p 0.16 repeats a failed read at once. A peer that opens a stream and
 //! closes it would thus block a thread of the runtime, and a few streams would stop the process.
@@ -6,6 +6,7 @@
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -14,21 +15,28 @@ use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, SubstreamBox};
 use tokio::time::{Sleep, sleep};
 
+use super::traffic::TrafficCounter;
+
 /// Delay of each read after the end of a stream.
 const DELAY: Duration = Duration::from_secs(1);
 
 /// Connection whose streams are [`PacedStream`]s.
-pub(super) struct PacedMuxer(pub(super) StreamMuxerBox);
+pub(super) struct PacedMuxer(pub(super) StreamMuxerBox, pub(super) Arc<TrafficCounter>);
 
 pub(super) struct PacedStream {
     inner: SubstreamBox,
+    traffic: Arc<TrafficCounter>,
     /// Delay of the next read, after a read without data.
     delay: Option<Pin<Box<Sleep>>>,
 }
 
-impl PacedStream {
-    fn new(inner: SubstreamBox) -> Self {
-        Self { inner, delay: None }
+impl PacedMuxer {
+    fn stream(&self, inner: SubstreamBox) -> PacedStream {
+        PacedStream {
+            inner,
+            traffic: self.1.clone(),
+            delay: None,
+        }
     }
 }
 
@@ -41,7 +49,7 @@ impl StreamMuxer for PacedMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<PacedStream>> {
         let stream = Pin::new(&mut self.0).poll_inbound(cx);
-        stream.map_ok(PacedStream::new)
+        stream.map_ok(|inner| self.stream(inner))
     }
 
     fn poll_outbound(
@@ -49,7 +57,7 @@ impl StreamMuxer for PacedMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<PacedStream>> {
         let stream = Pin::new(&mut self.0).poll_outbound(cx);
-        stream.map_ok(PacedStream::new)
+        stream.map_ok(|inner| self.stream(inner))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -75,7 +83,7 @@ impl AsyncRead for PacedStream {
         if !buf.is_empty() && !matches!(read, Ok(1..)) {
             self.delay = Some(Box::pin(sleep(DELAY)));
         }
-        Poll::Ready(read)
+        Poll::Ready(read.inspect(|bytes| self.traffic.add_received(*bytes)))
     }
 }
 
@@ -85,7 +93,8 @@ impl AsyncWrite for PacedStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf)
+        let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
+        Poll::Ready(written.inspect(|bytes| self.traffic.add_sent(*bytes)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -22,6 +22,7 @@ use libp2p::{
 
 use super::{
     Behaviour, BehaviourEvent, addresses::Dialable, filter::AddressFilter, paced::PacedMuxer,
+    traffic::TrafficCounter,
 };
 use crate::embedded::SwarmSettings;
 
@@ -34,6 +35,7 @@ pub(super) fn build(
     relay: relay::client::Transport,
     settings: &SwarmSettings,
     filter: AddressFilter,
+    traffic: Arc<TrafficCounter>,
     env: &Env,
 ) -> Result<(Boxed<(PeerId, StreamMuxerBox)>, Dialable), NetError> {
     let failed = |e: &dyn fmt::Display| NetError::Transport(e.to_string());
@@ -58,9 +60,12 @@ pub(super) fn build(
         resolver: env.connect.clone(),
     };
     let quic = quic.map_or_else(OptionalTransport::none, OptionalTransport::some);
-    let all = quic.or_transport(streams).map(|either, _| {
+    let all = quic.or_transport(streams).map(move |either, _| {
         let (peer, muxer) = either.into_inner();
-        (peer, StreamMuxerBox::new(PacedMuxer(muxer)))
+        (
+            peer,
+            StreamMuxerBox::new(PacedMuxer(muxer, traffic.clone())),
+        )
     });
     Ok((
         TransportTimeout::new(all, CONNECT_TIMEOUT).boxed(),

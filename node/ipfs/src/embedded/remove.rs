@@ -1,0 +1,80 @@
+//! Removes the blocks that a client names.
+//!
+//! A removal is a garbage collection that sweeps only these blocks. It marks all pins first, so it
+//! keeps whatever a collection keeps, except [loose blocks](super::gc_guard).
+
+use std::{collections::BTreeSet, time::Duration};
+
+use ipfs_cluster_protocol::{
+    content::{Block, hash::inline_data},
+    id::Cid,
+};
+use tokio::time::timeout;
+
+use super::{Embedded, gc_guard::cid_key};
+use crate::{GcEvent, IpfsError};
+
+/// Maximum time for which a removal waits for a garbage collection or another removal.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Result of removing a block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BlockRemoval {
+    /// The store no longer contains the block.
+    Removed,
+    /// The store did not contain the block.
+    Missing,
+    /// A pin of the node, or one that the cluster wants on the node, holds the block.
+    Pinned,
+    /// An upload or a fetch needs the block.
+    InUse,
+}
+
+impl Embedded {
+    /// Stores verified blocks for which the client requests no pin. Garbage collection keeps them like
+    /// any upload, but [`Self::remove_blocks`] removes them.
+    pub async fn put_loose_blocks(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
+        let guard = self.store.gc_guard().begin_upload();
+        guard.protect(blocks.iter().map(|block| &block.cid));
+        self.store.put(blocks.clone()).await?;
+        self.bitswap.blocks_stored(&blocks);
+        guard.complete_loose();
+        Ok(())
+    }
+
+    /// Removes blocks that no pin and no upload needs. Returns a result for each CID.
+    pub async fn remove_blocks(&self, cids: &[Cid]) -> Result<Vec<BlockRemoval>, IpfsError> {
+        let _exclusive = timeout(LOCK_TIMEOUT, self.gc_lock.lock())
+            .await
+            .map_err(|_| {
+                IpfsError::rejected("garbage collection is running; try again after its end")
+            })?;
+        self.store.wait_until_counted().await?;
+        let (_run, unfinished) = self.store.gc_guard().begin_removal();
+        let marks = self.mark_pins(unfinished).await?;
+        let sizes = self.store.block_sizes(cids.to_vec()).await?;
+        let known = |(cid, size): (&Cid, Option<u64>)| match cid_key(cid) {
+            // Such a CID contains its block.
+            _ if inline_data(cid).is_some() => Some(BlockRemoval::Removed),
+            Some(key) if marks.contains(&key) => Some(BlockRemoval::Pinned),
+            _ => size.is_none().then_some(BlockRemoval::Missing),
+        };
+        let known: Vec<_> = cids.iter().zip(sizes).map(known).collect();
+        let unpinned = cids.iter().zip(&known).filter(|(_, known)| known.is_none());
+        let unpinned: Vec<Cid> = unpinned.map(|(cid, _)| *cid).collect();
+        let mut removed = BTreeSet::new();
+        for event in self.store.remove(&unpinned).await? {
+            match event {
+                GcEvent::Removed(cid) => removed.insert(cid_key(&cid)),
+                GcEvent::Failed(error) => return Err(IpfsError::Rejected(error)),
+            };
+        }
+        let results = cids.iter().zip(known).map(|(cid, known)| match known {
+            Some(known) => known,
+            None if removed.contains(&cid_key(cid)) => BlockRemoval::Removed,
+            None => BlockRemoval::InUse,
+        });
+        Ok(results.collect())
+    }
+}
