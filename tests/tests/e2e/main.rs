@@ -44,6 +44,7 @@ mod other_cluster;
 mod overview;
 mod owners;
 mod partition;
+mod paths;
 mod pin_files;
 mod pins;
 mod placement;

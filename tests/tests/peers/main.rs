@@ -151,7 +151,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         public_network::helia_uses_routing_api,
     ),
     ("ipfs_commands_match_kubo", KUBO, kubo_cli::compare_output),
-    ("rare_unixfs_matches_kubo", KUBO, kubo_unixfs::compare_responses),
+    (
+        "rare_unixfs_matches_kubo",
+        KUBO,
+        kubo_unixfs::compare_responses,
+    ),
     ("export_is_read_by_kubo", KUBO, export::kubo_reads_export),
     ("pins_of_kubo_are_imported", KUBO, import::kubo_pins),
     (

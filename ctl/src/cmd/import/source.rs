@@ -205,7 +205,7 @@ impl Service {
         account: &mut Account,
     ) -> Option<T> {
         if let Err(e) = &response
-            && e.error.status() != 404
+            && !matches!(e.error.status(), 404 | 501)
         {
             let problem = format!("the {items} are unknown: {}", self.name_failure(e));
             let next = "repeat the command with a login that can read everything of the source";

@@ -263,7 +263,7 @@ async fn pin_without_source_or_decoder_fails() {
     let nowhere = build_cid(1, RAW, 0x12, 32, b"nowhere").unwrap();
     let error = pin(&a, nowhere, PinMode::Recursive).await.unwrap_err();
     assert!(matches!(error, IpfsError::Stalled(_)), "{error}");
-    let unknown = Cid(WideCid::new_v1(0x78, *nowhere.0.hash()));
+    let unknown = Cid(WideCid::new_v1(0x90, *nowhere.0.hash()));
     a.block_put(vec![block(unknown, b"nowhere")]).await.unwrap();
     let error = pin(&a, unknown, PinMode::Recursive).await.unwrap_err();
     assert!(
