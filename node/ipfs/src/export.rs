@@ -7,7 +7,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::content::{ContentEntry, ContentKind},
     content::{
-        Block,
+        Block, RAW,
+        dag_pb::DagPbNode,
         links::links,
         list::{DirectoryReader, EntryKind, entry_info},
         path::{ContentPath, is_file_name},
@@ -240,14 +241,20 @@ impl TarStream {
         if let Some(mut file) = self.file.take() {
             return self.next_file_chunk(file.content.try_next().await?, file);
         }
-        let Some(entry) = self.next_entry().await? else {
+        let Some(mut entry) = self.next_entry().await? else {
             let end = (!self.ended).then(|| Bytes::from_static(&[0; 2 * TAR_BLOCK_BYTES]));
             self.ended = true;
             return Ok(end);
         };
+        // A listing takes the size of a raw block from its link, in which it is optional.
+        let mut raw = None;
+        if let Some(cid) = entry.cid.filter(|cid| cid.0.codec() == RAW) {
+            entry.size = raw.insert(self.source.get(&cid).await?).len() as u64;
+        }
+        let target = self.exact_target(&entry).await?;
         let moved = self.moved.take();
         let path = Path::new(OsStr::from_bytes(moved.as_ref().unwrap_or(&self.path)));
-        let header = entry_header(path, &entry);
+        let header = entry_header(path, &entry, target.as_deref());
         let path = path.display();
         let header = header.map_err(|e| IpfsError::Rejected(format!("{path}: {e}")))?;
         let Some(cid) = entry.cid else {
@@ -257,8 +264,12 @@ impl TarStream {
             ContentKind::Symlink => {}
             ContentKind::File => {
                 let last_block = (entry.size % TAR_BLOCK_BYTES as u64) as usize;
+                let content = match raw {
+                    Some(block) => stream::iter([Ok(block)]).boxed(),
+                    None => read::read_file(&self.source, cid, (0, u64::MAX)).await?,
+                };
                 self.file = Some(OpenFile {
-                    content: read::read_file(&self.source, cid, (0, u64::MAX)).await?,
+                    content,
                     remaining: entry.size,
                     padding: (TAR_BLOCK_BYTES - last_block) % TAR_BLOCK_BYTES,
                 });
@@ -275,6 +286,20 @@ impl TarStream {
             }
         }
         Ok(Some(header))
+    }
+
+    /// Returns the target of a symbolic link, which may not be UTF-8.
+    async fn exact_target(&mut self, entry: &ContentEntry) -> Result<Option<Vec<u8>>, IpfsError> {
+        let (Some(cid), ContentKind::Symlink) = (entry.cid, entry.kind) else {
+            return Ok(None);
+        };
+        let node = DagPbNode::decode(&self.source.get(&cid).await?).map_err(IpfsError::rejected)?;
+        Ok(Some(
+            node.unixfs()
+                .map_err(IpfsError::rejected)?
+                .data
+                .unwrap_or_default(),
+        ))
     }
 
     /// Returns the next entry in depth-first order, and sets `path` to its path.
@@ -356,7 +381,7 @@ fn check_file_name(name: &str) -> Result<(), IpfsError> {
 }
 
 /// Encodes the header of an entry.
-fn entry_header(path: &Path, entry: &ContentEntry) -> io::Result<Bytes> {
+fn entry_header(path: &Path, entry: &ContentEntry, target: Option<&[u8]>) -> io::Result<Bytes> {
     let mut header = Header::new_gnu();
     let (kind, mode) = match entry.kind {
         ContentKind::File => (EntryType::Regular, 0o644),
@@ -370,8 +395,8 @@ fn entry_header(path: &Path, entry: &ContentEntry) -> io::Result<Bytes> {
     // The builder adds extra headers for long names, and the end of an archive, which is removed
     // here.
     let mut builder = Builder::new(Vec::new());
-    match &entry.target {
-        Some(target) => builder.append_link(&mut header, path, target)?,
+    match target {
+        Some(target) => builder.append_link(&mut header, path, OsStr::from_bytes(target))?,
         None => builder.append_data(&mut header, path, io::empty())?,
     }
     let mut out = builder.into_inner()?;

@@ -19,7 +19,7 @@ use super::{
     guard::KnownHosts,
     refusal_log::RefusalLog,
     response::Response,
-    users::{COMMANDS_PATH, Unauthorized, Users, command_scope},
+    users::{COMMANDS_PATH, Unauthorized, Users, request_scope},
 };
 
 /// Login and certificate of a server for IPFS clients. By default, each client that reaches the
@@ -119,7 +119,7 @@ impl Login {
             }
             self.unauthorized(&rejected, path)
         })?;
-        if let Err(error) = caller.check_access(path, self.required_scope(path)) {
+        if let Err(error) = caller.check_access(path, self.required_scope(request.uri())) {
             log(&error);
             let mut response = self.refusal(&error, path);
             if let Some(name) = caller.name {
@@ -142,11 +142,13 @@ impl Login {
             .log(client.map_or("", |client| &client.0), reason);
     }
 
-    fn required_scope(&self, path: &str) -> TokenScope {
+    fn required_scope(&self, uri: &http::Uri) -> TokenScope {
         match self.kind {
             // Each route has its own scope.
-            ServerKind::Cluster { .. } if !path.starts_with(COMMANDS_PATH) => TokenScope::Read,
-            _ => command_scope(path),
+            ServerKind::Cluster { .. } if !uri.path().starts_with(COMMANDS_PATH) => {
+                TokenScope::Read
+            }
+            _ => request_scope(uri),
         }
     }
 

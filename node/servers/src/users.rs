@@ -14,7 +14,7 @@ use base64::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use ipfs_cluster_consensus::tokens::TokenList;
 use ipfs_cluster_protocol::{
-    api::{hint::Reason, time::Time, token::TOKEN_PREFIX},
+    api::{hint::Reason, query::Query, time::Time, token::TOKEN_PREFIX},
     token::TokenScope,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -156,6 +156,20 @@ pub(crate) fn command_scope(path: &str) -> TokenScope {
         TokenScope::Pin
     } else {
         TokenScope::Admin
+    }
+}
+
+/// Returns the scope that a request to the IPFS API requires. Only administrators may learn the CIDs of
+/// the mutable files of Kubo.
+pub(crate) fn request_scope(uri: &http::Uri) -> TokenScope {
+    if uri.path().strip_prefix(COMMANDS_PATH) != Some("files/stat") {
+        return command_scope(uri.path());
+    }
+    let query = Query::parse(uri.query().unwrap_or_default());
+    let is_content = |path: &str| path.starts_with("/ipfs/") && !path.contains("/..");
+    match is_content(query.get("arg")) && query.get_all("arg").all(is_content) {
+        true => TokenScope::Read,
+        false => TokenScope::Admin,
     }
 }
 
@@ -511,10 +525,14 @@ mod tests {
             ("/api/v0/pin/ls/../../config", TokenScope::Admin),
             ("/api/v0/config/show", TokenScope::Admin),
             ("/api/v0/repo/gc", TokenScope::Admin),
+            ("/api/v0/files/stat?arg=/ipfs/Qm/a", TokenScope::Read),
+            ("/api/v0/files/stat?arg=/", TokenScope::Admin),
+            ("/api/v0/files/stat?arg=/ipfs/..", TokenScope::Admin),
+            ("/api/v0/files/stat", TokenScope::Admin),
             ("/debug/vars", TokenScope::Admin),
             ("/cat", TokenScope::Admin),
         ] {
-            assert_eq!(command_scope(path), scope, "{path}");
+            assert_eq!(request_scope(&path.parse().unwrap()), scope, "{path}");
         }
     }
 

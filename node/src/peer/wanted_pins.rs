@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_consensus::{Consensus, storage::StateStore};
+use ipfs_cluster_consensus::Consensus;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsStream,
     embedded::{PinDepth, WantedPins},
@@ -12,7 +12,7 @@ use ipfs_cluster_ipfs::{
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
-    pin::PinType,
+    pin::{PinSpec, PinType},
     reconcile::Desired,
     state::{StateRead, StoreError, query},
 };
@@ -30,10 +30,21 @@ pub(super) struct AllocatedPins {
 
 /// Page of pins, and the start of the next one.
 type Page = (Vec<(Cid, PinDepth)>, Option<PinSeq>);
+type ReadPage = fn(&dyn StateRead, &PeerId, PinSeq) -> Result<Page, StoreError>;
 
 #[async_trait]
 impl WantedPins for AllocatedPins {
     async fn list(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
+        self.read(allocated_pins).await
+    }
+
+    async fn list_all(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
+        self.read(all_pins).await
+    }
+}
+
+impl AllocatedPins {
+    async fn read(&self, page: ReadPage) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
         // After a restart or a partition, the state may lack pins that the cluster acknowledged.
         let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
         self.consensus.read_barrier(deadline).await.map_err(|e| {
@@ -48,7 +59,10 @@ impl WantedPins for AllocatedPins {
             let (state, local_peer) = (state.clone(), local_peer.clone());
             async move {
                 let Some(from) = from else { return Ok(None) };
-                let (pins, next) = read_page(&state, local_peer, from).await?;
+                let (pins, next) = state
+                    .read(move |state| page(state, &local_peer, from))
+                    .await
+                    .map_err(IpfsError::rejected)?;
                 let pins = stream::iter(pins.into_iter().map(Ok));
                 Ok::<_, IpfsError>(Some((pins, next)))
             }
@@ -57,13 +71,15 @@ impl WantedPins for AllocatedPins {
     }
 }
 
-async fn read_page(
-    state: &StateStore,
-    local_peer: Arc<PeerId>,
-    from: PinSeq,
-) -> Result<Page, IpfsError> {
-    let read = state.read(move |state| allocated_pins(state, &local_peer, from));
-    read.await.map_err(IpfsError::rejected)
+fn root_and_depth(spec: &PinSpec) -> (Cid, PinDepth) {
+    let links_only = spec.pin_type == PinType::Shard;
+    (spec.cid, PinDepth::new(spec.mode, links_only))
+}
+
+fn all_pins(state: &dyn StateRead, _: &PeerId, from: PinSeq) -> Result<Page, StoreError> {
+    let page = query::pins(state, from, LIST_PAGE_PINS_MAX, &|_| true)?;
+    let pins = page.items.iter().map(|pin| root_and_depth(&pin.spec));
+    Ok((pins.collect(), page.next))
 }
 
 fn allocated_pins(
@@ -78,8 +94,7 @@ fn allocated_pins(
     let mut pins = Vec::with_capacity(page.items.len());
     for seq in page.items {
         if let Desired::Hold { spec, .. } = query::desired_state(state, member.number, seq)? {
-            let links_only = spec.pin_type == PinType::Shard;
-            pins.push((spec.cid, PinDepth::new(spec.mode, links_only)));
+            pins.push(root_and_depth(&spec));
         }
     }
     Ok((pins, page.next))

@@ -114,7 +114,11 @@ impl Ipld {
     pub fn get(&self, segment: &str) -> Option<&Self> {
         match self {
             Self::Map(entries) => entries.iter().find(|(k, _)| k == segment).map(|(_, v)| v),
-            Self::List(items) => items.get(segment.parse::<usize>().ok()?),
+            // Other spellings of an index would evade a rule for its path.
+            Self::List(items) => {
+                let index = segment.parse::<usize>().ok();
+                items.get(index.filter(|index| index.to_string() == segment)?)
+            }
             _ => None,
         }
     }

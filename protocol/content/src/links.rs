@@ -29,7 +29,7 @@ pub enum LinksError {
     /// The block is not valid dag-json.
     #[error("dag-json: {0}")]
     DagJson(String),
-    /// The block is no Git object.
+    /// The block is not a Git object.
     #[error("git-raw: invalid object")]
     Git,
 }

@@ -40,7 +40,7 @@ impl PathResolver {
         }
     }
 
-    /// Also accepts the fields `Data` and `Links` of a dag-pb node that has no link with this name.
+    /// Accepts the fields `Data` and `Links` of a dag-pb node that has no link with this name.
     #[must_use]
     pub fn with_fields(mut self) -> Self {
         self.reads_fields = true;
@@ -199,7 +199,11 @@ mod tests {
             resolve("a/0/d/1.png/x"),
             Err(PathError::NotADirectory(file))
         );
-        for (names, name, under) in [("a/2", "2", root), ("a/0/d/Links", "Links", dir)] {
+        for (names, name, under) in [
+            ("a/2", "2", root),
+            ("a/00", "00", root),
+            ("a/0/d/Links", "Links", dir),
+        ] {
             let name = name.to_owned();
             assert_eq!(resolve(names), Err(PathError::NoLink { name, under }));
         }

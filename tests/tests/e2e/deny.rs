@@ -188,11 +188,13 @@ fn gateway_check_cat_and_proxy_agree() {
         // Number of roots under which a path is denied. Each root leads to the next.
         let roots = [&*key, www, site, &root];
         for (paths, denied) in [
-            (&["", "free", "empty", "docs/b", "exact/a", "all/b"][..], 0),
+            (&["", "free", "empty", "docs/b", "all/b"][..], 0),
             (&["by-alias"], 2),
             (&["by-site", "listed", "docs/a", "docs/"], 3),
             (
-                &["by-cid", "by-path", "dir/a", "any.exe", "pages/", "all/a"],
+                &[
+                    "by-cid", "by-path", "dir/a", "any.exe", "pages/", "all/a", "exact/a",
+                ],
                 4,
             ),
         ] {

@@ -1,4 +1,4 @@
-//! Paths and pins in other codecs than UnixFS.
+//! Paths, pins and single blocks in other codecs than UnixFS.
 
 use ipfs_cluster_protocol::content::{
     Block, DAG_CBOR, DAG_JOSE, GIT_RAW, RAW,
@@ -49,7 +49,7 @@ fn all_commands_follow_the_same_paths() {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
         let leaf = node(DAG_CBOR, vec![("n", Ipld::Integer(7))]);
-        // So many long names need a sharded directory.
+        // These long names need a sharded directory.
         for n in 0..1200 {
             std::fs::write(temp.path().join(format!("{n:0200}")), n.to_string()).unwrap();
         }
@@ -123,6 +123,35 @@ fn links_of_jose_and_git_are_followed_and_other_codecs_refused() {
             peer,
             0,
             &format!("pin add --no-status --mode direct {unknown}"),
+        );
+    });
+}
+
+#[test]
+fn block_rm_keeps_blocks_that_another_peer_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, leaf) = (&cluster.peers[0], block(RAW, b"leaf".into()));
+        let root = node(DAG_CBOR, vec![("a", Ipld::Link(leaf.cid.into()))]);
+        for (codec, block) in [("raw", &leaf), ("dag-cbor", &root)] {
+            let put = format!("/api/v0/block/put?cid-codec={codec}");
+            http::ok(http::upload(peer.proxy_port(), &put, &block.data).await).unwrap();
+        }
+        let other = crate::get(&cluster.peers[1], "/id").await;
+        let flags = format!(
+            "--replication 1 --allocations {}",
+            other["id"].as_str().unwrap()
+        );
+        expect(
+            peer,
+            0,
+            &format!("pin add --no-status {flags} {}", root.cid),
+        );
+        let text = rpc(peer, &format!("block/rm?arg={}", leaf.cid)).await;
+        assert!(text.contains("pinned"), "{text}");
+        assert_eq!(
+            rpc(peer, &format!("block/get?offline=true&arg={}", leaf.cid)).await,
+            "leaf"
         );
     });
 }

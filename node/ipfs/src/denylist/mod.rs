@@ -159,9 +159,13 @@ impl Denylist {
         let decide = |subject: &Subject| {
             let mut lists = lists.iter().rev();
             let (list, denies) = lists.find_map(|list| Some((list, list.denies(subject)?)))?;
-            denies.then(|| list.name().to_owned())
+            Some(denies.then(|| list.name().to_owned()))
         };
-        decide(subject).or_else(|| decide(&subject.parent_root()?))
+        // As in the gateway of Kubo, a path without a rule has that of the nearest directory.
+        let nearest = decide(subject).or_else(|| subject.directories().find_map(|d| decide(&d)));
+        nearest
+            .flatten()
+            .or_else(|| decide(&subject.parent_root()?)?)
     }
 
     /// Waits until a rule denies a block.

@@ -152,7 +152,8 @@ impl RuleList {
             Err(error) => return Err(error),
         };
         self.rootless_rules += usize::from(rootless);
-        self.words += usize::from(rootless && !rule.contains(['/', '.', '*']));
+        self.words +=
+            usize::from(rootless && !rule.trim_end_matches('.').contains(['/', '.', '*']));
         let with_spaces = rule.contains('+').then(|| rule.replace('+', " "));
         let has_text = (1..RULE_BYTES_MAX).contains(&loose_text.len());
         let with_text = has_text.then(|| [rule, &String::from_utf8_lossy(loose_text)].concat());

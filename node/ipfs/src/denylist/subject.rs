@@ -18,11 +18,14 @@ use sha2::{Digest, Sha256};
 /// Start of a multihash with SHA-256.
 pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
 
+/// Maximum depth of a directory whose rule in a list also applies below it.
+const DIRECTORIES_MAX: usize = 32;
+
 /// Blocks without content, which unrelated DAGs share. Kubo ignores rules for the same blocks.
 static EMPTY_BLOCKS: LazyLock<Vec<Cid>> = LazyLock::new(|| {
     let cids = [
         // UnixFS directory, also inlined.
-        "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn",
+        ipfs_cluster_protocol::content::EMPTY_DIRECTORY,
         "bafyaabakaieac",
         // Raw block, also inlined.
         "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku",
@@ -159,6 +162,15 @@ impl Subject {
     pub fn to_path(&self) -> String {
         let root = self.parent_root();
         format!("{}{}", root.as_ref().unwrap_or(self), self.path)
+    }
+
+    /// Returns the first directories between the root and the content, the deepest first.
+    pub(super) fn directories(&self) -> impl Iterator<Item = Self> {
+        let ends = self.path.match_indices('/').skip(1).take(DIRECTORIES_MAX);
+        Vec::from_iter(ends).into_iter().rev().map(|(end, _)| Self {
+            root: self.root.clone(),
+            path: self.path[..end].to_owned(),
+        })
     }
 
     /// Returns the root of a longer path.

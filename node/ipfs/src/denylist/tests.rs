@@ -28,7 +28,8 @@ fn assert_rules(rules: &str, denied: &[&str], allowed: &[&str]) {
 #[test]
 fn plain_rules_match_paths_and_prefixes() {
     assert_rules("@", &["@", "@/", "@/a"], &["bafkqaaa"]);
-    assert_rules("@/a%20b/", &["@/a b", "@//a b/"], &["@", "@/a", "@/a b/c"]);
+    assert_rules("@/a%20b/", &["@/a b", "@//a b/", "@/a b/c"], &["@", "@/a"]);
+    assert_rules("@/a\n!@/a/b", &["@/a/c/d"], &["@/a/b", "@/a/b/c"]);
     assert_rules("@/*", &["@", "@/a"], &[]);
     for rule in ["@/test*", "@/test/*"] {
         assert_rules(rule, &["@/test", "@/test2", "@/test/a"], &["@", "@/tes"]);
@@ -164,5 +165,12 @@ proptest! {
     #[test]
     fn garbage_never_panics(text in "(!?(//|/ipfs/|/ipns/|---\n)?\\PC{0,70}\\*?\n){0,5}") {
         let _ = (RuleList::parse("", text.as_bytes()), parse_rule(&text));
+    }
+}
+
+#[test]
+fn error_text_of_a_server_is_not_a_list() {
+    for text in ["Unauthorized", "Unauthorized.", "Maintenance..."] {
+        assert!(RuleList::parse("list", text.as_bytes()).is_err(), "{text}");
     }
 }

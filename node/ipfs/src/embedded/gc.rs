@@ -65,7 +65,7 @@ impl Embedded {
         // New pins protect their blocks from now on. Only the existing pins must be marked.
         let (gc_run, unfinished) = self.store.gc_guard().begin_gc();
         let started = Instant::now();
-        let marks = self.mark_pins(unfinished).await?;
+        let marks = self.mark_pins(unfinished, false).await?;
         tracing::info!(blocks = marks.len(), duration = ?started.elapsed(), "marked pinned blocks");
         let sweep = Sweep {
             store: self.store.clone(),

@@ -25,7 +25,7 @@ pub enum BlockRemoval {
     Removed,
     /// The store did not contain the block.
     Missing,
-    /// A pin of the node, or one that the cluster wants on the node, holds the block.
+    /// A pin of the node or of the cluster holds the block.
     Pinned,
     /// An upload or a fetch needs the block.
     InUse,
@@ -52,7 +52,8 @@ impl Embedded {
             })?;
         self.store.wait_until_counted().await?;
         let (_run, unfinished) = self.store.gc_guard().begin_removal();
-        let marks = self.mark_pins(unfinished).await?;
+        // Another peer may still have to fetch a loose block.
+        let marks = self.mark_pins(unfinished, true).await?;
         let sizes = self.store.block_sizes(cids.to_vec()).await?;
         let known = |(cid, size): (&Cid, Option<u64>)| match cid_key(cid) {
             // Such a CID contains its block.

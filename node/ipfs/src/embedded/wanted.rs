@@ -19,4 +19,9 @@ pub trait WantedPins: Send + Sync + fmt::Debug {
     /// # Errors
     /// Fails if the peer may not know all pins, for example after a restart without a quorum.
     async fn list(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError>;
+
+    /// Like [`Self::list`], with the pins of the other peers.
+    async fn list_all(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
+        self.list().await
+    }
 }

@@ -76,8 +76,7 @@ impl Codec {
         self.with_links.is_none()
     }
 
-    /// Returns whether clients may request files in this codec. The gateway does not check the
-    /// content.
+    /// Returns whether a request for this codec also gets files, with their own types.
     pub(super) fn accepts_files(&self) -> bool {
         self.with_links.is_some()
     }

@@ -39,7 +39,7 @@ impl Disposition {
     }
 }
 
-/// Sets a header, unless the text is no valid value.
+/// Sets a header, unless the text is not a valid value.
 pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, text: &str) {
     if let Ok(value) = HeaderValue::from_str(text) {
         headers.insert(name, value);

@@ -153,15 +153,20 @@ async fn respond(
     request: &mut GatewayRequest,
     client @ (headers, _): Client<'_>,
 ) -> Result<Response, ApiError> {
-    let subject = Subject::of_path(&request.path);
-    node.denylist().check(&subject)?;
-    if request.has_trailing_slash {
-        node.denylist().check(&subject.index_page())?;
-    }
+    node.denylist().check(&Subject::of_path(&request.path))?;
     let roots = request::resolve_roots(node, source, request).await?;
     let cid = *roots.last().unwrap_or(&request.path.root);
     // Status 304 needs no block.
     node.denylist().check_cid(&cid)?;
+    if request.has_trailing_slash && !node.denylist().is_empty() {
+        let page = format!("{}/index.html", request.path_text());
+        if let Err(denied @ IpfsError::Denied { .. }) =
+            node.denylist().check_content(&**source, &page).await
+            && request.takes_files()
+        {
+            return Err(denied.into());
+        }
+    }
     request.adapt_format(&cid);
     let etag = match request.format {
         Format::UnixFs => format!("\"{cid}\""),
@@ -252,13 +257,9 @@ async fn file(
     entry: &ContentEntry,
     (cid, known_as): (Cid, Cid),
 ) -> Result<Response, IpfsError> {
-    let content_type = match request.format {
-        Format::Codec(codec) => codec.media_type.to_owned(),
-        _ => {
-            let first = ranges::select(&request.ranges, entry.size).map(|p| p.first().copied());
-            content_type::of_file(source, entry, cid, first.map(Option::unwrap_or_default)).await?
-        }
-    };
+    let first = ranges::select(&request.ranges, entry.size);
+    let first = first.map(|parts| parts.first().copied().unwrap_or_default());
+    let content_type = content_type::of_file(source, entry, cid, first).await?;
     let mut response =
         ContentResponse::new(&content_type, format!("\"{known_as}\""), Some(entry.size));
     response.disposition = match (request.download, request.has_filename()) {

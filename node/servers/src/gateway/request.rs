@@ -177,7 +177,10 @@ impl GatewayRequest {
 
     /// Returns whether the client takes files with their own types.
     pub(super) fn takes_files(&self) -> bool {
-        self.format == Format::UnixFs || self.is_format_optional
+        match self.format {
+            Format::Codec(codec) => codec.accepts_files(),
+            format => format == Format::UnixFs,
+        }
     }
 
     /// Drops an optional format that the content does not have.

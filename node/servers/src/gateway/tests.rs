@@ -493,7 +493,7 @@ async fn ipld_block_is_served_without_codec_conversion() {
         .await;
     assert_eq!(
         (status, headers["content-type"].to_str().unwrap()),
-        (200, "application/json")
+        (200, "text/plain; charset=utf-8")
     );
 }
 

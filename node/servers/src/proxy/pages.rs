@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::token::TokenScope;
 use crate::{
     guard::{self, Cors},
     response::Response,
-    users::command_scope,
+    users::request_scope,
 };
 
 /// Page of another site that may call a command.
@@ -24,7 +24,7 @@ impl<'a> PermittedPage<'a> {
         let origin = request.headers().get(header::ORIGIN)?.clone();
         cors.allowed_origin(&origin, Method::POST.as_str())?;
         let is_listed = cors.origins.iter().any(|listed| origin == listed);
-        let is_permitted = is_listed || command_scope(request.uri().path()) != TokenScope::Admin;
+        let is_permitted = is_listed || request_scope(request.uri()) != TokenScope::Admin;
         (is_permitted && guard::is_foreign(request.headers())).then_some(Self { cors, origin })
     }
 

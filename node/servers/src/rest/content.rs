@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::content::{
     hash::check_supported,
     list::{EntryKind, entry_info},
     path::ContentPath,
+    resolver::PathResolver,
 };
 
 use crate::{
@@ -27,26 +28,31 @@ async fn path(request: &ApiRequest) -> Result<String, ApiError> {
 
 /// Returns whether a read fails because of the path or its content, and not because of the node.
 async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> Option<bool> {
-    let (mut cid, names) = match ContentPath::parse(path) {
-        Ok(path) => (path.root, path.segments),
-        Err(_) if path.starts_with("/ipns/") => (source.resolve(path).await.ok()?, Vec::new()),
+    let mut resolver = PathResolver::new(match ContentPath::parse(path) {
+        Ok(path) => path,
+        Err(_) if path.starts_with("/ipns/") => ContentPath {
+            root: source.resolve(path).await.ok()?,
+            segments: Vec::new(),
+        },
         Err(_) => return Some(true),
-    };
-    let mut names = names.iter();
-    while check_supported(&cid).is_ok() {
+    });
+    loop {
+        let next = resolver.next_block();
+        let cid = next.unwrap_or(resolver.rest().root);
+        if check_supported(&cid).is_err() {
+            return Some(true);
+        }
         let block = source.get(&cid).await.ok()?;
-        let Some(name) = names.next() else {
+        if next.is_none() {
             let info = entry_info(&cid, &block);
             return Some(
                 !info.is_ok_and(|info| !needs_file || matches!(info.kind, EntryKind::File)),
             );
-        };
-        match source.resolve(&format!("/ipfs/{cid}/{name}")).await {
-            Ok(next) => cid = next,
-            Err(error) => return Some(matches!(error, IpfsError::Rejected(_))),
+        }
+        if resolver.push_block(&block).is_err() {
+            return Some(true);
         }
     }
-    Some(true)
 }
 
 /// Returns the error of a failed read. The IPFS node reports its own faults like a malformed path or

@@ -57,20 +57,11 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
     let subject = Subject::parse_link(content).map_err(RequestError::invalid)?;
     let is_page = content.trim_end().ends_with('/');
     let checked = async {
-        if is_page {
-            let page = subject.index_page().to_path();
-            let page = Features::of(cluster)
-                .names
-                .resolver
-                .content_path(page)
-                .await;
-            if let Err(denied @ ClusterError::Ipfs(IpfsError::Denied { .. })) = page {
-                return Err(denied);
-            }
-            cluster
-                .ipfs()
-                .denylist()
-                .check_path(&page.unwrap_or_default())?;
+        if is_page
+            && let denied @ Err(ClusterError::Ipfs(IpfsError::Denied { .. })) =
+                check_read(cluster, &subject.index_page().to_path()).await
+        {
+            return denied;
         }
         check_read(cluster, &subject.to_path()).await
     };
@@ -81,12 +72,12 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
         Ok(()) | Err(ClusterError::Ipfs(IpfsError::NotFound(_) | IpfsError::Rejected(_))) => None,
         Err(error) => return Err(error.into()),
     };
-    let path = subject.to_string();
+    let path = format!("{subject}{}", if is_page { "/" } else { "" });
     Ok(DenyCheck { path, denied_by })
 }
 
 /// Applies the rules to the arguments of a read that an external IPFS node executes. Returns only
-/// denials, because the node reports other errors in its own words.
+/// denials and the timeout, because the node reports other errors in its own words.
 pub async fn check_arguments(cluster: &Cluster, paths: &[&str]) -> Result<(), ClusterError> {
     let denylist = cluster.ipfs().denylist();
     paths
@@ -104,7 +95,7 @@ pub async fn check_arguments(cluster: &Cluster, paths: &[&str]) -> Result<(), Cl
     };
     timeout(RESOLUTION_TIMEOUT, resolved)
         .await
-        .unwrap_or(Ok(()))
+        .unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT).into()))
 }
 
 /// Takes the steps of a read up to the first block of the content, and returns their error.

@@ -224,13 +224,15 @@ impl Marks {
 
 impl Embedded {
     /// Marks the blocks that belong to pins, to the given unfinished pins, and to pins that the
-    /// cluster wants on this node.
+    /// cluster wants on this node or, with `of_all_peers`, on any node.
     pub(in super::super) async fn mark_pins(
         &self,
         unfinished: Vec<(Cid, PinDepth)>,
+        of_all_peers: bool,
     ) -> Result<BlockFilter, IpfsError> {
         // Fails if the peer does not know them, so this comes first.
         let wanted = match &self.wanted {
+            Some(wanted) if of_all_peers => wanted.list_all().await?,
             Some(wanted) => wanted.list().await?,
             None => stream::empty().boxed(),
         };

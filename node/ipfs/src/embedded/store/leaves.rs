@@ -2,10 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use ipfs_cluster_protocol::{
-    content::{RAW, links::links},
-    id::Cid,
-};
+use ipfs_cluster_protocol::{content::links::links, id::Cid};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -16,13 +13,13 @@ pub(super) const LEAVES_KNOWN_MAX: usize = 128 * 1024;
 /// Time for which a new pin need not hash a leaf again.
 const RECENT_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// Key of a leaf, and whether it is raw. The bytes of a raw leaf can also be a node with links.
+/// Key and codec of a leaf. In another codec, the same bytes can have links, or be invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct LeafKey(BlockKey, bool);
+pub(super) struct LeafKey(BlockKey, u64);
 
 impl LeafKey {
     fn of(cid: &Cid) -> Option<Self> {
-        Some(Self(cid_key(cid)?, cid.0.codec() == RAW))
+        Some(Self(cid_key(cid)?, cid.0.codec()))
     }
 
     /// Returns the keys of the leaves among blocks.
@@ -87,7 +84,7 @@ impl LeafCache {
 mod tests {
     use bytes::Bytes;
     use ipfs_cluster_protocol::content::{
-        Block, DAG_PB,
+        Block, DAG_JSON, DAG_PB, JSON,
         dag_pb::{DagPbLink, DagPbNode},
         hash::build_cid,
     };
@@ -137,6 +134,15 @@ mod tests {
         record(&leaves, &[below.clone(), node.clone()]);
         assert!(leaves.contains(&below.cid) && !leaves.contains(&node.cid));
         assert!(!leaves.contains(&leaf(2).cid));
+    }
+
+    #[test]
+    fn leaf_is_unknown_in_another_codec() {
+        let (leaves, data) = (LeafCache::default(), br#"[{"/":"bafkqaaa"}]"#);
+        let [plain, linked] =
+            [JSON, DAG_JSON].map(|codec| build_cid(1, codec, 0x12, 32, data).unwrap());
+        leaves.record(LeafKey::of_blocks([(&plain, &data[..])].into_iter()));
+        assert!(leaves.contains(&plain) && !leaves.contains(&linked));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Generated pages, several ranges, and content with missing blocks.
 
+use ipfs_cluster_ipfs::denylist::RuleList;
 use ipfs_cluster_protocol::content::dag_pb::{DagPbLink, DagPbNode};
 
 use super::*;
@@ -88,7 +89,7 @@ async fn website_has_its_own_paths_in_headers_and_listings() {
 async fn file_in_tar_may_move_up_to_the_root() {
     let site = site().await;
     let directory = |name: &str, cid| {
-        let (name, dag_size) = (name.into(), 1);
+        let (name, dag_size) = (name.into(), 0);
         let (links, data) = (
             vec![DagPbLink {
                 cid,
@@ -125,5 +126,31 @@ async fn file_in_tar_may_move_up_to_the_root() {
             is_inside.then_some(true),
             "{name}"
         );
+    }
+}
+
+#[tokio::test]
+async fn link_in_tar_keeps_the_bytes_of_its_target() {
+    let site = site().await;
+    let (links, data) = (vec![], Some(b"\x08\x04\x12\x04caf\xe9".to_vec()));
+    let link = coded(DAG_PB, DagPbNode { links, data }.encode());
+    let uri = format!("/ipfs/{}?format=tar", link.cid);
+    site.node.block_put(vec![link]).await.unwrap();
+    let (_, _, archive) = site.request_uri(Method::GET, &uri, &[]).await;
+    assert!(memchr::memmem::find(&archive, b"caf\xe9\0").is_some());
+}
+
+#[tokio::test]
+async fn denied_index_page_stays_denied_below_a_parent() {
+    let site = site().await;
+    let value = Ipld::Map(vec![("site".into(), Ipld::Link(site.root.into()))]);
+    let parent = coded(DAG_CBOR, ipld::encode(DAG_CBOR, &value).unwrap());
+    site.node.block_put(vec![parent.clone()]).await.unwrap();
+    let rule = format!("/ipfs/{}/page/index.html", site.root);
+    let list = RuleList::parse("list", rule.as_bytes()).unwrap();
+    site.node.denylist().set_lists(vec![Arc::new(list)]);
+    for (path, status) in [("page/", 410), ("twice/", 200)] {
+        let uri = format!("/ipfs/{}/site/{path}", parent.cid);
+        assert_eq!(site.request_uri(Method::GET, &uri, &[]).await.0, status);
     }
 }
