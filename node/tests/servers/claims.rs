@@ -3,7 +3,7 @@
 use http::Request;
 use serde_json::{Value, json};
 
-use super::{CID, OTHER_CID, Peer};
+use super::{OTHER_CID, Peer};
 
 async fn post(peer: &Peer, path: &str, body: &Value) -> Value {
     let body = body.to_string();
@@ -94,7 +94,8 @@ async fn denial_ends_all_claims_of_both_versions() {
     for cid in [other.as_str(), OTHER_CID] {
         post(&peer, "/pins", &json!({ "cid": cid })).await;
     }
-    let rules = json!({ "rules": [other, CID, format!("/ipfs/{OTHER_CID}/a")] });
+    let unpinned = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
+    let rules = json!({ "rules": [other, unpinned, format!("/ipfs/{OTHER_CID}/a")] });
     let result = post(&peer, "/denylist/add?unpin=true", &rules).await;
     assert_eq!(result, json!({ "changed": 3, "unpinned": 2 }));
     assert_eq!(peer.pins().await, [OTHER_CID]);
