@@ -3,7 +3,7 @@
 use http::Request;
 use serde_json::{Value, json};
 
-use super::{OTHER_CID, Peer};
+use super::Peer;
 
 async fn post(peer: &Peer, path: &str, body: &Value) -> Value {
     let body = body.to_string();
@@ -91,12 +91,13 @@ async fn denial_ends_all_claims_of_both_versions() {
     let (peer, cid) = peer_with_sites().await;
     let parsed: ipfs_cluster_protocol::id::Cid = cid.parse().unwrap();
     let other = parsed.0.into_v1().unwrap().to_string();
-    for cid in [other.as_str(), OTHER_CID] {
+    let kept = "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG";
+    for cid in [other.as_str(), kept] {
         post(&peer, "/pins", &json!({ "cid": cid })).await;
     }
     let unpinned = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
-    let rules = json!({ "rules": [other, unpinned, format!("/ipfs/{OTHER_CID}/a")] });
+    let rules = json!({ "rules": [other, unpinned, format!("/ipfs/{kept}/a")] });
     let result = post(&peer, "/denylist/add?unpin=true", &rules).await;
     assert_eq!(result, json!({ "changed": 3, "unpinned": 2 }));
-    assert_eq!(peer.pins().await, [OTHER_CID]);
+    assert_eq!(peer.pins().await, [kept]);
 }
