@@ -3,14 +3,19 @@
 //! **Invariant:** the memory of a request does not grow with the directories. A few small blocks
 //! that link to each other many times form a directory tree of any size.
 
-use std::{collections::VecDeque, iter, sync::Arc};
+use std::{
+    collections::VecDeque,
+    iter,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::content::ContentEntry,
     content::{
-        Block, RAW,
+        Block, DAG_PB,
         dag_pb::DagPbLink,
         list::{DirectoryReader, EntryInfo, EntryKind, entry_info},
         path::ContentPath,
@@ -23,6 +28,7 @@ use ipfs_cluster_protocol::{
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
+    time::{Instant, timeout_at},
 };
 
 use super::{BlockSource, IpfsError, IpfsStream, Source};
@@ -37,6 +43,11 @@ const OPEN_LINKS_BYTES_MAX: usize = 64 * 1024 * 1024;
 const COLLECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Estimated size in bytes of a link or an entry without its name.
 const ENTRY_BYTES: usize = 256;
+/// Time for which a page waits for the block of an entry. After the first missing block, all other
+/// entries share this time.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of blocks without bytes that are read before a file is returned.
+const BLOCKS_BEFORE_CONTENT_MAX: usize = 64;
 
 /// Resolves a path that ends at a block.
 pub(super) async fn resolve(
@@ -149,7 +160,7 @@ async fn next_page(
     }))
 }
 
-/// Returns the entries of a directory. Raw blocks are always files, so they are not read.
+/// Returns the entries of a directory. Only dag-pb blocks are read, and others count as files.
 pub async fn list_directory(
     source: &Source,
     root: Cid,
@@ -171,38 +182,62 @@ pub(super) async fn named_entries(
         let source = source.clone();
         async move {
             let link = link?;
-            let block = match link.cid.0.codec() {
-                RAW => None,
-                _ => match source.get(&link.cid).await {
-                    // One denied entry must not hide the others.
-                    Err(IpfsError::Denied { .. }) => None,
-                    block => Some(block?),
-                },
-            };
-            let info = match block {
-                Some(block) => entry_info(&link.cid, &block)?,
-                None => EntryInfo {
-                    kind: EntryKind::File,
-                    size: link.dag_size,
-                    attributes: Attributes::default(),
-                },
-            };
-            let name = String::from_utf8_lossy(&link.name).into_owned();
-            Ok((link.name, ContentEntry::new(name, link.cid, info)))
+            let info = read_info(&source, &link.cid).await?;
+            let entry = entry_of(&link, info);
+            Ok((link.name, entry))
         }
     });
     Ok(entries.buffered(CONCURRENT_ENTRIES_MAX).boxed())
 }
 
+/// Returns the type of an entry, or `None` if only its link describes it.
+async fn read_info(source: &Source, cid: &Cid) -> Result<Option<EntryInfo>, IpfsError> {
+    if cid.0.codec() != DAG_PB {
+        return Ok(None);
+    }
+    // One denied or foreign entry must not hide the others.
+    match source.get(cid).await {
+        Err(IpfsError::Denied { .. }) => Ok(None),
+        block => Ok(entry_info(cid, &block?).ok()),
+    }
+}
+
+fn entry_of(link: &DagPbLink, info: Option<EntryInfo>) -> ContentEntry {
+    let info = info.unwrap_or(EntryInfo {
+        kind: EntryKind::File,
+        size: link.dag_size,
+        attributes: Attributes::default(),
+    });
+    let name = String::from_utf8_lossy(&link.name).into_owned();
+    ContentEntry::new(name, link.cid, info)
+}
+
 /// Returns the first entries of a directory, sorted by name, and whether the list is complete.
 ///
-/// The list has at most `max` entries and `COLLECTED_BYTES_MAX` bytes.
+/// The list has at most `max` entries and `COLLECTED_BYTES_MAX` bytes. An entry whose block is missing
+/// counts as a file.
 pub async fn collect_directory(
     source: &Source,
     root: Cid,
     max: usize,
 ) -> Result<(Vec<ContentEntry>, bool), IpfsError> {
-    let mut rest = list_directory(source, root, &LinkMemory::default()).await?;
+    let links = directory_links(source, root, &LinkMemory::default()).await?;
+    let (source, last_deadline) = (source.clone(), Arc::new(OnceLock::new()));
+    let rest = links.map(move |link| {
+        let (source, last_deadline) = (source.clone(), last_deadline.clone());
+        async move {
+            let link = link?;
+            let next = || Instant::now() + ENTRY_TIMEOUT;
+            let deadline = last_deadline.get().copied().unwrap_or_else(next);
+            let read = timeout_at(deadline, read_info(&source, &link.cid)).await;
+            let info = read.ok().and_then(Result::ok).unwrap_or_else(|| {
+                last_deadline.get_or_init(next);
+                None
+            });
+            Ok::<_, IpfsError>(entry_of(&link, info))
+        }
+    });
+    let mut rest = rest.buffered(CONCURRENT_ENTRIES_MAX).boxed();
     let (mut entries, mut bytes, mut complete) = (vec![], 0, true);
     while let Some(entry) = rest.try_next().await? {
         bytes += ENTRY_BYTES + entry.name.len() + entry.target.as_ref().map_or(0, String::len);
@@ -276,8 +311,14 @@ pub async fn read_file(
 ) -> Result<IpfsStream<Bytes>, IpfsError> {
     let mut file = FileReader::range(root, offset, length);
     let mut blocks = ReadAhead::new(source);
-    // Directories are rejected here and not in the stream.
-    let first = next_chunk(&mut blocks, &mut file).await?;
+    // Directories and a missing first chunk are rejected here and not in the stream.
+    let mut first = None;
+    for _ in 0..BLOCKS_BEFORE_CONTENT_MAX {
+        first = next_chunk(&mut blocks, &mut file).await?;
+        if first.as_ref().is_none_or(|chunk| !chunk.is_empty()) {
+            break;
+        }
+    }
     let rest = stream::try_unfold((blocks, file), async |(mut blocks, mut file)| {
         let chunk = next_chunk(&mut blocks, &mut file).await?;
         Ok(chunk.map(|chunk| (chunk, (blocks, file))))

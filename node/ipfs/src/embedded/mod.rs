@@ -15,6 +15,7 @@
 
 mod bitswap;
 mod block_filter;
+mod empty_directory;
 pub(crate) mod fetch;
 mod gc;
 mod gc_guard;
@@ -468,6 +469,7 @@ impl BlockSource for LocalBlocks {
         check_supported(cid)?;
         self.denylist.check_cid(cid)?;
         let block = self.store.get(cid).await?;
+        let block = block.or_else(|| empty_directory::block_of(cid));
         block.ok_or_else(|| {
             IpfsError::NotFound(format!(
                 "block was not found locally (offline): ipld: could not find {cid}"

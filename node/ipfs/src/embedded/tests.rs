@@ -273,6 +273,19 @@ async fn pin_without_source_or_decoder_fails() {
 }
 
 #[tokio::test]
+async fn new_node_reads_and_pins_the_empty_directory() {
+    let [dir] = dirs();
+    let node = node(&dir).await;
+    let cid = ipfs_cluster_protocol::content::EMPTY_DIRECTORY;
+    let cid: Cid = cid.parse().unwrap();
+    for source in [node.local_blocks(), node.cluster_blocks()] {
+        assert_eq!(source.get(&cid).await.unwrap().len(), 4);
+    }
+    pin(&node, cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(node.missing_content(cid).await, Ok(None));
+}
+
+#[tokio::test]
 async fn block_put_rejects_mismatched_data() {
     let [dir] = dirs();
     let a = node(&dir).await;

@@ -249,6 +249,42 @@ async fn store_links(node: &Embedded, links: &[(&str, Cid)]) -> Cid {
 }
 
 #[tokio::test]
+async fn missing_and_foreign_entries_do_not_hide_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = embedded_node(dir.path()).await;
+    let (source, options) = (node.local_blocks(), ImportOptions::default().cid_options);
+    let present = store_links(&node, &[]).await;
+    let foreign = "bafyreigbtj4x7ip5legnfznufuopl4sg4knzc2cof6duas4b3q2fy6swua";
+    let links = [
+        ("a", present),
+        ("b", foreign.parse().unwrap()),
+        ("c", options.cid_of(DAG_PB, b"missing")),
+    ];
+    let root = store_links(&node, &links).await;
+    let (entries, _) = collect_directory(&source, root, 9).await.unwrap();
+    let kinds = Vec::from_iter(entries.iter().map(|entry| entry.kind));
+    let (directory, file) = (ContentKind::Directory, ContentKind::File);
+    assert_eq!(kinds, [directory, file, file]);
+    // An archive must be complete.
+    let root = store_links(&node, &links[..2]).await;
+    let tar = export::tar_stream(&source, &format!("/ipfs/{root}")).await;
+    assert!(tar.unwrap().try_collect::<Vec<_>>().await.is_err());
+}
+
+#[tokio::test]
+async fn range_without_its_first_block_fails_before_the_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = embedded_node(dir.path()).await;
+    let (root, mut blocks) = ipfs_cluster_tests::import_file(&bytes(10).into(), &layouts()[0]);
+    blocks.remove(1);
+    node.block_put(blocks).await.unwrap();
+    let source = node.local_blocks();
+    assert!(read_file(&source, root.cid, (0, 9)).await.is_ok());
+    let missing = read_file(&source, root.cid, (600, 9)).await;
+    assert!(matches!(missing, Err(IpfsError::NotFound(_))));
+}
+
+#[tokio::test]
 async fn tar_with_names_outside_archive_fails() {
     let dir = tempfile::tempdir().unwrap();
     let node = embedded_node(dir.path()).await;

@@ -105,7 +105,12 @@ impl ContentResponse {
                 set(response.headers_mut(), header::CONTENT_RANGE, &range);
                 response
             }
-            _ => self.multipart(parts, size, read),
+            [first, ..] => {
+                // A missing block can only change the status before the first part.
+                let content = read(first);
+                drop(content.await?);
+                self.multipart(parts, size, read)
+            }
         };
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         Ok(response)

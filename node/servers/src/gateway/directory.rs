@@ -69,9 +69,14 @@ fn render(place: &Place, entries: &[ContentEntry], mut more: bool) -> String {
         };
         let (link, name) = (escape_component(&entry.name), escape_html(&entry.name));
         let cid = entry.cid.map(|cid| cid.to_string()).unwrap_or_default();
+        // No path leads to a name that is not UTF-8.
+        let link = match entry.name.contains(char::REPLACEMENT_CHARACTER) {
+            true => format!("/ipfs/{cid}?filename={link}"),
+            false => format!("{href}/{link}"),
+        };
         let _ = writeln!(
             page,
-            "<tr><td><a href=\"{href}/{link}\">{name}</a>{slash}</td><td>{cid}</td><td>{size}</td></tr>"
+            "<tr><td><a href=\"{link}\">{name}</a>{slash}</td><td>{cid}</td><td>{size}</td></tr>"
         );
     }
     page.push_str("</table>\n");
@@ -99,9 +104,14 @@ mod tests {
             mtime: None,
             mtime_nsecs: None,
         };
+        let latin1 = ContentEntry {
+            name: "caf\u{fffd}".to_owned(),
+            cid: "bafkqaaa".parse().ok(),
+            ..entry.clone()
+        };
         let page = render(
             &Place::new(&ContentPath::parse("bafkqaaa/<i>").unwrap(), None),
-            &[entry],
+            &[entry, latin1],
             true,
         );
         assert!(!page.contains("<b a") && !page.contains("<i>"), "{page}");
@@ -109,6 +119,7 @@ mod tests {
             page.contains("href=\"/ipfs/bafkqaaa/%3Ci%3E/%3Cb%20a%3D%22%27%26%3F%23\""),
             "{page}"
         );
+        assert!(page.contains("\"/ipfs/bafkqaaa?filename=caf%EF%BF%BD\""));
         assert!(page.contains("does not show all entries"));
     }
 }

@@ -10,7 +10,6 @@ mod add;
 mod commands;
 mod content;
 mod dag;
-mod empty_directory;
 mod files;
 mod names;
 mod network;
@@ -37,8 +36,9 @@ use warp::{
 
 pub(super) use self::{
     add::upload,
+    names::DEFAULT_KEY,
     pins::{PinEntry, PinFilter, PinOutput, PinSelection},
-    refusal::read_to_end,
+    refusal::{discard_upload, read_to_end},
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
 };
@@ -53,7 +53,7 @@ use ipfs_cluster_runtime::{
     metrics::Metrics,
 };
 
-use self::{commands::COMMANDS, empty_directory::WithEmptyDirectory};
+use self::commands::COMMANDS;
 use super::{
     error::ApiError,
     filters::{Matched, RequestBody, always, by_path, recovered, request},
@@ -237,10 +237,10 @@ pub(super) async fn respond_within(
 impl IpfsRequest {
     /// Returns the blocks of the node and, unless the client disables it, of the network.
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
-        Arc::new(WithEmptyDirectory(match self.flag("offline") {
+        match self.flag("offline") {
             true => node.local_blocks(),
             false => ipfs_cluster_ipfs::IpfsNode::client_source(node),
-        }))
+        }
     }
 
     /// Returns the path in the first argument.

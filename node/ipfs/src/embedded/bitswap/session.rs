@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::{
-    super::store::StoreError,
+    super::{empty_directory, store::StoreError},
     BitswapShared,
     client::{ReceivedBlock, SessionId, SessionScope},
 };
@@ -177,6 +177,13 @@ impl Session {
             }
             Err(error) => return Err(error.into()),
         };
+        if let Some(data) = empty_directory::block_of(cid) {
+            if matches!(self.kind, SessionKind::Pin | SessionKind::Root) {
+                let (cid, data) = (*cid, data.clone());
+                store.put(vec![Block { cid, data }]).await?;
+            }
+            return Ok(data);
+        }
         let _permit = match self.kind {
             SessionKind::Root => None,
             SessionKind::Read | SessionKind::Pin => Some(self.bitswap.want_permits.acquire().await),
