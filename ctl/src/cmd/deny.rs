@@ -82,8 +82,11 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
     let (file, mut rules) = (decode_file(&file), Rules::new());
     for (number, line) in rule_lines(&file).map_err(invalid)? {
         let line = line.map_err(|cause| invalid(format!("line {number}: {cause}")))?;
-        // The peer decodes the escapes of links.
-        let rule = unescape(line.rule).filter(|_| !line.rule.contains("://"));
+        // Older peers decode only links. Newer ones decode each rule, so it must keep its meaning.
+        let is_plain = |rule: &String| {
+            !rule.contains(['%', '?', '*']) && !rule.contains("://") && rule.trim() == rule
+        };
+        let rule = unescape(line.rule).filter(is_plain);
         let rules = rules.entry(line.note().unwrap_or_else(|| note.to_owned()));
         rules
             .or_default()

@@ -123,6 +123,78 @@ fn paths_sites_and_names_can_be_denied() {
     });
 }
 
+#[test]
+fn copied_urls_deny_what_the_gateway_serves() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let root = deploy(peer, &[("index.html", ""), ("a b", "1"), ("a%20b", "2")]).await;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("rules").to_str().unwrap().to_owned();
+        let status = async |url: &str| visit(peer, url, "").await.status;
+        let paths = ["a%20b", "a%2520b", "a%20b?download=true"].map(|p| format!("{root}/{p}"));
+        let rules = paths.iter().map(|p| (p.clone(), format!("127.0.0.1{p}")));
+        let site = "example.test/a%20b?x";
+        for (rule, url) in rules.chain([(format!("http://{site}"), site.to_owned())]) {
+            fs::write(&file, &rule).unwrap();
+            let (argument, from) = (&*rule, &*format!("--from={file}"));
+            for (add, remove) in [(argument, from), (from, argument)] {
+                assert_eq!(ctl(peer, &["deny", "add", add]), "rules changed: 1\n");
+                assert_eq!(status(&url).await, 410, "{rule}");
+                assert_eq!(peer.ctl(&["deny", "check", &rule]).0, 4, "{rule}");
+                assert_eq!(ctl(peer, &["deny", "rm", remove]), "rules changed: 1\n");
+                assert_eq!(status(&url).await, 200, "{rule}");
+            }
+        }
+        // Earlier versions stored this rule for the argument `a%20b`.
+        ctl(peer, &["deny", "add", &paths[1]]);
+        let checked = ctl(peer, &["deny", "check", &paths[0]]);
+        assert_eq!(checked, format!("{root}/a b is allowed\n"));
+        assert_eq!(ctl(peer, &["deny", "rm", &paths[0]]), "rules changed: 1\n");
+    });
+}
+
+#[test]
+fn positions_and_listings_avoid_no_rule() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let setup = with_gateways(1).with_env("CLUSTER_DENYLISTS", dir.path().to_str().unwrap());
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let root = deploy(peer, &[("d/e/index.html", "secret"), ("index.html", "")]).await;
+        let dag_get = async |path: &str| {
+            let command = format!("/api/v0/dag/get?arg={path}");
+            let response = http::request(peer.proxy_port(), "POST", &command).await;
+            response.unwrap().text()
+        };
+        ctl(peer, &["deny", "add", &format!("{root}/d/e")]);
+        for base in [&root, "/ipns/example.test", &root.replace("ipfs", "ipld")] {
+            for path in ["Links/0/Hash/e/index.html", "d/Links/0/Hash"] {
+                let path = format!("{base}/{path}");
+                let refusal = dag_get(&path).await;
+                assert!(refusal.contains("use the name"), "{path}: {refusal}");
+                assert_refused(peer, &["deny", "check", &path], "use the name");
+            }
+        }
+        assert_eq!(dag_get(&format!("{root}/Links/0/Name")).await, "\"d\"");
+        ctl(peer, &["deny", "rm", &format!("{root}/d/e")]);
+
+        fs::write(dir.path().join(".new"), "index.html").unwrap();
+        fs::rename(dir.path().join(".new"), dir.path().join("a.deny")).unwrap();
+        until_shown(peer, "example.test/index.html", "denied by a.deny").await;
+        let page = format!("{root}/d/e/");
+        assert_verdict(peer, &page, true).await;
+        let checked = peer.ctl(&["deny", "check", &format!("{page}?a=b")]).1;
+        assert_eq!(checked, format!("{page} is denied by a.deny\n"));
+
+        let list = format!("{root}/*\n!{root}\n!{root}/index.html");
+        fs::write(dir.path().join(".new"), list).unwrap();
+        fs::rename(dir.path().join(".new"), dir.path().join("b.deny")).unwrap();
+        until_shown(peer, "example.test/d/e/index.html", "denied by b.deny").await;
+        assert_verdict(peer, &format!("{root}/index.html"), false).await;
+    });
+}
+
 /// Checks that all readers agree on a path below `/ipfs` or `/ipns`.
 async fn assert_verdict(peer: &Peer, path: &str, is_denied: bool) {
     let status = if is_denied { 410 } else { 200 };

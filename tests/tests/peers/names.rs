@@ -223,7 +223,66 @@ pub(crate) fn peer_with_kubo_has_names_and_rules() {
         assert!(refusal.contains("denied by"), "{refusal}");
         assert!(peer.ctl(&["cat", &path]).1.contains("denied by"));
         assert_eq!(peer.ctl(&["deny", "check", &path]).0, 4);
+        assert_all_forms_are_checked(peer, &node, &directory, &cid).await;
     });
+}
+
+/// `directory` is the root of the mutable files. Its only entry `a` is the denied file.
+async fn assert_all_forms_are_checked(
+    peer: &Peer,
+    node: &KuboDaemon,
+    directory: &str,
+    denied: &str,
+) {
+    let allowed = http::add(peer.rest_port(), "", b"public").await;
+    let port = peer.proxy_port();
+    let post = async |command: &str| {
+        let response = http::request(port, "POST", &format!("/api/v0/{command}")).await;
+        response.unwrap().text()
+    };
+    let post_form = async |command: &str, lines: &str| {
+        let response = http::upload(port, &format!("/api/v0/{command}"), lines.as_bytes()).await;
+        response.unwrap().text()
+    };
+    for cid in [denied, &allowed] {
+        let copied = post(&format!("files/cp?arg=/ipfs/{cid}&arg=/b")).await;
+        for text in [
+            post(&format!("cat/{cid}")).await,
+            post(&format!("%63at?arg={cid}")).await,
+            post_form("cat", cid).await,
+            post_form("block/get", cid).await,
+            copied + &post("files/read?arg=/b").await,
+        ] {
+            let expected = if cid == denied { "denied by" } else { "public" };
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+    let both = format!("{allowed}\n{denied}");
+    assert!(post_form("cat", &both).await.contains("denied by"));
+    let by_position = format!("/ipld/{directory}/Links/0/Hash");
+    for (command, expected) in [
+        (&*format!("cat?arg={by_position}"), "denied by"),
+        (&format!("dag/get?arg={by_position}"), "denied by"),
+        ("files/read?arg=/../a", "denied by"),
+        ("files/cp?arg=/a&arg=/c", "denied by"),
+        ("files/read?arg=/none", "does not exist"),
+        (&format!("cat?arg={directory}/none"), "no link named"),
+        ("cat?arg=%E9", "cannot check"),
+        ("cat?arg=unknown", "cannot check"),
+        ("refs/local", "Ref"),
+    ] {
+        let text = post(command).await;
+        assert!(text.contains(expected), "{command}: {text}");
+    }
+    assert!(peer.ctl(&["cat", &by_position]).1.contains("denied by"));
+    assert_eq!(peer.ctl(&["deny", "check", &by_position]).0, 4);
+    assert_eq!(post("files/rm?arg=/a").await, "");
+
+    // Only Kubo has this key.
+    let publish = ["name", "publish", "-Q", "--allow-offline", directory];
+    let name = ipfs(node, &publish).unwrap();
+    let text = post(&format!("cat?arg=/ipns/{name}/a")).await;
+    assert!(text.contains("denied by"), "{text}");
 }
 
 pub(crate) fn bitswap_refuses_denied_blocks() {
@@ -234,7 +293,7 @@ pub(crate) fn bitswap_refuses_denied_blocks() {
         );
         let peer = &cluster.peers[0];
         let denied = http::add(peer.rest_port(), "", b"denied").await;
-        let allowed = http::add(peer.rest_port(), "", b"allowed").await;
+        let allowed = http::add(peer.rest_port(), "", b"public").await;
         ctl(peer, &["deny", "add", &denied]);
         let id = http::ok(peer.request("GET", "/id").await).unwrap();
         let id: serde_json::Value = id.json().unwrap();

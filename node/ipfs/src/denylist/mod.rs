@@ -7,6 +7,7 @@
 //! [`Denylist::denied_by`] makes every decision. A read asks it about the path under each name that
 //! leads to the content, about the path below the CID, and about each block on the way.
 
+mod link;
 mod rules;
 mod subject;
 #[cfg(test)]
@@ -15,7 +16,8 @@ mod tests;
 use std::{future::pending, sync::Arc};
 
 use ipfs_cluster_protocol::{
-    content::path::ContentPath,
+    api::error::truncate_for_error,
+    content::{DAG_PB, dag_pb::DagPbNode, path::ContentPath, resolver::PathResolver},
     deny::DeniedHashes,
     id::{Cid, PeerId},
 };
@@ -24,12 +26,17 @@ use tokio::sync::watch;
 use crate::{BlockSource, IpfsError, read};
 
 pub use self::{
+    link::is_page,
     rules::RuleList,
-    subject::{Subject, format_rule, parse_rule},
+    subject::{Subject, format_rule, former_rules, parse_rule},
 };
 
 /// Name of the rules of the cluster in errors.
 const CLUSTER_LIST: &str = "the denylist of the cluster";
+
+/// Text of the error for a path that selects an entry of a directory by its position.
+pub const ENTRY_BY_POSITION: &str = "denylists cannot check a path through Links/N/Hash of a \
+                                     directory; use the name or the CID of the entry";
 
 /// All rules of a peer. Cheap to clone. The default has no rules.
 #[derive(Debug, Clone)]
@@ -123,13 +130,67 @@ impl Denylist {
             return Ok(());
         };
         self.check(&subject)?;
-        let path = subject.to_path();
-        // Kubo would resolve the path without showing the directories on the way.
-        let cid = match path.starts_with("/ipfs/") {
-            true => read::resolve(source, &path).await?,
-            false => source.resolve(&path).await?,
+        let is_ipld = path.split('/').any(|name| name == "ipld");
+        // Kubo would resolve the whole path without showing the directories on the way.
+        let path = match subject.name() {
+            Some(name) => format!("{}{}", source.resolve(&name).await?, subject.path()),
+            None => subject.to_path(),
         };
-        self.check_cid(&cid)
+        let resolver = PathResolver::new(ContentPath::parse(&path)?).with_fields();
+        let last = self.follow_names(source, resolver, is_ipld).await?;
+        self.check_cid(&last.root)
+    }
+
+    /// Checks a path that an external node resolves. While rules exist, fails for a path that this
+    /// peer cannot follow, because the node may understand more.
+    pub async fn check_forwarded(
+        &self,
+        source: &dyn BlockSource,
+        path: &str,
+    ) -> Result<(), IpfsError> {
+        match Subject::parse(path) {
+            Err(cause) if !self.is_empty() => {
+                let path = truncate_for_error(path);
+                let text = format!("invalid path {path:?}: {cause}");
+                Err(IpfsError::Rejected(text))
+            }
+            _ => self.check_content(source, path).await,
+        }
+    }
+
+    /// Follows a path like [`read::follow`]. While rules exist, fails with [`ENTRY_BY_POSITION`] for
+    /// a path that avoids the name of an entry, because rules for paths contain names.
+    pub async fn follow(
+        &self,
+        source: &dyn BlockSource,
+        resolver: PathResolver,
+    ) -> Result<ContentPath, IpfsError> {
+        self.follow_names(source, resolver, false).await
+    }
+
+    /// `is_ipld` is set if `Links` is the field even in a directory with such an entry, as in Kubo.
+    async fn follow_names(
+        &self,
+        source: &dyn BlockSource,
+        mut resolver: PathResolver,
+        is_ipld: bool,
+    ) -> Result<ContentPath, IpfsError> {
+        loop {
+            let names = &resolver.rest().segments;
+            let is_position = matches!(&names[..], [a, _, b, ..] if a == "Links" && b == "Hash");
+            let before = names.len();
+            let Some(block) = read::follow_block(source, &mut resolver).await? else {
+                return Ok(resolver.rest().clone());
+            };
+            let is_field = is_ipld || resolver.rest().segments.len() + 1 < before;
+            if is_position && is_field && block.cid.0.codec() == DAG_PB && !self.is_empty() {
+                self.check_cid(&resolver.rest().root)?;
+                let links = DagPbNode::decode(&block.data).map(|node| node.links);
+                if links.is_ok_and(|links| links.iter().any(|link| !link.name.is_empty())) {
+                    return Err(IpfsError::rejected(ENTRY_BY_POSITION));
+                }
+            }
+        }
     }
 
     /// Returns [`IpfsError::Denied`] if a rule denies a path or its root.

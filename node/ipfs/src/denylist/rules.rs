@@ -2,13 +2,15 @@
 //!
 //! Each rule becomes a hash with its position, so a rule without `*` takes 36 bytes of memory.
 
-use std::fmt;
+use std::{
+    fmt,
+    iter::{repeat, zip},
+};
 
 use ipfs_cluster_protocol::{
     api::{
         deny::{EXCEPTION_MARKS, RuleLine, lenient_rule_lines},
         input::decode_file,
-        query::unescape_bytes,
     },
     content::hash::HashFunction,
     deny::RuleHash,
@@ -16,7 +18,10 @@ use ipfs_cluster_protocol::{
 };
 use multibase::Base;
 
-use super::subject::{Subject, join, sha256};
+use super::{
+    link,
+    subject::{Subject, join, sha256},
+};
 
 /// Maximum number of rules in a file.
 const RULES_MAX: usize = 5_000_000;
@@ -56,6 +61,8 @@ pub struct RuleList {
     rootless_rules: usize,
     /// Number of those rules that are a single word.
     words: usize,
+    /// Number of rules that are links.
+    links: usize,
     invalid_lines: u64,
 }
 
@@ -81,12 +88,20 @@ fn is_rootless_path(rule: &str) -> bool {
     !is_root && !is_markup && rule.contains(|c: char| c.is_alphanumeric() || c == '*')
 }
 
-/// Returns the path of a rule without escapes, and whether the rule ends with `*`.
-fn decode(rule: &str) -> Result<(String, bool), String> {
+/// Returns the paths that a rule can mean, and whether the rule ends with `*`. For Kubo, a query is
+/// part of the name.
+fn decode(rule: &str) -> Result<(Vec<String>, bool), String> {
     let prefix = rule.strip_suffix('*');
-    let path = unescape_bytes(prefix.unwrap_or(rule).as_bytes());
-    let path = path.ok_or("invalid escape; write % as %25")?;
-    Ok((String::from_utf8_lossy(&path).into(), prefix.is_some()))
+    let rule = prefix.unwrap_or(rule);
+    let mut paths = vec![link::to_path(rule)?];
+    if rule.contains('?') && !link::is_link(rule) {
+        paths.push(link::unescape(rule));
+    }
+    // Without its query, a prefix would match unrelated names.
+    if prefix.is_some() {
+        paths.drain(..paths.len() - 1);
+    }
+    Ok((paths, prefix.is_some()))
 }
 
 impl RuleList {
@@ -117,7 +132,7 @@ impl RuleList {
         }
         // Some lines of any text look like paths, such as `/*` in a style sheet.
         let is_other_text = list.invalid_lines > 0 || (list.words > 0 && list.words == list.rules);
-        if list.rules == list.rootless_rules && is_other_text {
+        if list.rules == list.rootless_rules + list.links && is_other_text {
             return Err("no valid rule; use one /ipfs/CID or /ipns/NAME in each line".to_owned());
         }
         list.exact.sort_unstable();
@@ -146,21 +161,22 @@ impl RuleList {
     /// Adds each reading of a path. Kubo ends a path at a space, and reads `+` as a space. The author
     /// of the line may mean both literally.
     fn add_path(&mut self, rule: &str, loose_text: &[u8], verdict: Verdict) -> Result<(), String> {
-        let rootless = match Subject::parse(&decode(rule)?.0) {
+        let rootless = match Subject::parse(&link::to_path(rule.trim_end_matches('*'))?) {
             Ok(_) => false,
             Err(_) if loose_text.is_empty() && is_rootless_path(rule) => true,
             Err(error) => return Err(error),
         };
         self.rootless_rules += usize::from(rootless);
+        self.links += usize::from(link::is_link(rule));
         self.words +=
             usize::from(rootless && !rule.trim_end_matches('.').contains(['/', '.', '*']));
         let with_spaces = rule.contains('+').then(|| rule.replace('+', " "));
         let has_text = (1..RULE_BYTES_MAX).contains(&loose_text.len());
         let with_text = has_text.then(|| [rule, &String::from_utf8_lossy(loose_text)].concat());
-        for reading in [Some(rule), with_spaces.as_deref(), with_text.as_deref()] {
-            let Some(Ok((text, is_prefix))) = reading.map(decode) else {
-                continue;
-            };
+        let spellings = [Some(rule), with_spaces.as_deref(), with_text.as_deref()];
+        let readings = spellings.into_iter().flatten().flat_map(decode);
+        let readings = readings.flat_map(|(paths, is_prefix)| zip(paths, repeat(is_prefix)));
+        for (text, is_prefix) in readings {
             let (root, path) = match Subject::parse(&text) {
                 Ok(subject) => (subject.root_text(), subject.path().to_owned()),
                 Err(_) if rootless => (ANY_ROOT.to_owned(), join(text.split('/'))),

@@ -15,6 +15,8 @@ use ipfs_cluster_protocol::{
 use multibase::Base;
 use sha2::{Digest, Sha256};
 
+use super::link;
+
 /// Start of a multihash with SHA-256.
 pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
 
@@ -129,14 +131,26 @@ impl Subject {
         Ok(Self { root, path })
     }
 
-    /// Parses a path or the link of a gateway.
+    /// Parses a path or a link as a gateway does: decodes the escapes, and ignores the query.
     pub fn parse_link(text: &str) -> Result<Self, String> {
-        let link = text.parse::<ContentLink>().map_err(|e| e.to_string());
-        let parsed = link.and_then(|link| Self::parse(&link.to_string()));
+        let path = link::to_path(clean_value(text));
+        let parsed = path.and_then(|path| Self::parse(&path).or_else(|_| Self::parse_copy(&path)));
         parsed.map_err(|cause| {
             let text = truncate_for_error(text);
             format!("invalid rule {text:?}: {cause}; use a CID, /ipfs/CID/PATH or /ipns/NAME")
         })
+    }
+
+    /// Parses a path without escapes. The error explains typical mistakes in a copied CID.
+    fn parse_copy(text: &str) -> Result<Self, String> {
+        let link = text.parse::<ContentLink>().map_err(|e| e.to_string())?;
+        Self::parse(&link.to_string())
+    }
+
+    /// Returns the root as `/ipns/NAME`, or `None` for a CID.
+    pub(super) fn name(&self) -> Option<String> {
+        let root = self.parent_root();
+        (!matches!(self.root, Root::Cid(_))).then(|| root.as_ref().unwrap_or(self).to_string())
     }
 
     /// Returns whether the root is an empty file, directory or block, to which no rule applies.
@@ -250,6 +264,15 @@ pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
     let digest = bytes.strip_prefix(&SHA256_PREFIX).unwrap_or_default();
     let hash = digest.try_into().map(RuleHash);
     hash.map_err(|_| only_in_files("hashes other than //Qm…"))
+}
+
+/// Returns the rules that earlier versions stored for a text. They kept the query of a path, and the
+/// escapes of an argument.
+#[must_use]
+pub fn former_rules(text: &str) -> Vec<RuleHash> {
+    let text = clean_value(text);
+    let subjects = [text, &link::unescape(text)].map(Subject::parse);
+    subjects.iter().flatten().map(Subject::hash).collect()
 }
 
 /// Returns a rule of the cluster as a line of a denylist.

@@ -31,6 +31,9 @@ fn plain_rules_match_paths_and_prefixes() {
     assert_rules("@/a%20b/", &["@/a b", "@//a b/", "@/a b/c"], &["@", "@/a"]);
     assert_rules("@/a\n!@/a/b", &["@/a/c/d"], &["@/a/b", "@/a/b/c"]);
     assert_rules("@/*", &["@", "@/a"], &[]);
+    // A read needs the root, and archives of a permitted root contain all files.
+    assert_rules("@/*\n!@/a", &["@", "@/a"], &[]);
+    assert_rules("@/*\n!@\n!@/a", &["@/b"], &["@", "@/a"]);
     for rule in ["@/test*", "@/test/*"] {
         assert_rules(rule, &["@/test", "@/test2", "@/test/a"], &["@", "@/tes"]);
     }
@@ -63,6 +66,46 @@ fn lines_of_kubo_have_same_effect() {
     assert_rules(rule, &[key], &["@"]);
     let legacy = format_rule(&subject::sha256("a.test/x"));
     assert_rules(&legacy, &["/ipns/a.test/x"], &["/ipns/a.test"]);
+}
+
+#[test]
+fn commands_and_lists_read_text_alike() {
+    let key = "k51qzi5uqu5dlvj2baxnqndepeb86cbk3ng7n3i46uzyxzyqj2xjonzllnv0v8";
+    let (on_key, below_key) = (
+        format!("http://{key}.ipns.gw.test/p"),
+        format!("/ipns/{key}/p"),
+    );
+    for (text, path) in [
+        ("@/a%20b/%C3%BC", "@/a b/\u{fc}"),
+        ("@/a%2520b", "@/a%20b"),
+        ("@/100%", "@/100%"),
+        ("@/f?download=true", "@/f"),
+        ("@?filename=a/b", "@"),
+        ("@/f%3Fp=1", "@/f?p=1"),
+        ("@/why?/a=b", "@/why?/a=b"),
+        ("@/#1", "@/#1"),
+        ("https://gw.test@/a%20b?x#y", "@/a b"),
+        (&on_key, &below_key),
+        ("https://my--a-test.ipns.gw.test/p", "/ipns/my-a.test/p"),
+        (
+            "http://www.a.test.ipns.localhost:80/p",
+            "/ipns/www.a.test/p",
+        ),
+        ("http://a.test.ipns.localhost/p", "/ipns/a.test/p"),
+        ("http://A.test:8080/a%20b?x", "/ipns/a.test/a b"),
+    ] {
+        let expand = |text: &str| text.replace('@', &format!("/ipfs/{}", cid(1)));
+        let subject = Subject::parse(&expand(path)).unwrap();
+        assert_eq!(parse_rule(&expand(text)), Ok(subject.hash()), "{text}");
+        assert_eq!(Subject::parse_link(&expand(text)), Ok(subject), "{text}");
+        assert_rules(text, &[path], &["/ipns/a.test"]);
+    }
+    assert_rules("@/f?p=1", &["@/f?p=1"], &["@"]);
+    assert_rules("@/f?p=*", &["@/f?p=1"], &["@/f2"]);
+    for link in ["http://127.0.0.1/a", "http://a.test/ipfs/x", "ftp://a.test"] {
+        assert!(parse_rule(link).is_err(), "{link}");
+    }
+    assert!(RuleList::parse("", b"Bad gateway, see\nhttps://a.test/status").is_err());
 }
 
 #[test]

@@ -512,12 +512,7 @@ impl IpfsNode for Kubo {
     }
 
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
-        // Kubo reports the other errors in its own words.
-        if let Err(denied @ IpfsError::Denied { .. }) =
-            self.denylist.check_content(self, &path).await
-        {
-            return Err(denied);
-        }
+        self.denylist.check_forwarded(self, &path).await?;
         let timeout = self.timeouts.request;
         let command = Command::new("cat").with_argument("arg", path);
         let response = self.rpc.post(command, timeout).await?;

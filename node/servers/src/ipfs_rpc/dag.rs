@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, StatusCode};
-use ipfs_cluster_ipfs::{IpfsError, IpfsNode, NodePinRequest, embedded::Embedded, export, read};
+use ipfs_cluster_ipfs::{IpfsError, IpfsNode, NodePinRequest, embedded::Embedded, export};
 use ipfs_cluster_protocol::{
     api::json,
     content::{
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Codecs by their multicodec names. The node only converts the first four.
-const CODECS: [(&str, u64); 9] = [
+const CODECS: [(&str, u64); 26] = [
     ("raw", RAW),
     ("dag-pb", DAG_PB),
     ("dag-cbor", DAG_CBOR),
@@ -39,6 +39,23 @@ const CODECS: [(&str, u64); 9] = [
     ("git-raw", GIT_RAW),
     ("dag-jose", DAG_JOSE),
     ("libp2p-key", 0x72),
+    ("dag-cose", 0x86),
+    ("eth-block", 0x90),
+    ("eth-block-list", 0x91),
+    ("eth-tx-trie", 0x92),
+    ("eth-tx", 0x93),
+    ("eth-tx-receipt-trie", 0x94),
+    ("eth-tx-receipt", 0x95),
+    ("eth-state-trie", 0x96),
+    ("eth-account-snapshot", 0x97),
+    ("eth-storage-trie", 0x98),
+    ("bitcoin-block", 0xb0),
+    ("bitcoin-tx", 0xb1),
+    ("bitcoin-witness-commitment", 0xb2),
+    ("zcash-block", 0xc0),
+    ("zcash-tx", 0xc1),
+    ("torrent-info", 0x7b),
+    ("torrent-file", 0x7c),
 ];
 
 /// Parses the name of a codec. An empty name selects the default.
@@ -66,7 +83,8 @@ pub(super) async fn follow(
 ) -> Result<ContentPath, ApiError> {
     let path = ContentPath::parse(&request.path()?).map_err(IpfsError::from)?;
     let resolver = configure(PathResolver::new(path));
-    Ok(read::follow(&*request.block_source(node), resolver).await?)
+    let source = request.block_source(node);
+    Ok(node.denylist().follow(&*source, resolver).await?)
 }
 
 pub(super) async fn get(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::future::join_all;
 use ipfs_cluster_ipfs::{
     IpfsError,
-    denylist::{Subject, parse_rule},
+    denylist::{ENTRY_BY_POSITION, Subject, former_rules, is_page, parse_rule},
 };
 use ipfs_cluster_protocol::{
     api::deny::{
@@ -55,7 +55,7 @@ pub fn check(cluster: &Cluster, content: &str) -> Result<DenyCheck, RequestError
 /// Fails if a name or a directory on the way is unavailable, because a rule may deny its content.
 pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyCheck, RequestError> {
     let subject = Subject::parse_link(content).map_err(RequestError::invalid)?;
-    let is_page = content.trim_end().ends_with('/');
+    let is_page = is_page(content);
     let checked = async {
         if is_page
             && let denied @ Err(ClusterError::Ipfs(IpfsError::Denied { .. })) =
@@ -68,6 +68,9 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
     let checked = timeout(RESOLUTION_TIMEOUT, checked).await;
     let denied_by = match checked.unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT).into())) {
         Err(ClusterError::Ipfs(IpfsError::Denied { list, .. })) => Some(list),
+        Err(ClusterError::Ipfs(IpfsError::Rejected(text))) if text == ENTRY_BY_POSITION => {
+            return Err(RequestError::invalid(text));
+        }
         // The path leads to no content.
         Ok(()) | Err(ClusterError::Ipfs(IpfsError::NotFound(_) | IpfsError::Rejected(_))) => None,
         Err(error) => return Err(error.into()),
@@ -96,6 +99,23 @@ pub async fn check_arguments(cluster: &Cluster, paths: &[&str]) -> Result<(), Cl
     timeout(RESOLUTION_TIMEOUT, resolved)
         .await
         .unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT).into()))
+}
+
+/// Applies the rules to the paths that an external IPFS node is about to read. Unlike
+/// [`check_arguments`], also fails for a path that this peer cannot follow.
+pub async fn check_forwarded(cluster: &Cluster, paths: &[&str]) -> Result<(), ClusterError> {
+    let (denylist, source) = (cluster.ipfs().denylist(), cluster.ipfs().block_source());
+    // Only the cluster knows the aliases of a name, and the node may find another target.
+    let names = Vec::from_iter(paths.iter().copied().filter(|path| path.contains("ipns/")));
+    check_arguments(cluster, &names).await?;
+    let followed = async {
+        for path in paths {
+            denylist.check_forwarded(&*source, path).await?;
+        }
+        Ok(())
+    };
+    let followed = timeout(RESOLUTION_TIMEOUT, followed).await;
+    Ok(followed.unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT)))?)
 }
 
 /// Takes the steps of a read up to the first block of the content, and returns their error.
@@ -129,7 +149,7 @@ pub async fn set(
     }
     let hashes = request.rules.iter().map(|rule| parse_rule(rule));
     let hashes = hashes.collect::<Result<BTreeSet<RuleHash>, _>>();
-    let hashes: Vec<_> = hashes.map_err(RequestError::invalid)?.into_iter().collect();
+    let mut hashes = hashes.map_err(RequestError::invalid)?;
     let mut subjects = request
         .rules
         .iter()
@@ -142,11 +162,22 @@ pub async fn set(
     cluster.wait_for_latest_writes().await?;
     let current = cluster.records::<DenyRule>();
     let is_listed = |hash: &&RuleHash| current.borrow().hashes.binary_search(hash).is_ok();
+    if !denied {
+        let former = request.rules.iter().flat_map(|rule| former_rules(rule));
+        hashes.extend(former.filter(|hash| is_listed(&hash)));
+    }
+    let hashes = Vec::from_iter(hashes);
     let changed = hashes.iter().filter(|h| is_listed(h) != denied).count() as u64;
     let note = denied.then_some(request.note);
-    cluster
-        .change::<DenyRule>(DenyChange::new(hashes, note))
-        .await?;
+    // Former rules can make the hashes more than the rules of a request.
+    let (first, rest) = hashes.split_at(hashes.len().min(RULES_PER_REQUEST_MAX));
+    for hashes in [first]
+        .into_iter()
+        .chain(rest.chunks(RULES_PER_REQUEST_MAX))
+    {
+        let change = DenyChange::new(hashes.to_vec(), note.clone());
+        cluster.change::<DenyRule>(change).await?;
+    }
     let unpinned = None;
     Ok(DenyResult { changed, unpinned })
 }
@@ -156,7 +187,8 @@ pub async fn deny_and_unpin(
     cluster: &Cluster,
     request: DenyRequest,
 ) -> Result<DenyResult, RequestError> {
-    let cids = Vec::from_iter(request.rules.iter().flat_map(|rule| denied_cids(rule)));
+    let subjects = (request.rules.iter()).flat_map(|rule| Subject::parse_link(rule));
+    let cids = Vec::from_iter(subjects.flat_map(|subject| denied_cids(&subject.to_path())));
     let mut result = set(cluster, request, true).await?;
     let mut removed = 0;
     for cids in cids.chunks(CIDS_PER_STEP) {
