@@ -389,7 +389,12 @@ pub(crate) fn document(routes: &[Route]) -> Value {
                 }},
                 "content": {"application/json": {"schema": error}},
             }, "HeadTooLarge": {
-                "description": "The URL and the headers exceed `api.restapi.max_header_bytes`.",
+                "description": "The URL exceeds 64 KiB, or the headers exceed \
+                                `api.restapi.max_header_bytes`.",
+                "content": {"application/json": {"schema": {
+                    "type": "object",
+                    "required": ["code", "message"],
+                }}},
             }},
             "securitySchemes": {
                 "basic": {"type": "http", "scheme": "basic"},

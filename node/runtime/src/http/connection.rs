@@ -8,6 +8,9 @@
 //! [`ClientConnection`] limits the time for a request head, for a request and for a response. hyper
 //! limits the time between requests.
 //!
+//! hyper refuses a large head without a reason. It therefore receives a short substitute, to which
+//! the server responds with the reason.
+//!
 //! After an early response, the connection discards the rest of the request before it closes. Unread
 //! bytes would reset the connection, and a client that is still sending would lose the response.
 
@@ -16,7 +19,7 @@ use std::{
     io,
     mem::MaybeUninit,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -33,8 +36,14 @@ use tokio::{
 use super::server::ServerLimits;
 use crate::env::ByteStream;
 
-/// Maximum size of the head of a request in bytes.
+/// Default for the maximum size of the headers of a request in bytes.
 pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Maximum length of the line with the URL. [`http::Uri`] cannot store more.
+const REQUEST_LINE_MAX: usize = 65_534;
+/// Size of the headers in bytes that each server accepts.
+const HEADER_BYTES_MIN: usize = 8192;
+/// Maximum number of headers of a client. hyper accepts 100, including [`TE_TRAILERS`].
+const HEADERS_MAX: usize = 99;
 /// Maximum length of the line before a chunk.
 const CHUNK_LINE_MAX: usize = 256;
 
@@ -45,14 +54,37 @@ const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TE_TRAILERS: &[u8] = b"TE: trailers\r\n";
 
-/// Length of the body behind the head that hyper has parsed.
-#[derive(Debug, Clone, Default)]
-pub(super) struct BodyLength(Arc<Mutex<Option<SizeHint>>>);
+/// Head that hyper receives instead of one that is too large.
+const SUBSTITUTE_HEAD: &[u8] = b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n";
 
-impl BodyLength {
-    /// Reports the length. hyper calls the service before it reads the body.
+/// Part of a head that exceeds its limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Oversized {
+    Url,
+    Headers,
+}
+
+/// Returns the maximum size of a head in bytes, from the configured size of the headers.
+pub(super) fn head_bytes_max(header_bytes_max: usize) -> usize {
+    header_bytes_max.max(REQUEST_LINE_MAX + HEADER_BYTES_MIN)
+}
+
+/// Facts about the head that hyper has parsed, which the connection and the service exchange.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CurrentHead {
+    body_length: Arc<Mutex<Option<SizeHint>>>,
+    oversized: Arc<OnceLock<Oversized>>,
+}
+
+impl CurrentHead {
+    /// Reports the length of the body. hyper calls the service before it reads the body.
     pub(super) fn report(&self, body: &impl Body) {
-        *self.0.lock() = Some(body.size_hint());
+        *self.body_length.lock() = Some(body.size_hint());
+    }
+
+    /// Returns the reason if the head is a substitute.
+    pub(super) fn oversized(&self) -> Option<Oversized> {
+        self.oversized.get().copied()
     }
 }
 
@@ -60,7 +92,9 @@ impl BodyLength {
 #[derive(Debug, Default)]
 struct RequestFraming {
     position: Position,
-    body_length: BodyLength,
+    head: CurrentHead,
+    /// Configured maximum size of the headers.
+    header_bytes_max: usize,
     /// Number of bytes of an incomplete head that do not contain its end.
     searched: usize,
     /// Number of complete requests.
@@ -81,13 +115,15 @@ enum Position {
     Trailers,
     /// All further bytes pass unchanged.
     PassThrough,
+    /// Behind a head that is too large. All further bytes are discarded.
+    Refused,
 }
 
 impl RequestFraming {
     /// Continues behind a head that hyper has parsed.
     fn leave_head(&mut self) {
         if self.position == Position::HeadEnd {
-            let length = self.body_length.0.lock().take();
+            let length = self.head.body_length.lock().take();
             self.go(match length.map(|length| length.exact()) {
                 Some(Some(0)) => Position::Head,
                 Some(Some(length)) => Position::Body(length),
@@ -121,6 +157,10 @@ impl RequestFraming {
             }
             Position::ChunkSize | Position::Trailers => self.read_chunk_line(buffer),
             Position::PassThrough => buffer.len(),
+            Position::Refused => {
+                buffer.clear();
+                0
+            }
         }
     }
 
@@ -128,17 +168,42 @@ impl RequestFraming {
     fn read_head(&mut self, buffer: &mut BytesMut) -> usize {
         let is_blank = |b: &&u8| matches!(**b, b'\r' | b'\n');
         buffer.advance(buffer.iter().take_while(is_blank).count());
-        let lines = head_end(buffer, self.searched).zip(memchr(b'\n', buffer));
-        let Some((end, first_line_end)) = lines else {
+        let (end, first_line_end) = (head_end(buffer, self.searched), memchr(b'\n', buffer));
+        if let Some(oversized) = self.check_size(buffer, first_line_end, end) {
+            self.head.oversized.get_or_init(|| oversized);
+            self.position = Position::Refused;
+            *buffer = SUBSTITUTE_HEAD.into();
+            return buffer.len();
+        }
+        let Some((end, first_line_end)) = end.zip(first_line_end) else {
             self.searched = buffer.len().saturating_sub(2);
             let is_text = buffer.first().is_none_or(u8::is_ascii_alphabetic);
-            return self.wait_for_input(buffer, is_text && buffer.len() <= HEAD_BYTES_MAX);
+            return self.wait_for_input(buffer, is_text);
         };
         self.searched = 0;
         buffer.extend_from_slice(TE_TRAILERS);
         buffer[first_line_end + 1..].rotate_right(TE_TRAILERS.len());
         self.position = Position::HeadEnd;
         end + TE_TRAILERS.len()
+    }
+
+    /// Returns the part of a head that is too large. The head may be incomplete.
+    fn check_size(
+        &self,
+        buffer: &[u8],
+        first_line_end: Option<usize>,
+        end: Option<usize>,
+    ) -> Option<Oversized> {
+        let line = first_line_end.unwrap_or(buffer.len());
+        if line > REQUEST_LINE_MAX {
+            return Some(Oversized::Url);
+        }
+        let size = end.unwrap_or(buffer.len());
+        let lines = end.map_or(0, |end| memchr_iter(b'\n', &buffer[..end]).count());
+        let is_too_large = size - line > self.header_bytes_max.max(HEADER_BYTES_MIN)
+            || size + TE_TRAILERS.len() > head_bytes_max(self.header_bytes_max)
+            || lines > HEADERS_MAX + 2;
+        is_too_large.then_some(Oversized::Headers)
     }
 
     /// Reads a line of a chunked body.
@@ -191,11 +256,11 @@ fn chunk_size(line: &[u8]) -> Option<u64> {
 }
 
 /// Maximum number of bytes read from the client at once.
-pub(super) const READ_BYTES: usize = 64 * 1024;
+const READ_BYTES: usize = 64 * 1024;
 
 /// Timeouts of the requests of a connection. `None` disables a timeout.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ConnectionTimeouts {
+struct ConnectionTimeouts {
     /// Time between the first and last byte of a request head.
     headers: Duration,
     /// Time between the first byte of a request and the end of its body.
@@ -250,13 +315,16 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn new(stream: ByteStream, timeouts: ConnectionTimeouts) -> Self {
+    pub(super) fn new(stream: ByteStream, limits: ServerLimits) -> Self {
         Self {
             stream,
-            framing: RequestFraming::default(),
+            framing: RequestFraming {
+                header_bytes_max: limits.max_header_bytes,
+                ..RequestFraming::default()
+            },
             buffer: BytesMut::new(),
             ready: 0,
-            timeouts,
+            timeouts: limits.into(),
             headers_deadline: Deadline::default(),
             request_deadline: Deadline::default(),
             response_deadline: Deadline::default(),
@@ -264,9 +332,9 @@ impl ClientConnection {
         }
     }
 
-    /// Returns the receiver of the lengths of all bodies.
-    pub(super) fn body_length(&self) -> BodyLength {
-        self.framing.body_length.clone()
+    /// Returns the facts about each head in turn.
+    pub(super) fn current_head(&self) -> CurrentHead {
+        self.framing.head.clone()
     }
 
     /// Passes bytes to hyper, and starts and stops the deadlines.
@@ -418,14 +486,15 @@ mod tests {
 
     /// Returns the bytes that pass from an input in pieces of `step` bytes. All bodies have
     /// `body_length` bytes, or chunks if it is `None`.
-    fn through(input: &[u8], step: usize, body_length: Option<usize>) -> Vec<u8> {
+    /// Returns `None` for a head that is too large.
+    fn through(input: &[u8], step: usize, body_length: Option<usize>) -> Option<Vec<u8>> {
         let (mut framing, mut buffer) = (RequestFraming::default(), BytesMut::new());
         let mut out = Vec::new();
         for piece in input.chunks(step.max(1)) {
             buffer.extend_from_slice(piece);
             loop {
                 if framing.position == Position::HeadEnd {
-                    *framing.body_length.0.lock() = Some(match body_length {
+                    *framing.head.body_length.lock() = Some(match body_length {
                         Some(length) => SizeHint::with_exact(length as u64),
                         None => SizeHint::default(),
                     });
@@ -439,7 +508,7 @@ mod tests {
             }
         }
         out.extend_from_slice(&buffer);
-        out
+        framing.head.oversized().is_none().then_some(out)
     }
 
     #[test]
@@ -453,8 +522,10 @@ mod tests {
         }
         corrupt::fuzz(&seeds, |bytes, _| {
             let body_length = bytes.last().map(|b| usize::from(*b)).filter(|n| n % 3 > 0);
-            let out = through(bytes, 1 + bytes.len() % 61, body_length);
-            assert_eq!(without_header(&out), without_header(bytes));
+            match through(bytes, 1 + bytes.len() % 61, body_length) {
+                Some(out) => assert_eq!(without_header(&out), without_header(bytes)),
+                None => assert!(bytes.len() > 2 * HEADERS_MAX),
+            }
         });
     }
 
@@ -467,7 +538,7 @@ mod tests {
                 proptest::collection::vec(any::<u8>(), 0..9),
             ], 0..12), step in 1usize..9, body_length in proptest::option::of(0usize..9)) {
             let input = pieces.concat();
-            let out = through(&input, step, body_length);
+            let out = through(&input, step, body_length).unwrap();
             prop_assert_eq!(without_header(&out), without_header(&input));
         }
     }

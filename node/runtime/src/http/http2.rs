@@ -23,6 +23,8 @@ const STREAMS_MAX: u32 = 100;
 pub(super) const SHARED_STREAMS_MAX: usize = 4096;
 /// Maximum size of the unread request bodies of a connection in bytes.
 const RECEIVE_WINDOW_BYTES: u32 = 65_535;
+/// Maximum size of the URL and the headers of a request in bytes. Clients learn it in advance.
+const HEADER_LIST_BYTES_MAX: u32 = 65_534;
 
 /// Serves a connection until the client closes it, it is idle, or the server stops.
 pub(super) async fn serve(
@@ -58,6 +60,7 @@ pub(super) async fn serve(
         .keep_alive_interval(limits.idle_timeout)
         .keep_alive_timeout(limits.idle_timeout)
         .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .initial_connection_window_size(RECEIVE_WINDOW_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), handler));
     let drain_timeout = tokio::select! {

@@ -1,7 +1,13 @@
 //! Accepts connections and serves each with one [`HttpService`] until shutdown.
 
 use std::{
-    fmt, future::Future, io, panic::AssertUnwindSafe, path::PathBuf, pin::pin, sync::Arc,
+    fmt,
+    future::{Future, ready},
+    io,
+    panic::AssertUnwindSafe,
+    path::PathBuf,
+    pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,7 +23,7 @@ use tokio::{
 
 use super::{
     Response,
-    connection::{ClientConnection, HEAD_BYTES_MAX, READ_BYTES},
+    connection::{ClientConnection, HEAD_BYTES_MAX, Oversized, head_bytes_max},
     full_body, http2,
     tls::TlsServer,
 };
@@ -40,7 +46,7 @@ pub struct ServerLimits {
     /// Maximum time from the head of a request to the end of its response. `None` disables the
     /// limit.
     pub write_timeout: Option<Duration>,
-    /// Maximum size of the head of a request in bytes.
+    /// Maximum size of the headers of a request in bytes, without the URL.
     pub max_header_bytes: usize,
     /// Maximum time for pending requests during the shutdown.
     pub shutdown_timeout: Duration,
@@ -302,11 +308,14 @@ async fn serve_connection(
         let service = Arc::new(move |request| respond(request).boxed());
         return Box::pin(http2::serve(stream, service, limits, http2_slots, stop)).await;
     }
-    let connection = ClientConnection::new(stream, limits.into());
-    let body_length = connection.body_length();
+    let connection = ClientConnection::new(stream, limits);
+    let head = connection.current_head();
     let handler = service_fn(move |request: Request<Incoming>| {
-        body_length.report(request.body());
-        let response = respond(request);
+        head.report(request.body());
+        let response = match head.oversized() {
+            Some(part) => ready(refuse_head(part)).left_future(),
+            None => respond(request).right_future(),
+        };
         async move {
             Ok::<_, io::Error>(match limits.write_timeout {
                 Some(limit) => timeout(limit, response).await?,
@@ -319,8 +328,8 @@ async fn serve_connection(
         .timer(TokioTimer::new())
         .title_case_headers(true)
         .header_read_timeout(limits.idle_timeout)
-        .max_header_size(limits.max_header_bytes.max(8192))
-        .max_buf_size(limits.max_header_bytes.max(READ_BYTES));
+        .max_header_size(head_bytes_max(limits.max_header_bytes))
+        .max_buf_size(head_bytes_max(limits.max_header_bytes));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), handler));
     // An error concerns only the client: it disconnected, or received the reason as a response.
     tokio::select! {
@@ -333,8 +342,29 @@ async fn serve_connection(
 
 /// Returns the response after a panic, which the panic hook has already logged.
 fn internal_error() -> Response {
-    let mut response = Response::new(full_body("{\"code\":500,\"message\":\"internal error\"}\n"));
-    *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    error_response(StatusCode::INTERNAL_SERVER_ERROR, "internal error")
+}
+
+fn refuse_head(part: Oversized) -> Response {
+    match part {
+        Oversized::Url => error_response(
+            StatusCode::URI_TOO_LONG,
+            "the URL is longer than 64 KiB; send at most 1000 CIDs in one request, \
+             or pass them to ipfs on standard input",
+        ),
+        Oversized::Headers => error_response(
+            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            "the headers of the request are too large; send fewer or shorter headers",
+        ),
+    }
+}
+
+/// Returns an error that clients of the cluster and of Kubo can read. `ipfs` requires the key `type`.
+fn error_response(status: StatusCode, message: &'static str) -> Response {
+    let code = status.as_u16();
+    let body = format!("{{\"code\":{code},\"message\":\"{message}\",\"type\":\"error\"}}\n");
+    let mut response = Response::new(full_body(body));
+    *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, json);
     response
@@ -493,6 +523,36 @@ mod tests {
         ] {
             let response = send_raw(&addr, bytes).await;
             assert!(response.starts_with(status), "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn heads_pass_up_to_limit_then_get_reason() {
+        let limits = ServerLimits {
+            max_header_bytes: 4096,
+            ..ServerLimits::default()
+        };
+        let (_server, addr) = start(limits).await;
+        let large = |bytes| format!("X: {}\r\n", "y".repeat(bytes));
+        for (query, headers, status) in [
+            (65_500, large(8000), 200),
+            (0, "A: b\r\n".repeat(98), 200),
+            (65_535, String::new(), 414),
+            (4 << 20, String::new(), 414),
+            (0, large(8200), 431),
+            (0, "A: b\r\n".repeat(99), 431),
+        ] {
+            let query = "q".repeat(query);
+            // The refusal must not replace the response to an earlier request.
+            let requests = format!(
+                "GET / HTTP/1.1\r\n\r\nPOST /?{query} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n"
+            );
+            let text = send_raw(&addr, requests.as_bytes()).await;
+            let responses: Vec<_> = text.split("HTTP/1.1 ").skip(1).collect();
+            let statuses: Vec<_> = responses.iter().map(|r| r[..3].to_owned()).collect();
+            assert_eq!(statuses, ["200".to_owned(), status.to_string()], "{text}");
+            let reason = format!("{{\"code\":{status},\"message\":\"the ");
+            assert_eq!(text.contains(&reason), status != 200, "{text}");
         }
     }
 

@@ -101,9 +101,9 @@ fn rejection_of_long_url_is_documented() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
-        let path = format!("/pins?min-index={}", "1".repeat(9000));
+        let path = format!("/pins?min-index={}", "1".repeat(70_000));
         let response = peer.request("GET", &path).await.unwrap();
-        assert_eq!(response.status, 431);
+        assert_eq!(response.status, 414);
         let mut document = OpenApi::of(peer, "").await;
         assert_eq!(document.verify("GET", &path, &response), [""; 0]);
     });
