@@ -113,6 +113,40 @@ fn added_tree_is_readable_at_another_peer() {
 }
 
 #[test]
+fn get_keeps_names_that_are_not_utf8() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (tree, name) = (temp.path().join("u"), OsStr::from_bytes);
+        let files: [(&[u8], &str); 5] = [
+            (b"caf\xe9", "one"),
+            (b"caf\xe8", "two"),
+            (b"caf\xe7", "two"),
+            ("caf\u{fffd}".as_bytes(), "three"),
+            (b"d\xff/f", "four"),
+        ];
+        fs::create_dir_all(tree.join(name(b"d\xff"))).unwrap();
+        for (path, text) in files {
+            fs::write(tree.join(name(path)), text).unwrap();
+        }
+        std::os::unix::fs::symlink(name(b"caf\xe9"), tree.join("link")).unwrap();
+        // The second directory is sharded.
+        for links in ["--max-directory-links=100", "--max-directory-links=2"] {
+            let (code, root, err) = peer.ctl(&["add", "-r", "-Q", links, tree.to_str().unwrap()]);
+            assert_eq!(code, 0, "{err}");
+            let copy = temp.path().join(links);
+            let (code, _, err) = peer.ctl(&["get", root.trim(), "-o", copy.to_str().unwrap()]);
+            assert_eq!(code, 0, "{err}");
+            for (path, text) in files {
+                assert_eq!(fs::read_to_string(copy.join(name(path))).unwrap(), text);
+            }
+            assert_eq!(fs::read_link(copy.join("link")).unwrap(), name(b"caf\xe9"));
+        }
+    });
+}
+
+#[test]
 fn adding_car_or_stdin_yields_expected_cid() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
