@@ -65,10 +65,25 @@ pub(crate) fn raise_limit(key: &str, peers: &str) -> String {
     format!("raise {key} on {peers}")
 }
 
-/// Returns the next step if a storage limit or a denylist causes the error of a pin.
+/// Parts of the errors for a block whose links no IPFS node can follow. See `LinksError`.
+const UNREADABLE_LINKS: [&str; 5] = [
+    "no decoder registered",
+    "dag-pb: ",
+    "dag-cbor: ",
+    "dag-json: ",
+    "git-raw: ",
+];
+
+/// Returns the next step if a storage limit, a denylist or the content itself causes the error of a
+/// pin.
 pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
     if error.contains(STORAGE_LIMIT_KEY) {
         return Some(raise_limit(STORAGE_LIMIT_KEY, peers));
+    }
+    if UNREADABLE_LINKS.iter().any(|part| error.contains(part)) {
+        let step = "no IPFS node can follow the links of this block; pin corrected content, and \
+                    remove this pin: ipfs-cluster-ctl pin rm CID";
+        return Some(step.to_owned());
     }
     let permit = "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl \
                   deny rm PATH";

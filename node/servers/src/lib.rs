@@ -200,7 +200,13 @@ async fn serve_api(
 ) -> Result<Server, ListenError> {
     let access = config.access(&cluster);
     let headers = config.headers.clone();
-    let login = Login::for_cluster(&cluster, &config.users, api.error_format, headers);
+    let login = Login::for_cluster(
+        &cluster,
+        &config.users,
+        api.error_format,
+        headers,
+        &config.cors,
+    );
     let service = ApiService {
         cluster,
         metrics: metrics.clone(),

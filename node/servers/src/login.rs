@@ -16,10 +16,10 @@ use ipfs_cluster_runtime::{
 
 use super::{
     error::{ApiError, ErrorFormat},
-    guard::KnownHosts,
+    guard::{Cors, KnownHosts},
     refusal_log::RefusalLog,
     response::Response,
-    users::{COMMANDS_PATH, Unauthorized, Users, request_scope},
+    users::{COMMANDS_PATH, PUBLISH_PATH, Unauthorized, Users, request_scope},
 };
 
 /// Login and certificate of a server for IPFS clients. By default, each client that reaches the
@@ -64,6 +64,8 @@ enum ServerKind {
         error_format: ErrorFormat,
         /// Further headers of the error responses.
         headers: Vec<(HeaderName, HeaderValue)>,
+        /// Pages that may read the error responses.
+        cors: Arc<Cors>,
     },
     /// IPFS API.
     Ipfs,
@@ -82,10 +84,12 @@ impl Login {
         users: &Users,
         error_format: ErrorFormat,
         headers: Vec<(HeaderName, HeaderValue)>,
+        cors: &Cors,
     ) -> Self {
         let kind = ServerKind::Cluster {
             error_format,
             headers,
+            cors: Arc::new(cors.clone()),
         };
         Self::new(cluster, users, kind)
     }
@@ -117,11 +121,11 @@ impl Login {
             if headers.contains_key(header::AUTHORIZATION) {
                 log(&rejected.message);
             }
-            self.unauthorized(&rejected, path)
+            self.unauthorized(&rejected, request)
         })?;
         if let Err(error) = caller.check_access(path, self.required_scope(request.uri())) {
             log(&error);
-            let mut response = self.refusal(&error, path);
+            let mut response = self.refusal(&error, request);
             if let Some(name) = caller.name {
                 response.extensions_mut().insert(User(name));
             }
@@ -148,17 +152,19 @@ impl Login {
             ServerKind::Cluster { .. } if !uri.path().starts_with(COMMANDS_PATH) => {
                 TokenScope::Read
             }
+            // The proxy checks whether the publication needs more.
+            _ if uri.path() == PUBLISH_PATH => TokenScope::Pin,
             _ => request_scope(uri),
         }
     }
 
-    fn unauthorized(&self, rejected: &Unauthorized, path: &str) -> Response {
+    fn unauthorized<B>(&self, rejected: &Unauthorized, request: &Request<B>) -> Response {
         let message = match &rejected.hint {
             Some(hint) => Reason::new(rejected.message, hint),
             None => rejected.message.into(),
         };
         let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
-        let mut response = self.refusal(&error, path);
+        let mut response = self.refusal(&error, request);
         for challenge in &rejected.challenges {
             let headers = response.headers_mut();
             headers.append(header::WWW_AUTHENTICATE, challenge.clone());
@@ -166,19 +172,23 @@ impl Login {
         response
     }
 
-    fn refusal(&self, error: &ApiError, path: &str) -> Response {
+    fn refusal<B>(&self, error: &ApiError, request: &Request<B>) -> Response {
         let ServerKind::Cluster {
             error_format,
             headers,
+            cors,
         } = &self.kind
         else {
             return error.kubo();
         };
-        let mut response = match path.starts_with(COMMANDS_PATH) {
+        let mut response = match request.uri().path().starts_with(COMMANDS_PATH) {
             true => error.kubo(),
             false => error_format(error),
         };
         append(response.headers_mut(), headers);
+        if let Some(origin) = request.headers().get(header::ORIGIN) {
+            cors.apply(request.method(), Some(origin), response.headers_mut());
+        }
         response
     }
 }

@@ -18,7 +18,10 @@ use ipfs_cluster_runtime::{
 use tracing::{Instrument, Span};
 use warp::filters::BoxedFilter;
 
-use super::{frames, login::Login, response::Response, service::clean_write_path};
+use super::{
+    frames, ipfs_rpc::discard_upload, login::Login, response::Response, service::clean_write_path,
+    users::COMMANDS_PATH,
+};
 
 /// Maximum length of a path in a span.
 const SPAN_PATH_BYTES_MAX: usize = 256;
@@ -106,7 +109,12 @@ fn observed(
             .map_or(Ok(None), |login| login.check(&mut request));
         let (user, response) = match checked {
             Ok(user) => (user, service(request)),
-            Err(refusal) => (None, ready(refusal).boxed()),
+            Err(refusal) => {
+                if request.uri().path().starts_with(COMMANDS_PATH) {
+                    discard_upload(request);
+                }
+                (None, ready(refusal).boxed())
+            }
         };
         let response = response.instrument(log_span).instrument(span.clone());
         async move {

@@ -5,7 +5,7 @@
 //! of the other. The tokens of the cluster start with [`TOKEN_PREFIX`]. The state contains their
 //! scopes, and an API accepts them only if it has users.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use base64::{
     Engine,
@@ -97,6 +97,10 @@ pub(crate) fn check_scope(
 
 /// Start of the paths of the IPFS API.
 pub(crate) const COMMANDS_PATH: &str = "/api/v0/";
+/// Path of the command whose scope the proxy determines from the options and the node.
+pub(crate) const PUBLISH_PATH: &str = "/api/v0/name/publish";
+/// Maximum TTL that the scope `pin` permits. No later publication reaches the caches of clients.
+pub(crate) const PIN_SCOPE_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Commands of the IPFS API that change nothing.
 const READ_COMMANDS: &[&str] = &[
@@ -121,6 +125,7 @@ const READ_COMMANDS: &[&str] = &[
     "resolve",
     "routing/findprovs",
     "stats/bw",
+    "stats/repo",
     "swarm/peers",
     "version",
 ];

@@ -49,7 +49,7 @@ impl AllocatedPins {
         let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
         self.consensus.read_barrier(deadline).await.map_err(|e| {
             IpfsError::Rejected(format!(
-                "garbage collection refused: this peer may not know all of its pins: {e}; try again \
+                "refused to remove blocks: this peer may not know all of its pins: {e}; try again \
                  when the cluster has a leader"
             ))
         })?;

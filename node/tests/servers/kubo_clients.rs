@@ -11,7 +11,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Peer, TIMEOUT, embedded_node, multipart, upload};
+use super::{CID, OTHER_CID, Peer, TIMEOUT, embedded_node, multipart, upload};
+
+const USERS: (&str, &str) = ("CLUSTER_API_BASICAUTHCREDENTIALS", "key:secret");
+const LOGIN: &str = "Basic a2V5OnNlY3JldA==";
 
 #[tokio::test]
 async fn progress_is_reported_for_each_file() {
@@ -91,6 +94,10 @@ async fn node_reports_identity_and_traffic() {
     );
     let version = peer.proxy.command("repo/version").await.json();
     assert_eq!(version, json!({"Version": "3"}));
+    for client in [&peer.proxy, &peer.rpc] {
+        let stat = client.command("stats/repo").await.json();
+        assert_eq!(stat["Version"], "fs-repo@3");
+    }
 }
 
 #[tokio::test]
@@ -149,18 +156,26 @@ async fn second_import_keeps_first_name_of_key() {
 
 #[tokio::test]
 async fn refused_upload_is_read_to_its_end() {
-    let peer = Peer::start().await;
-    for port in [peer.proxy.port(), peer.rpc.port()] {
+    let (open, closed) = (Peer::start().await, Peer::start_with(&[USERS]).await);
+    for (port, refusal) in [
+        (open.proxy.port(), "400"),
+        (open.rpc.port(), "400"),
+        (closed.proxy.port(), "401"),
+        (closed.rest.port(), "401"),
+    ] {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let head = "POST /api/v0/add?to-files=/a HTTP/1.1\r\nHost: a\r\nContent-Length: 2000000\r\n\
                     Content-Type: multipart/form-data; boundary=B\r\n\r\n";
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut status = [0; 12];
         stream.read_exact(&mut status).await.unwrap();
-        assert_eq!(&status, b"HTTP/1.1 400");
+        assert_eq!(&status[9..], refusal.as_bytes());
         stream.write_all(&vec![0; 2_000_000]).await.unwrap();
         // The connection serves another request only if the server has read the whole upload.
-        let next = "POST /api/v0/version HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+        let next = format!(
+            "POST /api/v0/version HTTP/1.1\r\nHost: a\r\nAuthorization: {LOGIN}\r\n\
+             Connection: close\r\n\r\n"
+        );
         stream.write_all(next.as_bytes()).await.unwrap();
         let mut rest = String::new();
         stream.read_to_string(&mut rest).await.unwrap();
@@ -214,4 +229,107 @@ async fn dag_jose_block_is_stored_unchanged() {
     let node = put("dag/put?input-codec=dag-jose&store-codec=dag-jose").await;
     let key = &put("block/put?cid-codec=dag-jose").await["Key"];
     assert_eq!(node["Cid"]["/"].as_str(), Some(key.as_str().unwrap()));
+}
+
+/// Stores a block without a pin, and returns its CID.
+async fn put_block(peer: &Peer, codec: &str, block: &[u8]) -> String {
+    let path = format!("/api/v0/block/put?cid-codec={codec}");
+    let stored = peer.proxy.upload(&path, &[("", Some(block))]).await;
+    stored.json()["Key"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn update_of_direct_pin_is_refused() {
+    let peer = Peer::start().await;
+    let pin = format!("pin/add?arg={CID}&recursive=false");
+    assert_eq!(peer.proxy.command(&pin).await.status, 200);
+    for rest in [OTHER_CID, &format!("{OTHER_CID}&unpin=false"), CID] {
+        let update = format!("pin/update?arg={CID}&arg={rest}");
+        let text = peer.proxy.command(&update).await.text;
+        assert!(text.contains("was not recursively pinned"), "{text}");
+        assert_eq!(peer.pins().await, [CID]);
+    }
+}
+
+#[tokio::test]
+async fn pin_that_cannot_complete_is_refused() {
+    let peer = Peer::start().await;
+    let parent = async |child: &str| {
+        let block = json!([{"/": CID}, {"/": child}]).to_string();
+        put_block(&peer, "dag-json", block.as_bytes()).await
+    };
+    let malformed = put_block(&peer, "dag-cbor", b"\xff\xfe").await;
+    let foreign = put_block(&peer, "eth-block", b"header").await;
+    // The check skips missing blocks.
+    let valid = parent(OTHER_CID).await;
+    let pinned = peer.proxy.command(&format!("pin/add?arg={valid}")).await;
+    assert_eq!(pinned.status, 200, "{}", pinned.text);
+    for (root, reason) in [
+        (malformed.clone(), format!("{malformed}: dag-cbor")),
+        (parent(&malformed).await, format!("{malformed}: dag-cbor")),
+        (
+            parent(&parent(&foreign).await).await,
+            format!("{foreign}: no decoder registered for multicodec code 144"),
+        ),
+    ] {
+        for command in ["pin/add?", &format!("pin/update?arg={valid}&")] {
+            let refused = peer.proxy.command(&format!("{command}arg={root}")).await;
+            assert_eq!(refused.status, 500);
+            assert!(refused.text.contains(&reason), "{}", refused.text);
+            assert_eq!(peer.pins().await, [valid.as_str()]);
+        }
+    }
+    let direct = format!("pin/add?arg={malformed}&recursive=false");
+    assert_eq!(peer.proxy.command(&direct).await.status, 200);
+}
+
+#[tokio::test]
+async fn url_has_room_for_thousand_cids() {
+    let peer = Peer::start().await;
+    let cid = put_block(&peer, "raw", b"block").await;
+    let arguments = format!("&arg={cid}").repeat(1000);
+    assert_eq!(arguments.len(), 64_000);
+    for client in [&peer.proxy, &peer.rest, &peer.rpc] {
+        let remove = format!("block/rm?force=true{arguments}");
+        let lines = client.command(&remove).await.lines();
+        assert_eq!(lines, vec![json!({"Hash": cid}); 1000]);
+    }
+}
+
+#[tokio::test]
+async fn scope_pin_publishes_only_existing_names() {
+    let peer = Peer::start_with(&[USERS]).await;
+    let token = Request::post("/tokens").header("authorization", LOGIN);
+    let token = peer.rest.send(token, br#"{"name":"ci","scope":"pin"}"#);
+    let ci = format!("Bearer {}", token.await.json()["token"].as_str().unwrap());
+    for (login, command, status) in [
+        (LOGIN, "key/gen?arg=blog", 200),
+        (&ci, "name/publish?arg=bafkqaaa&key=blog", 200),
+        (&ci, "name/publish?arg=bafkqaaa&k=blog&ttl=24h", 200),
+        (&ci, "name/publish?arg=bafkqaaa&key=blog&ttl=25h", 403),
+        (&ci, "name/publish?arg=bafkqaaa", 403),
+        (&ci, "name/publish?arg=bafkqaaa&k=self", 403),
+        (LOGIN, "name/publish?arg=bafkqaaa&ttl=25h", 200),
+        (&ci, "name/publish?arg=bafkqaaa", 200),
+    ] {
+        let request = Request::post(format!("/api/v0/{command}")).header("authorization", login);
+        let response = peer.proxy.send(request, b"").await;
+        assert_eq!(response.status, status, "{command}: {}", response.text);
+    }
+}
+
+#[tokio::test]
+async fn permitted_page_reads_refusal_of_login() {
+    const PAGE: &str = "http://localhost:3000";
+    let origins = ("CLUSTER_RESTAPI_CORSALLOWEDORIGINS", PAGE);
+    let methods = ("CLUSTER_RESTAPI_CORSALLOWEDMETHODS", "POST");
+    let peer = Peer::start_with(&[USERS, origins, methods]).await;
+    for path in ["/api/v0/id", "/add"] {
+        for (page, allowed) in [(PAGE, PAGE), ("http://other.example", "")] {
+            let request = Request::post(path).header("origin", page);
+            let refused = peer.rest.send(request, b"").await;
+            let found = refused.header("access-control-allow-origin");
+            assert_eq!((refused.status, found), (401, allowed), "{path}");
+        }
+    }
 }

@@ -22,7 +22,7 @@ use ipfs_cluster_runtime::{
     metrics::Metrics,
 };
 use ipfs_cluster_servers::{
-    Access, ProxyConfig, ProxyTarget, Server, ServerLimits, TlsServer,
+    Access, Login, ProxyConfig, ProxyTarget, Server, ServerLimits, TlsServer, Users,
     response::{self, JSON, Response, empty_body, streamed},
     serve_proxy,
 };
@@ -112,10 +112,19 @@ async fn start_kubo(tls: Option<TlsServer>) -> (Server, Addr) {
 }
 
 async fn start_proxy(peer: &Peer, connect: Arc<dyn Connect>, kubo: &Addr) -> (Client, Server) {
+    start_proxy_with(peer, connect, kubo, Access::default()).await
+}
+
+async fn start_proxy_with(
+    peer: &Peer,
+    connect: Arc<dyn Connect>,
+    kubo: &Addr,
+    access: Access,
+) -> (Client, Server) {
     let cluster = peer.running.cluster().clone();
     let config = ProxyConfig {
         listen: local().to_vec(),
-        access: Access::default(),
+        access,
         limits: ServerLimits::default(),
         log_file: None,
         allowed_hosts: Vec::new(),
@@ -158,6 +167,24 @@ async fn non_cluster_requests_are_forwarded_to_kubo() {
         proxy.command(&format!("pin/add?arg={CID}")).await.status,
         200
     );
+}
+
+#[tokio::test]
+async fn only_administrators_publish_with_keys_of_kubo() {
+    const ADMIN: &str = "Basic a2V5OnNlY3JldA==";
+    let peer = Peer::start_with(&[("CLUSTER_API_BASICAUTHCREDENTIALS", "key:secret")]).await;
+    let token = Request::post("/tokens").header("authorization", ADMIN);
+    let token = peer.rest.send(token, br#"{"name":"ci","scope":"pin"}"#);
+    let ci = format!("Bearer {}", token.await.json()["token"].as_str().unwrap());
+    let users = Users::new([("key".to_owned(), "secret".to_owned())].into());
+    let login = Login::for_ipfs(peer.running.cluster(), &users);
+    let ((_kubo, addr), access) = (start_kubo(None).await, Access { tls: None, login });
+    let (proxy, _server) = start_proxy_with(&peer, real::env().connect, &addr, access).await;
+    // The simulated node does not know the command.
+    for (login, status) in [(ci.as_str(), 403), (ADMIN, 404)] {
+        let request = Request::post("/api/v0/name/publish?key=blog").header("authorization", login);
+        assert_eq!(proxy.send(request, b"").await.status, status);
+    }
 }
 
 #[tokio::test]

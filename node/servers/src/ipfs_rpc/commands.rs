@@ -359,6 +359,12 @@ pub(super) const COMMANDS: &[Command] = &[
         run: |node, r| network::bandwidth(node, r).boxed(),
     },
     Command {
+        name: "stats/repo",
+        arguments: Arguments::None,
+        options: &[client("human", "H"), flag("size-only", "s")],
+        run: |node, r| repo::stat(node, r).boxed(),
+    },
+    Command {
         name: "swarm/connect",
         arguments: Arguments::Several("address"),
         options: &[],

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Label of the key for requests without one. The first `name publish` creates the key.
-const DEFAULT_KEY: &str = "self";
+pub(crate) const DEFAULT_KEY: &str = "self";
 /// Format of keys in `key export`.
 const KEY_FORMAT: &str = "libp2p-protobuf-cleartext";
 

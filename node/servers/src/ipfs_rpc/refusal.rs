@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header};
 use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use tokio::{runtime::Handle, time::timeout};
@@ -52,13 +52,35 @@ pub(super) fn unsupported_command(path: &str) -> Response {
 /// Many clients read the response only after the upload. If the connection closes before, they
 /// report a broken pipe instead of the reason.
 pub(crate) fn read_to_end(request: Request<RequestBody>) -> Request<RequestBody> {
-    let headers = request.headers();
+    match is_sent_at_once(request.headers()) {
+        true => request.map(|body| UploadBody(Some(body)).boxed()),
+        false => request,
+    }
+}
+
+/// Reads a refused upload to its end, for the same reason as [`read_to_end`].
+pub(crate) fn discard_upload(request: Request<impl Body<Data = Bytes> + Send + Unpin + 'static>) {
+    if is_sent_at_once(request.headers()) {
+        discard(request.into_body());
+    }
+}
+
+/// Returns whether a request is an upload whose client does not wait for a response.
+fn is_sent_at_once(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE);
     let is_upload = content_type.is_some_and(|t| t.as_bytes().starts_with(b"multipart/"));
     // A client with this header waits for a response, and a read would ask for the upload.
-    match is_upload && !headers.contains_key(header::EXPECT) {
-        true => request.map(|body| UploadBody(Some(body)).boxed()),
-        false => request,
+    is_upload && !headers.contains_key(header::EXPECT)
+}
+
+/// Reads the rest of a body in the background.
+fn discard(mut body: impl Body<Data = Bytes> + Send + Unpin + 'static) {
+    let discard = async move {
+        while let Ok(Some(Ok(_))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {}
+    };
+    if let Ok(runtime) = Handle::try_current() {
+        // The task also ends with the connection.
+        runtime.spawn(async move { timeout(DISCARD_TIMEOUT, discard).await });
     }
 }
 
@@ -86,13 +108,8 @@ impl Body for UploadBody {
 
 impl Drop for UploadBody {
     fn drop(&mut self) {
-        let (Some(mut body), Ok(runtime)) = (self.0.take(), Handle::try_current()) else {
-            return;
-        };
-        let discard = async move {
-            while let Ok(Some(Ok(_))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {}
-        };
-        // The task also ends with the connection.
-        runtime.spawn(async move { timeout(DISCARD_TIMEOUT, discard).await });
+        if let Some(body) = self.0.take() {
+            discard(body);
+        }
     }
 }

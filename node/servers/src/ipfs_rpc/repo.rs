@@ -27,7 +27,8 @@ pub(crate) struct RepoStatOutput {
     /// Number of blocks of the embedded node, or 0 if they were not counted.
     num_objects: u64,
     repo_path: &'static str,
-    version: &'static str,
+    /// Format of the embedded node's directory. Empty in front of Kubo.
+    version: String,
 }
 
 impl RepoStatOutput {
@@ -47,7 +48,7 @@ impl RepoStatOutput {
             storage_max: stat.storage_max,
             num_objects,
             repo_path: "",
-            version: "",
+            version: node.map_or_else(String::new, |_| format!("fs-repo@{FORMAT}")),
         })
     }
 }

@@ -17,6 +17,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use serde_json::json;
 
+use super::pin_check::check_links;
 use crate::{
     content_argument::resolve,
     error::ApiError,
@@ -30,6 +31,8 @@ use crate::{
 
 /// Maximum number of CIDs that are pinned concurrently.
 const CONCURRENT_PINS: usize = 32;
+/// Words of Kubo for an update of a pin that is missing or direct.
+const NOT_RECURSIVE: &str = "'from' cid was not recursively pinned already";
 
 /// Parses an argument of a pin command.
 fn parse_argument(text: &str) -> Result<ContentLink, PathError> {
@@ -66,6 +69,7 @@ fn missing_pin(words: &str) -> impl Fn(ClusterError) -> ApiError {
 
 async fn add_one(
     cluster: &Cluster,
+    node: Option<&Embedded>,
     content: ContentLink,
     options: PinOptions,
 ) -> Result<Cid, ApiError> {
@@ -77,11 +81,18 @@ async fn add_one(
             "pin: {cid} already pinned recursively"
         )));
     }
+    if options.mode == PinMode::Recursive {
+        check_links(node, cid).await?;
+    }
     let (pin, _) = cluster.pin(cid, options).await?;
     Ok(pin.spec.cid)
 }
 
-pub(super) async fn add(cluster: &Cluster, request: &IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn add(
+    cluster: &Cluster,
+    node: Option<&Embedded>,
+    request: &IpfsRequest,
+) -> Result<Response, ApiError> {
     if request.flag("offline") {
         return Err(ApiError::bad_request(
             "option \"offline\" is not supported: the peers of the cluster fetch the content",
@@ -94,7 +105,7 @@ pub(super) async fn add(cluster: &Cluster, request: &IpfsRequest) -> Result<Resp
     }
     let encoder = request.cid_encoder()?;
     let pins = parse_arguments(&request.arguments)?.into_iter();
-    let pins = pins.map(|content| add_one(cluster, content, options.clone()).boxed());
+    let pins = pins.map(|content| add_one(cluster, node, content, options.clone()).boxed());
     let pins = stream::iter(pins).buffered(CONCURRENT_PINS);
     let pins: Vec<Cid> = pins.try_collect().await?;
     kubo_ok(&PinOutput::done(&pins, encoder))
@@ -193,7 +204,11 @@ fn ls_object(pins: ItemStream<PinEntry>) -> Response {
     streamed(JSON, texts.boxed())
 }
 
-pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn update(
+    cluster: &Cluster,
+    node: Option<&Embedded>,
+    request: &IpfsRequest,
+) -> Result<Response, ApiError> {
     let cid = async |(name, text): (&str, &str)| {
         let content = parse_argument(text).map_err(|e| {
             ApiError::internal(format_args!("error parsing \"{name}\" argument: {e}"))
@@ -202,6 +217,13 @@ pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<R
     };
     let from = cid(("from-path", request.argument(0))).await?;
     let to = cid(("to-path", request.argument(1))).await?;
+    // The new pin inherits the mode, and a direct one would not keep the blocks below.
+    if pin_mode(cluster, from).await? == Some(PinMode::Direct) {
+        return Err(ApiError::internal(format_args!(
+            "{NOT_RECURSIVE}: {from} is pinned directly; use \"pin add\" and \"pin rm\""
+        )));
+    }
+    check_links(node, to).await?;
     let updated = if from == to {
         cluster.allocation(from).await.map(drop)
     } else if request.flag("unpin") {
@@ -213,7 +235,7 @@ pub(super) async fn update(cluster: &Cluster, request: &IpfsRequest) -> Result<R
         };
         cluster.pin(to, options).await.map(drop)
     };
-    updated.map_err(missing_pin("'from' cid was not recursively pinned already"))?;
+    updated.map_err(missing_pin(NOT_RECURSIVE))?;
     kubo_ok(&PinOutput::done(&[from, to], request.cid_encoder()?))
 }
 

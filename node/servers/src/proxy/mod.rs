@@ -15,7 +15,10 @@
 //! pages see no difference.
 
 mod cluster_commands;
+mod denials;
 mod pages;
+mod pin_check;
+mod publication;
 mod put;
 
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
@@ -24,7 +27,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri,
 use http_body_util::BodyExt;
 use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
+use ipfs_cluster_protocol::api::query::Query;
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::{
@@ -48,7 +51,7 @@ use super::{
     middleware::ServerConfig,
     response::{self, BoxError, Response, empty_body},
     service::redirect_to_clean_path,
-    users::command_scope,
+    users::{Caller, PUBLISH_PATH},
 };
 
 /// Value of the header `Server` in responses of the cluster.
@@ -144,9 +147,10 @@ pub(super) fn filter(
     });
     let cluster_command = cluster_command().map(Some).or(always(None)).unify();
     let filter = request().and(cluster_command).and(ipfs_rpc::command());
-    let filter = filter.then(move |request, cluster_command, node_command| {
+    let filter = filter.and(warp::ext::optional::<Caller>());
+    let filter = filter.then(move |request, cluster_command, node_command, caller| {
         let service = service.clone();
-        service.respond(request, cluster_command, node_command)
+        service.respond(request, cluster_command, node_command, caller)
     });
     filter.boxed()
 }
@@ -219,6 +223,7 @@ const COMMANDS: &[(&str, ClusterCommand)] = &[
     ("pin/update", ClusterCommand::PinUpdate),
     ("repo/gc", ClusterCommand::RepoGc),
     ("repo/stat", ClusterCommand::RepoStat),
+    ("stats/repo", ClusterCommand::RepoStat),
 ];
 
 /// Finds the command of a request for the cluster.
@@ -311,6 +316,7 @@ impl ProxyService {
         request: Request<RequestBody>,
         cluster_command: Option<Matched<ClusterCommand>>,
         node_command: FoundCommand,
+        caller: Option<Caller>,
     ) -> Response {
         if let Err(rejected) = self.hosts.check(request.headers()) {
             return rejected.response();
@@ -329,14 +335,24 @@ impl ProxyService {
             }
             pages::remove_browser_headers(request.headers_mut());
         }
-        let mut response = match cluster_command {
-            Some(command) => self.run_command(command, request).await,
-            None => self.forward(node_command, request).await,
+        let mut response = match (self.check_publisher(caller, request.uri()), cluster_command) {
+            (Err(refusal), _) => refusal.kubo(),
+            (Ok(()), Some(command)) => self.run_command(command, request).await,
+            (Ok(()), None) => self.forward(node_command, request).await,
         };
         if let Some(page) = page {
             page.allow(response.headers_mut());
         }
         response
+    }
+
+    /// Checks the scope of a request for `name/publish`. Without a login, there is no caller.
+    fn check_publisher(&self, caller: Option<Caller>, uri: &Uri) -> Result<(), ApiError> {
+        let Some(caller) = caller.filter(|_| uri.path() == PUBLISH_PATH) else {
+            return Ok(());
+        };
+        let required = publication::required_scope(&self.cluster, &self.node, uri);
+        caller.check_access(PUBLISH_PATH, required)
     }
 
     async fn run_command(
@@ -373,20 +389,22 @@ impl ProxyService {
         }
         let request = command.parse(&query, head.headers, body).await?;
         let timeout = request.timeout()?;
+        let node = match &self.node {
+            ProxyTarget::Embedded(node) => Some(&**node),
+            ProxyTarget::Http(_) => None,
+        };
         let response = Box::pin(async {
             match command {
                 ClusterCommand::RepoStat => {
-                    let node = match &self.node {
-                        ProxyTarget::Embedded(node) => Some(&**node),
-                        ProxyTarget::Http(_) => None,
-                    };
                     cluster_commands::repo_stat(cluster, node, &request).await
                 }
                 ClusterCommand::RepoGc => cluster_commands::repo_gc(cluster, &request).await,
-                ClusterCommand::PinAdd => cluster_commands::add(cluster, &request).await,
+                ClusterCommand::PinAdd => cluster_commands::add(cluster, node, &request).await,
                 ClusterCommand::PinRm => cluster_commands::rm(cluster, &request).await,
                 ClusterCommand::PinLs => cluster_commands::ls(cluster, &request).await,
-                ClusterCommand::PinUpdate => cluster_commands::update(cluster, &request).await,
+                ClusterCommand::PinUpdate => {
+                    cluster_commands::update(cluster, node, &request).await
+                }
                 ClusterCommand::Add => {
                     ipfs_rpc::upload(UploadTarget::Cluster(cluster.clone()), request).await
                 }
@@ -430,24 +448,15 @@ impl ProxyService {
     /// Returns the response of the node.
     async fn forward(&self, command: FoundCommand, request: Request<RequestBody>) -> Response {
         match &self.node {
-            ProxyTarget::Http(client) => match self.check_denylist(request.uri()).await {
-                Ok(()) => forward_to_kubo(client, request).await,
-                Err(denied) => denied.kubo(),
+            ProxyTarget::Http(client) => match denials::check(&self.cluster, client, request).await
+            {
+                Ok(request) => forward_to_kubo(client, request).await,
+                Err(refusal) => refusal.kubo(),
             },
             ProxyTarget::Embedded(node) => {
                 ipfs_rpc::respond(node.clone(), Some(&self.cluster), command, request).await
             }
         }
-    }
-
-    /// Checks the arguments of a command that reads content from Kubo.
-    async fn check_denylist(&self, uri: &Uri) -> Result<(), ApiError> {
-        if command_scope(uri.path()) != TokenScope::Read {
-            return Ok(());
-        }
-        let query = Query::parse(uri.query().unwrap_or_default());
-        let paths = Vec::from_iter(query.get_all("arg"));
-        Ok(ipfs_cluster_control::denylists::rules::check_arguments(&self.cluster, &paths).await?)
     }
 }
 

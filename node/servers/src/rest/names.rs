@@ -1,7 +1,5 @@
 //! Handlers of `/names`, `/keys` and `/backup/names`.
 
-use std::time::Duration;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use ipfs_cluster_control::names::{Resolver, SearchScope};
@@ -18,10 +16,8 @@ use crate::{
     error::ApiError,
     request::ApiRequest,
     response::{self, Response, ok},
+    users::PIN_SCOPE_TTL_MAX,
 };
-
-/// Maximum TTL that the scope `pin` permits. No later publication reaches the caches of clients.
-const PIN_SCOPE_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) async fn keep(request: ApiRequest) -> Result<Response, ApiError> {
     let id = parse_name(request.path_parameter()).map_err(ApiError::bad_request)?;

@@ -185,6 +185,23 @@ fn failed_search_is_not_taken_for_missing_content() {
 }
 
 #[test]
+fn unreadable_links_need_other_content() {
+    use ipfs_cluster_protocol::content::{
+        DAG_CBOR, DAG_JOSE, DAG_JSON, DAG_PB, GIT_RAW, hash::build_cid, links::links,
+    };
+    for codec in [0x90, DAG_PB, DAG_CBOR, DAG_JSON, DAG_JOSE, GIT_RAW] {
+        let block = build_cid(1, codec, 0x12, 32, b"\xff\xfe").unwrap();
+        let error = links(&block, b"\xff\xfe").unwrap_err();
+        let mut facts = facts([Waiting, Waiting]);
+        for holder in &mut facts.holders {
+            (holder.failed, holder.error) = (1, format!("{block}: {error}"));
+        }
+        let hint = explain(&facts).hint;
+        assert!(hint.contains("pin corrected content"), "{error}: {hint}");
+    }
+}
+
+#[test]
 fn attempts_show_whether_a_provider_exists() {
     let mut facts = facts([Fetching, Waiting]);
     for holder in &mut facts.holders {
