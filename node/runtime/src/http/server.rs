@@ -349,8 +349,7 @@ fn refuse_head(part: Oversized) -> Response {
     match part {
         Oversized::Url => error_response(
             StatusCode::URI_TOO_LONG,
-            "the URL is longer than 64 KiB; send at most 1000 CIDs in one request, \
-             or pass them to ipfs on standard input",
+            "the URL is longer than 64 KiB; send at most 1000 CIDs in one request",
         ),
         Oversized::Headers => error_response(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
