@@ -16,6 +16,9 @@ use crate::response::{self, Body, BoxError, Response, empty_body};
 pub(super) const IMMUTABLE_CACHE: HeaderValue =
     HeaderValue::from_static("public, max-age=29030400, immutable");
 
+/// Size in bytes of the start of an archive that is read before its response.
+const CHECKED_BYTES: usize = 16 * 1024;
+
 /// Display of the content in a browser, with the file name.
 pub(super) enum Disposition {
     Inline(String),
@@ -163,6 +166,21 @@ impl ContentResponse {
     }
 }
 
+/// Reads the start of a stream, so that an early error becomes the status of the response.
+pub(super) async fn with_checked_start(
+    mut rest: IpfsStream<Bytes>,
+) -> Result<IpfsStream<Bytes>, IpfsError> {
+    let (mut start, mut bytes) = (Vec::new(), 0);
+    while bytes < CHECKED_BYTES {
+        let Some(piece) = rest.next().await.transpose()? else {
+            return Ok(stream::iter(start).boxed());
+        };
+        bytes += piece.len().max(1);
+        start.push(Ok(piece));
+    }
+    Ok(stream::iter(start).chain(rest).boxed())
+}
+
 /// Returns the response to a client that already has the content.
 pub(super) fn not_modified(etag: &str, cache: HeaderValue) -> Response {
     let mut response = response::new(StatusCode::NOT_MODIFIED, empty_body());
@@ -198,4 +216,23 @@ fn content_disposition(what: &str, name: &str) -> String {
 fn body(pieces: IpfsStream<Bytes>) -> Body {
     let frames = pieces.map(|piece| piece.map(Frame::data).map_err(BoxError::from));
     StreamBody::new(frames).boxed_unsync()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::TryStreamExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_early_error_precedes_the_response() {
+        let pieces = |bytes| {
+            let failure = Err(IpfsError::rejected("invalid name"));
+            stream::iter([Ok(Bytes::from(vec![0; bytes])), failure]).boxed()
+        };
+        assert!(with_checked_start(pieces(512)).await.is_err());
+        let mut late = with_checked_start(pieces(CHECKED_BYTES)).await.unwrap();
+        assert_eq!(late.try_next().await.unwrap().unwrap().len(), CHECKED_BYTES);
+        assert!(late.try_next().await.is_err());
+    }
 }

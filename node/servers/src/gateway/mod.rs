@@ -56,7 +56,9 @@ use warp::Filter;
 
 use self::{
     codec::Codec,
-    content_response::{ContentResponse, Disposition, IMMUTABLE_CACHE, not_modified, set},
+    content_response::{
+        ContentResponse, Disposition, IMMUTABLE_CACHE, not_modified, set, with_checked_start,
+    },
     generated::{Mount, Place},
     names::Names,
     request::{DagScope, Format, GatewayRequest},
@@ -199,7 +201,8 @@ async fn respond(
                 let mut response = ContentResponse::new("application/x-tar", etag, None);
                 response.disposition =
                     Some(Disposition::Attachment(request.download_name(&cid, "tar")));
-                response.whole(export::tar_stream(source, &path).await?)
+                let archive = export::tar_stream(source, &path).await?;
+                response.whole(with_checked_start(archive).await?)
             }
         }
     };
