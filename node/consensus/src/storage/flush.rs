@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ipfs_cluster_protocol::state::tx::StoreError;
+use ipfs_cluster_protocol::state::tx::{StoreError, Table};
 use ipfs_cluster_runtime::database::with_checksum;
 use redb::{Database, Durability};
 use tokio::{
@@ -174,6 +174,8 @@ fn write_layer(shared: &StoreState, mode: FlushMode) -> Result<usize, StoreError
     if mode == FlushMode::Synced {
         shared.synced.send_replace(position);
     }
+    let pins = layer.as_ref().map_or(0, |l| l.rows(Table::Pin).len());
+    shared.unindexed_pins.send_modify(|sum| *sum += pins);
     Ok(layer.map_or(0, |l| l.bytes))
 }
 

@@ -29,7 +29,7 @@ use ipfs_cluster_runtime::database::{check_checksum, with_checksum};
 use redb::{Database, Durability, ReadableTable, TableDefinition, WriteTransaction};
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     database::open_table,
@@ -52,6 +52,8 @@ const INFO_BYTES_MAX: usize = 1024;
 const VERSION: (u8, (u8, u8, u8)) = (1, char::UNICODE_VERSION);
 /// Time in which new pins collect before the index receives them.
 const COLLECTION_TIME: Duration = Duration::from_secs(10);
+/// Number of changed pins that ends this time, because the next search would have to add them all.
+const COLLECTED_PINS_MAX: usize = 8 * 1024;
 /// Maximum number of pins that one transaction adds. It delays a flush.
 const STEP_PINS_MAX: usize = 16 * 1024;
 /// Number of collected edits from which on they are written.
@@ -324,8 +326,11 @@ async fn run_add_pins(shared: &Arc<StoreState>) -> Result<AddedPins, ReadError> 
 /// the state, which reports a damage.
 pub(super) async fn run_index(shared: &Arc<StoreState>) -> ReadError {
     let mut applied = shared.applied.subscribe();
+    let mut unindexed = shared.unindexed_pins.subscribe();
     loop {
-        sleep(COLLECTION_TIME).await;
+        let collected = unindexed.wait_for(|pins| *pins >= COLLECTED_PINS_MAX);
+        let _ = timeout(COLLECTION_TIME, collected).await;
+        shared.unindexed_pins.send_replace(0);
         applied.mark_unchanged();
         loop {
             let begun = Instant::now();
@@ -337,8 +342,10 @@ pub(super) async fn run_index(shared: &Arc<StoreState>) -> ReadError {
             // Leaves time for the other writes of the file.
             sleep(begun.elapsed()).await;
         }
-        // The sender exists as long as the state.
-        let _ = applied.changed().await;
+        if *unindexed.borrow() == 0 {
+            // The sender exists as long as the state.
+            let _ = applied.changed().await;
+        }
     }
 }
 

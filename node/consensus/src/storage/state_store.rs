@@ -109,6 +109,8 @@ pub(super) struct StoreState {
     pub(super) synced: watch::Sender<Position>,
     pub(super) flush_status: watch::Sender<FlushStatus>,
     pub(super) flusher_wakeup: Notify,
+    /// Number of pins that flushes have written since the search index last received pins.
+    pub(super) unindexed_pins: watch::Sender<usize>,
     apply_time: StageTimer,
     /// Permits one outgoing snapshot at a time, because its read transaction keeps freed pages of
     /// the file.
@@ -197,6 +199,7 @@ impl StateStore {
             overlay: RwLock::new(Overlay::new(Arc::new(database), position)),
             flush_status: watch::Sender::default(),
             flusher_wakeup: Notify::new(),
+            unindexed_pins: watch::Sender::new(0),
             apply_time: StageTimer::default(),
             snapshots: Arc::new(Semaphore::new(1)),
             paused_transfer: Mutex::default(),
