@@ -27,7 +27,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 #[command(
     mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
     after_help = "Exit code 4: a copy stays damaged or was not read. The peers continue after \
-        Ctrl-C and after their restart, within repair.pins_per_second."
+        Ctrl-C and after their restart, within repair.pins_per_second or 100 pins per second."
 )]
 pub(crate) struct VerifyArgs {
     /// Verify these pins, and wait for the result [default: all pins]

@@ -202,6 +202,8 @@ fn render_repair(status: &RepairStatus<'_>, now: Duration) -> String {
              now: `ipfs-cluster-ctl repair resume --force`\n",
             printable(&report.paused)
         )
+    } else if report.pins_per_second == 0 {
+        format!("Repair runs on {leader}, as fast as the peers finish.\n")
     } else {
         let rate = format_count(report.pins_per_second);
         format!("Repair runs on {leader}, at most {rate} pins/s.\n")

@@ -254,7 +254,7 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     ) -> Result<(), IpfsError>;
 
     /// Returns the number of concurrent calls of [`Self::fetch_root`] that the node can use. The number
-    /// is 0 for Kubo, and for a node that does not search.
+    /// is 0 for Kubo.
     fn roots_ahead(&self) -> usize {
         0
     }
@@ -266,6 +266,11 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns [`IpfsError::Stalled`] if no node sends the block.
     async fn fetch_root(&self, _cid: Cid, _origins: &[String]) -> Result<(), IpfsError> {
         Ok(())
+    }
+
+    /// Returns whether another member has a pin, or fetches it for this node.
+    async fn members_supply(&self, _cid: Cid) -> bool {
+        false
     }
 
     /// Returns the results of the latest searches for a block, if the node still knows them.

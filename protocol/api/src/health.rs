@@ -31,7 +31,7 @@ pub struct RepairReport {
     /// End of a pause by an operator. `null` without such a pause.
     #[serde(default)]
     pub paused_until: Option<Time>,
-    /// Maximum number of pins that get new allocations per second.
+    /// Maximum number of pins that get new allocations per second, or 0 without a limit.
     #[serde(default)]
     pub pins_per_second: u64,
 }

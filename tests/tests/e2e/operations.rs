@@ -492,7 +492,7 @@ async fn check_repair_and_events(cluster: &Cluster) {
         cluster,
         &["repair", "status"],
         &[
-            "Repair runs on peer*, at most 100 pins/s.",
+            "Repair runs on peer*, as fast as the peers finish.",
             "CAUSE PINS LEFT MOVED NO TARGET STATE\n\
              peer2 down 1 0 0 starts in *",
         ],

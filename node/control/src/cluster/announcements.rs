@@ -9,7 +9,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{FutureExt, future::join_all};
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::{AnnouncementTotals, Reach, SharedIpfs, embedded::Members};
+use ipfs_cluster_ipfs::{
+    AnnouncementTotals, Reach, SharedIpfs,
+    embedded::{Members, PinSources},
+};
 use ipfs_cluster_protocol::{
     api::{
         announcements::{AnnouncementProgress, Announcements, PeerAnnouncements},
@@ -31,6 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Cluster, ClusterError,
+    pin_sources::{self, MemberNodes},
     rpc::{call_error, call_remote},
 };
 use crate::{
@@ -62,8 +66,9 @@ enum Duty {
     OthersLater,
 }
 
-/// Returns the order of a holder among the announcers. All versions must compute the same value.
-fn rank(cid: &[u8], peer: &PeerId) -> [u8; 32] {
+/// Returns the order of a holder among the announcers and fetchers. All versions must compute the same
+/// value.
+pub(super) fn rank(cid: &[u8], peer: &PeerId) -> [u8; 32] {
     let hash = Sha256::new()
         .chain_update(cid)
         .chain_update(peer.as_bytes());
@@ -114,6 +119,7 @@ struct MemberView {
     announcers: Mutex<Arc<BTreeSet<PeerId>>>,
     /// Pins whose duty the next check computes again.
     undecided: Mutex<RoaringTreemap>,
+    nodes: MemberNodes,
 }
 
 impl MemberView {
@@ -207,6 +213,21 @@ impl Members for MemberView {
         });
         join_all(queries).await.concat()
     }
+
+    async fn sources(&self, root: &Cid) -> PinSources {
+        let (cid, local) = (*root, self.net.local_peer());
+        let pin = self.state.read(move |state| query::pin_by_cid(state, &cid));
+        let Ok(Some(pin)) = pin.await else {
+            return PinSources::default();
+        };
+        let nodes = self.nodes.get(&self.monitor, local);
+        // A holder keeps its blocks while it has yet to report a change of the pin.
+        let phase = |peer: &PeerId| {
+            let tables = &self.tables;
+            tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+        };
+        pin_sources::sources(&pin, local, &nodes, phase, wall_clock())
+    }
 }
 
 impl Cluster {
@@ -221,6 +242,7 @@ impl Cluster {
             started: Instant::now(),
             announcers: Mutex::default(),
             undecided: Mutex::default(),
+            nodes: MemberNodes::default(),
         });
         let ipfs = &self.0.ipfs;
         ipfs.join_cluster(view.clone());

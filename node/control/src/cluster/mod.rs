@@ -16,6 +16,7 @@ pub mod forward;
 pub(crate) mod health;
 pub mod leader;
 pub(crate) mod members;
+mod pin_sources;
 pub(crate) mod pins;
 mod providers;
 mod records;

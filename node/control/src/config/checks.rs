@@ -16,6 +16,10 @@ pub(super) fn positive<T: Default + PartialOrd>(value: &T) -> Check {
     require(*value > T::default(), "use a value above 0")
 }
 
+pub(super) fn not_negative(value: &f64) -> Check {
+    require(*value >= 0.0, "use 0 or more")
+}
+
 pub(super) fn without_tls(value: &Addr) -> Check {
     require(!value.is_tls(), "use an address without /tls")
 }

@@ -515,8 +515,8 @@ section! {
     pub struct Repair {
         /// Time after which the pins of an unavailable peer are copied to other peers.
         grace: Duration = "5m0s",
-        /// Maximum number of pins copied per second.
-        pins_per_second: f64 = 100.0 => positive,
+        /// Maximum number of pins copied per second. With 0, the pace follows what the peers finish.
+        pins_per_second: f64 = 0.0 => not_negative,
     }
 }
 

@@ -220,7 +220,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "0",
         "use a value above 0",
     ),
-    ("/repair/pins_per_second", "0", "use a value above 0"),
+    ("/repair/pins_per_second", "-1", "use 0 or more"),
     (
         "/api/restapi/libp2p_listen_multiaddress",
         r#""/ip4/127.0.0.1/tcp/1""#,

@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     state::query::{self, StoredPin},
 };
 
-use super::{Repairer, Round, execute::execute};
+use super::{Repairer, Round};
 use crate::cluster::{ClusterError, health::hints::name_of, members::balance::difference_percent};
 
 /// Maximum number of pages per round, so that a count of all pins does not delay a repair.
@@ -88,7 +88,7 @@ impl Repairer {
             &input.with_balance(Some(&cluster.movable_pins(&moving))),
         );
         for _ in 0..PAGES_PER_ROUND {
-            let Some(from) = balance.next_page(self.available_budget()) else {
+            let Some(from) = balance.next_page(self.budget(&[])) else {
                 break;
             };
             // The moves of the last page have reserved space.
@@ -101,9 +101,8 @@ impl Repairer {
             let movable = cluster.movable_pins(&page.items);
             let input = PlanInput::new(&round.health, grace_ms, false, &candidates);
             let input = input.with_balance(Some(&movable));
-            let steps = balance.plan(&page, &input, self.available_budget());
-            self.budget -= steps.len() as f64;
-            self.placed_pins += execute(&cluster, steps, &page.items, &input).await;
+            let steps = balance.plan(&page, &input, self.budget(&[]));
+            self.execute(steps, &page.items, &input).await;
         }
         self.has_work = true;
         Ok(String::new())

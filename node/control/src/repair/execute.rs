@@ -16,10 +16,16 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, timeout};
 
+use super::Repairer;
 use crate::cluster::Cluster;
 
-/// Maximum number of concurrent steps.
+/// Maximum number of concurrent steps, if there are releases among them. Holders hash this many copies
+/// at a time.
 const CONCURRENT_STEPS: usize = 32;
+/// Maximum number of concurrent steps that only add replicas. They share their syncs of the log.
+const CONCURRENT_ADDITIONS: usize = 256;
+/// Maximum number of concurrent steps while clients write.
+const YIELDING_STEPS: usize = 8;
 /// Time after which a plan starts no further release. Holders that hash large pins would delay the
 /// next repairs. A later round queries them again.
 const RELEASE_TIME: Duration = Duration::from_secs(3);
@@ -27,50 +33,66 @@ const RELEASE_TIME: Duration = Duration::from_secs(3);
 /// slower peers again.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Executes the steps of a plan for `pins`. Returns the number of pins with new replicas.
-pub(super) async fn execute(
-    cluster: &Cluster,
-    steps: Vec<(Urgency, RepairStep)>,
-    pins: &[Pin],
-    input: &PlanInput<'_>,
-) -> u64 {
-    let pins: BTreeMap<PinSeq, &Pin> = pins.iter().map(|pin| (pin.seq, pin)).collect();
-    let started_at = Instant::now();
-    let results = stream::iter(steps).map(|(urgency, step)| {
-        let pins = &pins;
-        async move {
+impl Repairer {
+    /// Executes the steps of a plan for `pins`. Returns the number of pins with new replicas.
+    pub(super) async fn execute(
+        &mut self,
+        steps: Vec<(Urgency, RepairStep)>,
+        pins: &[Pin],
+        input: &PlanInput<'_>,
+    ) -> usize {
+        let pins: BTreeMap<PinSeq, &Pin> = pins.iter().map(|pin| (pin.seq, pin)).collect();
+        let is_addition = |(_, step): &_| matches!(step, RepairStep::AddReplicas(_));
+        let concurrency = match steps.iter().all(is_addition) {
+            _ if self.pace.has_clients() => YIELDING_STEPS,
+            true => CONCURRENT_ADDITIONS,
+            false => CONCURRENT_STEPS,
+        };
+        let (cluster, pins, started_at) = (&self.cluster, &pins, Instant::now());
+        let results = stream::iter(steps).map(|(urgency, step)| async move {
             match step {
                 RepairStep::AddReplicas(command) => {
                     tracing::debug!(?urgency, ?command, "adding replicas");
-                    reserve_space(cluster, &command, pins);
-                    propose(cluster, *command).await
+                    let added = reserve_space(cluster, &command, pins);
+                    propose(cluster, *command).await.then_some(added?)
                 }
                 RepairStep::ReleaseReplicas(release) => {
                     if started_at.elapsed() < RELEASE_TIME {
                         release_replicas(cluster, &release, urgency, pins, input).await;
                     }
-                    false
+                    None
                 }
             }
+        });
+        let results: Vec<_> = results.buffer_unordered(concurrency).collect().await;
+        let mut placed = 0;
+        for (seq, bytes, peers) in results.into_iter().flatten() {
+            self.pace.start(seq, bytes, peers);
+            placed += 1;
         }
-    });
-    let added = results.buffer_unordered(CONCURRENT_STEPS);
-    added
-        .fold(0, |sum, added| async move { sum + u64::from(added) })
-        .await
+        self.placed_pins += placed as u64;
+        placed
+    }
 }
 
-/// Reserves space on the new peers of a pin, so that the next placements take it into account.
-fn reserve_space(cluster: &Cluster, command: &Command, pins: &BTreeMap<PinSeq, &Pin>) {
-    if let Command::SetAllocations {
+/// Reserves space on the new peers of a pin, so that the next placements take it into account. Returns
+/// the pin, its size and these peers.
+fn reserve_space(
+    cluster: &Cluster,
+    command: &Command,
+    pins: &BTreeMap<PinSeq, &Pin>,
+) -> Option<(PinSeq, u64, Vec<PeerId>)> {
+    let Command::SetAllocations {
         seq, allocations, ..
     } = command
-        && let Some(pin) = pins.get(seq)
-    {
-        let new = allocations.iter().filter(|p| !pin.allocations.contains(p));
-        let new: Vec<PeerId> = new.cloned().collect();
-        cluster.leader().reserve(&new, pin.spec.size);
-    }
+    else {
+        return None;
+    };
+    let pin = pins.get(seq)?;
+    let new = allocations.iter().filter(|p| !pin.allocations.contains(p));
+    let new: Vec<PeerId> = new.cloned().collect();
+    cluster.leader().reserve(&new, pin.spec.size);
+    Some((*seq, pin.spec.size, new))
 }
 
 async fn release_replicas(

@@ -2,7 +2,7 @@
 //!
 //! In each round, the leader updates the availability of the members, plans new places for the most
 //! endangered pins of unavailable members (`ipfs_cluster_core::repair`), and executes the plan
-//! within a budget. The leader keeps only the queue and timers in memory, so a new leader starts from the
+//! at the [`pace`] of the peers. The leader keeps only the queue and timers in memory, so a new leader starts from the
 //! state.
 //!
 //! For some missing copies, no peer is available. An alert then names the peer that the pins have
@@ -13,6 +13,7 @@ mod balance;
 mod departures;
 mod execute;
 mod member_health;
+mod pace;
 mod progress;
 mod shared_pins;
 
@@ -21,10 +22,11 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::{
     api::health::RepairReport,
     command::Command,
-    id::{MemberNo, PeerId},
-    pin::PinPhase,
+    id::{MemberNo, PeerId, Rev},
+    pin::{Pin, PinPhase},
     repair::{
-        Balance, MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, check_pause, plan,
+        Balance, MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, RepairStep,
+        check_pause, plan,
     },
     state::{
         Member, StateHeader, StateRead, StoreError,
@@ -43,8 +45,8 @@ use tokio::{
 use self::{
     alerts::Alerts,
     departures::Departures,
-    execute::execute,
     member_health::{Downtimes, update_availability, update_labels},
+    pace::Pace,
     progress::{Progress, causes, count_pins},
     shared_pins::SharedPins,
 };
@@ -57,6 +59,10 @@ use crate::{
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two rounds during a repair.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which a round starts no further plan.
+const PLACEMENT_TIME: Duration = Duration::from_secs(1);
+/// Number of new replicas in a plan from which the queue probably has further pins.
+const FULL_PLAN_PINS: usize = 512;
 /// Maximum interval between two scans for pins of unavailable members.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two scans while the queue is empty.
@@ -115,9 +121,7 @@ struct Repairer {
     last_scan: Option<Scan>,
     /// Whether the last plan covered any pins.
     has_work: bool,
-    /// Number of pins that may get new replicas now.
-    budget: f64,
-    last_refill: Option<Instant>,
+    pace: Pace,
     /// Number of pins that got new replicas.
     placed_pins: u64,
     pause_reason: String,
@@ -153,13 +157,12 @@ impl Repairer {
         Self {
             cluster,
             enabled,
+            pace: Pace::new(config.pins_per_second),
             config,
             downtimes: Downtimes::default(),
             queue: RepairQueue::default(),
             last_scan: None,
             has_work: false,
-            budget: 0.0,
-            last_refill: None,
             placed_pins: 0,
             pause_reason: String::new(),
             shared_pins: SharedPins::default(),
@@ -181,10 +184,16 @@ impl Repairer {
         let round = self.start_round().await?;
         let guard = check_pause(&round.health);
         self.log_pause(pause_reason(round.paused_until, guard.as_ref()));
-        self.refill_budget();
+        let has_clients = self.cluster.leader().has_clients();
+        self.pace.start_round(round.members.len(), has_clients);
         // A pause by an operator stops all repair.
         if round.paused_until.is_none() {
-            self.repair_pins(&round, guard.is_some()).await?;
+            let (started_at, mut releases) = (Instant::now(), true);
+            while self.repair_pins(&round, guard.is_some(), releases).await?
+                && started_at.elapsed() < PLACEMENT_TIME
+            {
+                releases = false;
+            }
         } else {
             self.has_work = false;
         }
@@ -224,8 +233,14 @@ impl Repairer {
         })
     }
 
-    /// Plans the repair of the most endangered pins, and executes the plan.
-    async fn repair_pins(&mut self, round: &Round, is_paused: bool) -> Result<(), ClusterError> {
+    /// Plans the repair of the most endangered pins, and executes the plan. Without `releases`, only
+    /// adds replicas. Returns whether further pins can get replicas at once.
+    async fn repair_pins(
+        &mut self,
+        round: &Round,
+        is_paused: bool,
+        releases: bool,
+    ) -> Result<bool, ClusterError> {
         let sets = RepairSets::new(
             &round.members,
             &round.health,
@@ -257,7 +272,7 @@ impl Repairer {
             });
         }
         let Ok(candidates) = self.cluster.leader().candidates().await else {
-            return Ok(());
+            return Ok(false);
         };
         let select = self.with_queue(move |queue, state| {
             queue.check_rules(state, &candidates)?;
@@ -269,14 +284,38 @@ impl Repairer {
             .map(|_| self.cluster.movable_pins(&selection.pins));
         let input = PlanInput::new(&round.health, self.grace_ms(), is_paused, &candidates);
         let input = input.with_balance(movable.as_ref());
-        let (of_removed, budget) = (&selection.of_removed_members, self.available_budget());
-        let plan = plan(&selection.pins, &input, of_removed, budget);
-        self.has_work = !plan.steps.is_empty() || !plan.deferred.is_empty();
+        let budget = self.budget(&selection.pins);
+        let mut plan = plan(
+            &selection.pins,
+            &input,
+            &selection.of_removed_members,
+            budget,
+        );
+        self.has_work = !releases || !plan.steps.is_empty() || !plan.deferred.is_empty();
+        if !releases {
+            // The releases stay in the queue.
+            plan.steps.retain(|(urgency, step)| match step {
+                RepairStep::AddReplicas(_) => true,
+                RepairStep::ReleaseReplicas(release) => {
+                    plan.deferred.push((release.seq, *urgency));
+                    false
+                }
+            });
+        }
         self.queue.record(&selection, &plan);
-        let placed = execute(&self.cluster, plan.steps, &selection.pins, &input).await;
-        self.budget -= placed as f64;
-        self.placed_pins += placed;
-        Ok(())
+        let placed = self.execute(plan.steps, &selection.pins, &input).await;
+        Ok(placed >= FULL_PLAN_PINS && placed < budget)
+    }
+
+    /// Returns how many of these pins may get new peers now.
+    fn budget(&mut self, pins: &[Pin]) -> usize {
+        self.cluster.status_tables().read(|tables| {
+            let phase = |peer: &PeerId, seq| Some(tables.status(peer, seq, Rev(0))?.0);
+            self.pace.update(phase);
+        });
+        let unmoved = |pin: &&Pin| pin.allocations.len() as u64 <= u64::from(pin.target_copies);
+        let sizes = pins.iter().filter(unmoved).map(|pin| pin.spec.size);
+        self.pace.budget(sizes)
     }
 
     fn is_scan_due(&self, sets: &RepairSets) -> bool {
@@ -310,26 +349,6 @@ impl Repairer {
         let (queue, result) = read.await?;
         (self.queue, self.last_scan) = (queue, last_scan);
         Ok(result)
-    }
-
-    /// Adds the budget for the time since the last round, up to the budget of one second.
-    fn refill_budget(&mut self) {
-        let now = Instant::now();
-        let rate = self.config.pins_per_second;
-        let elapsed = self
-            .last_refill
-            .map_or(1.0, |last| (now - last).as_secs_f64());
-        self.budget = (self.budget + elapsed * rate).min(rate.max(1.0));
-        self.last_refill = Some(now);
-    }
-
-    #[allow(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "the budget is small and not negative"
-    )]
-    fn available_budget(&self) -> usize {
-        self.budget.max(0.0) as usize
     }
 
     fn log_pause(&mut self, reason: String) {
@@ -420,7 +439,7 @@ fn pause_reason(paused_until: Option<Timestamp>, guard: Option<&RepairPause>) ->
 #[allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "the configuration only permits positive rates"
+    reason = "the configuration permits no negative rate"
 )]
 fn whole_rate(pins_per_second: f64) -> u64 {
     pins_per_second.ceil() as u64

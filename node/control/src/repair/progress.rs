@@ -199,7 +199,7 @@ impl Progress {
     }
 
     /// Returns the causes with their numbers. `pins` also contains [`Self::members`].
-    /// `pins_per_second` is `None` while the repair is paused.
+    /// `pins_per_second` is `None` while the repair is paused, and 0 without a limit.
     pub(super) fn update(
         &mut self,
         causes: Vec<Cause>,
@@ -278,7 +278,7 @@ impl MemberProgress {
         } else {
             pins_per_second
         };
-        (movable > 0).then(|| (movable as f64 / rate).ceil() as u64)
+        (movable > 0 && rate > 0.0).then(|| (movable as f64 / rate).ceil() as u64)
     }
 
     fn log(&mut self, peer: &RepairPeer) {
@@ -323,6 +323,7 @@ mod tests {
             let peer = progress.update(vec![cause(true)], &pins, rate).remove(0);
             (peer.moved, peer.seconds)
         };
+        assert_eq!(update(1000, 0, Some(0.0)), (0, None), "no limit");
         assert_eq!(update(1000, 0, Some(100.0)), (0, Some(10)));
         tokio::time::advance(Duration::from_secs(20)).await;
         assert_eq!(update(900, 0, Some(100.0)), (100, Some(180)));

@@ -40,6 +40,11 @@ use super::{
 
 /// Interval between two checks whether a fetch without a block has to stop.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Size in bytes of the start of a pin that each holder takes from a gateway. The rest comes from the
+/// first holder.
+const UNSHARED_GATEWAY_BYTES: u64 = 1024 * 1024;
+/// Time without a block after which another holder also uses the gateway.
+const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Content that the IPFS node received in one attempt.
 #[derive(Debug, Default)]
@@ -54,6 +59,13 @@ pub(super) struct ReceivedContent {
 impl ReceivedContent {
     pub(super) fn blocks(&self) -> u64 {
         self.blocks.load(Ordering::Relaxed)
+    }
+
+    async fn wait_until_stalled(&self) {
+        let mut before = None;
+        while before.replace(self.blocks()) != Some(self.blocks()) {
+            tokio::time::sleep(SHARED_FETCH_TIMEOUT).await;
+        }
     }
 }
 
@@ -380,7 +392,17 @@ impl JobContext {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
-        let copy = copy_dag(&*self.parts.ipfs, source, part, report);
+        let ipfs = &*self.parts.ipfs;
+        let copy = async {
+            if ipfs.members_supply(spec.cid).await {
+                // A small pin does not wait until the other holder has a worker for it.
+                let mut start = part;
+                start.bytes_max = part.bytes_max.min(UNSHARED_GATEWAY_BYTES);
+                copy_dag(ipfs, source, start, report).await?;
+                job.received.wait_until_stalled().await;
+            }
+            copy_dag(ipfs, source, part, report).await
+        };
         let fetch = || self.fetch(job, spec, mode);
         with_copy(fetch, copy, |e| is_too_large(spec, e)).await
     }

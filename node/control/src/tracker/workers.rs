@@ -1,7 +1,7 @@
 //! Lets a job fetch the root of its pin before it takes a worker.
 //!
-//! A search on the public network takes many seconds and little else. If the IPFS node can search for
-//! many pins at a time, the queue therefore starts more jobs than there are workers. Only jobs with an
+//! A search on the public network takes many seconds and little else. If the IPFS node can fetch
+//! many roots at a time, the queue therefore starts more jobs than there are workers. Only jobs with an
 //! available root then wait for a worker, and the parts of the queue take turns.
 
 use std::{sync::atomic::Ordering, time::Duration};

@@ -27,6 +27,8 @@ pub use self::passes::LastVerified;
 
 /// Name of the file in the data directory with the passes and the damaged copies.
 pub const FILE_NAME: &str = "verified";
+/// Rate of the passes if the repair has no limit.
+const DEFAULT_PINS_PER_SECOND: f64 = 100.0;
 
 /// Configuration of the verification.
 #[derive(Debug, Clone)]
@@ -41,13 +43,16 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Creates the settings.
+    /// Creates the settings. A rate of 0 selects the default.
     #[must_use]
     pub fn new(file: PathBuf, interval: Duration, pins_per_second: f64) -> Self {
         Self {
             file,
             interval,
-            pins_per_second,
+            pins_per_second: match pins_per_second > 0.0 {
+                true => pins_per_second,
+                false => DEFAULT_PINS_PER_SECOND,
+            },
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Walks the DAG of a pin and fetches its missing blocks.
 
-use std::time::Duration;
+use std::{iter::repeat, time::Duration};
 
+use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
     content::{RAW, links::links, options::CHUNK_BYTES},
@@ -9,28 +10,45 @@ use ipfs_cluster_protocol::{
     limits::DAG_PENDING_MAX,
     mutation::{Mutation, is_injected},
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
 
 use super::{
     bitswap::Session,
     gc_guard::FetchGuard,
     pin_store::PinDepth,
     store::{BlockStore, StoreError},
+    transfer::Supply,
 };
 use crate::{IpfsError, PinProgress, SeenBlocks};
 
 /// Maximum number of blocks of one DAG that are fetched concurrently.
-const DAG_FETCHES_MAX: usize = 128;
+const DAG_FETCHES_MAX: usize = 512;
+/// Maximum number of these blocks that come through bitswap or from the store. All pins share the
+/// wantlist.
+const SESSION_FETCHES_MAX: usize = 128;
 /// Maximum estimated size of these blocks in bytes.
 const DAG_FETCH_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Maximum number of leaves in one lookup of the store.
 const LOOKUP_LEAVES_MAX: usize = 256;
+
+/// Result of the lookup of a block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Bytes(u64),
+    Missing,
+    Unknown,
+}
 
 /// Walk through the DAG of a pin.
 pub(super) struct DagFetch<'a> {
     pub(super) store: &'a BlockStore,
     /// Fetches missing blocks. Without a session, the walk ends at the first missing block.
     pub(super) session: Option<Session>,
+    /// Members that are asked before the session.
+    pub(super) supply: Option<Supply>,
     /// Protects the blocks of the DAG from garbage collection.
     pub(super) guard: &'a FetchGuard,
     /// Time without a new block after which the fetch fails.
@@ -57,16 +75,22 @@ impl DagFetch<'_> {
         let mut frontier = Frontier::new(root);
         // The first block is the root.
         let mut follow_links = depth != PinDepth::Root;
+        let permits = Semaphore::new(SESSION_FETCHES_MAX);
         let mut fetches = FuturesUnordered::new();
         let mut done = PinProgress::default();
         let mut last_block = Instant::now();
         let mut denied = None;
         loop {
-            while fetches.len() < concurrent_fetches(done)
-                && let Some(cid) = frontier.pending.pop()
-            {
-                fetches.push(self.fetch_block(cid, follow_links));
-                follow_links = depth == PinDepth::All;
+            // Blocks that start together share their lookup and their request.
+            let limit = self.concurrent_fetches(done);
+            let free = limit.saturating_sub(fetches.len());
+            if free >= limit.div_ceil(4) {
+                let first = frontier.pending.len().saturating_sub(free);
+                let cids = Vec::from_iter(frontier.pending.drain(first..).rev());
+                for (cid, found) in self.look_up(cids).await {
+                    fetches.push(self.fetch_block(cid, follow_links, found, &permits));
+                    follow_links = depth == PinDepth::All;
+                }
             }
             let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
             let next = next.map_err(|_| IpfsError::Stalled(self.stall_timeout))?;
@@ -89,11 +113,35 @@ impl DagFetch<'_> {
                 }
             }
             last_block = Instant::now();
+            self.supply.iter().for_each(Supply::block_received);
             progress(done);
         }
         // An earlier process may have written blocks of the DAG without syncing them.
         self.store.wait_until_counted().await?;
         denied.map_or(Ok(true), Err)
+    }
+
+    fn concurrent_fetches(&self, done: PinProgress) -> usize {
+        match self.supply {
+            Some(_) => concurrent_fetches(done),
+            None => concurrent_fetches(done).min(SESSION_FETCHES_MAX),
+        }
+    }
+
+    /// Protects blocks, and looks them up if missing ones can be fetched.
+    async fn look_up(&self, cids: Vec<Cid>) -> Vec<(Cid, Found)> {
+        cids.iter().for_each(|cid| self.guard.protect(cid));
+        let mut sizes = Vec::new();
+        if self.session.is_some() && !cids.is_empty() {
+            // After an error, each block gets its own read.
+            sizes = (self.store.block_sizes(cids.clone()).await).unwrap_or_default();
+        }
+        let found = sizes
+            .into_iter()
+            .map(|size| size.map_or(Found::Missing, Found::Bytes));
+        cids.into_iter()
+            .zip(found.chain(repeat(Found::Unknown)))
+            .collect()
     }
 
     fn visit(&self, cid: &Cid, bytes: u64, done: &mut PinProgress) {
@@ -141,28 +189,54 @@ impl DagFetch<'_> {
         &self,
         cid: Cid,
         follow_links: bool,
+        found: Found,
+        permits: &Semaphore,
     ) -> Result<Option<(Cid, u64, Vec<Cid>)>, IpfsError> {
-        self.guard.protect(&cid);
-        if !(follow_links || self.hashes_leaves) || self.is_trusted_leaf(&cid) {
-            let sizes = self.store.block_sizes(vec![cid]).await?;
-            if let [Some(size)] = sizes[..] {
-                return Ok(Some((cid, size, vec![])));
+        let is_trusted = !(follow_links || self.hashes_leaves) || self.is_trusted_leaf(&cid);
+        let size = match found {
+            Found::Bytes(size) if is_trusted => Some(size),
+            Found::Unknown if is_trusted => {
+                self.store.block_sizes(vec![cid]).await?.pop().flatten()
             }
-        }
-        let block = match &self.session {
-            Some(session) => session.fetch(&cid).await?,
-            None => match self.store.get(&cid).await {
-                Ok(Some(block)) => block,
-                Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            },
+            _ => None,
         };
-        self.store.set_hashed(&cid, &block);
+        if let Some(size) = size {
+            return Ok(Some((cid, size, vec![])));
+        }
+        let is_missing = found == Found::Missing;
+        let supplied = match &self.supply {
+            Some(supply) if is_missing => supply.get(&cid).await?,
+            _ => None,
+        };
+        let block = match supplied {
+            Some(block) => block,
+            None => {
+                let _permit = permits.acquire().await;
+                match self.read_or_fetch(&cid, is_missing).await? {
+                    Some(block) => block,
+                    None => return Ok(None),
+                }
+            }
+        };
         let children = match follow_links {
             true => links(&cid, &block).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))?,
             false => vec![],
         };
         Ok(Some((cid, block.len() as u64, children)))
+    }
+
+    async fn read_or_fetch(&self, cid: &Cid, is_missing: bool) -> Result<Option<Bytes>, IpfsError> {
+        let block = match &self.session {
+            Some(session) if is_missing => return session.fetch_missing(cid).await.map(Some),
+            Some(session) => session.fetch(cid).await?,
+            None => match self.store.get(cid).await {
+                Ok(Some(block)) => block,
+                Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            },
+        };
+        self.store.set_hashed(cid, &block);
+        Ok(Some(block))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Knowledge about the other members that the node uses on the public network.
+//! Knowledge about the other members that the node uses for copies and on the public network.
 
 use std::{
     collections::BTreeSet,
@@ -24,6 +24,25 @@ pub trait Members: Send + Sync + fmt::Debug {
 
     /// Returns DHT servers that other members know, as multiaddrs with `/p2p/`.
     async fn dht_servers(&self) -> Vec<String>;
+
+    /// Returns the members from which the node copies a pin.
+    async fn sources(&self, _root: &Cid) -> PinSources {
+        PinSources::default()
+    }
+}
+
+/// IPFS nodes of the members that can send the blocks of a pin.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PinSources {
+    /// Nodes that have the pin.
+    pub holders: Vec<PeerId>,
+    /// Nodes that fetch the pin for this one. The first one that responds does so.
+    pub fetchers: Vec<PeerId>,
+    /// Origins of the pin.
+    pub origins: Vec<String>,
+    /// Whether the copy yields to clients, because it only adds to stored ones.
+    pub is_background: bool,
 }
 
 /// Relation of the node to a cluster. Cheap to clone.

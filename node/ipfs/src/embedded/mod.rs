@@ -3,6 +3,7 @@
 //! ```text
 //!  Embedded (impl IpfsNode) ─── pins               pinned CIDs
 //!           │               ─── fetch, verify, gc  whole DAGs
+//!           │               ─── transfer           copies between members
 //!           ▼
 //!  bitswap (client, server) ─── store              blocks on disk
 //!           ▲               ─── routing, retrieval providers, and their HTTP gateways
@@ -35,6 +36,7 @@ mod store;
 mod swarm;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transfer;
 mod verify;
 mod wanted;
 
@@ -69,6 +71,7 @@ use self::{
     search_ahead::SearchAhead,
     store::BlockStore,
     swarm::{IpfsSwarm, KnownServers},
+    transfer::Transfers,
 };
 use super::{
     BlockSource, IpfsError, IpfsStream,
@@ -76,7 +79,7 @@ use super::{
 };
 
 pub use self::{
-    members::Members,
+    members::{Members, PinSources},
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
     remove::BlockRemoval,
@@ -183,8 +186,8 @@ pub struct Embedded {
     pin_checks: PinChecks,
     announcer: Announcer,
     routing: Routing,
-    /// `None` if the node does not use the public network.
-    search_ahead: Option<SearchAhead>,
+    search_ahead: SearchAhead,
+    transfers: Transfers,
     denylist: Denylist,
     membership: Membership,
     dht_servers: KnownServers,
@@ -243,22 +246,14 @@ pub async fn start_with(
     denylist: Denylist,
     env: &Env,
 ) -> Result<Arc<Embedded>, EmbeddedError> {
-    let (disk, dir) = (env.disk.clone(), config.directory.clone());
-    let executor = env.executors.serial_executor("ipfs-dir");
-    let opened = executor.run(move || open_directory(&*disk, &dir)).await;
-    let (key, lock) = opened.map_err(StoreError::from)??;
+    let (key, lock) = load_key(&config.directory, env).await?;
     let store = BlockStore::open(config.directory.clone(), config.storage_max, env).await?;
-    let key = KeyPair::from_protobuf(&key);
-    let key = key.map_err(|why| EmbeddedError::Key {
-        path: config.directory.join("key"),
-        why,
-    })?;
     let (swarm, event_loop) =
         swarm::start(&key, &config.listen, &config.public, settings, env).await?;
     let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
     let routing = Routing::new(&config.public, swarm.clone(), env);
     let finder = Finder::new(&config.public, &routing, &swarm, env);
-    let search_ahead = finder.clone().map(SearchAhead::new);
+    let search_ahead = SearchAhead::new(finder.clone());
     let finder = finder.map(|finder| Arc::new(finder) as _);
     let bitswap = Bitswap::new(
         store.clone(),
@@ -266,12 +261,19 @@ pub async fn start_with(
         finder,
         denylist.clone(),
     );
+    let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
+    let transfers = Transfers::new(
+        store.clone(),
+        bitswap.clone(),
+        Arc::new(swarm.clone()),
+        denylist.clone(),
+        membership.clone(),
+    );
     let mut tasks = JoinSet::new();
-    tasks.spawn(event_loop.run(Some(bitswap.clone())));
+    tasks.spawn(event_loop.run(Some((bitswap.clone(), transfers.clone()))));
     tasks.spawn(swarm.clone().traverse_nat(env.clone()));
     let counted = store.clone();
     tasks.spawn(async move { counted.count_blocks_with_retry().await });
-    let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
     let path = config.directory.join("dht-servers");
     let known = dht_servers.clone();
     tasks.spawn(known.run(swarm.clone(), path, membership.clone(), env.clone()));
@@ -296,6 +298,7 @@ pub async fn start_with(
         announcer,
         routing,
         search_ahead,
+        transfers,
         denylist,
         membership,
         dht_servers,
@@ -304,11 +307,19 @@ pub async fn start_with(
         tasks: Mutex::new(tasks),
         _lock: lock,
     });
-    let automatic_gc = gc::run_automatic_gc(Arc::downgrade(&node));
-    node.tasks.lock().spawn(automatic_gc);
-    let replacement = verify::replace_corrupt_blocks(Arc::downgrade(&node));
-    node.tasks.lock().spawn(replacement);
+    node.start_upkeep();
     Ok(node)
+}
+
+/// Opens the directory of a node.
+async fn load_key(dir: &Path, env: &Env) -> Result<(KeyPair, DirectoryLock), EmbeddedError> {
+    let (disk, opened_dir) = (env.disk.clone(), dir.to_path_buf());
+    let executor = env.executors.serial_executor("ipfs-dir");
+    let opened = executor.run(move || open_directory(&*disk, &opened_dir));
+    let (key, lock) = opened.await.map_err(StoreError::from)??;
+    let path = dir.join("key");
+    let key = KeyPair::from_protobuf(&key).map_err(|why| EmbeddedError::Key { path, why })?;
+    Ok((key, lock))
 }
 
 /// Locks the directory, checks its format and returns the private key. Creates missing files.
@@ -354,6 +365,17 @@ fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), EmbeddedError> {
 }
 
 impl Embedded {
+    fn start_upkeep(self: &Arc<Self>) {
+        let mut tasks = self.tasks.lock();
+        tasks.spawn(gc::run_automatic_gc(Arc::downgrade(self)));
+        tasks.spawn(verify::replace_corrupt_blocks(Arc::downgrade(self)));
+    }
+
+    /// Reports a request of a client. Repair, drain and balance then leave most of the node to clients.
+    pub fn client_seen(&self) {
+        self.transfers.client_seen();
+    }
+
     /// Returns the peer ID in the IPFS network.
     pub fn peer_id(&self) -> &PeerId {
         self.swarm.peer()
@@ -380,6 +402,7 @@ impl Embedded {
     /// Stops the node: closes the swarm, fails pending fetches, and waits for running writes.
     pub async fn shutdown(&self) {
         self.bitswap.close();
+        self.transfers.set_members(&[]);
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         self.store.flush().await;
@@ -454,6 +477,7 @@ impl Embedded {
 impl Drop for Embedded {
     fn drop(&mut self) {
         self.bitswap.close();
+        self.transfers.set_members(&[]);
     }
 }
 

@@ -17,7 +17,12 @@ use ipfs_cluster_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Embedded, Members, bitswap::Bitswap, gc_guard::UploadGuard, search_ahead, store::BlockStore,
+    Embedded, Members,
+    bitswap::Bitswap,
+    gc_guard::UploadGuard,
+    search_ahead,
+    store::BlockStore,
+    transfer::{Supply, Transfers},
     verify,
 };
 use crate::{
@@ -43,25 +48,26 @@ impl IpfsNode for Embedded {
         request: NodePinRequest,
         progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
-        let session = self.bitswap.storing_session();
+        let session = self.bitswap.storing_session().of_root(request.cid);
         self.pin_dag(request, Some(session), progress)
             .await
             .map(drop)
     }
 
     fn roots_ahead(&self) -> usize {
-        search_ahead::PINS_MAX * usize::from(self.search_ahead.is_some())
+        search_ahead::PINS_MAX
     }
 
     async fn fetch_root(&self, cid: Cid, origins: &[String]) -> Result<(), IpfsError> {
-        match &self.search_ahead {
-            Some(ahead) => Box::pin(ahead.fetch_root(self, cid, origins)).await,
-            None => Ok(()),
-        }
+        Box::pin(self.search_ahead.fetch_root(self, cid, origins)).await
+    }
+
+    async fn members_supply(&self, cid: Cid) -> bool {
+        Supply::new(&self.transfers, cid).has_source().await
     }
 
     fn provider_search(&self, cid: &Cid) -> Option<ProviderSearch> {
-        self.search_ahead.as_ref()?.finder.report(cid)
+        self.search_ahead.finder.as_ref()?.report(cid)
     }
 
     async fn may_pin_local(&self, cid: Cid) -> bool {
@@ -152,6 +158,7 @@ impl IpfsNode for Embedded {
     fn set_members(&self, members: &[PeerId]) {
         self.swarm.set_members(members);
         self.bitswap.set_members(members);
+        self.transfers.set_members(members);
     }
 
     fn join_cluster(&self, members: Arc<dyn Members>) {
@@ -192,6 +199,7 @@ impl IpfsNode for Embedded {
 
     fn begin_upload(&self) -> Box<dyn Upload> {
         Box::new(EmbeddedUpload {
+            transfers: self.transfers.clone(),
             guard: self.store.gc_guard().begin_upload(),
             store: self.store.clone(),
             bitswap: self.bitswap.clone(),
@@ -207,6 +215,7 @@ impl IpfsNode for Embedded {
     }
 
     fn client_source(&self) -> Arc<dyn BlockSource> {
+        self.client_seen();
         Arc::new(self.bitswap.session().giving_up())
     }
 }
@@ -216,11 +225,13 @@ struct EmbeddedUpload {
     guard: UploadGuard,
     store: BlockStore,
     bitswap: Bitswap,
+    transfers: Transfers,
 }
 
 #[async_trait]
 impl Upload for EmbeddedUpload {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
+        self.transfers.client_seen();
         self.guard.protect(blocks.iter().map(|block| &block.cid));
         self.store.put(blocks.clone()).await?;
         self.bitswap.blocks_stored(&blocks);

@@ -5,7 +5,10 @@
 
 use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 
-use super::{Embedded, bitswap::Session, fetch::DagFetch, pin_store::PinRecord, store::StoreError};
+use super::{
+    Embedded, bitswap::Session, fetch::DagFetch, pin_store::PinRecord, store::StoreError,
+    transfer::Supply,
+};
 use crate::{IpfsError, NodePinRequest, PinProgress};
 
 impl Embedded {
@@ -35,6 +38,7 @@ impl Embedded {
         let guard = self.store.gc_guard().begin_fetch(cid, record.depth());
         let fetch = DagFetch {
             store: &self.store,
+            supply: session.as_ref().map(|_| Supply::new(&self.transfers, cid)),
             session,
             guard: &guard,
             stall_timeout: self.pin_timeout,

@@ -1,7 +1,8 @@
 //! Fetches the roots of many pins at a time, before the pins get a worker.
 //!
-//! Most of the time for a small pin goes into the search, and a search needs no worker. The node first
-//! asks members, origins and recent providers. It then searches in the order of the keys in the DHT,
+//! Most of the time for a small pin goes into the search, and a search needs no worker. Roots from
+//! members also share their requests and syncs. The node first asks members, origins and recent
+//! providers. It then searches in the order of the keys in the DHT,
 //! so that concurrent searches share their servers and connections.
 
 use std::time::Duration;
@@ -14,7 +15,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Embedded, bitswap::Session, routing::Finder, swarm::position};
+use super::{
+    Embedded,
+    bitswap::{OFFER_TIMEOUT, Session},
+    routing::Finder,
+    swarm::position,
+    transfer::Supply,
+};
 use crate::{IpfsError, origins_by_peer};
 
 /// Number of pins that may wait for their root. With more pins, neighboring searches share more.
@@ -23,10 +30,6 @@ pub(super) const PINS_MAX: usize = 2048;
 pub(super) const SEARCHES_MAX: usize = 256;
 /// Maximum number of roots for which the node asks connected peers at a time.
 pub(super) const QUESTIONS_MAX: usize = 64;
-/// Time in which a connected peer must offer a root. It ends before the session would search.
-const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
-/// Time in which a peer that has offered a root must send it or another block.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of timeouts of a pin for which its root may wait behind other blocks of its sender.
 const BUSY_SENDER_TIMEOUTS: u32 = 10;
 /// Number of searches up to which each one waits for the whole timeout of a pin, and is repeated.
@@ -39,13 +42,14 @@ const CHECK_INTERVALS: (Duration, Duration) =
 
 #[derive(Debug)]
 pub(super) struct SearchAhead {
-    pub(super) finder: Finder,
+    /// `None` if the node does not use the public network.
+    pub(super) finder: Option<Finder>,
     questions: Semaphore,
     searches: Turns,
 }
 
 impl SearchAhead {
-    pub(super) fn new(finder: Finder) -> Self {
+    pub(super) fn new(finder: Option<Finder>) -> Self {
         Self {
             finder,
             questions: Semaphore::new(QUESTIONS_MAX),
@@ -61,6 +65,10 @@ impl SearchAhead {
         origins: &[String],
     ) -> Result<(), IpfsError> {
         node.store.wait_until_indexed().await?;
+        let supply = Supply::new(&node.transfers, cid);
+        if supply.get(&cid).await?.is_some() {
+            return Ok(());
+        }
         let mut connecting = self.connect(node, cid, origins);
         let mut origin = None;
         loop {
@@ -80,7 +88,9 @@ impl SearchAhead {
             let (swarm, finder) = (node.swarm.clone(), self.finder.clone());
             async move {
                 let (origin, result) = swarm.connect(&addresses).await.ok()?;
-                finder.origin_dialed(&cid, &origin, result);
+                if let Some(finder) = finder {
+                    finder.origin_dialed(&cid, &origin, result);
+                }
                 result.is_ok().then_some(origin)
             }
         };
@@ -98,11 +108,7 @@ impl SearchAhead {
         if let Some(origin) = origin {
             node.bitswap.prefer(&origin);
         }
-        let is_over = |session: &Session, elapsed| {
-            session.is_refused(cid)
-                || elapsed >= QUESTION_TIMEOUT && !session.has_sender(cid)
-                || elapsed >= OFFER_TIMEOUT && !session.is_sender_busy(cid, OFFER_TIMEOUT)
-        };
+        let is_over = |session: &Session, elapsed| !session.is_offered(cid, elapsed);
         let given_up = self.fetch(node, cid, CHECK_INTERVALS.0, is_over).await?;
         Ok(given_up.is_none())
     }
@@ -151,8 +157,8 @@ impl SearchAhead {
             fetched = session.fetch(cid) => drop(fetched?),
             over = over => return over,
         }
-        if let Some(sender) = session.last_stranger() {
-            self.finder.root_received(cid, &sender);
+        if let Some((finder, sender)) = self.finder.as_ref().zip(session.last_stranger()) {
+            finder.root_received(cid, &sender);
         }
         Ok(None)
     }

@@ -130,6 +130,7 @@ impl Embedded {
         let guard = self.store.gc_guard().begin_fetch(root, depth);
         let fetch = DagFetch {
             store: &self.store,
+            supply: None,
             session: Some(self.bitswap.storing_session()),
             guard: &guard,
             stall_timeout: FETCH_TIMEOUT,

@@ -51,6 +51,7 @@ impl GatewayService {
         request: Request<RequestBody>,
         endpoint: Result<Matched<Endpoint>, Response>,
     ) -> Response {
+        self.node.client_seen();
         let site = match subdomain::route_by_host(&request, &self.hosts) {
             HostRoute::Response(response) => return response,
             HostRoute::Root(root) => Ok(Some(Website::of_root(&root))),

@@ -75,6 +75,8 @@ struct Inner {
     removal: tokio::sync::RwLock<()>,
     /// Start of the last removal of a member by this leader.
     removed_at: Mutex<Option<Instant>>,
+    /// Time of the last request for a pin.
+    pin_requested_at: Mutex<Option<Instant>>,
     /// Owner of the leader, which responds to the queries for this peer.
     cluster: OnceLock<Weak<super::Inner>>,
 }
@@ -102,6 +104,7 @@ impl Leader {
             level_change: tokio::sync::Mutex::default(),
             removal: tokio::sync::RwLock::default(),
             removed_at: Mutex::default(),
+            pin_requested_at: Mutex::default(),
             cluster: OnceLock::new(),
         }))
     }
@@ -122,6 +125,12 @@ impl Leader {
         consensus.fenced().is_none() && consensus.status().borrow().is_leader()
     }
 
+    /// Returns whether a client has requested a pin within the last second.
+    pub(crate) fn has_clients(&self) -> bool {
+        let last = *self.0.pin_requested_at.lock();
+        last.is_some_and(|at| at.elapsed().as_secs() == 0)
+    }
+
     /// Decides a write and commits it. `session` identifies the write across retries.
     #[expect(clippy::too_many_lines, reason = "one arm per request")]
     pub(crate) async fn execute(
@@ -132,6 +141,7 @@ impl Leader {
     ) -> Result<Written, WriteError> {
         if request.pinned_cid().is_some() {
             self.check_disk()?;
+            *self.0.pin_requested_at.lock() = Some(Instant::now());
         }
         let command = match request {
             WriteRequest::Pin { spec, holders } => {

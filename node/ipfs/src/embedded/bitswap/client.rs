@@ -530,6 +530,9 @@ impl Client {
                 let mut others = self.candidates(want, Relevance::Preferred);
                 // The other sources probably have the block, too.
                 others.retain(|p| sources.is_none_or(|sources| !sources.contains(p)));
+                // A member that had the block would have sent it in a transfer, or replied to the first
+                // query of the session.
+                others.retain(|p| want.scope == SessionScope::Members || !self.members.contains(p));
                 others
             }
             Some(_) => vec![],

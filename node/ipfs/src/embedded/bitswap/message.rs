@@ -290,7 +290,7 @@ pub(super) async fn read_body(stream: &mut FuturesByteStream, len: usize) -> io:
         let mut body = Vec::new();
         while body.len() < len {
             let read = body.len();
-            let next = (2 * read).max(BODY_BYTES_MIN).min(len);
+            let next = (8 * read).max(BODY_BYTES_MIN).min(len);
             body.reserve_exact(next - read);
             body.resize(next, 0);
             stream.read_exact(&mut body[read..]).await?;

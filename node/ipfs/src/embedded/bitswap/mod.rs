@@ -35,6 +35,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hashlink::LinkedHashSet;
 use ipfs_cluster_protocol::{
     content::Block,
     id::{Cid, PeerId},
@@ -51,6 +52,7 @@ use self::{
     server::{Reply, Server},
 };
 use super::{
+    gc_guard::{BlockKey, cid_key},
     search_ahead::{QUESTIONS_MAX, SEARCHES_MAX},
     store::BlockStore,
 };
@@ -58,7 +60,7 @@ use crate::denylist::Denylist;
 
 pub(super) use self::{
     peer::StreamOpener,
-    session::{Session, SessionKind},
+    session::{OFFER_TIMEOUT, Session, SessionKind},
 };
 
 /// Finds blocks on the public network.
@@ -93,8 +95,13 @@ const WANTS_MAX: usize = 512;
 /// Number of further blocks for sessions for members, so that unavailable content does not delay
 /// the content of the cluster.
 const MEMBER_WANTS_MAX: usize = 256;
+/// Number of further blocks that the node requests for other members.
+const RELAY_WANTS_MAX: usize = 256;
+/// Number of the latest stored blocks that the node remembers.
+const LATEST_BLOCKS_MAX: usize = 4096;
 /// Maximum number of blocks that all sessions request at a time, including the roots of waiting pins.
-const ALL_WANTS_MAX: usize = WANTS_MAX + MEMBER_WANTS_MAX + SEARCHES_MAX + QUESTIONS_MAX;
+const ALL_WANTS_MAX: usize =
+    WANTS_MAX + MEMBER_WANTS_MAX + RELAY_WANTS_MAX + SEARCHES_MAX + QUESTIONS_MAX;
 /// Time after which the node closes the stream of a peer that does not read its replies.
 const REPLY_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of wantlist entries that are processed at once. Their replies may exceed the
@@ -136,10 +143,12 @@ struct BitswapShared {
     want_permits: Semaphore,
     /// One permit for each block that sessions for members request.
     member_want_permits: Semaphore,
+    /// One permit for each block that the node requests for another member.
+    relay_want_permits: Semaphore,
     /// Blocks that sessions for members received.
     cache: Mutex<BlockCache>,
     /// Limits the size of the messages that are being read or processed.
-    read_permits: Semaphore,
+    read_permits: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -147,6 +156,9 @@ struct BitswapState {
     client: Client,
     server: Server,
     peers: BTreeMap<PeerId, Peer>,
+    /// Latest stored blocks. A caller may have missed one of them a moment ago, and must not request
+    /// it again.
+    latest: LinkedHashSet<BlockKey>,
     closed: bool,
 }
 
@@ -196,8 +208,9 @@ impl Bitswap {
             state: Mutex::default(),
             want_permits: Semaphore::new(WANTS_MAX),
             member_want_permits: Semaphore::new(MEMBER_WANTS_MAX),
+            relay_want_permits: Semaphore::new(RELAY_WANTS_MAX),
             cache: Mutex::default(),
-            read_permits: Semaphore::new(READ_BYTES_MAX / READ_PERMIT_BYTES),
+            read_permits: Semaphore::new(READ_BYTES_MAX / READ_PERMIT_BYTES).into(),
         }))
     }
 
@@ -214,6 +227,11 @@ impl Bitswap {
     /// Opens a session for the root of a waiting pin. The caller limits the number of such sessions.
     pub(super) fn root_session(&self) -> Session {
         Session::open(self.0.clone(), SessionKind::Root)
+    }
+
+    /// Opens a session for blocks that another holder of a pin has requested.
+    pub(super) fn relay_session(&self, root: Cid) -> Session {
+        Session::open(self.0.clone(), SessionKind::Relay).of_root(root)
     }
 
     /// Opens a session that requests blocks from members only. The node holds some of the blocks in
@@ -276,17 +294,24 @@ impl Bitswap {
 
     /// Receives the messages of a stream that a peer opened.
     pub(super) async fn serve(self, peer: PeerId, stream: FuturesByteStream) {
-        if let Err(error) = self.0.serve_stream(&peer, stream).await {
+        let mut writes = JoinSet::new();
+        if let Err(error) = self.0.serve_stream(&peer, stream, &mut writes).await {
             tracing::debug!(%peer, %error, "closed bitswap stream");
         }
+        while writes.join_next().await.is_some() {}
     }
 
-    /// Sends uploaded blocks to the callers and peers that wait for them.
+    /// Sends uploaded or copied blocks to the callers and peers that wait for them.
     pub(super) fn blocks_stored(&self, blocks: &[Block]) {
         for Block { cid, data } in blocks {
             let block = ReceivedBlock::stored(data.clone());
             self.0.complete_want(cid, block, None);
         }
+    }
+
+    /// Returns a block that was stored a moment ago.
+    pub(super) async fn latest_block(&self, cid: &Cid) -> Option<Bytes> {
+        self.0.latest_block(cid).await
     }
 
     /// Fails pending fetches and disconnects all peers.
@@ -302,12 +327,21 @@ impl Bitswap {
 }
 
 impl BitswapShared {
+    async fn latest_block(&self, cid: &Cid) -> Option<Bytes> {
+        cid_key(cid).filter(|key| self.state.lock().latest.contains(key))?;
+        self.store.get(cid).await.ok()?
+    }
+
     /// Ends the want for a block, and sends the block to waiting callers and peers.
     fn complete_want(&self, cid: &Cid, block: ReceivedBlock, from: Option<&PeerId>) {
         let mut state = self.state.lock();
         let (waiters, cancels) = state.client.complete(cid, from);
         state.queue_updates(cancels);
         if block.stored.is_ok() {
+            state.latest.extend(cid_key(cid));
+            if state.latest.len() > LATEST_BLOCKS_MAX {
+                state.latest.pop_front();
+            }
             for (peer, reply) in state.server.block_stored(cid, block.data.len() as u64) {
                 state.queue_reply(&peer, *cid, reply);
             }
@@ -318,23 +352,36 @@ impl BitswapShared {
         }
     }
 
-    /// Processes the messages on a stream until its end.
-    async fn serve_stream(&self, peer: &PeerId, mut stream: FuturesByteStream) -> io::Result<()> {
+    /// Processes the messages on a stream until its end. Reads further messages while `writes` store
+    /// the blocks of earlier ones, so that they share their syncs.
+    async fn serve_stream(
+        self: &Arc<Self>,
+        peer: &PeerId,
+        mut stream: FuturesByteStream,
+        writes: &mut JoinSet<()>,
+    ) -> io::Result<()> {
         let Some((reads, send_queue)) = self.peer(peer) else {
             return Ok(());
         };
         let closed = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         while let Some(len) = message::read_length(&mut stream).await? {
+            while writes.try_join_next().is_some() {}
             let _read = reads.acquire().await.map_err(closed)?;
             let permits = u32::try_from(len / READ_PERMIT_BYTES + 1).unwrap_or(u32::MAX);
-            let _bytes = self
-                .read_permits
-                .acquire_many(permits)
-                .await
-                .map_err(closed)?;
+            let bytes = self.read_permits.clone().acquire_many_owned(permits);
+            let bytes = Arc::new(bytes.await.map_err(closed)?);
             let body = message::read_body(&mut stream, len).await?;
             let is_wanted = |cid: &Cid| self.state.lock().client.is_wanted(cid);
-            let message = Message::decode(&body, is_wanted).map_err(io::Error::other)?;
+            let mut message = Message::decode(&body, is_wanted).map_err(io::Error::other)?;
+            if !message.blocks.is_empty() {
+                self.stream_opener.exchanges_blocks(peer);
+                let (shared, peer, bytes) = (self.clone(), peer.clone(), bytes.clone());
+                let blocks = std::mem::take(&mut message.blocks);
+                writes.spawn(async move {
+                    shared.receive_blocks(Some(&peer), blocks).await;
+                    drop(bytes);
+                });
+            }
             self.receive_message(peer, message, &send_queue).await?;
         }
         Ok(())
@@ -352,10 +399,6 @@ impl BitswapShared {
         message: Message,
         send_queue: &SendQueue,
     ) -> io::Result<()> {
-        if !message.blocks.is_empty() {
-            self.stream_opener.exchanges_blocks(peer);
-        }
-        self.receive_blocks(Some(peer), message.blocks).await;
         if let Some(finder) = &self.finder {
             let missing = message.block_presences.iter().filter(|(_, have)| !have);
             missing.for_each(|(cid, _)| finder.lacks(cid, peer));

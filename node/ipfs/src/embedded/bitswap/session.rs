@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     fmt,
     future::pending,
+    pin::pin,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
@@ -20,7 +21,7 @@ use ipfs_cluster_protocol::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{SemaphorePermit, oneshot, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -54,6 +55,12 @@ const MISSING_BLOCK_TIMEOUT: Duration = Duration::from_secs(45);
 const DAMAGED_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a block from members. A member that lost its connection can connect again meanwhile.
 const MEMBER_BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time in which a connected peer must offer a block. It ends before the session would search.
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(900);
+/// Time in which a peer that has offered a block must send it or another one.
+pub(in super::super) const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which a relay checks whether a block is still offered.
+const OFFER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of HTTP providers of a session. New ones replace the oldest.
 const PROVIDERS_MAX: usize = 128;
 
@@ -66,6 +73,8 @@ pub(in super::super) enum SessionKind {
     Pin,
     /// Like [`Self::Pin`], for the root of a pin that waits for a worker.
     Root,
+    /// Like [`Self::Pin`], for another holder of the pin. The session does not search.
+    Relay,
     /// Blocks for a reader of the cluster's content. They come from members and are not stored.
     Members,
 }
@@ -124,8 +133,8 @@ fn closed() -> IpfsError {
 impl Session {
     pub(super) fn open(bitswap: Arc<BitswapShared>, kind: SessionKind) -> Self {
         let scope = match kind {
-            SessionKind::Read | SessionKind::Pin | SessionKind::Root => SessionScope::AllPeers,
             SessionKind::Members => SessionScope::Members,
+            _ => SessionScope::AllPeers,
         };
         let id = bitswap.state.lock().client.open_session(scope);
         Self {
@@ -146,6 +155,12 @@ impl Session {
         }
     }
 
+    /// Names the root, which the caller may get from another source.
+    pub(in super::super) fn of_root(self, root: Cid) -> Self {
+        self.root.get_or_init(|| root);
+        self
+    }
+
     /// Lets the session fail with the cause if no node offers a block.
     pub(in super::super) fn giving_up(mut self) -> Self {
         self.gives_up = true;
@@ -160,13 +175,11 @@ impl Session {
     /// # Errors
     /// A session for members returns [`IpfsError::NotFound`] if no member has the block.
     pub(in super::super) async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        check_supported(cid)?;
-        self.bitswap.denylist.check_cid(cid)?;
-        let root = self.root.get_or_init(|| *cid);
+        self.check(cid)?;
         let store = &self.bitswap.store;
-        let stored = match self.kind {
-            SessionKind::Read | SessionKind::Members => store.get_for_client(cid).await,
-            SessionKind::Pin | SessionKind::Root => store.get(cid).await,
+        let stored = match self.must_store() {
+            true => store.get(cid).await,
+            false => store.get_for_client(cid).await,
         };
         let is_damaged = match stored {
             Ok(Some(data)) => return Ok(data),
@@ -177,24 +190,76 @@ impl Session {
             }
             Err(error) => return Err(error.into()),
         };
+        if self.kind == SessionKind::Members
+            && let Some(data) = self.bitswap.cache.lock().get(cid)
+        {
+            return Ok(data);
+        }
+        let _permit = self.permit().await;
+        self.request(cid, is_damaged).await
+    }
+
+    /// Like [`Self::fetch`], for a block that the caller has just missed in the store.
+    pub(in super::super) async fn fetch_missing(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        self.check(cid)?;
+        let _permit = self.permit().await;
+        self.request(cid, false).await
+    }
+
+    /// Stores a missing block, unless no connected peer offers it and the caller does not expect one to.
+    pub(in super::super) async fn fetch_if_offered(
+        &self,
+        cid: &Cid,
+        is_expected: impl Fn() -> bool,
+    ) -> Result<(), IpfsError> {
+        self.check(cid)?;
+        let _permit = self.permit().await;
+        let mut request = pin!(self.request(cid, false));
+        let started_at = Instant::now();
+        loop {
+            match timeout(OFFER_CHECK_INTERVAL, &mut request).await {
+                Ok(fetched) => return fetched.map(drop),
+                Err(_) if self.is_offered(cid, started_at.elapsed()) || is_expected() => {}
+                Err(_) => return Ok(()),
+            }
+        }
+    }
+
+    fn check(&self, cid: &Cid) -> Result<(), IpfsError> {
+        check_supported(cid)?;
+        self.bitswap.denylist.check_cid(cid)?;
+        self.root.get_or_init(|| *cid);
+        Ok(())
+    }
+
+    fn must_store(&self) -> bool {
+        !matches!(self.kind, SessionKind::Read | SessionKind::Members)
+    }
+
+    async fn permit(&self) -> Option<SemaphorePermit<'_>> {
+        let permits = match self.kind {
+            SessionKind::Root => return None,
+            SessionKind::Read | SessionKind::Pin => &self.bitswap.want_permits,
+            SessionKind::Relay => &self.bitswap.relay_want_permits,
+            SessionKind::Members => &self.bitswap.member_want_permits,
+        };
+        permits.acquire().await.ok()
+    }
+
+    /// Requests a block from other peers.
+    async fn request(&self, cid: &Cid, is_damaged: bool) -> Result<Bytes, IpfsError> {
+        let store = &self.bitswap.store;
         if let Some(data) = empty_directory::block_of(cid) {
-            if matches!(self.kind, SessionKind::Pin | SessionKind::Root) {
+            if self.must_store() {
                 let (cid, data) = (*cid, data.clone());
                 store.put(vec![Block { cid, data }]).await?;
             }
             return Ok(data);
         }
-        let _permit = match self.kind {
-            SessionKind::Root => None,
-            SessionKind::Read | SessionKind::Pin => Some(self.bitswap.want_permits.acquire().await),
-            SessionKind::Members => {
-                if let Some(data) = self.bitswap.cache.lock().get(cid) {
-                    return Ok(data);
-                }
-                Some(self.bitswap.member_want_permits.acquire().await)
-            }
-        };
-        self.use_sender_of_root(root);
+        self.use_sender_of_root(self.root.get().unwrap_or(cid));
+        if let Some(data) = self.bitswap.latest_block(cid).await {
+            return Ok(data);
+        }
         let (waiter, response) = oneshot::channel();
         {
             let mut state = self.bitswap.state.lock();
@@ -218,7 +283,7 @@ impl Session {
         self.search.lock().last_block = Instant::now();
         let ReceivedBlock { data, stored } = received;
         match (self.kind, stored) {
-            (SessionKind::Pin | SessionKind::Root, Err(error)) => return Err(error.into()),
+            (_, Err(error)) if self.must_store() => return Err(error.into()),
             (SessionKind::Members, _) => {
                 // The block must not keep a larger message in memory.
                 let copy = Bytes::copy_from_slice(&data);
@@ -308,7 +373,9 @@ impl Session {
     }
 
     fn start_search(&self, search: &mut Search, cid: &Cid) {
-        let Some(finder) = &self.bitswap.finder else {
+        let finder = self.bitswap.finder.as_ref();
+        let Some(finder) = finder.filter(|_| self.kind != SessionKind::Relay) else {
+            search.first_end.get_or_init(Instant::now);
             return;
         };
         let root = self.root.get().filter(|root| *root != cid);
@@ -373,7 +440,7 @@ impl Session {
     }
 
     /// Returns whether a peer has received a request for a wanted block, and has not rejected it.
-    pub(in super::super) fn has_sender(&self, cid: &Cid) -> bool {
+    fn has_sender(&self, cid: &Cid) -> bool {
         self.bitswap.state.lock().client.has_sender(cid)
     }
 
@@ -385,9 +452,12 @@ impl Session {
             || Arc::strong_count(&self.http_requests) > 1
     }
 
-    /// Returns whether all asked peers lack a wanted block.
-    pub(in super::super) fn is_refused(&self, cid: &Cid) -> bool {
-        self.bitswap.state.lock().client.is_refused(cid)
+    /// Returns whether a connected peer may still send a block that has been wanted for this time.
+    pub(in super::super) fn is_offered(&self, cid: &Cid, elapsed: Duration) -> bool {
+        let is_refused = self.bitswap.state.lock().client.is_refused(cid);
+        !is_refused
+            && (elapsed < QUESTION_TIMEOUT || self.has_sender(cid))
+            && (elapsed < OFFER_TIMEOUT || self.is_sender_busy(cid, OFFER_TIMEOUT))
     }
 
     /// Returns whether a search has ended, and none of its providers sends a wanted block.
@@ -408,7 +478,9 @@ impl Session {
     /// Requests a block from the providers that serve HTTP. A received block ends the want, so that
     /// the waiting callers receive it.
     async fn fetch_over_http(&self, cid: &Cid) -> Infallible {
-        let Some(finder) = &self.bitswap.finder else {
+        // Requests over HTTP are not shared, so a relay would repeat those of the node's own fetch.
+        let finder = self.bitswap.finder.as_ref();
+        let Some(finder) = finder.filter(|_| self.kind != SessionKind::Relay) else {
             return pending().await;
         };
         let mut providers = self.providers.subscribe();
@@ -448,8 +520,8 @@ impl Session {
 impl BlockSource for Session {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         let limit = match self.kind {
-            SessionKind::Read | SessionKind::Pin | SessionKind::Root => BLOCK_TIMEOUT,
             SessionKind::Members => MEMBER_BLOCK_TIMEOUT,
+            _ => BLOCK_TIMEOUT,
         };
         let fetched = timeout(limit, self.fetch(cid)).await;
         fetched.unwrap_or(Err(IpfsError::Stalled(limit)))

@@ -7,7 +7,7 @@
 //! complete. The new name is durable after a sync of the shard directory.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::{DirEntry, Disk, DiskFile, OpenMode, RESERVE_BYTES};
 use multibase::Base;
+use parking_lot::RwLock;
 
 use super::{
     super::gc_guard::{BlockKey, block_key},
@@ -33,6 +34,8 @@ use super::{
 pub(super) struct BlockFiles {
     disk: Arc<dyn Disk>,
     root: PathBuf,
+    /// Shards that exist. Most stores have few, so that most lookups need no system call.
+    shards: Arc<RwLock<HashSet<String>>>,
 }
 
 /// Location of a block.
@@ -92,9 +95,18 @@ struct NewFile {
     len: u64,
 }
 
+/// Returns the directory and the name of the file of a block.
+pub(super) fn shard_and_name(cid: &Cid) -> (String, String) {
+    let name = Base::Base32Lower.encode(cid.0.hash().to_bytes());
+    // A multihash has at least two bytes, hence four characters.
+    let shard = name.get(name.len().saturating_sub(3)..name.len().saturating_sub(1));
+    (shard.unwrap_or("__").to_owned(), name)
+}
+
 impl BlockFiles {
     pub(super) fn new(disk: Arc<dyn Disk>, root: PathBuf) -> Self {
-        Self { disk, root }
+        let shards = Arc::default();
+        Self { disk, root, shards }
     }
 
     fn blocks(&self) -> PathBuf {
@@ -130,6 +142,7 @@ impl BlockFiles {
             let synced = self.disk.sync_dir(dir);
             synced.map_err(|e| StoreError::io(dir, &e))?;
         }
+        self.shards()?;
         Ok(sizes)
     }
 
@@ -139,16 +152,9 @@ impl BlockFiles {
     }
 
     pub(super) fn block_path(&self, cid: &Cid) -> BlockPath {
-        let name = multibase::encode(Base::Base32Lower, cid.0.hash().to_bytes());
-        // The first character is the prefix of multibase. A multihash has at least two bytes, hence
-        // four characters.
-        let shard = name
-            .get(name.len().saturating_sub(3)..name.len() - 1)
-            .unwrap_or("__");
-        BlockPath {
-            shard: shard.to_string(),
-            path: self.blocks().join(shard).join(&name[1..]),
-        }
+        let (shard, name) = shard_and_name(cid);
+        let path = self.blocks().join(&shard).join(name);
+        BlockPath { shard, path }
     }
 
     /// Returns the size of the disk if it is known, and its free space, in bytes.
@@ -172,8 +178,17 @@ impl BlockFiles {
         let dir = self.blocks();
         let list = self.disk.list(&dir);
         let list = list.map_err(|e| StoreError::io(&dir, &e))?;
+        let names = list.iter().map(|entry| entry.name.clone());
+        self.shards.write().extend(names);
         let shards = list.into_iter().filter(|entry| entry.is_dir);
         Ok(shards.map(|entry| entry.name).collect())
+    }
+
+    /// Returns the path of a block, unless its shard does not exist.
+    pub(super) fn possible_path(&self, cid: &Cid) -> Option<PathBuf> {
+        let shards = self.shards.read();
+        let block = (!shards.is_empty()).then(|| self.block_path(cid))?;
+        shards.contains(&block.shard).then_some(block.path)
     }
 
     /// Returns the blocks of a shard. Ignores unknown files.
@@ -209,7 +224,9 @@ impl BlockFiles {
 
     /// Returns the size of a block, or `None` if it does not exist or was emptied.
     pub(super) fn len(&self, cid: &Cid) -> Result<Option<u64>, StoreError> {
-        let path = self.block_path(cid).path;
+        let Some(path) = self.possible_path(cid) else {
+            return Ok(None);
+        };
         let opened = self.open(&path)?;
         let len = opened.map(|f| f.len()).transpose();
         let len = len.map_err(|e| StoreError::io(&path, &e))?;
@@ -218,7 +235,9 @@ impl BlockFiles {
 
     /// Reads the file of a block without verifying the content.
     pub(super) fn read(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
-        let path = self.block_path(cid).path;
+        let Some(path) = self.possible_path(cid) else {
+            return Ok(None);
+        };
         let Some(file) = self.open(&path)? else {
             return Ok(None);
         };
@@ -347,6 +366,7 @@ impl BlockFiles {
             return Ok(0);
         }
         let dir = self.blocks().join(shard);
+        self.shards.write().insert(shard.to_owned());
         let created = self.disk.create_dir_all(&dir);
         created.map_err(|e| StoreError::io(&dir, &e))?;
         let list = self.disk.list(&dir).map_err(|e| StoreError::io(&dir, &e))?;

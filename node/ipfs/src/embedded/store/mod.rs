@@ -18,9 +18,10 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod verified;
+mod writes;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
@@ -32,10 +33,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use ipfs_cluster_protocol::{
     content::{
-        Block, RAW,
+        RAW,
         hash::{inline_data, verify},
         links::{LinksError, links},
     },
@@ -50,9 +50,10 @@ use tokio::{
 
 use self::{
     files::{BlockFiles, DirectoryState},
-    leaves::{LeafCache, LeafKey},
-    packs::{Packs, pack_key},
+    leaves::LeafCache,
+    packs::Packs,
     verified::VerifiedBlocks,
+    writes::QueuedWrite,
 };
 use super::gc_guard::{GcGuard, cid_key};
 use crate::IpfsError;
@@ -62,8 +63,6 @@ pub(super) use self::{damage::Damage, scan::BlockGroup};
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
 const READ_EXECUTORS: usize = 2;
-/// Maximum number of files of large blocks that are synced together.
-const BATCH_FILES_MAX: usize = 64;
 /// Maximum number of lookups of a block. A lookup is repeated if its pack lost blocks.
 const LOOKUPS_MAX: usize = 3;
 /// Time for which the store reports no free space after the disk was full.
@@ -112,6 +111,7 @@ struct Partition {
     executor: SerialExecutor,
     directories: Mutex<DirectoryState>,
     packs: Packs,
+    queued: Mutex<Option<QueuedWrite>>,
 }
 
 impl fmt::Debug for BlockStore {
@@ -131,6 +131,7 @@ impl BlockStore {
                 executor: env.executors.serial_executor(&format!("ipfs-write-{n}")),
                 directories: Mutex::default(),
                 packs: Packs::new(env.disk.clone(), files.packs(n), damage.clone()),
+                queued: Mutex::default(),
             })
         });
         let read_executors =
@@ -195,75 +196,6 @@ impl BlockStore {
         &self.0.damage
     }
 
-    /// Stores blocks. They are durable when the method returns. The caller has verified them and
-    /// protects them from garbage collection.
-    pub(super) async fn put(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
-        let stored = self.store_blocks(blocks).await;
-        if let Err(error) = &stored
-            && *error != StoreError::Closed
-        {
-            self.0.write_errors.report(error);
-        }
-        stored
-    }
-
-    async fn store_blocks(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
-        let leaves = LeafKey::of_blocks(blocks.iter().map(|block| (&block.cid, &block.data[..])));
-        let mut by_partition: BTreeMap<usize, Vec<Block>> = BTreeMap::new();
-        let (mut incoming, mut names) = (0, BTreeSet::new());
-        for block in blocks {
-            let cid = &block.cid;
-            if inline_data(cid).is_none() && names.insert(cid.0.hash().to_bytes()) {
-                incoming += block.data.len() as u64;
-                let partition = self.0.partition(cid);
-                by_partition.entry(partition).or_default().push(block);
-            }
-        }
-        self.wait_until_indexed().await?;
-        let (used, max) = (
-            self.0.used_bytes.load(Ordering::Relaxed),
-            self.0.storage_max,
-        );
-        if used.saturating_add(incoming) > max {
-            return Err(StoreError::StorageMaxReached {
-                used,
-                max,
-                incoming,
-            });
-        }
-        let writes = by_partition
-            .into_iter()
-            .map(|(n, blocks)| self.write(n, blocks));
-        let written = try_join_all(writes).await;
-        match &written {
-            Err(StoreError::DiskFull { .. }) => {
-                *self.0.disk_full_since.lock() = Some(Instant::now());
-            }
-            Ok(written) if !written.is_empty() => *self.0.disk_full_since.lock() = None,
-            Ok(_) | Err(_) => {}
-        }
-        written?;
-        self.0.leaves.record(leaves);
-        self.0.grown.notify_one();
-        Ok(())
-    }
-
-    async fn write(&self, n: usize, blocks: Vec<Block>) -> Result<(), StoreError> {
-        let store = self.0.clone();
-        let write = self.0.partitions[n].executor.run(move || {
-            let mut removed = Vec::new();
-            let written = store.write(n, blocks, &mut removed);
-            for cid in removed {
-                match written {
-                    Ok(()) => store.damage.report_replaced(cid),
-                    Err(_) => store.damage.report(),
-                }
-            }
-            written
-        });
-        write.await?
-    }
-
     /// Returns a block, or `None` if it does not exist. A corrupt block is moved to `corrupt/` and
     /// returns an error.
     pub(super) async fn get(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
@@ -299,6 +231,30 @@ impl BlockStore {
         }
     }
 
+    /// Reads the first blocks of a list, up to this size and at least one, for a receiver that hashes
+    /// them. An unreadable block counts as missing.
+    pub(super) async fn read_unchecked(
+        &self,
+        cids: Vec<Cid>,
+        bytes_max: usize,
+    ) -> Vec<Option<Bytes>> {
+        let (store, count) = (self.0.clone(), cids.len());
+        let read = move || {
+            let mut bytes = 0;
+            let blocks = cids.iter().map_while(|cid| {
+                let data = (bytes < bytes_max).then(|| store.read(cid).ok().flatten())?;
+                bytes += data.as_ref().map_or(0, Bytes::len);
+                Some(data)
+            });
+            blocks.collect()
+        };
+        let blocks = match self.wait_until_indexed().await {
+            Ok(()) => self.read_executor().run(read).await.ok(),
+            Err(_) => None,
+        };
+        blocks.unwrap_or_else(|| vec![None; count])
+    }
+
     /// Returns whether the store has ever found a block corrupt.
     pub(super) async fn was_corrupt(&self, cid: Cid) -> bool {
         let files = self.0.files.clone();
@@ -321,6 +277,9 @@ impl BlockStore {
     /// Returns the sizes of blocks, or `None` for missing blocks.
     pub(super) async fn block_sizes(&self, cids: Vec<Cid>) -> Result<Vec<Option<u64>>, StoreError> {
         self.wait_until_indexed().await?;
+        if cids.iter().all(|cid| self.0.is_missing(cid)) {
+            return Ok(vec![None; cids.len()]);
+        }
         let cids = Arc::new(cids);
         for _ in 0..LOOKUPS_MAX {
             let (store, looked_up) = (self.0.clone(), cids.clone());
@@ -361,40 +320,15 @@ impl BlockStore {
 impl BlockStoreShared {
     /// Returns the partition that owns a block.
     fn partition(&self, cid: &Cid) -> usize {
-        partition_of(&self.files.block_path(cid).shard)
+        partition_of(&files::shard_and_name(cid).0)
     }
 
-    /// Writes blocks of the partition `n`, on its executor. Adds those that replace damaged blocks to
-    /// `removed`.
-    fn write(
-        &self,
-        n: usize,
-        blocks: Vec<Block>,
-        removed: &mut Vec<Cid>,
-    ) -> Result<(), StoreError> {
-        self.files.check_free_space()?;
-        let grown = |bytes| {
-            self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-        };
-        let (mut small, mut large) = (vec![], vec![]);
-        for block in blocks {
-            if self.remove_if_different(n, &block)? {
-                removed.push(block.cid);
-            }
-            match pack_key(&block) {
-                // Earlier versions stored small blocks as files. Those stay files.
-                Some(key) if self.files.len(&block.cid)? != Some(block.data.len() as u64) => {
-                    small.push((key, block));
-                }
-                Some(_) | None => large.push(block),
-            }
-        }
-        self.partitions[n].packs.write(&small, &grown)?;
-        for batch in large.chunks(BATCH_FILES_MAX) {
-            let mut directories = self.partitions[n].directories.lock();
-            self.files.write(n, &mut directories, batch, &grown)?;
-        }
-        Ok(())
+    /// Returns whether the memory alone shows that a block does not exist.
+    fn is_missing(&self, cid: &Cid) -> bool {
+        let packs = &self.partitions[self.partition(cid)].packs;
+        inline_data(cid).is_none()
+            && cid_key(cid).is_none_or(|key| packs.len(&key).is_none())
+            && self.files.possible_path(cid).is_none()
     }
 
     /// Looks up the sizes of blocks, and checks the lengths of their packs.

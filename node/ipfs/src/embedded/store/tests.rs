@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ipfs_cluster_protocol::content::hash::build_cid;
+use ipfs_cluster_protocol::content::{Block, hash::build_cid};
 use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::stubs::{failing_disk::env_with_failing_disk, log::Log};
 
@@ -52,6 +52,19 @@ async fn blocks_and_used_bytes_survive_restart() {
         Ok(vec![Some(5), None])
     );
     assert_eq!(store.get(&none).await, Ok(None));
+}
+
+#[tokio::test]
+async fn waiting_writes_share_a_job_and_count_each_block_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 1 << 20).await;
+    let blocks = Vec::from_iter((0..100_u32).map(|n| block(&n.to_be_bytes())));
+    let writes = blocks.windows(2).map(|pair| store.put(pair.to_vec()));
+    futures::future::try_join_all(writes).await.unwrap();
+    assert_eq!(store.used_bytes().await, Ok(400));
+    for Block { cid, data } in blocks {
+        assert_eq!(store.get(&cid).await, Ok(Some(data)));
+    }
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ use tokio::{
 
 use super::{
     Behaviour, BehaviourEvent, BitswapProtocol, DialFailure, PROTOCOLS, SharedState,
+    TransferProtocol,
     addresses::{Dialable, is_relayed, without_last_peer},
     dht::DhtProtocol,
     dial::{Dial, DialReply, PendingDial},
@@ -37,7 +38,7 @@ use super::{
     peers::ConnectedPeer,
     reachability,
 };
-use crate::embedded::bitswap::Bitswap;
+use crate::embedded::{bitswap::Bitswap, transfer::Transfers};
 
 /// Maximum number of incoming streams that are served concurrently. Further streams wait.
 const IPFS_STREAMS_MAX: usize = 8192;
@@ -50,6 +51,7 @@ pub(super) enum Command {
     Dial(Path, Dial, DialReply),
     Disconnect(PeerId),
     Open(PeerId, StreamReply<BitswapProtocol>),
+    OpenTransfer(PeerId, StreamReply<TransferProtocol>),
     /// Opens a stream to a server of the DHT.
     OpenDht(PeerId, StreamReply<DhtProtocol>),
     SetMembers(BTreeSet<PeerId>),
@@ -72,6 +74,7 @@ pub(in crate::embedded) struct EventLoop {
     pub(super) swarm: Swarm<Behaviour>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) inbound: futures_mpsc::Receiver<InboundStream<BitswapProtocol>>,
+    pub(super) transfers: futures_mpsc::Receiver<InboundStream<TransferProtocol>>,
     /// Events from the start of the listeners.
     pub(super) startup_events: Vec<SwarmEvent<BehaviourEvent>>,
     pub(super) shared: SharedState,
@@ -83,9 +86,10 @@ pub(in crate::embedded) struct EventLoop {
 }
 
 impl EventLoop {
-    /// Runs until all handles are dropped. Without bitswap, the node exchanges no blocks.
-    pub(in crate::embedded) async fn run(mut self, bitswap: Option<Bitswap>) {
-        let bitswap = bitswap.as_ref();
+    /// Runs until all handles are dropped. Without the handlers, the node exchanges no blocks.
+    pub(in crate::embedded) async fn run(mut self, handlers: Option<(Bitswap, Transfers)>) {
+        let (bitswap, transfers) = handlers.unzip();
+        let (bitswap, transfers) = (bitswap.as_ref(), transfers.as_ref());
         for event in mem::take(&mut self.startup_events) {
             self.on_event(event, bitswap);
         }
@@ -106,6 +110,12 @@ impl EventLoop {
                         streams.spawn(bitswap.clone().serve(peer, Box::new(stream)));
                     }
                 }
+                Some(inbound) = self.transfers.next(), if streams.len() < IPFS_STREAMS_MAX => {
+                    let InboundStream { peer, stream, .. } = inbound;
+                    if let Some((peer, transfers)) = from_libp2p_id(&peer).zip(transfers) {
+                        streams.spawn(transfers.clone().serve(peer, Box::new(stream)));
+                    }
+                }
                 Some(_) = streams.join_next() => {}
                 event = self.swarm.select_next_some() => self.on_event(event, bitswap),
             }
@@ -118,6 +128,9 @@ impl EventLoop {
             Command::Dial(path, dial, reply) => self.dial(path, dial, reply),
             Command::Disconnect(peer) => drop(self.swarm.disconnect_peer_id(peer)),
             Command::Open(peer, reply) => behaviour.streams.open(peer, &PROTOCOLS, reply),
+            Command::OpenTransfer(peer, reply) => {
+                behaviour.transfers.open(peer, &[TransferProtocol], reply)
+            }
             Command::OpenDht(peer, reply) => behaviour.dht.open(peer, self.dht_protocol, reply),
             Command::SetPublic(address, is_public) => self.set_public(address, is_public),
             Command::SetMembers(members) => {

@@ -1,4 +1,4 @@
-//! Swarm of the embedded IPFS node, with identify, ping and streams for bitswap and the DHT.
+//! Swarm of the embedded IPFS node, with identify, ping and streams for blocks and the DHT.
 //!
 //! The swarm has its own key, and the secret of the cluster does not protect it. Without the public
 //! network, it dials only the addresses that `swarm connect` names.
@@ -17,6 +17,7 @@ mod dial;
 mod event_loop;
 mod filter;
 mod hole_punching;
+mod late_flush;
 mod manager;
 mod nat;
 mod paced;
@@ -37,7 +38,7 @@ use ipfs_cluster_runtime::{
     net::{
         KeyPair, NetError,
         connections::{self, ConnectionLimits},
-        streams::{self, StreamError, StreamProtocol},
+        streams::{self, InboundSender, StreamError, StreamProtocol},
         to_libp2p_id,
     },
 };
@@ -65,7 +66,7 @@ use self::{
 use super::{
     PublicNetwork, RoutingType, SwarmSettings, USER_AGENT,
     bitswap::{StreamOpener, Version},
-    is_http_address,
+    is_http_address, transfer,
 };
 
 pub(super) use self::{
@@ -126,6 +127,16 @@ const PROTOCOLS: [BitswapProtocol; 4] = [
 impl StreamProtocol for BitswapProtocol {
     fn name(self) -> &'static str {
         self.name
+    }
+}
+
+/// Protocol of the copies between members.
+#[derive(Debug, Clone, Copy)]
+struct TransferProtocol;
+
+impl StreamProtocol for TransferProtocol {
+    fn name(self) -> &'static str {
+        transfer::PROTOCOL
     }
 }
 
@@ -209,6 +220,7 @@ impl IpfsSwarm {
         ];
         let mut names = Vec::from(always.map(|name| name.to_string()));
         names.extend(PROTOCOLS.map(|protocol| protocol.name.to_owned()));
+        names.push(transfer::PROTOCOL.to_owned());
         if self.address_source == AddressSource::AutoNat {
             names.push("/libp2p/autonat/2/dial-back".to_owned());
         }
@@ -290,6 +302,28 @@ impl StreamOpener for IpfsSwarm {
     }
 }
 
+#[async_trait]
+impl transfer::Network for IpfsSwarm {
+    fn is_connected(&self, peer: &PeerId) -> bool {
+        self.path(peer).is_some()
+    }
+
+    async fn open_transfer(&self, peer: &PeerId) -> io::Result<FuturesByteStream> {
+        let peer = to_libp2p_id(peer);
+        let opened = self.call(|reply| Command::OpenTransfer(peer, reply)).await;
+        match opened.unwrap_or(Err(StreamError::TimedOut)) {
+            Ok((_, stream)) => Ok(Box::new(stream)),
+            Err(StreamError::Unsupported) => Err(io::ErrorKind::Unsupported.into()),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    async fn connect_origin(&self, addresses: &[String]) -> Option<PeerId> {
+        let (origin, result) = self.connect(addresses).await.ok()?;
+        result.is_ok().then_some(origin)
+    }
+}
+
 #[derive(NetworkBehaviour)]
 struct Behaviour {
     /// First, so that a rejected connection reaches no other behaviour.
@@ -297,6 +331,7 @@ struct Behaviour {
     identify: identify::Behaviour,
     ping: ping::Behaviour,
     streams: streams::Behaviour<BitswapProtocol>,
+    transfers: streams::Behaviour<TransferProtocol>,
     /// Outgoing streams to DHT servers.
     dht: streams::Behaviour<DhtProtocol>,
     /// Disabled if the node announces nothing, or if the configuration contains its addresses.
@@ -319,10 +354,11 @@ pub(super) async fn start(
         true => AddressSource::None,
     };
     let (accepted, inbound) = futures_mpsc::channel(ACCEPTED_STREAMS_MAX);
+    let (accepted_transfers, transfers) = futures_mpsc::channel(ACCEPTED_STREAMS_MAX);
     let traffic = Arc::<TrafficCounter>::default();
     let (mut swarm, dialable) = build(
         key.keypair(),
-        accepted,
+        (accepted, accepted_transfers),
         public,
         address_source,
         settings,
@@ -355,6 +391,7 @@ pub(super) async fn start(
         swarm,
         commands: received,
         inbound,
+        transfers,
         startup_events,
         shared: handle.shared.clone(),
         manager: handle.manager.clone(),
@@ -385,7 +422,10 @@ fn parse_peers(texts: &[String]) -> Result<Vec<(libp2p::PeerId, Multiaddr)>, Net
 
 fn build(
     key: &Keypair,
-    accepted: streams::InboundSender<BitswapProtocol>,
+    accepted: (
+        InboundSender<BitswapProtocol>,
+        InboundSender<TransferProtocol>,
+    ),
     public: &PublicNetwork,
     address_source: AddressSource,
     settings: &SwarmSettings,
@@ -405,7 +445,8 @@ fn build(
         connections: connections::Behaviour::new(CONNECTION_LIMITS),
         identify: identify::Behaviour::new(identify.with_agent_version(USER_AGENT.to_owned())),
         ping: ping::Behaviour::default(),
-        streams: streams::Behaviour::new(accepted, &PROTOCOLS),
+        streams: streams::Behaviour::new(accepted.0, &PROTOCOLS),
+        transfers: streams::Behaviour::new(accepted.1, &[TransferProtocol]),
         dht: streams::Behaviour::new(futures_mpsc::channel(0).0, &[]),
         reachability: (address_source == AddressSource::AutoNat)
             .then(|| reachability::Behaviour::new(dialable.filter.clone()))

@@ -21,8 +21,8 @@ use libp2p::{
 };
 
 use super::{
-    Behaviour, BehaviourEvent, addresses::Dialable, filter::AddressFilter, paced::PacedMuxer,
-    traffic::TrafficCounter,
+    Behaviour, BehaviourEvent, addresses::Dialable, filter::AddressFilter, late_flush::LateFlush,
+    paced::PacedMuxer, traffic::TrafficCounter,
 };
 use crate::embedded::SwarmSettings;
 
@@ -46,7 +46,7 @@ pub(super) fn build(
     let streams = pipes
         .upgrade(upgrade::Version::V1Lazy)
         .authenticate(noise::Config::new(key).map_err(|e| failed(&e))?)
-        .multiplex(yamux::Config::default())
+        .multiplex(LateFlush(yamux::Config::default()))
         .boxed();
     let quic = settings
         .quic

@@ -1,0 +1,157 @@
+//! Writes blocks. Writes that wait for the same partition share their sync.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak, atomic::Ordering},
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared, try_join_all},
+};
+use ipfs_cluster_protocol::{
+    content::{Block, hash::inline_data},
+    id::Cid,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{BlockStore, BlockStoreShared, StoreError, leaves::LeafKey, packs::pack_key};
+
+/// Maximum number of files of large blocks that are synced together.
+const BATCH_FILES_MAX: usize = 64;
+
+/// Latest job that writes to a partition.
+pub(super) struct QueuedWrite {
+    /// Blocks of the job, until it starts.
+    blocks: Weak<Mutex<Option<Vec<Block>>>>,
+    result: Shared<BoxFuture<'static, Result<(), StoreError>>>,
+}
+
+impl BlockStore {
+    /// Stores blocks. They are durable when the method returns. The caller has verified them and
+    /// protects them from garbage collection.
+    pub(in super::super) async fn put(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
+        let stored = self.store_blocks(blocks).await;
+        if let Err(error) = &stored
+            && *error != StoreError::Closed
+        {
+            self.0.write_errors.report(error);
+        }
+        stored
+    }
+
+    async fn store_blocks(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
+        let leaves = LeafKey::of_blocks(blocks.iter().map(|block| (&block.cid, &block.data[..])));
+        let mut by_partition: BTreeMap<usize, Vec<Block>> = BTreeMap::new();
+        let (mut incoming, mut names) = (0, BTreeSet::new());
+        for block in blocks {
+            let cid = &block.cid;
+            if inline_data(cid).is_none() && names.insert(cid.0.hash().to_bytes()) {
+                incoming += block.data.len() as u64;
+                let partition = self.0.partition(cid);
+                by_partition.entry(partition).or_default().push(block);
+            }
+        }
+        self.wait_until_indexed().await?;
+        let (used, max) = (
+            self.0.used_bytes.load(Ordering::Relaxed),
+            self.0.storage_max,
+        );
+        if used.saturating_add(incoming) > max {
+            return Err(StoreError::StorageMaxReached {
+                used,
+                max,
+                incoming,
+            });
+        }
+        let writes = by_partition
+            .into_iter()
+            .map(|(n, blocks)| self.write(n, blocks));
+        let written = try_join_all(writes).await;
+        match &written {
+            Err(StoreError::DiskFull { .. }) => {
+                *self.0.disk_full_since.lock() = Some(Instant::now());
+            }
+            Ok(written) if !written.is_empty() => *self.0.disk_full_since.lock() = None,
+            Ok(_) | Err(_) => {}
+        }
+        written?;
+        self.0.leaves.record(leaves);
+        self.0.grown.notify_one();
+        Ok(())
+    }
+
+    /// Adds blocks to the job that waits for the executor of the partition `n`, or to a new job.
+    fn write(
+        &self,
+        n: usize,
+        blocks: Vec<Block>,
+    ) -> Shared<BoxFuture<'static, Result<(), StoreError>>> {
+        let partition = &self.0.partitions[n];
+        let mut queued = partition.queued.lock();
+        if let Some(job) = &*queued
+            && let Some(waiting) = job.blocks.upgrade()
+            && let Some(waiting) = &mut *waiting.lock()
+        {
+            waiting.extend(blocks);
+            return job.result.clone();
+        }
+        let (store, waiting) = (self.0.clone(), Arc::new(Mutex::new(Some(blocks))));
+        let blocks = Arc::downgrade(&waiting);
+        let job = partition.executor.run(move || {
+            let blocks = waiting.lock().take();
+            store.write_and_report(n, blocks.unwrap_or_default())
+        });
+        let result = async { job.await? }.boxed().shared();
+        queued.insert(QueuedWrite { blocks, result }).result.clone()
+    }
+}
+
+impl BlockStoreShared {
+    fn write_and_report(&self, n: usize, mut blocks: Vec<Block>) -> Result<(), StoreError> {
+        let (mut names, mut removed) = (BTreeSet::new(), Vec::new());
+        blocks.retain(|block| names.insert(block.cid.0.hash().to_bytes()));
+        let written = self.write(n, blocks, &mut removed);
+        for cid in removed {
+            match written {
+                Ok(()) => self.damage.report_replaced(cid),
+                Err(_) => self.damage.report(),
+            }
+        }
+        written
+    }
+
+    /// Writes blocks of the partition `n`, on its executor. Adds those that replace damaged blocks to
+    /// `removed`.
+    fn write(
+        &self,
+        n: usize,
+        blocks: Vec<Block>,
+        removed: &mut Vec<Cid>,
+    ) -> Result<(), StoreError> {
+        self.files.check_free_space()?;
+        let grown = |bytes| {
+            self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+        };
+        let (mut small, mut large) = (vec![], vec![]);
+        for block in blocks {
+            if self.remove_if_different(n, &block)? {
+                removed.push(block.cid);
+            }
+            match pack_key(&block) {
+                // Earlier versions stored small blocks as files. Those stay files.
+                Some(key) if self.files.len(&block.cid)? != Some(block.data.len() as u64) => {
+                    small.push((key, block));
+                }
+                Some(_) | None => large.push(block),
+            }
+        }
+        self.partitions[n].packs.write(&small, &grown)?;
+        for batch in large.chunks(BATCH_FILES_MAX) {
+            let mut directories = self.partitions[n].directories.lock();
+            self.files.write(n, &mut directories, batch, &grown)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,293 @@
+//! Requests blocks from one member, hashes them and stores them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    io, mem,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, StreamExt, stream::FuturesUnordered};
+use ipfs_cluster_protocol::{
+    codec,
+    content::{Block, hash::verify},
+    id::{Cid, PeerId},
+    limits::BLOCK_BYTES_MAX,
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, timeout},
+};
+
+use super::{
+    super::StoreError,
+    Parts,
+    message::{
+        Group, IDLE_TIMEOUT, PROGRESS_TIMEOUT, RelayedPin, Reply, Request, SILENCE_TIMEOUT,
+        UNANSWERED_MAX, read_messages, write_frame,
+    },
+};
+
+/// Size in bytes of the origins in a request, from which no further pin joins it.
+const ORIGIN_BYTES_MAX: usize = 64 * 1024;
+/// Size in bytes of the blocks that wait for the disk, from which the link reads no further reply.
+const UNWRITTEN_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Time for which a member gets no requests after a failure.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// Time after which the node checks again whether a member has the protocol.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
+
+/// Caller that waits for a stored block. Dropping the value reports that the member does not send it.
+type Waiter = oneshot::Sender<Result<Bytes, StoreError>>;
+
+pub(super) struct Link {
+    parts: Arc<Parts>,
+    peer: PeerId,
+    is_background: bool,
+    state: Mutex<LinkState>,
+    /// Notified if the next request may have content.
+    has_work: Notify,
+}
+
+#[derive(Default)]
+struct LinkState {
+    /// Blocks from their first request until they are stored.
+    waiters: BTreeMap<Cid, Vec<Waiter>>,
+    unsent: VecDeque<(Cid, Option<Arc<RelayedPin>>)>,
+    unanswered: BTreeSet<Cid>,
+    /// Time of the last answer, or of the first request after it. `None` without open requests.
+    waits_since: Option<Instant>,
+    corrupt: Vec<Cid>,
+    paused_until: Option<Instant>,
+    is_closed: bool,
+}
+
+impl LinkState {
+    fn is_usable(&self) -> bool {
+        !self.is_closed && self.paused_until.is_none_or(|end| end <= Instant::now())
+    }
+
+    /// Forgets a block unless a caller still waits for it. Returns whether one does.
+    fn keep_if_awaited(&mut self, cid: &Cid) -> bool {
+        let waiters = self.waiters.get(cid);
+        let is_awaited = waiters.is_some_and(|all| !all.iter().all(Waiter::is_closed));
+        if !is_awaited {
+            self.waiters.remove(cid);
+        }
+        is_awaited
+    }
+
+    fn next_groups(&mut self) -> Vec<Group> {
+        let (mut groups, mut origin_bytes) = (Vec::<Group>::new(), 0);
+        while self.unanswered.len() < UNANSWERED_MAX
+            && origin_bytes < ORIGIN_BYTES_MAX
+            && let Some((cid, relayed)) = self.unsent.pop_front()
+        {
+            if !self.keep_if_awaited(&cid) {
+                continue;
+            }
+            self.unanswered.insert(cid);
+            self.waits_since.get_or_insert_with(Instant::now);
+            match groups.last_mut() {
+                Some(last) if last.relayed.as_ref() == relayed.as_deref() => last.cids.push(cid),
+                _ => {
+                    let origins = relayed.iter().flat_map(|pin| &pin.origins);
+                    origin_bytes += origins.map(String::len).sum::<usize>();
+                    let (cids, relayed) = (vec![cid], relayed.as_deref().cloned());
+                    groups.push(Group { cids, relayed });
+                }
+            }
+        }
+        groups
+    }
+
+    /// Ends the requests that a reply answers. Returns its blocks that callers wait for.
+    fn answer(&mut self, reply: Reply) -> Vec<Block> {
+        let open = self.unanswered.len();
+        for cid in &reply.missing {
+            if self.unanswered.remove(cid) {
+                self.waiters.remove(cid);
+            }
+        }
+        let mut blocks = reply.blocks;
+        blocks.retain(|Block { cid, .. }| self.unanswered.remove(cid) && self.keep_if_awaited(cid));
+        if self.unanswered.len() < open {
+            self.waits_since = (!self.unanswered.is_empty()).then(Instant::now);
+        }
+        blocks
+    }
+
+    fn has_waited(&self, time: Duration) -> bool {
+        self.waits_since.is_some_and(|at| at.elapsed() >= time)
+    }
+}
+
+impl Link {
+    pub(super) fn new(parts: Arc<Parts>, peer: PeerId, is_background: bool) -> Arc<Self> {
+        Arc::new(Self {
+            parts,
+            peer,
+            is_background,
+            state: Mutex::default(),
+            has_work: Notify::new(),
+        })
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.state.lock().is_usable()
+    }
+
+    /// Returns the number of blocks in flight.
+    pub(super) fn load(&self) -> usize {
+        self.state.lock().waiters.len()
+    }
+
+    /// Returns a block after it is durable, or `None` if the member does not send it.
+    pub(super) async fn get(
+        &self,
+        cid: Cid,
+        relayed: Option<Arc<RelayedPin>>,
+    ) -> Option<Result<Bytes, StoreError>> {
+        let (waiter, result) = oneshot::channel();
+        {
+            let mut guard = self.state.lock();
+            let state = Some(&mut *guard).filter(|state| state.is_usable())?;
+            let waiters = state.waiters.entry(cid).or_default();
+            if waiters.is_empty() {
+                state.unsent.push_back((cid, relayed));
+            }
+            waiters.retain(|waiter| !waiter.is_closed());
+            waiters.push(waiter);
+        }
+        self.has_work.notify_one();
+        result.await.ok()
+    }
+
+    /// Ends all requests, also future ones.
+    pub(super) fn close(&self) {
+        *self.state.lock() = LinkState {
+            is_closed: true,
+            ..LinkState::default()
+        };
+    }
+
+    /// Opens a stream whenever there are requests.
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            while self.state.lock().unsent.is_empty() {
+                self.has_work.notified().await;
+            }
+            let Err(error) = self.exchange().await else {
+                continue;
+            };
+            let pause = match error.kind() {
+                io::ErrorKind::Unsupported => UNSUPPORTED_PAUSE,
+                _ => FAILURE_PAUSE,
+            };
+            let mut state = self.state.lock();
+            if !state.waiters.is_empty() {
+                tracing::debug!(peer = %self.peer, %error, "failed to copy blocks from member");
+                *state = LinkState {
+                    paused_until: Some(Instant::now() + pause),
+                    is_closed: state.is_closed,
+                    ..LinkState::default()
+                };
+            }
+        }
+    }
+
+    /// Uses one stream until it is idle.
+    async fn exchange(&self) -> io::Result<()> {
+        let opened = self.parts.network.open_transfer(&self.peer);
+        let (reader, writer) = timeout(SILENCE_TIMEOUT, opened).await??.split();
+        tokio::select! {
+            biased;
+            idle = self.send_requests(writer) => idle,
+            failed = self.receive_blocks(reader) => failed,
+        }
+    }
+
+    async fn send_requests(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        loop {
+            if let Some(request) = self.next_request() {
+                write_frame(&mut writer, &codec::encode(&request)).await?;
+            } else if (timeout(IDLE_TIMEOUT, self.has_work.notified()).await).is_err()
+                && self.load() == 0
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    fn next_request(&self) -> Option<Request> {
+        let mut state = self.state.lock();
+        let (groups, corrupt) = (state.next_groups(), mem::take(&mut state.corrupt));
+        (!groups.is_empty() || !corrupt.is_empty()).then(|| Request {
+            groups,
+            corrupt,
+            is_background: self.is_background,
+            has_clients: self.parts.has_clients(),
+        })
+    }
+
+    /// Runs until the stream fails. Receives further blocks while the disk is busy.
+    async fn receive_blocks(&self, reader: impl AsyncRead + Unpin) -> io::Result<()> {
+        let may_wait = |_| !self.state.lock().has_waited(SILENCE_TIMEOUT);
+        let mut replies = pin!(read_messages::<Reply>(reader, may_wait));
+        let (mut writes, mut unwritten) = (FuturesUnordered::new(), 0);
+        loop {
+            tokio::select! {
+                biased;
+                Some(bytes) = writes.next() => unwritten -= bytes,
+                Some(reply) = replies.next(), if unwritten < UNWRITTEN_BYTES_MAX => {
+                    let blocks = self.accept(reply?)?;
+                    let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
+                    unwritten += bytes;
+                    writes.push(async move {
+                        self.store(blocks).await;
+                        bytes
+                    });
+                }
+                else => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns the requested blocks of a reply that match their hashes.
+    fn accept(&self, reply: Reply) -> io::Result<Vec<Block>> {
+        let blocks = self.state.lock().answer(reply);
+        let is_valid =
+            |b: &Block| b.data.len() <= BLOCK_BYTES_MAX && verify(&b.cid, &b.data).is_ok();
+        let (valid, corrupt): (Vec<_>, Vec<_>) = blocks.into_iter().partition(is_valid);
+        let mut state = self.state.lock();
+        for Block { cid, .. } in corrupt {
+            tracing::debug!(peer = %self.peer, %cid, "member sent corrupt block");
+            state.waiters.remove(&cid);
+            state.corrupt.push(cid);
+        }
+        self.has_work.notify_one();
+        match state.has_waited(PROGRESS_TIMEOUT) {
+            true => Err(io::Error::other("member answers no request")),
+            false => Ok(valid),
+        }
+    }
+
+    async fn store(&self, blocks: Vec<Block>) {
+        if blocks.is_empty() {
+            return;
+        }
+        let stored = self.parts.store.put(blocks.clone()).await;
+        if stored.is_ok() {
+            self.parts.bitswap.blocks_stored(&blocks);
+        }
+        let mut state = self.state.lock();
+        for Block { cid, data } in blocks {
+            for waiter in state.waiters.remove(&cid).unwrap_or_default() {
+                let _ = waiter.send(stored.clone().map(|()| data.clone()));
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Copies blocks between the nodes of members, on one stream for all pins.
+//!
+//! ```text
+//!  fetch ─▶ supply ─▶ link ── CIDs ───▶ server ─▶ store
+//!           which     hashes ◀─ blocks ──  │
+//!           member?   and stores           └─▶ relay ─▶ supply, bitswap
+//! ```
+//!
+//! The receiver walks the DAG, so it asks only for blocks that it lacks. The sender neither parses nor
+//! hashes them. Bitswap takes each block that no member sends here.
+//!
+//! While no member has a pin, its holders form a chain, and each one relays the blocks to the next.
+//! A relay fetches on request and needs no worker of the tracker. Two members therefore never wait for
+//! each other, in whichever order they start their pins.
+
+mod link;
+mod message;
+mod relay;
+mod server;
+mod supply;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use ipfs_cluster_protocol::id::{Cid, PeerId};
+use ipfs_cluster_runtime::env::FuturesByteStream;
+use parking_lot::Mutex;
+use tokio::{task::JoinSet, time::Instant};
+
+use self::link::Link;
+use super::{bitswap::Bitswap, members::Membership, store::BlockStore};
+use crate::denylist::Denylist;
+
+pub(super) use self::supply::Supply;
+
+/// Name of the protocol.
+pub(super) const PROTOCOL: &str = "/ipfs-cluster/copy/1";
+/// Time after a request of a client for which copies in the background yield.
+const CLIENT_TIME: Duration = Duration::from_secs(1);
+
+/// Connections of the node.
+#[async_trait]
+pub(super) trait Network: Send + Sync {
+    fn is_connected(&self, peer: &PeerId) -> bool;
+
+    /// Opens a stream to a connected peer. The error has the kind [`io::ErrorKind::Unsupported`] if the
+    /// peer lacks the protocol.
+    async fn open_transfer(&self, peer: &PeerId) -> io::Result<FuturesByteStream>;
+
+    /// Connects to the peer of these multiaddrs, and returns it.
+    async fn connect_origin(&self, addresses: &[String]) -> Option<PeerId>;
+}
+
+/// Parts of the node that both sides of a stream use.
+struct Parts {
+    store: BlockStore,
+    bitswap: Bitswap,
+    network: Arc<dyn Network>,
+    denylist: Denylist,
+    /// Time of the last request of a client.
+    last_client: Mutex<Option<Instant>>,
+    /// Times of the last blocks of the pins that this node fetches, by their roots.
+    own_fetches: Mutex<BTreeMap<Cid, Weak<Mutex<Instant>>>>,
+}
+
+impl Parts {
+    fn has_clients(&self) -> bool {
+        let last = *self.last_client.lock();
+        last.is_some_and(|at| at.elapsed() < CLIENT_TIME)
+    }
+
+    /// Returns when the running fetch of a pin started or last got a block.
+    fn last_progress(&self, root: &Cid) -> Option<Instant> {
+        let last = self.own_fetches.lock().get(root)?.upgrade()?;
+        Some(*last.lock())
+    }
+}
+
+/// Handle of the protocol. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Transfers {
+    parts: Arc<Parts>,
+    membership: Membership,
+    members: Arc<Mutex<BTreeMap<PeerId, MemberLinks>>>,
+}
+
+/// Links to one member, with their tasks. New pins do not wait behind a repair, which has its own link.
+#[derive(Default)]
+struct MemberLinks([Option<(Arc<Link>, JoinSet<()>)>; 2]);
+
+impl Drop for MemberLinks {
+    fn drop(&mut self) {
+        self.0.iter().flatten().for_each(|(link, _)| link.close());
+    }
+}
+
+impl fmt::Debug for Transfers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transfers").finish_non_exhaustive()
+    }
+}
+
+impl Transfers {
+    pub(super) fn new(
+        store: BlockStore,
+        bitswap: Bitswap,
+        network: Arc<dyn Network>,
+        denylist: Denylist,
+        membership: Membership,
+    ) -> Self {
+        let parts = Parts {
+            store,
+            bitswap,
+            network,
+            denylist,
+            last_client: Mutex::default(),
+            own_fetches: Mutex::default(),
+        };
+        Self {
+            parts: Arc::new(parts),
+            membership,
+            members: Arc::default(),
+        }
+    }
+
+    /// Replaces the list of the members' IPFS nodes. Requests to other nodes end.
+    pub(super) fn set_members(&self, members: &[PeerId]) {
+        let members: BTreeSet<_> = members.iter().collect();
+        let mut known = self.members.lock();
+        known.retain(|peer, _| members.contains(peer));
+        for peer in members {
+            known.entry(peer.clone()).or_default();
+        }
+    }
+
+    /// Records a request of a client.
+    pub(super) fn client_seen(&self) {
+        *self.parts.last_client.lock() = Some(Instant::now());
+    }
+
+    /// Returns the link to a member, unless the member is disconnected or has failed recently.
+    fn link(&self, peer: &PeerId, is_background: bool) -> Option<Arc<Link>> {
+        if !self.parts.network.is_connected(peer) {
+            return None;
+        }
+        let mut members = self.members.lock();
+        let slot = &mut members.get_mut(peer)?.0[usize::from(is_background)];
+        let (link, _) = slot.get_or_insert_with(|| {
+            let link = Link::new(self.parts.clone(), peer.clone(), is_background);
+            let task = JoinSet::from_iter([link.clone().run()]);
+            (link, task)
+        });
+        link.is_usable().then(|| link.clone())
+    }
+
+    /// Serves a stream that a peer opened, if the peer is a member.
+    pub(super) async fn serve(self, peer: PeerId, stream: FuturesByteStream) {
+        let is_member = self.members.lock().contains_key(&peer);
+        if is_member && let Err(error) = server::serve(self, stream).await {
+            tracing::debug!(%peer, %error, "closed stream with blocks for member");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Fetches blocks for another holder of their pin: from the holder before this one, or from outside.
+//!
+//! Links and bitswap request a block once, even if this node and several members want it.
+
+use std::{
+    future::pending,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use ipfs_cluster_protocol::id::Cid;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, timeout},
+};
+
+use super::{super::bitswap::Session, Parts, Supply, Transfers, message::RelayedPin};
+use crate::origins_by_peer;
+
+/// Time for which a block without a source waits for the origins.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without a block after which the fetch of this node does not count as running.
+const PROGRESS_TIME: Duration = Duration::from_secs(2);
+/// Time for which a block without a sender waits for that fetch, which may use a gateway.
+const OWN_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which further requests for a pin use the same sources.
+const RELAY_TIME: Duration = Duration::from_secs(2);
+
+/// Sources of one pin.
+pub(super) struct Relay {
+    parts: Arc<Parts>,
+    pin: Arc<RelayedPin>,
+    supply: Supply,
+    session: Session,
+    created_at: Instant,
+    /// Set when all origins are connected or given up.
+    dialed: OnceLock<()>,
+}
+
+impl Relay {
+    pub(super) fn new(transfers: &Transfers, pin: Arc<RelayedPin>) -> Self {
+        Self {
+            parts: transfers.parts.clone(),
+            supply: Supply::new(transfers, pin.root),
+            session: transfers.parts.bitswap.relay_session(pin.root),
+            pin,
+            created_at: Instant::now(),
+            dialed: OnceLock::new(),
+        }
+    }
+
+    /// Returns whether a new request can use this relay.
+    pub(super) fn serves(&self, pin: &RelayedPin) -> bool {
+        *self.pin == *pin && self.created_at.elapsed() < RELAY_TIME
+    }
+
+    /// Stores the blocks that members, connected peers and origins offer. Reports each block when it
+    /// is stored or given up. The member then searches for the latter itself.
+    pub(super) async fn fetch(self: Arc<Self>, cids: Vec<Cid>, done: mpsc::Sender<Cid>) {
+        let (started_at, needs_origins) = (Instant::now(), Notify::new());
+        let connect = async {
+            needs_origins.notified().await;
+            if self.dialed.get().is_none() {
+                let _ = timeout(CONNECT_TIMEOUT, self.connect_origins()).await;
+                self.dialed.get_or_init(|| ());
+            }
+            pending().await
+        };
+        let is_expected = || {
+            let progress = self.parts.last_progress(&self.pin.root);
+            self.dialed.get().is_none()
+                || progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
+                    && started_at.elapsed() < OWN_FETCH_TIMEOUT
+        };
+        let fetches = cids.iter().map(async |cid| {
+            let fetched = match self.supply.get(cid).await {
+                Ok(None) => {
+                    needs_origins.notify_one();
+                    self.session.fetch_if_offered(cid, is_expected).await
+                }
+                copied => copied.map(drop),
+            };
+            if let Err(error) = fetched {
+                tracing::debug!(%cid, %error, "failed to fetch block for member");
+            }
+            let _ = done.send(*cid).await;
+        });
+        tokio::select! {
+            biased;
+            () = FuturesUnordered::from_iter(fetches).collect() => {}
+            () = connect => {}
+        }
+    }
+
+    async fn connect_origins(&self) {
+        let origins = origins_by_peer(&self.pin.origins);
+        let connections = origins.iter().map(async |addresses| {
+            if let Some(origin) = self.parts.network.connect_origin(addresses).await {
+                self.parts.bitswap.prefer(&origin);
+            }
+        });
+        join_all(connections).await;
+    }
+}

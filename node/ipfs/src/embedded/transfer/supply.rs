@@ -1,0 +1,134 @@
+//! Selects the members that send the blocks of one pin.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use ipfs_cluster_protocol::{
+    content::hash::check_supported,
+    id::{Cid, PeerId},
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{super::PinSources, Transfers, link::Link, message::RelayedPin};
+use crate::IpfsError;
+
+/// Time after which a pin looks up its sources again.
+const SOURCES_TIME: Duration = Duration::from_secs(1);
+/// Time for which a pin skips a member that has not sent one of its blocks.
+const SKIP_TIME: Duration = Duration::from_secs(5);
+
+/// Blocks of one pin from other members.
+pub(in super::super) struct Supply {
+    transfers: Transfers,
+    root: Cid,
+    /// Latest sources and their time. Concurrent requests share a lookup.
+    sources: tokio::sync::Mutex<Option<(Instant, Arc<Sources>)>>,
+    skipped_until: Mutex<BTreeMap<PeerId, Instant>>,
+    /// Time of the last block, once there is one. Relays read it.
+    last_block: OnceLock<Arc<Mutex<Instant>>>,
+}
+
+struct Sources {
+    members: PinSources,
+    relayed: Arc<RelayedPin>,
+}
+
+/// Member to ask, and the pin if the member is to fetch what it lacks.
+type Selected<'a> = (&'a PeerId, Arc<Link>, Option<Arc<RelayedPin>>);
+
+impl Drop for Supply {
+    fn drop(&mut self) {
+        if let Some(own) = self.last_block.take() {
+            let mut fetches = self.transfers.parts.own_fetches.lock();
+            let known = fetches.get(&self.root);
+            if known.is_some_and(|known| known.as_ptr() == Arc::as_ptr(&own)) {
+                fetches.remove(&self.root);
+            }
+        }
+    }
+}
+
+impl Supply {
+    pub(in super::super) fn new(transfers: &Transfers, root: Cid) -> Self {
+        Self {
+            transfers: transfers.clone(),
+            root,
+            sources: tokio::sync::Mutex::default(),
+            skipped_until: Mutex::default(),
+            last_block: OnceLock::new(),
+        }
+    }
+
+    /// Returns a block after it is durable, or `None` if no member sends it.
+    pub(in super::super) async fn get(&self, cid: &Cid) -> Result<Option<Bytes>, IpfsError> {
+        check_supported(cid)?;
+        self.transfers.parts.denylist.check_cid(cid)?;
+        let (sources, mut tried) = (self.sources().await, Vec::new());
+        while let Some((peer, link, relayed)) = self.select(&sources, &tried) {
+            if let Some(data) = self.transfers.parts.bitswap.latest_block(cid).await {
+                return Ok(Some(data));
+            }
+            if let Some(stored) = link.get(*cid, relayed).await {
+                return Ok(Some(stored?));
+            }
+            let end = Instant::now() + SKIP_TIME;
+            self.skipped_until.lock().insert(peer.clone(), end);
+            tried.push(peer);
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the node would ask a member for the next block.
+    pub(in super::super) async fn has_source(&self) -> bool {
+        self.select(&*self.sources().await, &[]).is_some()
+    }
+
+    /// Records that the node has got a block of the pin, from any source.
+    pub(in super::super) fn block_received(&self) {
+        let last = self.last_block.get_or_init(|| {
+            let last = Arc::new(Mutex::new(Instant::now()));
+            let fetches = &self.transfers.parts.own_fetches;
+            fetches.lock().insert(self.root, Arc::downgrade(&last));
+            last
+        });
+        *last.lock() = Instant::now();
+    }
+
+    async fn sources(&self) -> Arc<Sources> {
+        let mut known = self.sources.lock().await;
+        if let Some((_, sources)) = known.as_ref().filter(|(at, _)| at.elapsed() < SOURCES_TIME) {
+            return sources.clone();
+        }
+        let mut members = match self.transfers.membership.members() {
+            Some(members) => members.sources(&self.root).await,
+            None => PinSources::default(),
+        };
+        let (root, origins) = (self.root, std::mem::take(&mut members.origins));
+        let relayed = Arc::new(RelayedPin { root, origins });
+        let sources = Arc::new(Sources { members, relayed });
+        *known = Some((Instant::now(), sources.clone()));
+        sources
+    }
+
+    /// Returns the holder with the fewest blocks in flight, or else the first fetcher that works.
+    fn select<'a>(&self, sources: &'a Sources, tried: &[&PeerId]) -> Option<Selected<'a>> {
+        let (members, now) = (&sources.members, Instant::now());
+        let skipped = self.skipped_until.lock();
+        let usable = |peer| Some((peer, self.transfers.link(peer, members.is_background)?));
+        let may_have = |(peer, _): &(&PeerId, _)| {
+            !tried.contains(peer) && skipped.get(*peer).is_none_or(|end| *end <= now)
+        };
+        let holders = members.holders.iter().filter_map(usable).filter(may_have);
+        if let Some((peer, link)) = holders.min_by_key(|(_, link)| link.load()) {
+            return Some((peer, link, None));
+        }
+        // A fetcher that lacks a block has already asked those before it.
+        let (peer, link) = members.fetchers.iter().find_map(usable).filter(may_have)?;
+        Some((peer, link, Some(sources.relayed.clone())))
+    }
+}

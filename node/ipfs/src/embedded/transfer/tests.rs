@@ -1,0 +1,262 @@
+//! Copies pins between whole nodes, with real sockets and files.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use ipfs_cluster_protocol::{
+    content::{Block, options::ImportOptions},
+    pin::PinMode,
+};
+use ipfs_cluster_runtime::env::real;
+use ipfs_cluster_tests::{import_file, random_bytes, stubs::peer};
+use tempfile::TempDir;
+use tokio_util::compat::TokioAsyncReadCompatExt;
+
+use super::{
+    super::{Embedded, EmbeddedConfig, Members, PinDepth, PinSources, WantedPins},
+    message::{Group, Request, UNANSWERED_MAX, write_frame},
+    *,
+};
+use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, Reach, embedded};
+
+/// Cluster that names the same sources for all pins.
+#[derive(Debug, Default)]
+struct Cluster(Mutex<PinSources>);
+
+#[async_trait]
+impl Members for Cluster {
+    async fn announcers(&self, _: Reach) -> Option<BTreeSet<PeerId>> {
+        None
+    }
+
+    async fn own_announcements(&self, cids: Vec<Cid>, _: Arc<BTreeSet<PeerId>>) -> Vec<Cid> {
+        cids
+    }
+
+    async fn dht_servers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn sources(&self, _: &Cid) -> PinSources {
+        self.0.lock().clone()
+    }
+}
+
+#[async_trait]
+impl WantedPins for Cluster {
+    async fn list(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
+        Err(IpfsError::rejected("no quorum"))
+    }
+}
+
+struct Member {
+    node: Arc<Embedded>,
+    cluster: Arc<Cluster>,
+    dir: TempDir,
+}
+
+impl Member {
+    async fn start() -> Self {
+        let (dir, cluster) = (tempfile::tempdir().unwrap(), Arc::<Cluster>::default());
+        let (config, env) = (EmbeddedConfig::on_loopback(dir.path()), real::env());
+        let node = embedded::start_in_cluster(config, cluster.clone(), Denylist::default(), &env);
+        let node = node.await.unwrap();
+        node.join_cluster(cluster.clone());
+        Self { node, cluster, dir }
+    }
+
+    fn id(&self) -> PeerId {
+        self.node.peer_id().clone()
+    }
+
+    async fn pin(&self, cid: Cid) {
+        let request = NodePinRequest::new(cid, PinMode::Recursive, "");
+        self.node.pin(request, Box::new(|_| {})).await.unwrap();
+        assert_eq!(self.node.missing_content(cid).await, Ok(None));
+    }
+
+    /// Returns a block of a pin from the members, without bitswap.
+    async fn copy(&self, cid: Cid) -> Option<Bytes> {
+        let supply = Supply::new(&self.node.transfers, cid);
+        supply.get(&cid).await.unwrap()
+    }
+}
+
+/// Starts connected members.
+async fn members<const N: usize>() -> [Member; N] {
+    let all = join_all([(); N].map(|()| Member::start())).await;
+    for (n, member) in all.iter().enumerate() {
+        let others = all.iter().map(Member::id).filter(|id| *id != member.id());
+        member.node.set_members(&Vec::from_iter(others));
+        for earlier in &all[..n] {
+            let address = earlier.node.addresses().remove(0);
+            member.node.swarm_connect(address).await.unwrap();
+            while !earlier.node.swarm.is_connected(&member.id()) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+    all.try_into().ok().unwrap()
+}
+
+fn file(bytes: usize) -> (Cid, Vec<Block>) {
+    let (root, blocks) = import_file(&random_bytes(bytes).into(), &ImportOptions::default());
+    (root.cid, blocks)
+}
+
+#[tokio::test]
+async fn holders_send_only_the_missing_blocks() {
+    const BYTES: u64 = 16 << 20;
+    let [a, b, new] = members().await;
+    let (root, blocks) = file(BYTES as usize);
+    for holder in [&a, &b] {
+        holder.node.block_put(blocks.clone()).await.unwrap();
+    }
+    new.node.block_put(blocks[..32].to_vec()).await.unwrap();
+    new.cluster.0.lock().holders = vec![a.id(), b.id()];
+    new.pin(root).await;
+    let received = new.node.traffic().received;
+    assert!(
+        (BYTES / 2..BYTES * 51 / 100).contains(&received),
+        "{received}"
+    );
+    for holder in [&a, &b] {
+        assert!(holder.node.traffic().sent > BYTES / 16);
+    }
+}
+
+#[tokio::test]
+async fn each_node_of_a_chain_sends_once_although_the_first_has_not_started() {
+    const BYTES: u64 = 16 << 20;
+    let (origin, [first, second, third]) = (Member::start().await, members().await);
+    let (root, blocks) = file(BYTES as usize);
+    origin.node.block_put(blocks).await.unwrap();
+    for (follower, before) in [(&second, &first), (&third, &second)] {
+        let mut sources = follower.cluster.0.lock();
+        (sources.fetchers, sources.origins) = (vec![before.id()], origin.node.addresses());
+    }
+    tokio::join!(second.pin(root), third.pin(root));
+    for sender in [&origin, &first, &second] {
+        let sent = sender.node.traffic().sent;
+        assert!((BYTES..BYTES * 11 / 10).contains(&sent), "{sent}");
+    }
+    let request = NodePinRequest::new(root, PinMode::Recursive, "");
+    assert_eq!(first.node.pin_local(request).await, Ok(true));
+}
+
+#[tokio::test]
+async fn member_fetches_what_the_fetcher_cannot_reach() {
+    let (origin, [first, second]) = (Member::start().await, members().await);
+    let (root, blocks) = file(1 << 20);
+    origin.node.block_put(blocks).await.unwrap();
+    second.cluster.0.lock().fetchers = vec![first.id()];
+    let address = origin.node.addresses().remove(0);
+    second.node.swarm_connect(address).await.unwrap();
+    assert_eq!(second.copy(root).await, None);
+    second.pin(root).await;
+}
+
+#[tokio::test]
+async fn corrupt_block_comes_from_another_holder_and_its_sender_learns_of_it() {
+    let [bad, good, new] = members().await;
+    let (root, blocks) = file(1000);
+    for holder in [&bad, &good] {
+        holder.node.block_put(blocks.clone()).await.unwrap();
+    }
+    for partition in std::fs::read_dir(bad.dir.path().join("packs")).unwrap() {
+        for pack in std::fs::read_dir(partition.unwrap().path()).unwrap() {
+            let path = pack.unwrap().path();
+            let mut bytes = std::fs::read(&path).unwrap();
+            bytes[500] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    new.cluster.0.lock().holders = vec![bad.id(), good.id()];
+    assert_eq!(new.copy(root).await, Some(blocks[0].data.clone()));
+    let noticed = async {
+        while !bad.node.store.was_corrupt(root).await {
+            tokio::task::yield_now().await;
+        }
+    };
+    let deadline = Duration::from_secs(60);
+    tokio::time::timeout(deadline, noticed).await.unwrap();
+}
+
+#[tokio::test]
+async fn stranger_gets_no_block() {
+    let [holder, other] = members().await;
+    let (root, blocks) = file(1000);
+    holder.node.block_put(blocks).await.unwrap();
+    other.cluster.0.lock().holders = vec![holder.id()];
+    holder.node.set_members(&[]);
+    assert_eq!(other.copy(root).await, None);
+}
+
+/// Member whose streams open and then stay silent.
+#[derive(Default)]
+struct Frozen(Mutex<Vec<tokio::io::DuplexStream>>, AtomicUsize);
+
+#[async_trait]
+impl Network for Frozen {
+    fn is_connected(&self, _: &PeerId) -> bool {
+        true
+    }
+
+    async fn open_transfer(&self, _: &PeerId) -> io::Result<FuturesByteStream> {
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        self.0.lock().push(far);
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Ok(Box::new(near.compat()))
+    }
+
+    async fn connect_origin(&self, _: &[String]) -> Option<PeerId> {
+        None
+    }
+}
+
+#[tokio::test]
+async fn silent_member_is_skipped_by_later_pins() {
+    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
+    let Embedded {
+        store,
+        bitswap,
+        membership,
+        ..
+    } = &*member.node;
+    let (store, bitswap, membership) = (store.clone(), bitswap.clone(), membership.clone());
+    let transfers = Transfers::new(
+        store,
+        bitswap,
+        network.clone(),
+        Denylist::default(),
+        membership,
+    );
+    transfers.set_members(&[peer(1)]);
+    member.cluster.0.lock().holders = vec![peer(1)];
+    tokio::time::pause();
+    for (cid, _) in [file(1), file(2)] {
+        assert_eq!(Supply::new(&transfers, cid).get(&cid).await, Ok(None));
+    }
+    assert_eq!(network.1.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn too_many_requests_and_garbage_end_the_stream() {
+    let member = Member::start().await;
+    let (cids, relayed) = (vec![file(1).0; UNANSWERED_MAX + 1], None);
+    let request = Request {
+        groups: vec![Group { cids, relayed }],
+        ..Request::default()
+    };
+    let many = ipfs_cluster_protocol::codec::encode(&request);
+    for (frame, expected) in [(&many[..], "too many"), (&many[..99], "malformed")] {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let mut near = near.compat();
+        write_frame(&mut near, frame).await.unwrap();
+        let transfers = member.node.transfers.clone();
+        let error = server::serve(transfers, Box::new(far.compat())).await;
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
