@@ -24,8 +24,8 @@ def free_port():
     sys.exit("error: no port is free")
 
 
-def loopback(port=None):
-    return f"/ip4/127.0.0.1/tcp/{port or free_port()}"
+def loopback(port=None, ip="127.0.0.1"):
+    return f"/ip4/{ip}/tcp/{port or free_port()}"
 
 
 def run(*command, env=None):
@@ -77,9 +77,9 @@ class Servers(contextlib.ExitStack):
             time.sleep(0.02)
         sys.exit(f"error: timeout while waiting for {what}")
 
-    def start_kubo(self, program, gateway=()):
+    def start_kubo(self, program, gateway=(), ip="127.0.0.1"):
         """Starts Kubo without bootstrap peers and routers. Returns the port of its RPC, and its address for other nodes."""
-        port, swarm = free_port(), loopback()
+        port, swarm = free_port(), loopback(ip=ip)
         repo = self.dir / f"kubo{port}"
         env = os.environ | {"IPFS_PATH": str(repo), "IPFS_TELEMETRY": "off"}
         run(program, "init", "--profile", "test,autoconf-off", env=env)
