@@ -422,6 +422,11 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns the blocks of the local store and of the network, for one request.
     fn block_source(&self) -> Arc<dyn BlockSource>;
 
+    /// Returns the blocks like [`Self::block_source`], for a pin that other members fetch, too.
+    fn pin_source(&self, _root: Cid) -> Arc<dyn BlockSource> {
+        self.block_source()
+    }
+
     /// Returns the blocks like [`Self::block_source`], for a client that waits. The embedded node ends
     /// the search for a block that no node offers, and names the cause.
     fn client_source(&self) -> Arc<dyn BlockSource> {

@@ -88,7 +88,7 @@ impl Repairer {
             &input.with_balance(Some(&cluster.movable_pins(&moving))),
         );
         for _ in 0..PAGES_PER_ROUND {
-            let Some(from) = balance.next_page(self.budget(&[])) else {
+            let Some(from) = balance.next_page(self.budget([u64::MAX])) else {
                 break;
             };
             // The moves of the last page have reserved space.
@@ -101,7 +101,10 @@ impl Repairer {
             let movable = cluster.movable_pins(&page.items);
             let input = PlanInput::new(&round.health, grace_ms, false, &candidates);
             let input = input.with_balance(Some(&movable));
-            let steps = balance.plan(&page, &input, self.budget(&[]));
+            // Any pin may move. A repair must not wait until more bytes than usual have arrived.
+            let mut sizes = Vec::from_iter(page.items.iter().map(|pin| pin.spec.size));
+            sizes.sort_unstable();
+            let steps = balance.plan(&page, &input, self.budget(sizes.into_iter().rev()));
             self.execute(steps, &page.items, &input).await;
         }
         self.has_work = true;

@@ -284,7 +284,8 @@ impl Repairer {
             .map(|_| self.cluster.movable_pins(&selection.pins));
         let input = PlanInput::new(&round.health, self.grace_ms(), is_paused, &candidates);
         let input = input.with_balance(movable.as_ref());
-        let budget = self.budget(&selection.pins);
+        let unmoved = |pin: &&Pin| pin.allocations.len() as u64 <= u64::from(pin.target_copies);
+        let budget = self.budget(selection.pins.iter().filter(unmoved).map(|p| p.spec.size));
         let mut plan = plan(
             &selection.pins,
             &input,
@@ -307,14 +308,12 @@ impl Repairer {
         Ok(placed >= FULL_PLAN_PINS && placed < budget)
     }
 
-    /// Returns how many of these pins may get new peers now.
-    fn budget(&mut self, pins: &[Pin]) -> usize {
+    /// Returns how many pins with these sizes may get new peers now.
+    fn budget(&mut self, sizes: impl IntoIterator<Item = u64>) -> usize {
         self.cluster.status_tables().read(|tables| {
             let phase = |peer: &PeerId, seq| Some(tables.status(peer, seq, Rev(0))?.0);
             self.pace.update(phase);
         });
-        let unmoved = |pin: &&Pin| pin.allocations.len() as u64 <= u64::from(pin.target_copies);
-        let sizes = pins.iter().filter(unmoved).map(|pin| pin.spec.size);
         self.pace.budget(sizes)
     }
 

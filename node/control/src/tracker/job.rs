@@ -423,7 +423,7 @@ impl JobContext {
                 let info = own.phases().get(job.seq).and_then(|(_, info)| info);
                 info.is_some_and(|info| info.error == error)
             });
-            let source = ipfs.block_source();
+            let source = ipfs.pin_source(spec.cid);
             if is_known || measure(&*source, spec.cid, mode, limit, &report).await? > limit {
                 return Err(IpfsError::Rejected(error));
             }

@@ -113,11 +113,10 @@ struct UploadedBlocks {
     above_limit_since: Option<Instant>,
 }
 
-/// Pin that is being fetched.
+/// Pin that is being fetched, or blocks that a fetch may still ask for.
 #[derive(Debug)]
 struct Fetch {
-    root: Cid,
-    depth: PinDepth,
+    pin: Option<(Cid, PinDepth)>,
     /// Blocks that the fetch is looking for. The marks of a garbage collection may lack them.
     pending: HashSet<BlockKey>,
     /// Visited blocks that were uploaded and wait for a pin.
@@ -239,11 +238,22 @@ impl GcGuard {
 
     /// Starts to fetch a pin.
     pub(super) fn begin_fetch(&self, root: Cid, depth: PinDepth) -> FetchGuard {
+        self.begin_use(Some((root, depth)))
+    }
+
+    /// Protects blocks until the caller has reported them as stored. A fetch that misses one of them
+    /// meanwhile relies on that report.
+    pub(super) fn keep<'a>(&self, cids: impl IntoIterator<Item = &'a Cid>) -> FetchGuard {
+        let guard = self.begin_use(None);
+        cids.into_iter().for_each(|cid| guard.protect(cid));
+        guard
+    }
+
+    fn begin_use(&self, pin: Option<(Cid, PinDepth)>) -> FetchGuard {
         let mut state = self.0.lock();
         let id = state.next_id();
         let fetch = Fetch {
-            root,
-            depth,
+            pin,
             pending: HashSet::new(),
             uploaded: HashSet::new(),
         };
@@ -276,7 +286,7 @@ impl GcGuard {
         let waiting = spared.flat_map(|upload| &upload.blocks);
         state.waiting_at_gc_start = waiting.copied().collect();
         state.spared = SparedBlocks::default();
-        let fetches = state.fetches.values().map(|f| (f.root, f.depth));
+        let fetches = state.fetches.values().filter_map(|fetch| fetch.pin);
         (GcRun(self.clone()), fetches.collect())
     }
 
@@ -460,6 +470,15 @@ mod tests {
         let (gc_guard, key) = (GcGuard::default(), cid_key(&cid(1)).unwrap());
         drop(gc_guard.begin_removal());
         assert_eq!(gc_guard.remove_unless_protected(&key, || ()), None);
+    }
+
+    #[test]
+    fn block_is_kept_until_its_write_is_reported() {
+        let gc_guard = GcGuard::default();
+        let write = gc_guard.keep([&cid(1)]);
+        assert!(kept(&gc_guard, 1));
+        drop(write);
+        assert!(!kept(&gc_guard, 1));
     }
 
     fn pinned(gc_guard: &GcGuard, blocks: &[u32]) {

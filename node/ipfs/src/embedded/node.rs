@@ -210,6 +210,10 @@ impl IpfsNode for Embedded {
         Arc::new(self.bitswap.session())
     }
 
+    fn pin_source(&self, root: Cid) -> Arc<dyn BlockSource> {
+        Supply::new(&self.transfers, root).into_source()
+    }
+
     fn member_source(&self) -> Arc<dyn BlockSource> {
         self.cluster_blocks()
     }

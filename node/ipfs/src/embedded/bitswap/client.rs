@@ -97,8 +97,8 @@ enum PeerWant {
 
 #[derive(Debug)]
 struct PendingWant {
-    waiters: Vec<Waiter>,
-    session: SessionId,
+    /// The sources of all their sessions serve the want.
+    waiters: Vec<(SessionId, Waiter)>,
     /// [`SessionScope::Members`] if all waiters have this scope.
     scope: SessionScope,
     requested: BTreeMap<PeerId, PeerWant>,
@@ -267,7 +267,8 @@ impl Client {
         }
         open.sources.insert(peer.clone());
         let wants = self.wants.iter();
-        let unsent = wants.filter(|(_, want)| want.session == session && want.sender.is_none());
+        let unsent = wants
+            .filter(|(_, want)| want.sender.is_none() && want.sessions().any(|id| id == session));
         let unsent: Vec<Cid> = unsent.map(|(cid, _)| *cid).collect();
         unsent
             .iter()
@@ -285,20 +286,18 @@ impl Client {
         let open = self.sessions.get(&session);
         let scope = open.map_or(SessionScope::AllPeers, |session| session.scope);
         if let Some(want) = self.wants.get_mut(&cid) {
-            want.waiters.push(waiter);
-            if want.scope == scope || scope == SessionScope::Members {
+            want.waiters.push((session, waiter));
+            if scope == SessionScope::Members {
                 return vec![];
             }
             want.scope = scope;
-            want.session = session;
             return match want.sender {
                 Some(_) => vec![],
                 None => self.select_source(&cid),
             };
         }
         let want = PendingWant {
-            waiters: vec![waiter],
-            session,
+            waiters: vec![(session, waiter)],
             scope,
             requested: BTreeMap::new(),
             holders: VecDeque::new(),
@@ -357,7 +356,7 @@ impl Client {
         let Some(want) = self.wants.get_mut(cid) else {
             return vec![];
         };
-        want.waiters.retain(|waiter| !waiter.is_closed());
+        want.waiters.retain(|(_, waiter)| !waiter.is_closed());
         match want.waiters.is_empty() {
             true => self.complete(cid, None).1,
             false => vec![],
@@ -375,9 +374,9 @@ impl Client {
         ) {
             return vec![];
         }
-        if let Some(session) = self.sessions.get_mut(&want.session) {
+        want.update_sessions(&mut self.sessions, |session| {
             session.sources.insert(peer.clone());
-        }
+        });
         if let Some(sender) = want.sender.clone() {
             if !want.holders.contains(peer) {
                 want.holders.push_back(peer.clone());
@@ -418,9 +417,9 @@ impl Client {
             return vec![];
         }
         // Otherwise, each outdated provider record would delay all blocks of the session.
-        if let Some(session) = self.sessions.get_mut(&want.session) {
+        want.update_sessions(&mut self.sessions, |session| {
             session.sources.remove(peer);
-        }
+        });
         self.select_source(cid)
     }
 
@@ -444,11 +443,11 @@ impl Client {
         }
         // A peer that never replies must not delay the next blocks, too. It becomes a source again
         // when it sends a block.
-        if let (Some(slow), Some(session)) = (&slow, self.sessions.get_mut(&want.session))
-            && session.sources.len() > 1
-        {
-            session.sources.remove(slow);
-        }
+        want.update_sessions(&mut self.sessions, |session| {
+            if let Some(slow) = slow.as_ref().filter(|_| session.sources.len() > 1) {
+                session.sources.remove(slow);
+            }
+        });
         match slow {
             // The request may have been lost.
             Some(slow) if want.holders.is_empty() => {
@@ -477,25 +476,29 @@ impl Client {
             self.peers
                 .entry(from.clone())
                 .and_modify(|peer| peer.last_block = Some(Instant::now()));
-            if let Some(session) = self.sessions.get_mut(&want.session) {
+            want.update_sessions(&mut self.sessions, |session| {
                 session.sources.insert(from.clone());
                 session.last_sender = Some(from.clone());
-            }
+            });
         }
         let others = want.requested.into_keys().filter(|p| Some(p) != from);
         let cancels = others.map(|p| (p, WantlistEntry::Cancel(*cid))).collect();
-        (want.waiters, cancels)
+        let waiters = want.waiters.into_iter().map(|(_, waiter)| waiter);
+        (waiters.collect(), cancels)
+    }
+
+    fn sources(&self, want: &PendingWant) -> BTreeSet<&PeerId> {
+        let sessions = want.sessions().filter_map(|id| self.sessions.get(&id));
+        sessions.flat_map(|session| &session.sources).collect()
     }
 
     /// Returns the connected peers that can receive a query for a block: those with at least this
     /// relevance, and the sources of the session.
     fn candidates(&self, want: &PendingWant, relevance: Relevance) -> Vec<PeerId> {
-        let session = self.sessions.get(&want.session);
+        let sources = self.sources(want);
         let peers = self.peers.iter().filter(|(id, peer)| match want.scope {
             SessionScope::Members => self.members.contains(*id),
-            SessionScope::AllPeers => {
-                peer.relevance >= relevance || session.is_some_and(|s| s.sources.contains(*id))
-            }
+            SessionScope::AllPeers => peer.relevance >= relevance || sources.contains(*id),
         });
         peers.map(|(id, _)| id.clone()).collect()
     }
@@ -513,7 +516,7 @@ impl Client {
             return vec![];
         };
         let load = |p: &&PeerId| self.pending_blocks(p);
-        let sources = self.sessions.get(&want.session).map(|s| &s.sources);
+        let sources = self.sources(want);
         let usable = |p: &&PeerId| {
             let is_untried = !matches!(
                 want.requested.get(*p),
@@ -522,17 +525,16 @@ impl Client {
             is_untried && (want.scope == SessionScope::AllPeers || self.members.contains(*p))
         };
         let holder = want.holders.iter().min_by_key(load);
-        let source = holder.or_else(|| sources?.iter().filter(usable).min_by_key(load));
+        let source = holder.or_else(|| sources.iter().copied().filter(usable).min_by_key(load));
         let source = source.cloned();
         let mut asked = match &source {
             None => self.candidates(want, Relevance::Visitor),
             Some(peer) if load(&peer) >= BUSY_SOURCE_BLOCKS => {
                 let mut others = self.candidates(want, Relevance::Preferred);
                 // The other sources probably have the block, too.
-                others.retain(|p| sources.is_none_or(|sources| !sources.contains(p)));
-                // A member that had the block would have sent it in a transfer, or replied to the first
-                // query of the session.
-                others.retain(|p| want.scope == SessionScope::Members || !self.members.contains(p));
+                others.retain(|p| !sources.contains(p));
+                // A stranger sends the block because the members have not offered the earlier ones.
+                others.retain(|p| self.members.contains(peer) || !self.members.contains(p));
                 others
             }
             Some(_) => vec![],
@@ -565,6 +567,20 @@ impl Client {
 }
 
 impl PendingWant {
+    fn sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.waiters.iter().map(|(session, _)| *session)
+    }
+
+    fn update_sessions(
+        &self,
+        open: &mut BTreeMap<SessionId, OpenSession>,
+        update: impl Fn(&mut OpenSession),
+    ) {
+        for id in self.sessions() {
+            open.entry(id).and_modify(&update);
+        }
+    }
+
     /// Returns the minimum relevance of a newly connected peer that receives a query for the block.
     fn required_relevance(&self) -> Relevance {
         match self.sender {

@@ -111,7 +111,7 @@ const ENTRIES_PER_LOOKUP: usize = 256;
 const READ_PERMIT_BYTES: usize = 64 * 1024;
 /// Maximum size in bytes of the messages from all peers that are being read or processed.
 const READ_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of messages of one peer that are being read or processed.
+/// Maximum number of messages of one peer that are being read.
 const READS_PER_PEER_MAX: usize = 4;
 
 const _: () = assert!(MESSAGE_BYTES_MAX * READS_PER_PEER_MAX < READ_BYTES_MAX);
@@ -165,7 +165,7 @@ struct BitswapState {
 /// Connected peer.
 struct Peer {
     send_queue: Arc<SendQueue>,
-    /// Limits the messages of this peer that are being read or processed.
+    /// Limits the messages of this peer that are being read.
     reads: Arc<Semaphore>,
     /// Task of [`peer::write_loop`].
     _writer: JoinSet<()>,
@@ -434,6 +434,7 @@ impl BitswapShared {
         if blocks.is_empty() {
             return;
         }
+        let _kept = self.store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
         let stored = self.store.put(blocks.clone()).await;
         for Block { cid, data } in blocks {
             let stored = stored.clone();

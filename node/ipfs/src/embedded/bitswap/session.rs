@@ -309,6 +309,7 @@ impl Session {
                 return received.map_err(|_| closed());
             }
             // An upload may have stored the block after the first lookup.
+            let _kept = self.bitswap.store.gc_guard().keep([cid]);
             if let Some(data) = self.bitswap.store.get(cid).await? {
                 let block = ReceivedBlock::stored(data);
                 self.bitswap.complete_want(cid, block, None);

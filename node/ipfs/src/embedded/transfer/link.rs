@@ -33,8 +33,6 @@ use super::{
 
 /// Size in bytes of the origins in a request, from which no further pin joins it.
 const ORIGIN_BYTES_MAX: usize = 64 * 1024;
-/// Size in bytes of the blocks that wait for the disk, from which the link reads no further reply.
-const UNWRITTEN_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Time for which a member gets no requests after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// Time after which the node checks again whether a member has the protocol.
@@ -42,6 +40,13 @@ const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 
 /// Caller that waits for a stored block. Dropping the value reports that the member does not send it.
 type Waiter = oneshot::Sender<Result<Bytes, StoreError>>;
+
+/// Block from its first request until it is stored.
+struct Awaited {
+    /// Pin for which the member fetches the block.
+    relayed_root: Option<Cid>,
+    waiters: Vec<Waiter>,
+}
 
 pub(super) struct Link {
     parts: Arc<Parts>,
@@ -54,8 +59,7 @@ pub(super) struct Link {
 
 #[derive(Default)]
 struct LinkState {
-    /// Blocks from their first request until they are stored.
-    waiters: BTreeMap<Cid, Vec<Waiter>>,
+    awaited: BTreeMap<Cid, Awaited>,
     unsent: VecDeque<(Cid, Option<Arc<RelayedPin>>)>,
     unanswered: BTreeSet<Cid>,
     /// Time of the last answer, or of the first request after it. `None` without open requests.
@@ -72,10 +76,10 @@ impl LinkState {
 
     /// Forgets a block unless a caller still waits for it. Returns whether one does.
     fn keep_if_awaited(&mut self, cid: &Cid) -> bool {
-        let waiters = self.waiters.get(cid);
-        let is_awaited = waiters.is_some_and(|all| !all.iter().all(Waiter::is_closed));
+        let awaited = self.awaited.get(cid);
+        let is_awaited = awaited.is_some_and(|block| !block.waiters.iter().all(Waiter::is_closed));
         if !is_awaited {
-            self.waiters.remove(cid);
+            self.awaited.remove(cid);
         }
         is_awaited
     }
@@ -109,7 +113,7 @@ impl LinkState {
         let open = self.unanswered.len();
         for cid in &reply.missing {
             if self.unanswered.remove(cid) {
-                self.waiters.remove(cid);
+                self.awaited.remove(cid);
             }
         }
         let mut blocks = reply.blocks;
@@ -142,25 +146,36 @@ impl Link {
 
     /// Returns the number of blocks in flight.
     pub(super) fn load(&self) -> usize {
-        self.state.lock().waiters.len()
+        self.state.lock().awaited.len()
     }
 
     /// Returns a block after it is durable, or `None` if the member does not send it.
+    ///
+    /// A relay does not wait for the request of another pin. The chains of pins have different orders,
+    /// so members could otherwise wait for each other in a circle.
     pub(super) async fn get(
         &self,
         cid: Cid,
         relayed: Option<Arc<RelayedPin>>,
+        is_relay: bool,
     ) -> Option<Result<Bytes, StoreError>> {
         let (waiter, result) = oneshot::channel();
         {
             let mut guard = self.state.lock();
             let state = Some(&mut *guard).filter(|state| state.is_usable())?;
-            let waiters = state.waiters.entry(cid).or_default();
-            if waiters.is_empty() {
+            let relayed_root = relayed.as_ref().map(|pin| pin.root);
+            let awaited = state.awaited.entry(cid).or_insert_with(|| {
                 state.unsent.push_back((cid, relayed));
+                Awaited {
+                    relayed_root,
+                    waiters: Vec::new(),
+                }
+            });
+            if is_relay && awaited.relayed_root.is_some() && awaited.relayed_root != relayed_root {
+                return None;
             }
-            waiters.retain(|waiter| !waiter.is_closed());
-            waiters.push(waiter);
+            awaited.waiters.retain(|waiter| !waiter.is_closed());
+            awaited.waiters.push(waiter);
         }
         self.has_work.notify_one();
         result.await.ok()
@@ -188,7 +203,7 @@ impl Link {
                 _ => FAILURE_PAUSE,
             };
             let mut state = self.state.lock();
-            if !state.waiters.is_empty() {
+            if !state.awaited.is_empty() {
                 tracing::debug!(peer = %self.peer, %error, "failed to copy blocks from member");
                 *state = LinkState {
                     paused_until: Some(Instant::now() + pause),
@@ -237,18 +252,20 @@ impl Link {
     async fn receive_blocks(&self, reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let may_wait = |_| !self.state.lock().has_waited(SILENCE_TIMEOUT);
         let mut replies = pin!(read_messages::<Reply>(reader, may_wait));
-        let (mut writes, mut unwritten) = (FuturesUnordered::new(), 0);
+        let (mut writes, mut is_full) = (FuturesUnordered::new(), false);
         loop {
             tokio::select! {
                 biased;
-                Some(bytes) = writes.next() => unwritten -= bytes,
-                Some(reply) = replies.next(), if unwritten < UNWRITTEN_BYTES_MAX => {
+                Some(()) = writes.next() => is_full &= !writes.is_empty(),
+                Some(reply) = replies.next(), if !is_full => {
                     let blocks = self.accept(reply?)?;
                     let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
-                    unwritten += bytes;
+                    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+                    let permit = self.parts.unwritten.try_acquire_many(bytes).ok();
+                    is_full = permit.is_none();
                     writes.push(async move {
                         self.store(blocks).await;
-                        bytes
+                        drop(permit);
                     });
                 }
                 else => return Ok(()),
@@ -265,7 +282,7 @@ impl Link {
         let mut state = self.state.lock();
         for Block { cid, .. } in corrupt {
             tracing::debug!(peer = %self.peer, %cid, "member sent corrupt block");
-            state.waiters.remove(&cid);
+            state.awaited.remove(&cid);
             state.corrupt.push(cid);
         }
         self.has_work.notify_one();
@@ -279,13 +296,16 @@ impl Link {
         if blocks.is_empty() {
             return;
         }
-        let stored = self.parts.store.put(blocks.clone()).await;
+        let store = &self.parts.store;
+        let _kept = store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
+        let stored = store.put(blocks.clone()).await;
         if stored.is_ok() {
             self.parts.bitswap.blocks_stored(&blocks);
         }
         let mut state = self.state.lock();
         for Block { cid, data } in blocks {
-            for waiter in state.waiters.remove(&cid).unwrap_or_default() {
+            let awaited = state.awaited.remove(&cid);
+            for waiter in awaited.into_iter().flat_map(|block| block.waiters) {
                 let _ = waiter.send(stored.clone().map(|()| data.clone()));
             }
         }

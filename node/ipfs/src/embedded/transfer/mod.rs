@@ -32,7 +32,7 @@ use async_trait::async_trait;
 use ipfs_cluster_protocol::id::{Cid, PeerId};
 use ipfs_cluster_runtime::env::FuturesByteStream;
 use parking_lot::Mutex;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
 use self::link::Link;
 use super::{bitswap::Bitswap, members::Membership, store::BlockStore};
@@ -44,6 +44,9 @@ pub(super) use self::supply::Supply;
 pub(super) const PROTOCOL: &str = "/ipfs-cluster/copy/1";
 /// Time after a request of a client for which copies in the background yield.
 const CLIENT_TIME: Duration = Duration::from_secs(1);
+/// Size in bytes of the blocks that wait for the disk, from which each link writes its blocks before it
+/// reads further ones.
+const UNWRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Connections of the node.
 #[async_trait]
@@ -64,6 +67,8 @@ struct Parts {
     bitswap: Bitswap,
     network: Arc<dyn Network>,
     denylist: Denylist,
+    /// One permit for each byte that waits for the disk.
+    unwritten: Semaphore,
     /// Time of the last request of a client.
     last_client: Mutex<Option<Instant>>,
     /// Times of the last blocks of the pins that this node fetches, by their roots.
@@ -120,6 +125,7 @@ impl Transfers {
             bitswap,
             network,
             denylist,
+            unwritten: Semaphore::new(UNWRITTEN_BYTES_MAX),
             last_client: Mutex::default(),
             own_fetches: Mutex::default(),
         };
@@ -160,10 +166,16 @@ impl Transfers {
         link.is_usable().then(|| link.clone())
     }
 
-    /// Serves a stream that a peer opened, if the peer is a member.
+    fn check_member(&self, peer: &PeerId) -> io::Result<()> {
+        match self.members.lock().contains_key(peer) {
+            true => Ok(()),
+            false => Err(io::Error::other("peer is no member")),
+        }
+    }
+
+    /// Serves a stream that a peer opened, while the peer is a member.
     pub(super) async fn serve(self, peer: PeerId, stream: FuturesByteStream) {
-        let is_member = self.members.lock().contains_key(&peer);
-        if is_member && let Err(error) = server::serve(self, stream).await {
+        if let Err(error) = server::serve(self, peer.clone(), stream).await {
             tracing::debug!(%peer, %error, "closed stream with blocks for member");
         }
     }

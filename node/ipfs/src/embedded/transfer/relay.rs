@@ -42,7 +42,7 @@ impl Relay {
     pub(super) fn new(transfers: &Transfers, pin: Arc<RelayedPin>) -> Self {
         Self {
             parts: transfers.parts.clone(),
-            supply: Supply::new(transfers, pin.root),
+            supply: Supply::new(transfers, pin.root).relayed(),
             session: transfers.parts.bitswap.relay_session(pin.root),
             pin,
             created_at: Instant::now(),

@@ -3,7 +3,12 @@
 use std::{collections::VecDeque, io, pin::pin, sync::Arc, time::Duration};
 
 use futures::{AsyncReadExt, FutureExt, Stream, StreamExt, future::try_join};
-use ipfs_cluster_protocol::{codec, content::Block, id::Cid, rpc::BlockBatch};
+use ipfs_cluster_protocol::{
+    codec,
+    content::Block,
+    id::{Cid, PeerId},
+    rpc::BlockBatch,
+};
 use ipfs_cluster_runtime::env::FuturesByteStream;
 use tokio::{
     sync::mpsc,
@@ -38,6 +43,7 @@ const YIELDING_BLOCKS_MAX: usize = 16;
 /// Open requests of one stream.
 struct Exchange {
     transfers: Transfers,
+    receiver: PeerId,
     /// Blocks to read, with the pin for which the node fetches a missing one.
     queue: VecDeque<(Cid, Option<Arc<RelayedPin>>)>,
     unanswered: usize,
@@ -54,12 +60,18 @@ struct Exchange {
 }
 
 /// Answers requests until the stream ends. Reads the next blocks while it sends the previous ones.
-pub(super) async fn serve(transfers: Transfers, stream: FuturesByteStream) -> io::Result<()> {
+pub(super) async fn serve(
+    transfers: Transfers,
+    receiver: PeerId,
+    stream: FuturesByteStream,
+) -> io::Result<()> {
+    transfers.check_member(&receiver)?;
     let (reader, mut writer) = stream.split();
     let may_wait = |silence| silence < IDLE_TIMEOUT + PROGRESS_TIMEOUT;
     let mut requests = pin!(read_messages::<Request>(reader, may_wait));
     let mut exchange = Exchange {
         transfers,
+        receiver,
         queue: VecDeque::new(),
         unanswered: 0,
         relays: VecDeque::new(),
@@ -121,6 +133,7 @@ impl Exchange {
     }
 
     fn accept(&mut self, request: Request) -> io::Result<()> {
+        self.transfers.check_member(&self.receiver)?;
         let blocks = request.groups.iter().map(|group| group.cids.len());
         self.unanswered += blocks.sum::<usize>();
         if self.unanswered > UNANSWERED_MAX || request.corrupt.len() > UNANSWERED_MAX {

@@ -2,10 +2,12 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
     content::hash::check_supported,
@@ -14,8 +16,13 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{super::PinSources, Transfers, link::Link, message::RelayedPin};
-use crate::IpfsError;
+use super::{
+    super::{PinSources, bitswap::Session},
+    Transfers,
+    link::Link,
+    message::RelayedPin,
+};
+use crate::{BlockSource, IpfsError};
 
 /// Time after which a pin looks up its sources again.
 const SOURCES_TIME: Duration = Duration::from_secs(1);
@@ -26,6 +33,8 @@ const SKIP_TIME: Duration = Duration::from_secs(5);
 pub(in super::super) struct Supply {
     transfers: Transfers,
     root: Cid,
+    /// Whether another member waits for the blocks.
+    is_relay: bool,
     /// Latest sources and their time. Concurrent requests share a lookup.
     sources: tokio::sync::Mutex<Option<(Instant, Arc<Sources>)>>,
     skipped_until: Mutex<BTreeMap<PeerId, Instant>>,
@@ -40,6 +49,30 @@ struct Sources {
 
 /// Member to ask, and the pin if the member is to fetch what it lacks.
 type Selected<'a> = (&'a PeerId, Arc<Link>, Option<Arc<RelayedPin>>);
+
+/// Blocks of one pin from the store, the members or bitswap.
+#[derive(Debug)]
+struct PinBlocks(Supply, Session);
+
+#[async_trait]
+impl BlockSource for PinBlocks {
+    async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        let Self(supply, session) = self;
+        let sizes = supply.transfers.parts.store.block_sizes(vec![*cid]).await;
+        if matches!(sizes.as_deref(), Ok([None]))
+            && let Some(data) = supply.get(cid).await?
+        {
+            return Ok(data);
+        }
+        session.get(cid).await
+    }
+}
+
+impl fmt::Debug for Supply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Supply").field(&self.root).finish()
+    }
+}
 
 impl Drop for Supply {
     fn drop(&mut self) {
@@ -58,10 +91,22 @@ impl Supply {
         Self {
             transfers: transfers.clone(),
             root,
+            is_relay: false,
             sources: tokio::sync::Mutex::default(),
             skipped_until: Mutex::default(),
             last_block: OnceLock::new(),
         }
+    }
+
+    /// Returns a source that asks the members before bitswap.
+    pub(in super::super) fn into_source(self) -> Arc<dyn BlockSource> {
+        let session = self.transfers.parts.bitswap.session().of_root(self.root);
+        Arc::new(PinBlocks(self, session))
+    }
+
+    pub(super) fn relayed(mut self) -> Self {
+        self.is_relay = true;
+        self
     }
 
     /// Returns a block after it is durable, or `None` if no member sends it.
@@ -73,7 +118,7 @@ impl Supply {
             if let Some(data) = self.transfers.parts.bitswap.latest_block(cid).await {
                 return Ok(Some(data));
             }
-            if let Some(stored) = link.get(*cid, relayed).await {
+            if let Some(stored) = link.get(*cid, relayed, self.is_relay).await {
                 return Ok(Some(stored?));
             }
             let end = Instant::now() + SKIP_TIME;

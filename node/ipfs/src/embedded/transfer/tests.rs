@@ -184,13 +184,47 @@ async fn corrupt_block_comes_from_another_holder_and_its_sender_learns_of_it() {
 }
 
 #[tokio::test]
-async fn stranger_gets_no_block() {
-    let [holder, other] = members().await;
-    let (root, blocks) = file(1000);
+async fn stranger_gets_no_block_also_on_an_open_stream() {
+    let [holder, former, other] = members().await;
+    let [(early, mut blocks), (late, more)] = [file(1000), file(2000)];
+    blocks.extend(more);
     holder.node.block_put(blocks).await.unwrap();
-    other.cluster.0.lock().holders = vec![holder.id()];
+    for member in [&former, &other] {
+        member.cluster.0.lock().holders = vec![holder.id()];
+    }
+    assert!(former.copy(early).await.is_some());
     holder.node.set_members(&[]);
-    assert_eq!(other.copy(root).await, None);
+    assert_eq!(former.copy(late).await, None);
+    assert_eq!(other.copy(late).await, None);
+}
+
+#[tokio::test]
+async fn members_with_a_shared_block_do_not_wait_in_a_circle() {
+    let (origin, all) = (Member::start().await, members::<3>().await);
+    let (shared, blocks) = file(1000);
+    origin.node.block_put(blocks).await.unwrap();
+    for (n, member) in all.iter().enumerate() {
+        let mut sources = member.cluster.0.lock();
+        sources.fetchers = vec![all[(n + 1) % 3].id()];
+        sources.origins = origin.node.addresses();
+    }
+    let copies = all.iter().zip(1..).map(async |(member, n)| {
+        let supply = Supply::new(&member.node.transfers, file(n).0);
+        assert!(supply.get(&shared).await.unwrap().is_some());
+    });
+    join_all(copies).await;
+}
+
+#[tokio::test]
+async fn blocks_for_the_size_of_a_pin_come_through_the_chain() {
+    let (origin, [first, second]) = (Member::start().await, members().await);
+    let (root, blocks) = file(1000);
+    origin.node.block_put(blocks.clone()).await.unwrap();
+    second.cluster.0.lock().fetchers = vec![first.id()];
+    second.cluster.0.lock().origins = origin.node.addresses();
+    let block = second.node.pin_source(root).get(&root).await;
+    assert_eq!(block, Ok(blocks[0].data.clone()));
+    assert_eq!(first.node.has_block(root).await, Ok(true));
 }
 
 /// Member whose streams open and then stay silent.
@@ -244,6 +278,7 @@ async fn silent_member_is_skipped_by_later_pins() {
 #[tokio::test]
 async fn too_many_requests_and_garbage_end_the_stream() {
     let member = Member::start().await;
+    member.node.set_members(&[peer(1)]);
     let (cids, relayed) = (vec![file(1).0; UNANSWERED_MAX + 1], None);
     let request = Request {
         groups: vec![Group { cids, relayed }],
@@ -255,7 +290,7 @@ async fn too_many_requests_and_garbage_end_the_stream() {
         let mut near = near.compat();
         write_frame(&mut near, frame).await.unwrap();
         let transfers = member.node.transfers.clone();
-        let error = server::serve(transfers, Box::new(far.compat())).await;
+        let error = server::serve(transfers, peer(1), Box::new(far.compat())).await;
         let error = error.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }

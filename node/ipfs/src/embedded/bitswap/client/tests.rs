@@ -48,6 +48,20 @@ fn all_members_are_queried_but_one_sends_block() {
 }
 
 #[test]
+fn provider_of_any_waiting_session_is_asked() {
+    let (mut client, first) = client(0);
+    let [searching, last] = [(); 2].map(|()| client.open_session(SessionScope::AllPeers));
+    for session in [first, searching, last] {
+        wanted(&mut client, 1, session);
+    }
+    client.close_session(first);
+    client.connected(&peer(7), false);
+    assert_eq!(client.provider_found(searching, &peer(7)), [block(7, 1)]);
+    client.complete(&cid(1), Some(&peer(7)));
+    assert_eq!(client.last_stranger(searching), Some(peer(7)));
+}
+
+#[test]
 fn session_blocks_are_spread_over_sources() {
     let (mut client, session) = client(3);
     wanted(&mut client, 0, session);
