@@ -2,7 +2,7 @@
 //!
 //! In each round, the leader updates the availability of the members, plans new places for the most
 //! endangered pins of unavailable members (`ipfs_cluster_core::repair`), and executes the plan
-//! at the [`pace`] of the peers. The leader keeps only the queue and timers in memory, so a new leader starts from the
+//! at the pace of the peers. The leader keeps only the queue and timers in memory, so a new leader starts from the
 //! state.
 //!
 //! For some missing copies, no peer is available. An alert then names the peer that the pins have
