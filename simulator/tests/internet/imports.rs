@@ -195,7 +195,8 @@ fn pins_arrive_after_outage_of_own_network() {
             sleep(Duration::from_secs(150)).await;
             world.lock().network.heal();
             world.lock().network.links().cut(HOME, VOID);
-            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(180));
+            // Servers that count as gone would be skipped for five minutes.
+            assert!(time_until_safe(&cluster, 100).await < Duration::from_secs(280));
         });
     });
 }
