@@ -299,7 +299,7 @@ pub(crate) fn bitswap_refuses_denied_blocks() {
         let id: serde_json::Value = id.json().unwrap();
         let address = id["ipfs"]["addresses"][0].as_str().unwrap();
         ipfs(&kubo, &["swarm", "connect", address]).unwrap();
-        assert_eq!(ipfs(&kubo, &["cat", &allowed]).unwrap(), "allowed");
+        assert_eq!(ipfs(&kubo, &["cat", &allowed]).unwrap(), "public");
         ipfs(&kubo, &["--timeout=3s", "cat", &denied]).unwrap_err();
         ctl(peer, &["deny", "rm", &denied]);
         assert_eq!(
