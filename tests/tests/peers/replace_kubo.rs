@@ -1,6 +1,6 @@
 //! Moves a peer from Kubo to the embedded node.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use futures::TryStreamExt;
 use ipfs_cluster_ipfs::{
@@ -9,7 +9,8 @@ use ipfs_cluster_ipfs::{
     embedded::PinDepth,
 };
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, cluster::loopback_env, extract_stored_peers, http, random_bytes, run_test,
+    Cluster, Peer, Setup, cluster::loopback_env, extract_stored_peers, http, random_bytes,
+    run_test, wait_until,
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -20,6 +21,16 @@ use crate::{
     origins::{add_file, assert_content, ctl},
     pin, read,
 };
+
+/// Starts the peer, and waits until it has replayed its log.
+async fn restart(cluster: &mut Cluster) {
+    cluster.restart(0).await;
+    let peer = &cluster.peers[0];
+    wait_until("readiness", Duration::from_secs(120), || async {
+        http::ok(peer.request("GET", "/health/ready").await)
+    })
+    .await;
+}
 
 async fn cluster_with(kubo: &KuboDaemon) -> Cluster {
     let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
@@ -114,7 +125,7 @@ pub(crate) fn content_outlives_kubo() {
         let root = kubo.run(&["files", "stat", "--hash", "/"]);
         drop(kubo);
 
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         let peer = &cluster.peers[0];
         for (cid, bytes) in [&early, &late, &foreign] {
             assert_content(peer, cid, bytes);
@@ -164,7 +175,7 @@ pub(crate) fn incomplete_pin_needs_force() {
         assert!(text.contains("\n  blog\n  self, for "), "{text}");
         drop(kubo);
 
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         assert_content(&cluster.peers[0], &cid, &bytes);
         assert!(!cluster.peers[0].dir.join("ipfs").exists());
     });
@@ -181,26 +192,26 @@ pub(crate) fn edited_config_is_refused() {
         replace(peer, &[], 0);
         // The embedded node has never run.
         select_kubo(peer, &kubo);
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         let peer = &mut cluster.peers[0];
         peer.stop().await;
         assert_refused(peer).await;
         replace(peer, &[], 0);
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
 
         // After a return to Kubo, the store of the embedded node lacks newer pins.
         cluster.peers[0].stop().await;
         select_kubo(&cluster.peers[0], &kubo);
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         let peer = &mut cluster.peers[0];
         let second = adopt_pin(peer, &kubo).await;
         peer.stop().await;
         assert_refused(peer).await;
         replace(peer, &[], 0);
         drop(kubo);
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         cluster.peers[0].stop().await;
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         for (cid, bytes) in [first, second] {
             assert_content(&cluster.peers[0], &cid, &bytes);
         }
@@ -213,7 +224,7 @@ pub(crate) fn peer_without_pins_switches_freely() {
         let mut cluster = cluster_with(&kubo).await;
         cluster.peers[0].stop().await;
         select_embedded(&cluster.peers[0]);
-        cluster.restart(0).await;
+        restart(&mut cluster).await;
         assert!(cluster.peers[0].dir.join("ipfs/format").exists());
     });
 }
