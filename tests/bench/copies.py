@@ -194,7 +194,7 @@ def print_healing(cluster, has_clients):
     cluster.wait_until("the copies", lambda: is_complete() and cluster.load(1) < 0.2)
     end = time.monotonic() + 20
     at_rest = has_clients and latencies(cluster, lambda: time.monotonic() > end)
-    cluster.ctl("repair", "pause")
+    cluster.ctl("repair", "pause", "--for", "1h")
     cluster.kill_last_peer()
 
     def is_down():
