@@ -20,7 +20,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::Env;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, watch},
+    sync::Notify,
     time::{Instant, sleep, timeout},
 };
 
@@ -72,8 +72,6 @@ struct Shared {
     results: Mutex<SearchResults>,
     /// Attempts by provider. One without addresses stands for the lookup of its addresses.
     failures: Mutex<LruCache<Provider, LastFailure>>,
-    /// Changes when the node loses the DHT or joins it. Its own network may then have caused the failures.
-    joined: Mutex<watch::Receiver<bool>>,
 }
 
 impl fmt::Debug for Finder {
@@ -105,7 +103,6 @@ impl Finder {
             recent_http: Mutex::new(LruCache::new(RECENT_HTTP_MAX)),
             results: Mutex::default(),
             failures: Mutex::new(LruCache::new(FAILURES_MAX)),
-            joined: Mutex::new(swarm.joined()),
         })))
     }
 
@@ -200,9 +197,6 @@ impl Shared {
         }
         let last_failure = {
             let mut failures = self.failures.lock();
-            if self.joined.lock().borrow_and_update().has_changed() {
-                failures.clear();
-            }
             let shared = failures.get(provider).cloned().unwrap_or_default();
             failures.insert(provider.clone(), shared.clone());
             shared

@@ -43,7 +43,7 @@ const SERVERS_PER_ATTEMPT: usize = 32;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after the first failed attempt. The delay doubles with each further one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Delay of the attempt after which the node logs a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(8);
 /// Interval at which the node checks its connection to the DHT and saves the servers.
@@ -85,7 +85,7 @@ impl KnownServers {
         }
         let (file, saved) = SavedFile::open(path, "ipfs-dht-servers", &env).await;
         self.add(saved);
-        let mut joined = swarm.joined();
+        let mut joined = swarm.shared.is_joined.subscribe();
         let mut delay = RETRY_DELAY_MIN;
         loop {
             if !*joined.borrow() {

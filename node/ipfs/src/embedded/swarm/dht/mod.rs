@@ -14,10 +14,7 @@ use ipfs_cluster_protocol::id::{Cid, PeerId};
 use ipfs_cluster_runtime::net::{from_libp2p_id, to_libp2p_id};
 use libp2p::{Multiaddr, Stream, kad::PeerInfo};
 use rand::seq::IteratorRandom as _;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::timeout,
-};
+use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
     lookup::Found,
@@ -188,21 +185,16 @@ impl IpfsSwarm {
     pub(super) async fn closest_servers(&self, key: &[u8]) -> Found {
         let found = self.lookup(FIND_NODE, key, &mut |_| {}).await;
         if found.servers.is_empty() {
-            self.shared.is_joined.send_if_modified(std::mem::take);
+            self.shared.is_joined.send_replace(false);
         }
         found
-    }
-
-    /// Returns whether the node has joined the DHT, and the changes.
-    pub(in crate::embedded) fn joined(&self) -> watch::Receiver<bool> {
-        self.shared.is_joined.subscribe()
     }
 
     async fn wait_until_joined(&self) {
         if self.shared.servers.lock().is_empty() {
             self.shared.is_joined.send_if_modified(std::mem::take);
         }
-        let mut joined = self.joined();
+        let mut joined = self.shared.is_joined.subscribe();
         let _ = timeout(JOIN_TIMEOUT, joined.wait_for(|is_joined| *is_joined)).await;
     }
 
