@@ -111,10 +111,11 @@ const ENTRIES_PER_LOOKUP: usize = 256;
 const READ_PERMIT_BYTES: usize = 64 * 1024;
 /// Maximum size in bytes of the messages from all peers that are being read or processed.
 const READ_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of messages of one peer that are being read.
-const READS_PER_PEER_MAX: usize = 4;
+/// Maximum size in bytes of the messages of one peer that are being read. Kubo opens a stream for each
+/// block, and a new stream needs a round trip for more than 256 KiB.
+const PEER_READ_BYTES_MAX: usize = READ_BYTES_MAX / 2;
 
-const _: () = assert!(MESSAGE_BYTES_MAX * READS_PER_PEER_MAX < READ_BYTES_MAX);
+const _: () = assert!(MESSAGE_BYTES_MAX < PEER_READ_BYTES_MAX);
 
 /// Version of the protocol on a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -274,7 +275,7 @@ impl Bitswap {
         ));
         let entry = Peer {
             send_queue,
-            reads: Arc::new(Semaphore::new(READS_PER_PEER_MAX)),
+            reads: Arc::new(Semaphore::new(PEER_READ_BYTES_MAX / READ_PERMIT_BYTES)),
             _writer: writer,
         };
         state.peers.insert(peer.clone(), entry);
@@ -366,8 +367,8 @@ impl BitswapShared {
         let closed = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         while let Some(len) = message::read_length(&mut stream).await? {
             while writes.try_join_next().is_some() {}
-            let _read = reads.acquire().await.map_err(closed)?;
             let permits = u32::try_from(len / READ_PERMIT_BYTES + 1).unwrap_or(u32::MAX);
+            let _read = reads.acquire_many(permits).await.map_err(closed)?;
             let bytes = self.read_permits.clone().acquire_many_owned(permits);
             let bytes = Arc::new(bytes.await.map_err(closed)?);
             let body = message::read_body(&mut stream, len).await?;

@@ -319,3 +319,24 @@ async fn close_fails_pending_and_later_fetches() {
     assert_eq!(got, closed);
     assert_eq!(session.fetch(&all[0].cid).await, closed);
 }
+
+#[tokio::test]
+async fn node_reads_many_blocks_of_one_peer_at_a_time() {
+    const LENGTH_OF_256_KIB: [u8; 3] = [0x80, 0x80, 0x10];
+    let (_network, nodes) = nodes(2).await;
+    connect(&nodes[0], &nodes[1]);
+    let mut streams = Vec::new();
+    for _ in 0..32 {
+        let (mut ours, theirs) = tokio::io::duplex(1024);
+        let (node, sender) = (nodes[0].bitswap.clone(), nodes[1].peer.clone());
+        tokio::spawn(node.serve(sender, Box::new(theirs.compat())));
+        ours.write_all(&LENGTH_OF_256_KIB).await.unwrap();
+        // The pipe is smaller, so the write ends only if the node reads the message.
+        ours.write_all(&[0; 4096]).await.unwrap();
+        streams.push(ours);
+    }
+    for stream in &mut streams {
+        let written = stream.write_all(&[0; 4096]).await;
+        assert_eq!(written.map_err(|e| e.kind()), Ok(()));
+    }
+}
