@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
     repair::{PlanInput, Release, RepairStep, Urgency, release_command},
     rpc::{RpcRequest, RpcResponse, WriteError},
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Repairer;
 use crate::cluster::Cluster;
@@ -24,8 +24,10 @@ use crate::cluster::Cluster;
 const CONCURRENT_STEPS: usize = 32;
 /// Maximum number of concurrent steps that only add replicas. They share their syncs of the log.
 const CONCURRENT_ADDITIONS: usize = 256;
-/// Maximum number of concurrent steps while clients write.
-const YIELDING_STEPS: usize = 8;
+/// Maximum number of concurrent steps while clients write, and the pause before each step. The peers then
+/// get their work in portions that delay a request only briefly.
+const YIELDING_STEPS: usize = 4;
+const YIELDING_PAUSE: Duration = Duration::from_millis(6);
 /// Time after which a plan starts no further release. Holders that hash large pins would delay the
 /// next repairs. A later round queries them again.
 const RELEASE_TIME: Duration = Duration::from_secs(3);
@@ -43,13 +45,17 @@ impl Repairer {
     ) -> usize {
         let pins: BTreeMap<PinSeq, &Pin> = pins.iter().map(|pin| (pin.seq, pin)).collect();
         let is_addition = |(_, step): &_| matches!(step, RepairStep::AddReplicas(_));
+        let yields = self.pace.has_clients();
         let concurrency = match steps.iter().all(is_addition) {
-            _ if self.pace.has_clients() => YIELDING_STEPS,
+            _ if yields => YIELDING_STEPS,
             true => CONCURRENT_ADDITIONS,
             false => CONCURRENT_STEPS,
         };
         let (cluster, pins, started_at) = (&self.cluster, &pins, Instant::now());
         let results = stream::iter(steps).map(|(urgency, step)| async move {
+            if yields && started_at.elapsed() < RELEASE_TIME {
+                sleep(YIELDING_PAUSE).await;
+            }
             match step {
                 RepairStep::AddReplicas(command) => {
                     tracing::debug!(?urgency, ?command, "adding replicas");

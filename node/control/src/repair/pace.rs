@@ -15,7 +15,7 @@ const BYTES_PER_MEMBER: u64 = 1 << 30;
 /// Size in bytes up to which a copy counts, so that a few huge pins leave workers for others.
 const COUNTED_BYTES_MAX: u64 = BYTES_PER_MEMBER / 16;
 /// Maximum number of pins in a round while clients write.
-const YIELDING_PINS_MAX: usize = 128;
+const YIELDING_PINS_MAX: usize = 256;
 /// Time without a finished copy after which the copies of a peer no longer delay other pins.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time in which a peer reports a new copy, unless the pin has changed again.
@@ -45,7 +45,7 @@ struct Copies {
 }
 
 impl Pace {
-    /// A rate of 0 is no limit.
+    /// A rate of 0 means unlimited.
     pub(super) fn new(pins_per_second: f64) -> Self {
         Self {
             rate: (pins_per_second > 0.0).then_some(pins_per_second),
