@@ -53,7 +53,7 @@ const VERSION: (u8, (u8, u8, u8)) = (1, char::UNICODE_VERSION);
 /// Time in which new pins collect before the index receives them.
 const COLLECTION_TIME: Duration = Duration::from_secs(10);
 /// Number of changed pins that ends this time, because the next search would have to add them all.
-const COLLECTED_PINS_MAX: usize = 8 * 1024;
+const COLLECTED_PINS_MAX: usize = 2 * 1024;
 /// Maximum number of pins that one transaction adds. It delays a flush.
 const STEP_PINS_MAX: usize = 16 * 1024;
 /// Number of collected edits from which on they are written.
