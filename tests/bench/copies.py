@@ -18,6 +18,8 @@ from servers import Servers, request, run
 MB = 1_000_000
 SMALL_BYTES = 10_000
 SLOW_ROUND_TRIP, SLOW_RATE = 0.1, 100 * MB / 8
+# By default, Kubo sends a peer 1 MiB per round trip, which is 69 % of the slow rate.
+WIDE_BITSWAP = {"MaxOutstandingBytesPerPeer": 16 << 20, "TaskWorkerCount": 32}
 
 
 class Client(threading.local):
@@ -49,10 +51,10 @@ class Client(threading.local):
 class Source(Servers):
     """Kubo node outside the clusters."""
 
-    def start(self, kubo, hosts=None):
+    def start(self, kubo, hosts=None, bitswap=None):
         self.kubo, self.hosts = kubo, hosts or Loopback()
         self.hosts.enter(3)
-        self.port, self.address = self.start_kubo(kubo, ip=self.hosts.ip(3))
+        self.port, self.address = self.start_kubo(kubo, ip=self.hosts.ip(3), bitswap=bitswap)
         self.hosts.enter(0)
         return self
 
@@ -158,11 +160,21 @@ def print_content(clusters, kubo, rounds):
 def print_distance(running, kubo, rounds):
     """`running` starts the clusters on some hosts."""
     hosts, size = DistantHosts(4, SLOW_ROUND_TRIP, SLOW_RATE), 300 * MB
-    with running(hosts) as clusters, Source() as source:
+    with running(hosts) as clusters:
         print_header(clusters)
-        title = "pin a file of 300 MB, links of 100 ms and 100 Mbit/s"
-        seconds = print_row(title, clusters, fetches(source.start(kubo, hosts), 1, size), rounds)
-    print(f"\nused part of the rate: {100 * size / SLOW_RATE / seconds:.0f} %")
+        used = []
+        for title, bitswap in (("pin a file of 300 MB, links of 100 ms and 100 Mbit/s", None), ("the same, source with a wide window", WIDE_BITSWAP)):
+            with Source() as source:
+                seconds = print_row(title, clusters, fetches(source.start(kubo, hosts, bitswap), 1, size), rounds)
+            used.append(f"{100 * size / SLOW_RATE / seconds:.0f} %")
+    print("\nused part of the rate:", " and ".join(used))
+
+
+def print_memory(cluster, kubo):
+    print_header([cluster])
+    with Source() as source:
+        print_row("pin a directory of 3 GB", [cluster], fetches(source.start(kubo), 10, 300 * MB, as_directory=True), 1)
+    print(f"\npeak memory of a peer: {cluster.peak_memory() / MB:.0f} MB")
 
 
 def latencies(cluster, is_over):

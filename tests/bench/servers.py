@@ -77,7 +77,7 @@ class Servers(contextlib.ExitStack):
             time.sleep(0.02)
         sys.exit(f"error: timeout while waiting for {what}")
 
-    def start_kubo(self, program, gateway=(), ip="127.0.0.1"):
+    def start_kubo(self, program, gateway=(), ip="127.0.0.1", bitswap=None):
         """Starts Kubo without bootstrap peers and routers. Returns the port of its RPC, and its address for other nodes."""
         port, swarm = free_port(), loopback(ip=ip)
         repo = self.dir / f"kubo{port}"
@@ -86,6 +86,7 @@ class Servers(contextlib.ExitStack):
         config = json.loads((repo / "config").read_text())
         config["Addresses"] |= {"API": loopback(port), "Swarm": [swarm], "Gateway": gateway}
         config["Routing"] = {"Type": "none"}
+        config["Internal"] = {"Bitswap": bitswap}
         (repo / "config").write_text(json.dumps(config))
         self.spawn(program, "daemon", env=env)
         node = self.wait_until("Kubo", lambda: request(port, "/api/v0/id", b""))
