@@ -67,7 +67,8 @@ pub(super) fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Returns the names of a path without `.` and `..`, which Kubo resolves before it reads a block.
-fn clean_names(path: &str) -> Vec<&str> {
+#[must_use]
+pub fn clean_names(path: &str) -> Vec<&str> {
     let mut names = Vec::new();
     for name in path.split('/') {
         match name {

@@ -87,7 +87,7 @@ impl DagFetch<'_> {
             if free >= limit.div_ceil(4) {
                 let first = frontier.pending.len().saturating_sub(free);
                 let cids = Vec::from_iter(frontier.pending.drain(first..).rev());
-                for (cid, found) in self.look_up(cids).await {
+                for (cid, found) in self.find_stored(cids).await {
                     fetches.push(self.fetch_block(cid, follow_links, found, &permits));
                     follow_links = depth == PinDepth::All;
                 }
@@ -129,7 +129,7 @@ impl DagFetch<'_> {
     }
 
     /// Protects blocks, and looks them up if missing ones can be fetched.
-    async fn look_up(&self, cids: Vec<Cid>) -> Vec<(Cid, Found)> {
+    async fn find_stored(&self, cids: Vec<Cid>) -> Vec<(Cid, Found)> {
         cids.iter().for_each(|cid| self.guard.protect(cid));
         let mut sizes = Vec::new();
         if self.session.is_some() && !cids.is_empty() {

@@ -12,7 +12,7 @@ use ipfs_cluster_control::{
     cluster::{Cluster, ClusterError},
     denylists::rules::{check_arguments, check_forwarded},
 };
-use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_ipfs::{IpfsError, denylist::clean_names};
 use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
 use ipfs_cluster_runtime::http::client::HttpClient;
 use serde::Deserialize;
@@ -154,14 +154,7 @@ async fn check_paths(
 
 /// Returns a path without empty names, `.` and `..`. Each name follows a slash.
 fn clean(path: &str) -> String {
-    let mut names = Vec::new();
-    for name in path.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => drop(names.pop()),
-            name => names.push(name),
-        }
-    }
+    let names = clean_names(path);
     names.into_iter().flat_map(|name| ["/", name]).collect()
 }
 

@@ -323,7 +323,7 @@ impl BlockStoreShared {
         partition_of(&files::shard_and_name(cid).0)
     }
 
-    /// Returns whether the memory alone shows that a block does not exist.
+    /// Returns whether a block is known to be missing without a read of the disk.
     fn is_missing(&self, cid: &Cid) -> bool {
         let packs = &self.partitions[self.partition(cid)].packs;
         inline_data(cid).is_none()

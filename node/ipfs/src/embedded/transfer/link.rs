@@ -109,7 +109,7 @@ impl LinkState {
     }
 
     /// Ends the requests that a reply answers. Returns its blocks that callers wait for.
-    fn answer(&mut self, reply: Reply) -> Vec<Block> {
+    fn end_requests(&mut self, reply: Reply) -> Vec<Block> {
         let open = self.unanswered.len();
         for cid in &reply.missing {
             if self.unanswered.remove(cid) {
@@ -275,7 +275,7 @@ impl Link {
 
     /// Returns the requested blocks of a reply that match their hashes.
     fn accept(&self, reply: Reply) -> io::Result<Vec<Block>> {
-        let blocks = self.state.lock().answer(reply);
+        let blocks = self.state.lock().end_requests(reply);
         let is_valid =
             |b: &Block| b.data.len() <= BLOCK_BYTES_MAX && verify(&b.cid, &b.data).is_ok();
         let (valid, corrupt): (Vec<_>, Vec<_>) = blocks.into_iter().partition(is_valid);

@@ -169,7 +169,7 @@ impl Transfers {
     fn check_member(&self, peer: &PeerId) -> io::Result<()> {
         match self.members.lock().contains_key(peer) {
             true => Ok(()),
-            false => Err(io::Error::other("peer is no member")),
+            false => Err(io::Error::other("peer is not a member")),
         }
     }
 

@@ -48,7 +48,7 @@ fn all_members_are_queried_but_one_sends_block() {
 }
 
 #[test]
-fn provider_of_any_waiting_session_is_asked() {
+fn providers_of_all_waiting_sessions_get_the_want() {
     let (mut client, first) = client(0);
     let [searching, last] = [(); 2].map(|()| client.open_session(SessionScope::AllPeers));
     for session in [first, searching, last] {
