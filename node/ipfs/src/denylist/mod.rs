@@ -28,7 +28,7 @@ use crate::{BlockSource, IpfsError, read};
 pub use self::{
     link::is_page,
     rules::RuleList,
-    subject::{Subject, clean_names, format_rule, former_rules, parse_rule},
+    subject::{Subject, clean_path, format_rule, former_rules, parse_rule},
 };
 
 /// Name of the rules of the cluster in errors.

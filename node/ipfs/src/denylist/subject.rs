@@ -66,9 +66,14 @@ pub(super) fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
     names.flat_map(|name| ["/", name]).collect()
 }
 
-/// Returns the names of a path without `.` and `..`, which Kubo resolves before it reads a block.
+/// Returns a path without empty names, `.` and `..`. Each name follows a slash.
 #[must_use]
-pub fn clean_names(path: &str) -> Vec<&str> {
+pub fn clean_path(path: &str) -> String {
+    join(clean_names(path).into_iter())
+}
+
+/// Returns the names of a path without `.` and `..`, which Kubo resolves before it reads a block.
+fn clean_names(path: &str) -> Vec<&str> {
     let mut names = Vec::new();
     for name in path.split('/') {
         match name {

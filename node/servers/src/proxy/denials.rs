@@ -12,7 +12,7 @@ use ipfs_cluster_control::{
     cluster::{Cluster, ClusterError},
     denylists::rules::{check_arguments, check_forwarded},
 };
-use ipfs_cluster_ipfs::{IpfsError, denylist::clean_names};
+use ipfs_cluster_ipfs::{IpfsError, denylist::clean_path};
 use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
 use ipfs_cluster_runtime::http::client::HttpClient;
 use serde::Deserialize;
@@ -123,7 +123,7 @@ async fn check_paths(
     meaning: Arguments,
     mut paths: Vec<&str>,
 ) -> Result<(), ApiError> {
-    let first = clean(paths.first().unwrap_or(&""));
+    let first = clean_path(paths.first().unwrap_or(&""));
     match meaning {
         Arguments::Patch if paths.len() > 1 => drop(paths.remove(1)),
         Arguments::Content | Arguments::Patch => {}
@@ -150,12 +150,6 @@ async fn check_paths(
         Err(denied @ ClusterError::Ipfs(IpfsError::Denied { .. })) => Err(denied.into()),
         Err(error) => Err(unchecked(error)),
     }
-}
-
-/// Returns a path without empty names, `.` and `..`. Each name follows a slash.
-fn clean(path: &str) -> String {
-    let names = clean_names(path);
-    names.into_iter().flat_map(|name| ["/", name]).collect()
 }
 
 /// Returns the CID of the directory with the mutable files.

@@ -185,7 +185,7 @@ impl IpfsSwarm {
     pub(super) async fn closest_servers(&self, key: &[u8]) -> Found {
         let found = self.lookup(FIND_NODE, key, &mut |_| {}).await;
         if found.servers.is_empty() {
-            self.shared.is_joined.send_replace(false);
+            self.shared.is_joined.send_if_modified(std::mem::take);
         }
         found
     }
