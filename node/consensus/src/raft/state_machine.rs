@@ -5,11 +5,11 @@ use std::{io, sync::Arc};
 use futures::{Stream, StreamExt};
 use ipfs_cluster_protocol::{
     command::{CommandBatch, ENTRY_FORMAT},
-    id::{LogIndex, PeerId, PinSeq, Rev},
+    id::{LogIndex, PeerId, Rev},
     limits,
     mutation::{Mutation, is_injected},
     records::ChangedRow,
-    state::{self, StateHeader, query, tx::StoreError},
+    state::{self, PinChange, StateHeader, query, tx::StoreError},
     state_hashes::StateHash,
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberPublisher};
@@ -129,7 +129,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             let applied = entries.last().map(|entry| LogIndex(entry.log_id().index));
             let (outcomes, changes) = apply_batch(&self.store, entries).await.map_err(io_error)?;
-            self.store.changes().add(changes.seqs, changes.rev);
+            self.store.changes().record(&changes.pins, changes.rev);
             self.state_check.record(changes.hashes);
             let published = self.mirrors.update(&self.store, changes.records);
             published.await.map_err(io_error)?;
@@ -206,7 +206,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 /// Changes of the state by several entries.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedChanges {
-    seqs: Vec<PinSeq>,
+    pins: Vec<PinChange>,
     rev: Rev,
     members_changed: bool,
     /// State hashes after the entries with commands.
@@ -272,9 +272,7 @@ fn apply_entry(
                         events: applied.events,
                     });
                 }
-                changes
-                    .seqs
-                    .extend(applied.changes.iter().map(|change| change.seq));
+                changes.pins.extend(applied.changes);
                 changes.rev = applied.rev;
                 changes.hashes.push(StateHash {
                     index: applied.index,

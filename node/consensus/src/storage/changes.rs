@@ -5,7 +5,10 @@
 
 use std::sync::{Arc, Weak};
 
-use ipfs_cluster_protocol::id::{PinSeq, Rev};
+use ipfs_cluster_protocol::{
+    id::{PinSeq, Rev},
+    state::PinChange,
+};
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::sync::Notify;
@@ -27,6 +30,7 @@ impl FeedState {
         Self {
             changed: Mutex::new(ChangeSet {
                 seqs: RoaringTreemap::new(),
+                moved: RoaringTreemap::new(),
                 everything: true,
                 up_to,
             }),
@@ -35,10 +39,17 @@ impl FeedState {
         }
     }
 
-    fn add(&self, seqs: &[u64], up_to: Rev) {
+    fn add(&self, changes: &[PinChange], up_to: Rev) {
         {
             let mut changed = self.changed.lock();
-            changed.seqs.extend(seqs.iter().copied());
+            for change in changes {
+                let is_first = changed.seqs.insert(change.seq.0);
+                if !change.is_move {
+                    changed.moved.remove(change.seq.0);
+                } else if is_first {
+                    changed.moved.insert(change.seq.0);
+                }
+            }
             changed.up_to = changed.up_to.max(up_to);
         }
         self.changed_notify.notify_one();
@@ -48,6 +59,7 @@ impl FeedState {
         {
             let mut changed = self.changed.lock();
             changed.seqs.clear();
+            changed.moved.clear();
             changed.everything = true;
             changed.up_to = up_to;
         }
@@ -67,6 +79,8 @@ impl FeedState {
 pub struct ChangeSet {
     /// Added, changed and removed pins.
     pub seqs: RoaringTreemap,
+    /// Those of them of which only the allocations have changed.
+    pub moved: RoaringTreemap,
     /// Whether any pin may have changed, because the state was opened or replaced.
     pub everything: bool,
     /// Last command that the changes include.
@@ -91,10 +105,19 @@ impl ChangeFeed {
 
     /// Adds the changes up to a command.
     pub fn add(&self, seqs: impl IntoIterator<Item = PinSeq>, up_to: Rev) {
-        let seqs: Vec<u64> = seqs.into_iter().map(|seq| seq.0).collect();
-        self.0.add(&seqs, up_to);
+        let change = |seq| PinChange {
+            seq,
+            rev: up_to,
+            is_move: false,
+        };
+        self.record(&Vec::from_iter(seqs.into_iter().map(change)), up_to);
+    }
+
+    /// Like [`Self::add`], and tells moves from other changes.
+    pub fn record(&self, changes: &[PinChange], up_to: Rev) {
+        self.0.add(changes, up_to);
         for subscriber in self.0.subscribers() {
-            subscriber.add(&seqs, up_to);
+            subscriber.add(changes, up_to);
         }
     }
 
@@ -111,6 +134,7 @@ impl ChangeFeed {
         {
             let mut changed = self.0.changed.lock();
             changed.seqs |= &unprocessed.seqs;
+            changed.moved -= &unprocessed.seqs;
             changed.everything |= unprocessed.everything;
         }
         self.0.changed_notify.notify_one();
@@ -125,6 +149,7 @@ impl ChangeFeed {
                     let up_to = changed.up_to;
                     let nothing = ChangeSet {
                         seqs: RoaringTreemap::new(),
+                        moved: RoaringTreemap::new(),
                         everything: false,
                         up_to,
                     };
@@ -152,6 +177,27 @@ mod tests {
         assert!(!second.everything && second.up_to == Rev(6));
         changes.add_everything(Rev(9));
         assert!(changes.next(second.up_to).await.everything);
+    }
+
+    #[tokio::test]
+    async fn pin_with_another_change_does_not_count_as_moved() {
+        let changes = ChangeFeed::new(Rev(3));
+        changes.next(Rev(0)).await;
+        let all = [
+            (1, true),
+            (1, true),
+            (2, true),
+            (2, false),
+            (3, false),
+            (3, true),
+        ];
+        let all = all.map(|(seq, is_move)| PinChange {
+            seq: PinSeq(seq),
+            rev: Rev(4),
+            is_move,
+        });
+        changes.record(&all, Rev(4));
+        assert_eq!(Vec::from_iter(changes.next(Rev(3)).await.moved), [1]);
     }
 
     #[tokio::test]

@@ -363,15 +363,14 @@ impl ReplicaIndex {
             had_copy: state.set_segment(PinSet::HadCopy, segment)?,
             ..History::default()
         };
-        let mut by_minimum = BTreeMap::new();
+        let (mut by_minimum, mut held) = (BTreeMap::new(), BTreeMap::new());
         if let Some(block) = self.0.lock().blocks.get(&segment) {
             by_minimum.clone_from(&block.by_minimum);
             history.sized.clone_from(&block.sized);
-            history.was_lost = block
-                .count
-                .as_ref()
-                .map(|(_, count)| count.lost.clone())
-                .unwrap_or_default();
+            if let Some((_, count)) = &block.count {
+                history.was_lost.clone_from(&count.lost);
+                held.clone_from(&count.held);
+            }
         }
         let everywhere = state.set_segment(PinSet::Everywhere, segment)?;
         let mut blocks = Vec::with_capacity(members.present.len());
@@ -385,14 +384,19 @@ impl ReplicaIndex {
                     pins.unwrap_or_default()
                 };
                 let failing = phases.map(|phases| phases.failing_pins(segment));
+                let (pinned, failing) = (in_phase(PinPhase::Pinned), failing.unwrap_or_default());
+                let held: &mut RoaringBitmap = held.entry(member.number).or_default();
+                let requeued = (in_phase(PinPhase::PinQueued) - &failing) & &*held;
+                *held = &pinned | &requeued;
                 MemberBlock {
                     is_live: member.is_live,
                     is_known: view.as_of(&member.peer) > Rev(0),
                     allocated: allocated | &everywhere,
-                    pinned: in_phase(PinPhase::Pinned),
+                    pinned,
+                    requeued,
                     fetching: in_phase(PinPhase::Pinning),
                     damaged: in_phase(PinPhase::UnexpectedlyUnpinned),
-                    failing: failing.unwrap_or_default(),
+                    failing,
                 }
             }));
         }
@@ -404,6 +408,8 @@ impl ReplicaIndex {
         let changed = state.set_segment(PinSet::WrongCopyCount, segment)?;
         let lacking = pins_with_fewer_replicas(&blocks, of_removed, &changed) - everywhere;
         count.lacking = lacking.intersection_len(&count.classes[ReplicaClass::Replicated as usize]);
+        held.retain(|number, _| members.present.iter().any(|m| m.number == *number));
+        count.held = held;
         Ok(count)
     }
 

@@ -359,8 +359,8 @@ impl Reconciler {
             self.start_scan(true);
             return Ok(());
         }
-        self.process_pins(number, &changes.seqs, Trigger::Changed)
-            .await?;
+        let trigger = Trigger::Changed(Some(&changes.moved));
+        self.process_pins(number, &changes.seqs, trigger).await?;
         self.processed_rev = self.processed_rev.max(changes.up_to);
         if let Some(scan) = &mut self.scan {
             scan.changed_pins |= &changes.seqs;

@@ -61,6 +61,8 @@ pub struct PinChange {
     pub seq: PinSeq,
     /// Revision of the state after the change.
     pub rev: Rev,
+    /// Whether only the allocations have changed.
+    pub is_move: bool,
 }
 
 /// Reason why a command has no effect.
@@ -225,8 +227,11 @@ impl EntryRun<'_> {
         }
         self.header.rev = rev;
         self.sessions.record(session, rev);
-        self.changes
-            .extend(changed.into_iter().map(|seq| PinChange { seq, rev }));
+        self.changes.extend(changed.into_iter().map(|seq| {
+            let is_move =
+                matches!(command, Command::SetAllocations { seq: moved, .. } if *moved == seq);
+            PinChange { seq, rev, is_move }
+        }));
         Ok(Outcome::Applied { rev })
     }
 

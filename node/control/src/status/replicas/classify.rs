@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_protocol::api::{overview::PinClasses, time::Time};
+use ipfs_cluster_protocol::{
+    api::{overview::PinClasses, time::Time},
+    id::MemberNo,
+};
 use roaring::RoaringBitmap;
 
 use super::{EVERYWHERE, MemberPins, everywhere_min};
@@ -15,6 +18,8 @@ pub(super) struct MemberBlock {
     pub(super) is_known: bool,
     pub(super) allocated: RoaringBitmap,
     pub(super) pinned: RoaringBitmap,
+    /// Pins that the member had, and has queued again after a change.
+    pub(super) requeued: RoaringBitmap,
     pub(super) fetching: RoaringBitmap,
     /// Pins that the IPFS node had and lost.
     pub(super) damaged: RoaringBitmap,
@@ -66,6 +71,8 @@ pub(super) struct BlockCount {
     /// Number of replicated pins with fewer live replicas than at their placement.
     pub(super) lacking: u64,
     pub(super) members: Vec<MemberPins>,
+    /// Pinned and requeued pins of each member.
+    pub(super) held: BTreeMap<MemberNo, RoaringBitmap>,
 }
 
 /// Evidence that the pins of a block had a copy.
@@ -160,9 +167,10 @@ pub(super) fn classify(
                 live[n] |= more;
             }
             live[0] |= held;
-            if !member.is_known {
-                uncertain |= &member.allocated;
-            }
+            uncertain |= match member.is_known {
+                true => &member.allocated & &member.requeued,
+                false => member.allocated.clone(),
+            };
         } else {
             silent |= &member.allocated;
             held_by_silent |= member.possible_replicas();
@@ -202,6 +210,7 @@ pub(super) fn classify(
         unrecorded: unrecorded - &history.had_copy,
         lacking: 0,
         members: of_members,
+        held: BTreeMap::new(),
     }
 }
 

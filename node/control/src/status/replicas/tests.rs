@@ -96,6 +96,25 @@ fn replacement_without_content_does_not_count() {
 }
 
 #[test]
+fn pin_that_its_live_holder_checks_again_is_not_unavailable() {
+    let both = RoaringBitmap::from([1, 2]);
+    let member = |is_live, pinned: &RoaringBitmap| MemberBlock {
+        is_live,
+        is_known: true,
+        allocated: both.clone(),
+        pinned: pinned.clone(),
+        ..MemberBlock::default()
+    };
+    let none = RoaringBitmap::new();
+    let mut members = [member(false, &both), member(true, &none)];
+    members[1].requeued.insert(1);
+    let by_minimum = BTreeMap::from([(2, both.clone())]);
+    let count = classify(&by_minimum, &members, &none, &History::default());
+    let unavailable = &count.classes[ReplicaClass::Unavailable as usize];
+    assert_eq!((unavailable, &count.without_copy), (&[2].into(), &none));
+}
+
+#[test]
 fn pins_of_all_members_need_two_replicas() {
     let by_minimum = BTreeMap::from([(EVERYWHERE, RoaringBitmap::from([7]))]);
     let member = |is_pinned: bool| MemberBlock {
@@ -145,6 +164,7 @@ fn pin_is_lost_once_no_holder_can_have_it() {
         fetching: pin(*state == "fetching"),
         damaged: pin(*state == "damaged"),
         failing: pin(*state == "failing"),
+        ..MemberBlock::default()
     };
     for (evidence, holders, is_lost) in [
         ("none", &["failing"][..], false),

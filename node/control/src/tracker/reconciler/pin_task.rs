@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use rand::Rng;
+use roaring::RoaringTreemap;
 use tokio::{
     task::{AbortHandle, JoinError},
     time::Instant,
@@ -40,8 +41,8 @@ pub(super) enum Goal {
 /// Reason for a comparison with the desired state.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Trigger<'a> {
-    /// The pin changed in the state.
-    Changed,
+    /// The pin changed in the state. The set has pins of which only the allocations changed.
+    Changed(Option<&'a RoaringTreemap>),
     /// A scan reached the pin. The list of the IPFS node may be unavailable or outdated.
     Scanned(Option<&'a PinnedSet>),
     /// The IPFS node lost the pin.
@@ -105,13 +106,13 @@ impl PinTask {
 impl Reconciler {
     /// Updates the status table, and schedules a job if the pin may need one.
     pub(super) fn apply_desired(&mut self, seq: PinSeq, desired: &Desired, trigger: Trigger<'_>) {
-        if matches!(trigger, Trigger::Changed)
+        if matches!(trigger, Trigger::Changed(_))
             && let Some(task) = self.tasks.get_mut(&seq)
         {
             // The failures may be due to the previous options of the pin.
             task.failures = 0;
         }
-        if matches!(trigger, Trigger::Changed | Trigger::Lost) {
+        if matches!(trigger, Trigger::Changed(_) | Trigger::Lost) {
             self.context.ledger.forget_hash(seq);
         }
         if !matches!(desired, Desired::Hold { .. }) {
@@ -152,7 +153,7 @@ impl Reconciler {
         let ipfs_mode = match trigger {
             Trigger::Scanned(Some(pins)) => Some(pins.mode(&spec.cid)),
             Trigger::Lost => Some(None),
-            Trigger::Scanned(None) | Trigger::Changed | Trigger::Refilled { .. } => None,
+            Trigger::Scanned(None) | Trigger::Changed(_) | Trigger::Refilled { .. } => None,
         };
         let is_pinned = ipfs_mode.flatten().is_some_and(|m| m.covers(spec.mode));
         let is_running = self.tasks.get(&seq).is_some_and(|t| t.running.is_some());
@@ -167,6 +168,11 @@ impl Reconciler {
             ledger.report_damage(spec, "the IPFS node lost the pin or some of its blocks");
         }
         let is_lost = self.lost_pins.contains(seq.0);
+        let is_moved = matches!(trigger, Trigger::Changed(Some(moved)) if moved.contains(seq.0));
+        if is_moved && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
+            // The new holders copy from this one, which must not appear as queued.
+            return;
+        }
         if is_pinned && !is_running && !is_lost {
             // A pin that existed before this peer ordered it stays foreign, because `owned_pins`
             // has no record of it.
@@ -187,7 +193,7 @@ impl Reconciler {
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);
                 self.schedule_retry(seq, failures);
             }
-        } else if matches!(trigger, Trigger::Changed)
+        } else if matches!(trigger, Trigger::Changed(_))
             && (self.queue.contains(seq) || (!spec.origins.is_empty() && self.is_searching(seq)))
         {
             // A change ends the delay of a retry, and may have added an origin.
@@ -215,7 +221,7 @@ impl Reconciler {
     fn job_kind(&self, submitted_at: Timestamp, trigger: Trigger<'_>) -> JobKind {
         let age = Duration::from_millis(wall_clock().ms_since(submitted_at));
         match trigger {
-            Trigger::Changed if age > REPAIR_PIN_AGE_MIN => JobKind::Repair,
+            Trigger::Changed(_) if age > REPAIR_PIN_AGE_MIN => JobKind::Repair,
             _ if age > self.context.parts.config.priority_pin_max_age => JobKind::Backlog,
             _ => JobKind::Pin,
         }
@@ -311,7 +317,7 @@ impl Reconciler {
                 self.tasks.remove(&seq);
                 if let Some(number) = self.member_no {
                     let seqs = [seq.0].into_iter().collect();
-                    let processed = self.process_pins(number, &seqs, Trigger::Changed);
+                    let processed = self.process_pins(number, &seqs, Trigger::Changed(None));
                     if let Err(e) = processed.await {
                         self.overflow.insert(seq, false);
                         self.pause_after_read_error(&e);

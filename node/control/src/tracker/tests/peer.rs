@@ -176,8 +176,7 @@ impl Peer {
         let applied = work.await.unwrap();
         let done = matches!(applied.outcomes.as_slice(), [Outcome::Applied { .. }]);
         assert!(done, "{:?}", applied.outcomes);
-        let seqs = applied.changes.iter().map(|change| change.seq);
-        self.state.changes().add(seqs, applied.rev);
+        self.state.changes().record(&applied.changes, applied.rev);
     }
 
     pub(super) async fn pin(&mut self, n: u32) {

@@ -143,6 +143,26 @@ async fn pin_allocated_elsewhere_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn holder_stays_pinned_while_the_pin_gets_another_one() {
+    let mut peer = Peer::start().await;
+    peer.pin(1).await;
+    peer.until_phase(1, PinPhase::Pinned).await;
+    // A job would fail.
+    peer.node.set_down(true);
+    let (seq, if_rev) = (peer.seq(1).await, peer.state.position().rev);
+    peer.commit(Command::SetAllocations {
+        seq,
+        if_rev,
+        allocations: vec![member(1), member(2)],
+        confirmed_holders: vec![],
+    })
+    .await;
+    peer.until(|| peer.tables.read_own(Table::as_of) > if_rev)
+        .await;
+    assert_eq!(peer.phase(1).await, Some(PinPhase::Pinned));
+}
+
+#[tokio::test(start_paused = true)]
 async fn pins_resume_when_ipfs_node_returns() {
     let mut peer = Peer::start().await;
     peer.node.set_down(true);
