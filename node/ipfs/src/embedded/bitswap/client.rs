@@ -11,7 +11,10 @@
 //! A search in the public network connects many peers that have nothing to do with the content.
 //! [`Relevance`] limits the requests to the others. Sessions for members ask members only.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::id::{Cid, PeerId};
@@ -27,6 +30,12 @@ const BUSY_SOURCE_BLOCKS: usize = 8;
 /// Maximum number of visitors, and of preferred peers besides the members. A busy node meets
 /// hundreds, and would send each query to all of them.
 const RELEVANT_PEERS_MAX: usize = 32;
+
+/// Time for which a peer counts as sending after a block.
+const SENDING_TIME: Duration = Duration::from_secs(5);
+/// Minimum interval between two requests for a block to a peer that is sending. Kubo would send a block
+/// again that is already on its way.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Wantlist entry to send to a peer.
 pub(super) type WantlistUpdate = (PeerId, WantlistEntry);
@@ -106,6 +115,8 @@ struct PendingWant {
     holders: VecDeque<PeerId>,
     /// Peer that received the current request for the block.
     sender: Option<PeerId>,
+    /// Time of the start, or of the last repeated request.
+    requested_at: Instant,
 }
 
 #[derive(Debug)]
@@ -302,6 +313,7 @@ impl Client {
             requested: BTreeMap::new(),
             holders: VecDeque::new(),
             sender: None,
+            requested_at: Instant::now(),
         };
         self.wants.insert(cid, want);
         self.select_source(&cid)
@@ -430,6 +442,9 @@ impl Client {
             return vec![];
         };
         let slow = want.sender.clone();
+        let is_sending = |at: Instant| at.elapsed() < SENDING_TIME;
+        let is_queued = self.last_block_of_sender(cid).is_some_and(is_sending)
+            && want.requested_at.elapsed() < REPEAT_INTERVAL;
         let mut asked = self.candidates(want, Relevance::Visitor);
         asked.retain(|p| Some(p) != slow.as_ref());
         let Some(want) = self.wants.get_mut(cid) else {
@@ -449,8 +464,10 @@ impl Client {
             }
         });
         match slow {
+            Some(_) if want.holders.is_empty() && is_queued => {}
             // The request may have been lost.
             Some(slow) if want.holders.is_empty() => {
+                want.requested_at = Instant::now();
                 updates.push((slow, want_entry(*cid, WantKind::Block)));
             }
             _ => updates.extend(self.select_source(cid)),

@@ -145,6 +145,23 @@ fn stalled_block_is_rerequested_then_changes_source() {
     assert!(client.retry(&cid(1)).contains(&block(1, 1)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_sender_rarely_gets_a_request_twice() {
+    let (mut client, session) = client(1);
+    wanted(&mut client, 0, session);
+    client.have_received(&peer(0), &cid(0));
+    let mut repeats = Vec::new();
+    for n in 1..=24 {
+        tokio::time::advance(SENDING_TIME).await;
+        wanted(&mut client, n, session);
+        client.complete(&cid(n), Some(&peer(0)));
+        if client.retry(&cid(0)) == [block(0, 0)] {
+            repeats.push(n);
+        }
+    }
+    assert_eq!(repeats, [12, 24]);
+}
+
 #[test]
 fn silent_source_is_avoided_until_it_sends_block() {
     let (mut client, session) = client(2);
