@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// Maximum number of blocks that are requested concurrently.
-const CONCURRENT_FETCHES: usize = 8;
+pub(crate) const CONCURRENT_FETCHES: usize = 8;
 /// Size in bytes of the blocks that wait for a write, from which no further block is requested.
 const UNWRITTEN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Number of such blocks from which no further block is requested.
 const UNWRITTEN_BLOCKS_MAX: usize = 1024;
 /// Number of unavailable blocks after which a copy requests no further ones.
-const FAILED_BLOCKS_MAX: usize = 16;
+pub(crate) const FAILED_BLOCKS_MAX: usize = 16;
 
 /// Part of a DAG to copy.
 #[derive(Debug, Clone, Copy)]

@@ -268,9 +268,10 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Returns whether another member has a pin, or fetches it for this node.
-    async fn members_supply(&self, _cid: Cid) -> bool {
-        false
+    /// Lets the node fetch a pin from the gateways among its origins, while the result exists. Returns
+    /// `None` if the node cannot use gateways.
+    fn use_origins(&self, _root: Cid, _origins: &[String]) -> Option<Arc<embedded::PinOrigins>> {
+        None
     }
 
     /// Returns the results of the latest searches for a block, if the node still knows them.

@@ -1,17 +1,30 @@
-//! Gateways as origins, over HTTPS and through a proxy. A peer of another cluster is the gateway.
+//! Origins of pins, mostly gateways: their load, HTTPS and proxies. A peer of another cluster is the gateway.
 
 use std::{
-    fs, io,
+    fs,
+    future::pending,
+    io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use ipfs_cluster_tests::{
-    Peer, random_bytes, run_test,
+    Cluster, Peer, Setup,
+    cluster::free_port,
+    random_bytes, random_cid, run_test,
+    stubs::peer as peer_id,
     util::{tcp_port, tls_fixture},
+    wait_until,
 };
 use tokio::{
-    io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_bidirectional},
+    io::{
+        AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader,
+        copy_bidirectional,
+    },
     net::{TcpListener, TcpStream},
     sync::mpsc,
     task::JoinSet,
@@ -105,6 +118,125 @@ async fn forward(
         server.write_all(head.as_bytes()).await?;
     }
     copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
+
+/// Server in front of a gateway that counts the bytes of the responses.
+struct Meter {
+    url: String,
+    sent: Arc<AtomicUsize>,
+    _task: JoinSet<()>,
+}
+
+impl Meter {
+    /// Starts a server that falls silent after `bytes_max`.
+    async fn start(port: u16, bytes_max: usize) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let sent = Arc::<AtomicUsize>::default();
+        let serve = async move |mut client: TcpStream, sent: Arc<AtomicUsize>| -> io::Result<()> {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+            let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+                (client.split(), server.split());
+            let respond = async {
+                let mut buffer = vec![0; 64 * 1024];
+                while let len @ 1.. = responses.read(&mut buffer).await? {
+                    if sent.fetch_add(len, Ordering::Relaxed) > bytes_max {
+                        pending::<()>().await;
+                    }
+                    to_client.write_all(&buffer[..len]).await?;
+                }
+                Ok(())
+            };
+            tokio::try_join!(tokio::io::copy(&mut requests, &mut to_server), respond).map(drop)
+        };
+        let (counted, mut task) = (sent.clone(), JoinSet::new());
+        task.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let sent = counted.clone();
+                tokio::spawn(async move { serve(client, sent).await });
+            }
+        });
+        Self {
+            url,
+            sent,
+            _task: task,
+        }
+    }
+}
+
+#[test]
+fn gateway_sends_small_and_large_pins_once_for_three_peers() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let (gateway, port) = start_gateway(temp.path(), false).await;
+        let cluster = Cluster::start(Setup::with_peers(3)).await;
+        let meter = Meter::start(port, usize::MAX).await;
+        let pin = async |bytes| {
+            let cid = add(&gateway, "", &random_bytes(bytes)).await;
+            let before = meter.sent.load(Ordering::Relaxed);
+            expect(
+                &cluster.peers[0],
+                0,
+                &format!("pin add --origin {} {cid}", meter.url),
+            );
+            cluster.wait_for_status(0, &cid, "pinned", 3).await;
+            meter.sent.load(Ordering::Relaxed) - before
+        };
+        // The IPFS nodes of a new cluster still have to connect.
+        let has_chain = || async {
+            let sent = pin(100_000).await;
+            (sent < 110_000)
+                .then_some(())
+                .ok_or(format!("{sent} bytes"))
+        };
+        wait_until("a chain", Duration::from_secs(60), has_chain).await;
+        for bytes in [200_000, 2_000_000, 20_000_000] {
+            let sent = pin(bytes).await;
+            assert!(sent < bytes * 11 / 10, "{sent} for {bytes}");
+        }
+    });
+}
+
+#[test]
+fn rule_ends_running_fetch_and_collection_removes_its_blocks() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let (gateway, port) = start_gateway(&temp.path().join("gateway"), false).await;
+        let cid = add(&gateway, "", &random_bytes(20_000_000)).await;
+        let meter = Meter::start(port, 5_000_000).await;
+        let mut peer = single_peer(&temp.path().join("peer"));
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        expect(&peer, 0, &format!("pin add --origin {} {cid}", meter.url));
+        let has_stalled = || async {
+            let sent = meter.sent.load(Ordering::Relaxed);
+            (sent > 5_000_000)
+                .then_some(())
+                .ok_or(format!("{sent} bytes"))
+        };
+        wait_until("the first blocks", Duration::from_secs(60), has_stalled).await;
+        expect(&peer, 0, &format!("deny add {cid}"));
+        peer.wait_for_ctl(&["status", &cid], "denylist").await;
+        expect(&peer, 0, &format!("pin rm --wait {cid}"));
+        let (_, output, errors) = peer.ctl(&["ipfs", "gc"]);
+        assert!(!(output + &errors).contains("Spared"), "{errors}");
+    });
+}
+
+#[test]
+fn error_names_origin_that_refuses_connections() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let mut peer = single_peer(temp.path());
+        peer.set_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        let (cid, id) = (random_cid(), peer_id(1));
+        let origin = format!("/ip4/127.0.0.1/tcp/{}/p2p/{id}", free_port());
+        expect(&peer, 0, &format!("pin add --origin {origin} {cid}"));
+        let error = format!("origin {id} refuses connections");
+        peer.wait_for_ctl(&["status", &cid], &error).await;
+    });
 }
 
 #[test]

@@ -68,6 +68,9 @@ pub(super) fn sources(
         if pin.is_held_by(peer) && pin.is_held_by(local) {
             let can_fetch = matches!(phase, None | Some(PinPhase::PinQueued | PinPhase::Pinning));
             let rank = Some(rank(&cid, peer)).filter(|rank| *rank < own_rank);
+            if rank.is_none() && phase == Some(PinPhase::Pinning) {
+                sources.followers.push(node.clone());
+            }
             earlier.extend(rank.map(|rank| (rank, can_fetch.then_some(node))));
         }
     }

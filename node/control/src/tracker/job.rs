@@ -40,11 +40,6 @@ use super::{
 
 /// Interval between two checks whether a fetch without a block has to stop.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Size in bytes of the start of a pin that each holder takes from a gateway. The rest comes from the
-/// first holder.
-const UNSHARED_GATEWAY_BYTES: u64 = 1024 * 1024;
-/// Time without a block after which another holder also uses the gateway.
-const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Content that the IPFS node received in one attempt.
 #[derive(Debug, Default)]
@@ -59,13 +54,6 @@ pub(super) struct ReceivedContent {
 impl ReceivedContent {
     pub(super) fn blocks(&self) -> u64 {
         self.blocks.load(Ordering::Relaxed)
-    }
-
-    async fn wait_until_stalled(&self) {
-        let mut before = None;
-        while before.replace(self.blocks()) != Some(self.blocks()) {
-            tokio::time::sleep(SHARED_FETCH_TIMEOUT).await;
-        }
     }
 }
 
@@ -308,7 +296,12 @@ impl JobContext {
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
         let _connecting = connect_origins(&self.parts.ipfs, &spec.origins);
-        let gateways = self.gateways.source(&spec.origins);
+        let ipfs = &self.parts.ipfs;
+        let origins = ipfs.use_origins(spec.cid, &spec.origins);
+        let copies = origins.is_none();
+        let gateways = copies
+            .then(|| self.gateways.source(&spec.origins))
+            .flatten();
         let pinned = async {
             match &gateways {
                 Some(source) => Box::pin(self.fetch_and_copy(&job, spec, mode, source)).await,
@@ -321,6 +314,7 @@ impl JobContext {
         let result = tokio::select! {
             biased;
             result = pinned => result,
+            denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
             () = self.wait_for_preemption(job.failures, &job.received) => {
                 let elapsed = Duration::from_secs(started.elapsed().as_secs());
                 is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX;
@@ -349,27 +343,34 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        self.fetch_failed(phase, spec, &e, gateways.as_ref())
+        let of_origin = match origins {
+            Some(origins) => origins.last_error(),
+            None => gateways.as_ref().and_then(GatewaySource::last_error),
+        };
+        self.fetch_failed(phase, spec, &e, of_origin)
     }
 
-    /// Returns the failure of a fetch, with the last error of its gateways. If no block has arrived,
+    /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
     /// the error names the providers.
     pub(super) fn fetch_failed(
         &self,
         phase: PinPhase,
         spec: &PinSpec,
         e: &IpfsError,
-        gateways: Option<&GatewaySource>,
+        of_origin: Option<String>,
     ) -> JobResult {
-        let gateway = gateways.and_then(GatewaySource::last_error);
         let causes = match e {
             IpfsError::Stalled(_) => {
                 let search = self.parts.ipfs.provider_search(&spec.cid);
-                [Some(e.to_string()), gateway, search.map(|s| s.to_string())]
+                [
+                    Some(e.to_string()),
+                    of_origin,
+                    search.map(|s| s.to_string()),
+                ]
             }
             // The errors of Kubo are long, and the status shows only the start.
             IpfsError::Rejected(_) if !is_too_large(spec, e) => {
-                [gateway, Some(e.to_string()), None]
+                [of_origin, Some(e.to_string()), None]
             }
             _ => return JobResult::ipfs_failed(phase, e),
         };
@@ -377,7 +378,7 @@ impl JobContext {
         JobResult::failed(phase, causes.join("; "))
     }
 
-    /// Runs [`Self::fetch`], and copies the blocks from gateways at the same time.
+    /// Runs [`Self::fetch`], and copies the blocks from gateways for a node that cannot use them.
     async fn fetch_and_copy(
         &self,
         job: &Job,
@@ -392,17 +393,7 @@ impl JobContext {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
-        let ipfs = &*self.parts.ipfs;
-        let copy = async {
-            if ipfs.members_supply(spec.cid).await {
-                // A small pin does not wait until the other holder has a worker for it.
-                let mut start = part;
-                start.bytes_max = part.bytes_max.min(UNSHARED_GATEWAY_BYTES);
-                copy_dag(ipfs, source, start, report).await?;
-                job.received.wait_until_stalled().await;
-            }
-            copy_dag(ipfs, source, part, report).await
-        };
+        let copy = copy_dag(&*self.parts.ipfs, source, part, report);
         let fetch = || self.fetch(job, spec, mode);
         with_copy(fetch, copy, |e| is_too_large(spec, e)).await
     }

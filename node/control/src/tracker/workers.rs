@@ -6,11 +6,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use ipfs_cluster_ipfs::{
-    IpfsError,
-    copy::{DagPart, copy_dag},
-    embedded::{GatewaySource, PinDepth},
-};
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     pin::{PinPhase, PinSpec},
     reconcile::Desired,
@@ -20,7 +16,6 @@ use ipfs_cluster_runtime::turns::{Turn, Turns};
 
 use super::{
     JobContext,
-    gateways::with_copy,
     job::{self, Job, JobResult},
     queue::{FIRST_BLOCK_TIMEOUT_MAX, LOCAL_WORKERS, Priority},
 };
@@ -106,20 +101,11 @@ impl JobContext {
     /// Stores the root of a pin. Fails only if neither a node nor a gateway sends the root.
     async fn fetch_root(&self, job: &Job, spec: &PinSpec) -> Result<(), JobResult> {
         let ipfs = &*self.parts.ipfs;
-        let search = || ipfs.fetch_root(spec.cid, &spec.origins);
-        let gateways = self.gateways.source(&spec.origins);
-        let gateways = gateways.map(GatewaySource::ahead);
-        let fetched = match &gateways {
-            Some(source) => {
-                let root = DagPart::new(spec.cid, PinDepth::Root);
-                let copy = copy_dag(ipfs, source, root, |_| {});
-                Box::pin(with_copy(search, copy, |_| false)).await
-            }
-            None => search().await,
-        };
-        match fetched {
+        let origins = ipfs.use_origins(spec.cid, &spec.origins);
+        match ipfs.fetch_root(spec.cid, &spec.origins).await {
             Err(IpfsError::Stalled(time)) => {
-                Err(self.root_not_found(job, spec, time, gateways.as_ref()))
+                let of_origin = origins.and_then(|origins| origins.last_error());
+                Err(self.root_not_found(job, spec, time, of_origin))
             }
             _ => Ok(()),
         }
@@ -130,7 +116,7 @@ impl JobContext {
         job: &Job,
         spec: &PinSpec,
         time: Duration,
-        gateways: Option<&GatewaySource>,
+        of_origin: Option<String>,
     ) -> JobResult {
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
@@ -145,6 +131,6 @@ impl JobContext {
             true => PinPhase::PinError,
             false => PinPhase::PinQueued,
         };
-        self.fetch_failed(phase, spec, &IpfsError::Stalled(time), gateways)
+        self.fetch_failed(phase, spec, &IpfsError::Stalled(time), of_origin)
     }
 }

@@ -230,7 +230,7 @@ impl Denylist {
     }
 
     /// Waits until a rule denies a block.
-    pub(crate) async fn wait_until_denied(&self, cid: &Cid) -> IpfsError {
+    pub async fn wait_until_denied(&self, cid: &Cid) -> IpfsError {
         let (mut cluster, mut subscribed) = (self.cluster.clone(), self.subscribed.subscribe());
         loop {
             cluster.mark_unchanged();

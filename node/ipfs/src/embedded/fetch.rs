@@ -47,7 +47,7 @@ pub(super) struct DagFetch<'a> {
     pub(super) store: &'a BlockStore,
     /// Fetches missing blocks. Without a session, the walk ends at the first missing block.
     pub(super) session: Option<Session>,
-    /// Members that are asked before the session.
+    /// Members that are asked before the session, and gateways that are asked with it.
     pub(super) supply: Option<Supply>,
     /// Protects the blocks of the DAG from garbage collection.
     pub(super) guard: &'a FetchGuard,
@@ -93,8 +93,15 @@ impl DagFetch<'_> {
                 }
             }
             let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
-            let next = next.map_err(|_| IpfsError::Stalled(self.stall_timeout))?;
-            let Some(fetched) = next else { break };
+            let fetched = match next {
+                Ok(Some(fetched)) => fetched,
+                Ok(None) => break,
+                Err(_) if self.supply.as_ref().is_some_and(Supply::is_waiting) => {
+                    last_block = Instant::now();
+                    continue;
+                }
+                Err(_) => return Err(IpfsError::Stalled(self.stall_timeout)),
+            };
             if let Err(error @ IpfsError::Denied { .. }) = fetched {
                 denied.get_or_insert(error);
                 continue;
@@ -226,10 +233,16 @@ impl DagFetch<'_> {
     }
 
     async fn read_or_fetch(&self, cid: &Cid, is_missing: bool) -> Result<Option<Bytes>, IpfsError> {
-        let block = match &self.session {
-            Some(session) if is_missing => return session.fetch_missing(cid).await.map(Some),
-            Some(session) => session.fetch(cid).await?,
-            None => match self.store.get(cid).await {
+        let block = match (&self.session, &self.supply) {
+            (Some(session), Some(supply)) if is_missing => {
+                let fetched = supply.or_gateways(cid, session.fetch_missing(cid));
+                return fetched.await.map(Some);
+            }
+            (Some(session), Some(supply)) => {
+                session.fetch_or(cid, supply.wait_for_gateways(cid)).await?
+            }
+            (Some(session), None) => session.fetch(cid).await?,
+            (None, _) => match self.store.get(cid).await {
                 Ok(Some(block)) => block,
                 Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(None),
                 Err(error) => return Err(error.into()),

@@ -39,6 +39,8 @@ pub struct PinSources {
     pub holders: Vec<PeerId>,
     /// Nodes that fetch the pin for this one. The first one that responds does so.
     pub fetchers: Vec<PeerId>,
+    /// Nodes behind this one that fetch the pin. They have some blocks if they have started earlier.
+    pub followers: Vec<PeerId>,
     /// Origins of the pin.
     pub origins: Vec<String>,
     /// Whether the copy yields to clients, because it only adds to stored ones.

@@ -84,6 +84,7 @@ pub use self::{
     pin_store::{PinDepth, PinRecord},
     remove::BlockRemoval,
     retrieval::{GatewaySource, OriginGateways, is_http_address, server_url},
+    transfer::PinOrigins,
     verify::VerifyEvent,
     wanted::WantedPins,
 };
@@ -266,6 +267,7 @@ pub async fn start_with(
         store.clone(),
         bitswap.clone(),
         Arc::new(swarm.clone()),
+        OriginGateways::new(env.connect.clone()),
         denylist.clone(),
         membership.clone(),
     );

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Embedded, Members,
+    Embedded, Members, PinOrigins,
     bitswap::Bitswap,
     gc_guard::UploadGuard,
     search_ahead,
@@ -62,8 +62,8 @@ impl IpfsNode for Embedded {
         Box::pin(self.search_ahead.fetch_root(self, cid, origins)).await
     }
 
-    async fn members_supply(&self, cid: Cid) -> bool {
-        Supply::new(&self.transfers, cid).has_source().await
+    fn use_origins(&self, root: Cid, origins: &[String]) -> Option<Arc<PinOrigins>> {
+        Some(self.transfers.use_origins(root, origins))
     }
 
     fn provider_search(&self, cid: &Cid) -> Option<ProviderSearch> {

@@ -5,7 +5,7 @@
 //! providers. It then searches in the order of the keys in the DHT,
 //! so that concurrent searches share their servers and connections.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use ipfs_cluster_protocol::id::{Cid, PeerId};
 use ipfs_cluster_runtime::turns::Turns;
@@ -65,10 +65,32 @@ impl SearchAhead {
         origins: &[String],
     ) -> Result<(), IpfsError> {
         node.store.wait_until_indexed().await?;
-        let supply = Supply::new(&node.transfers, cid);
+        // The gateways take turns, which a root from a member or a search does not wait for.
+        let supply = Supply::new(&node.transfers, cid).without_gateways();
         if supply.get(&cid).await?.is_some() {
             return Ok(());
         }
+        let mut copy = pin!(copy_from_gateways(node, cid));
+        let mut search = pin!(self.find_root(node, cid, origins));
+        tokio::select! {
+            biased;
+            found = &mut search => match found {
+                Err(IpfsError::Stalled(_)) if copy.await? => Ok(()),
+                found => found,
+            },
+            copied = &mut copy => match copied? {
+                true => Ok(()),
+                false => search.await,
+            },
+        }
+    }
+
+    async fn find_root(
+        &self,
+        node: &Embedded,
+        cid: Cid,
+        origins: &[String],
+    ) -> Result<(), IpfsError> {
         let mut connecting = self.connect(node, cid, origins);
         let mut origin = None;
         loop {
@@ -86,10 +108,13 @@ impl SearchAhead {
     fn connect(&self, node: &Embedded, cid: Cid, origins: &[String]) -> JoinSet<Option<PeerId>> {
         let connect = |addresses: Vec<String>| {
             let (swarm, finder) = (node.swarm.clone(), self.finder.clone());
+            let used = node.transfers.origins(&cid);
             async move {
                 let (origin, result) = swarm.connect(&addresses).await.ok()?;
                 if let Some(finder) = finder {
                     finder.origin_dialed(&cid, &origin, result);
+                } else if let (Some(used), Err(cause)) = (used, result) {
+                    used.set_dial_error(format!("origin {origin} {cause}"));
                 }
                 result.is_ok().then_some(origin)
             }
@@ -162,6 +187,18 @@ impl SearchAhead {
         }
         Ok(None)
     }
+}
+
+/// Returns whether a gateway has sent a root, to this node or to the holder before it.
+async fn copy_from_gateways(node: &Embedded, root: Cid) -> Result<bool, IpfsError> {
+    let Some(origins) = node.transfers.origins(&root) else {
+        return Ok(false);
+    };
+    let Some(_turn) = origins.turn_ahead().await else {
+        return Ok(false);
+    };
+    let supply = Supply::new(&node.transfers, root);
+    Ok(supply.get(&root).await?.is_some() || supply.ask_gateways(&root).await?.is_some())
 }
 
 async fn next_connected(connecting: &mut JoinSet<Option<PeerId>>) -> Option<PeerId> {

@@ -175,6 +175,15 @@ impl Session {
     /// # Errors
     /// A session for members returns [`IpfsError::NotFound`] if no member has the block.
     pub(in super::super) async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        self.fetch_or(cid, pending()).await
+    }
+
+    /// Like [`Self::fetch`]. If the store lacks the block, another request competes with the peers.
+    pub(in super::super) async fn fetch_or(
+        &self,
+        cid: &Cid,
+        other: impl Future<Output = Result<Bytes, IpfsError>>,
+    ) -> Result<Bytes, IpfsError> {
         self.check(cid)?;
         let store = &self.bitswap.store;
         let stored = match self.must_store() {
@@ -195,8 +204,15 @@ impl Session {
         {
             return Ok(data);
         }
-        let _permit = self.permit().await;
-        self.request(cid, is_damaged).await
+        let request = async {
+            let _permit = self.permit().await;
+            self.request(cid, is_damaged).await
+        };
+        tokio::select! {
+            biased;
+            fetched = request => fetched,
+            fetched = other => fetched,
+        }
     }
 
     /// Like [`Self::fetch`], for a block that the caller has just missed in the store.

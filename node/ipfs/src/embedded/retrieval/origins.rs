@@ -28,7 +28,7 @@ use ipfs_cluster_runtime::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep_until},
 };
 
@@ -87,7 +87,6 @@ impl OriginGateways {
         (!gateways.is_empty()).then(|| GatewaySource {
             gateways: Mutex::new(gateways),
             last_error: Mutex::default(),
-            is_ahead: false,
         })
     }
 
@@ -118,7 +117,6 @@ pub struct GatewaySource {
     /// The gateway that has sent the latest block comes first.
     gateways: Mutex<Vec<Arc<Gateway>>>,
     last_error: Mutex<Option<String>>,
-    is_ahead: bool,
 }
 
 impl fmt::Debug for GatewaySource {
@@ -128,14 +126,11 @@ impl fmt::Debug for GatewaySource {
 }
 
 impl GatewaySource {
-    /// Marks the requests as those of a pin without a worker. Thousands of such pins can wait, and
-    /// only few of them may delay the blocks of other pins.
-    #[must_use]
-    pub fn ahead(self) -> Self {
-        Self {
-            is_ahead: true,
-            ..self
-        }
+    /// Waits for the turn of a pin without a worker. Thousands of such pins can wait, and only few of
+    /// them may delay the blocks of other pins.
+    pub(in crate::embedded) async fn turn_ahead(&self) -> Option<OwnedSemaphorePermit> {
+        let turns = self.gateways.lock().first()?.requests_ahead.clone();
+        turns.acquire_owned().await.ok()
     }
 
     /// Returns the latest error, including the URL of its gateway.
@@ -149,10 +144,6 @@ impl BlockSource for GatewaySource {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         let gateways = self.gateways.lock().clone();
         for gateway in gateways {
-            let _turn = match self.is_ahead {
-                true => Some(gateway.requests_ahead.acquire().await),
-                false => None,
-            };
             let report = |cause: &str| {
                 *self.last_error.lock() = Some(format!("gateway {}: {cause}", gateway.name));
             };
@@ -173,7 +164,7 @@ struct Gateway {
     /// The error means that this machine has no certificate authorities.
     client: Result<(HttpClient, Arc<dyn Connect>), String>,
     requests: Semaphore,
-    requests_ahead: Semaphore,
+    requests_ahead: Arc<Semaphore>,
     /// Latest pause since the last block.
     pause: Mutex<Option<Pause>>,
 }
@@ -202,7 +193,7 @@ impl Gateway {
             url,
             client,
             requests: Semaphore::new(REQUESTS_PER_SERVER_MAX),
-            requests_ahead: Semaphore::new(REQUESTS_PER_SERVER_MAX),
+            requests_ahead: Semaphore::new(REQUESTS_PER_SERVER_MAX).into(),
             pause: Mutex::default(),
         }
     }

@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{
     super::StoreError,
-    Parts,
+    FULL_TIME, Parts,
     message::{
         Group, IDLE_TIMEOUT, PROGRESS_TIMEOUT, RelayedPin, Reply, Request, SILENCE_TIMEOUT,
         UNANSWERED_MAX, read_messages, write_frame,
@@ -66,6 +66,8 @@ struct LinkState {
     waits_since: Option<Instant>,
     corrupt: Vec<Cid>,
     paused_until: Option<Instant>,
+    /// Time until which the member cannot relay blocks.
+    full_until: Option<Instant>,
     is_closed: bool,
 }
 
@@ -111,6 +113,7 @@ impl LinkState {
     /// Ends the requests that a reply answers. Returns its blocks that callers wait for.
     fn end_requests(&mut self, reply: Reply) -> Vec<Block> {
         let open = self.unanswered.len();
+        self.full_until = reply.is_full.then(|| Instant::now() + FULL_TIME);
         for cid in &reply.missing {
             if self.unanswered.remove(cid) {
                 self.awaited.remove(cid);
@@ -142,6 +145,11 @@ impl Link {
 
     pub(super) fn is_usable(&self) -> bool {
         self.state.lock().is_usable()
+    }
+
+    pub(super) fn can_relay(&self) -> bool {
+        let end = self.state.lock().full_until;
+        end.is_none_or(|end| end <= Instant::now())
     }
 
     /// Returns the number of blocks in flight.
@@ -296,12 +304,7 @@ impl Link {
         if blocks.is_empty() {
             return;
         }
-        let store = &self.parts.store;
-        let _kept = store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
-        let stored = store.put(blocks.clone()).await;
-        if stored.is_ok() {
-            self.parts.bitswap.blocks_stored(&blocks);
-        }
+        let stored = self.parts.put(&blocks).await;
         let mut state = self.state.lock();
         for Block { cid, data } in blocks {
             let awaited = state.awaited.remove(&cid);

@@ -60,6 +60,9 @@ pub(super) struct Reply {
     pub(super) blocks: Vec<Block>,
     #[serde(rename = "m")]
     pub(super) missing: Vec<Cid>,
+    /// Whether the sender cannot store blocks, and so cannot relay them.
+    #[serde(rename = "f", default)]
+    pub(super) is_full: bool,
 }
 
 pub(super) async fn write_frame(

@@ -3,7 +3,7 @@
 //! ```text
 //!  fetch ─▶ supply ─▶ link ── CIDs ───▶ server ─▶ store
 //!           which     hashes ◀─ blocks ──  │
-//!           member?   and stores           └─▶ relay ─▶ supply, bitswap
+//!           member?   and stores           └─▶ relay ─▶ supply, bitswap, origins
 //! ```
 //!
 //! The receiver walks the DAG, so it asks only for blocks that it lacks. The sender neither parses nor
@@ -15,35 +15,43 @@
 
 mod link;
 mod message;
+mod origins;
 mod relay;
 mod server;
 mod supply;
 #[cfg(test)]
 mod tests;
+mod weak_map;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
 use async_trait::async_trait;
-use ipfs_cluster_protocol::id::{Cid, PeerId};
+use ipfs_cluster_protocol::{
+    content::Block,
+    id::{Cid, PeerId},
+};
 use ipfs_cluster_runtime::env::FuturesByteStream;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
-use self::link::Link;
-use super::{bitswap::Bitswap, members::Membership, store::BlockStore};
+use self::{link::Link, weak_map::WeakMap};
+use super::{OriginGateways, StoreError, bitswap::Bitswap, members::Membership, store::BlockStore};
 use crate::denylist::Denylist;
 
+pub use self::origins::PinOrigins;
 pub(super) use self::supply::Supply;
 
 /// Name of the protocol.
 pub(super) const PROTOCOL: &str = "/ipfs-cluster/copy/1";
 /// Time after a request of a client for which copies in the background yield.
 const CLIENT_TIME: Duration = Duration::from_secs(1);
+/// Time after a failed write for which the node does not count as a relay.
+const FULL_TIME: Duration = Duration::from_secs(10);
 /// Size in bytes of the blocks that wait for the disk, from which each link writes its blocks before it
 /// reads further ones.
 const UNWRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -72,7 +80,12 @@ struct Parts {
     /// Time of the last request of a client.
     last_client: Mutex<Option<Instant>>,
     /// Times of the last blocks of the pins that this node fetches, by their roots.
-    own_fetches: Mutex<BTreeMap<Cid, Weak<Mutex<Instant>>>>,
+    own_fetches: WeakMap<Mutex<Instant>>,
+    /// Time at which a relay last failed to store a block.
+    last_failure: Mutex<Option<Instant>>,
+    gateways: OriginGateways,
+    /// Origins of the pins that this node fetches or relays, by their roots.
+    origins: WeakMap<PinOrigins>,
 }
 
 impl Parts {
@@ -83,8 +96,20 @@ impl Parts {
 
     /// Returns when the running fetch of a pin started or last got a block.
     fn last_progress(&self, root: &Cid) -> Option<Instant> {
-        let last = self.own_fetches.lock().get(root)?.upgrade()?;
-        Some(*last.lock())
+        Some(*self.own_fetches.get(root)?.lock())
+    }
+
+    fn is_full(&self) -> bool {
+        let last = *self.last_failure.lock();
+        last.is_some_and(|at| at.elapsed() < FULL_TIME)
+    }
+
+    /// Stores verified blocks, and ends the wants for them.
+    async fn put(&self, blocks: &[Block]) -> Result<(), StoreError> {
+        let _kept = self.store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
+        self.store.put(blocks.to_vec()).await?;
+        self.bitswap.blocks_stored(blocks);
+        Ok(())
     }
 }
 
@@ -117,6 +142,7 @@ impl Transfers {
         store: BlockStore,
         bitswap: Bitswap,
         network: Arc<dyn Network>,
+        gateways: OriginGateways,
         denylist: Denylist,
         membership: Membership,
     ) -> Self {
@@ -127,7 +153,10 @@ impl Transfers {
             denylist,
             unwritten: Semaphore::new(UNWRITTEN_BYTES_MAX),
             last_client: Mutex::default(),
-            own_fetches: Mutex::default(),
+            own_fetches: WeakMap::default(),
+            last_failure: Mutex::default(),
+            gateways,
+            origins: WeakMap::default(),
         };
         Self {
             parts: Arc::new(parts),

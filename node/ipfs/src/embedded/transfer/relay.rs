@@ -16,13 +16,13 @@ use tokio::{
 };
 
 use super::{super::bitswap::Session, Parts, Supply, Transfers, message::RelayedPin};
-use crate::origins_by_peer;
+use crate::{IpfsError, origins_by_peer};
 
 /// Time for which a block without a source waits for the origins.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without a block after which the fetch of this node does not count as running.
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
-/// Time for which a block without a sender waits for that fetch, which may use a gateway.
+/// Time for which a block without a sender waits for that fetch, which may use HTTP providers.
 const OWN_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which further requests for a pin use the same sources.
 const RELAY_TIME: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ impl Relay {
     pub(super) fn new(transfers: &Transfers, pin: Arc<RelayedPin>) -> Self {
         Self {
             parts: transfers.parts.clone(),
-            supply: Supply::new(transfers, pin.root).relayed(),
+            supply: Supply::new(transfers, pin.root).relayed(&pin.origins),
             session: transfers.parts.bitswap.relay_session(pin.root),
             pin,
             created_at: Instant::now(),
@@ -70,6 +70,7 @@ impl Relay {
         let is_expected = || {
             let progress = self.parts.last_progress(&self.pin.root);
             self.dialed.get().is_none()
+                || self.supply.is_waiting()
                 || progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
                     && started_at.elapsed() < OWN_FETCH_TIMEOUT
         };
@@ -77,12 +78,19 @@ impl Relay {
             let fetched = match self.supply.get(cid).await {
                 Ok(None) => {
                     needs_origins.notify_one();
-                    self.session.fetch_if_offered(cid, is_expected).await
+                    tokio::select! {
+                        biased;
+                        fetched = self.session.fetch_if_offered(cid, is_expected) => fetched,
+                        fetched = self.supply.wait_for_gateways(cid) => fetched.map(drop),
+                    }
                 }
                 copied => copied.map(drop),
             };
             if let Err(error) = fetched {
                 tracing::debug!(%cid, %error, "failed to fetch block for member");
+                if !matches!(error, IpfsError::Denied { .. }) {
+                    *self.parts.last_failure.lock() = Some(Instant::now());
+                }
             }
             let _ = done.send(*cid).await;
         });

@@ -83,6 +83,7 @@ pub(super) async fn serve(
     };
     let mut reply = exchange.next_reply(&mut requests).await?;
     loop {
+        reply.is_full = exchange.transfers.parts.is_full();
         let bytes: usize = reply.blocks.iter().map(BlockBatch::bytes_of).sum();
         let frame = codec::encode_with_capacity(&reply, bytes + 64);
         drop(reply);

@@ -1,8 +1,9 @@
-//! Selects the members that send the blocks of one pin.
+//! Selects the members and gateways that send the blocks of one pin.
 
 use std::{
     collections::BTreeMap,
     fmt,
+    future::pending,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -17,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    super::{PinSources, bitswap::Session},
-    Transfers,
+    super::{PinSources, bitswap::Session, is_http_address},
+    PinOrigins, Transfers,
     link::Link,
     message::RelayedPin,
 };
@@ -35,6 +36,8 @@ pub(in super::super) struct Supply {
     root: Cid,
     /// Whether another member waits for the blocks.
     is_relay: bool,
+    /// `None` if neither this node nor its relays are to use gateways.
+    origins: Option<Arc<PinOrigins>>,
     /// Latest sources and their time. Concurrent requests share a lookup.
     sources: tokio::sync::Mutex<Option<(Instant, Arc<Sources>)>>,
     skipped_until: Mutex<BTreeMap<PeerId, Instant>>,
@@ -50,7 +53,7 @@ struct Sources {
 /// Member to ask, and the pin if the member is to fetch what it lacks.
 type Selected<'a> = (&'a PeerId, Arc<Link>, Option<Arc<RelayedPin>>);
 
-/// Blocks of one pin from the store, the members or bitswap.
+/// Blocks of one pin from the store, the members, or bitswap and gateways.
 #[derive(Debug)]
 struct PinBlocks(Supply, Session);
 
@@ -59,12 +62,13 @@ impl BlockSource for PinBlocks {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         let Self(supply, session) = self;
         let sizes = supply.transfers.parts.store.block_sizes(vec![*cid]).await;
-        if matches!(sizes.as_deref(), Ok([None]))
-            && let Some(data) = supply.get(cid).await?
-        {
-            return Ok(data);
+        if !matches!(sizes.as_deref(), Ok([None])) {
+            return session.get(cid).await;
         }
-        session.get(cid).await
+        match supply.get(cid).await? {
+            Some(data) => Ok(data),
+            None => supply.or_gateways(cid, session.get(cid)).await,
+        }
     }
 }
 
@@ -74,24 +78,13 @@ impl fmt::Debug for Supply {
     }
 }
 
-impl Drop for Supply {
-    fn drop(&mut self) {
-        if let Some(own) = self.last_block.take() {
-            let mut fetches = self.transfers.parts.own_fetches.lock();
-            let known = fetches.get(&self.root);
-            if known.is_some_and(|known| known.as_ptr() == Arc::as_ptr(&own)) {
-                fetches.remove(&self.root);
-            }
-        }
-    }
-}
-
 impl Supply {
     pub(in super::super) fn new(transfers: &Transfers, root: Cid) -> Self {
         Self {
             transfers: transfers.clone(),
             root,
             is_relay: false,
+            origins: transfers.origins(&root),
             sources: tokio::sync::Mutex::default(),
             skipped_until: Mutex::default(),
             last_block: OnceLock::new(),
@@ -104,9 +97,21 @@ impl Supply {
         Arc::new(PinBlocks(self, session))
     }
 
-    pub(super) fn relayed(mut self) -> Self {
-        self.is_relay = true;
-        self
+    pub(in super::super) fn without_gateways(self) -> Self {
+        Self {
+            origins: None,
+            ..self
+        }
+    }
+
+    pub(super) fn relayed(self, addresses: &[String]) -> Self {
+        let has_gateway = addresses.iter().any(|address| is_http_address(address));
+        let origins = has_gateway.then(|| self.transfers.parts.origins_of(self.root, addresses));
+        Self {
+            is_relay: true,
+            origins,
+            ..self
+        }
     }
 
     /// Returns a block after it is durable, or `None` if no member sends it.
@@ -114,7 +119,7 @@ impl Supply {
         check_supported(cid)?;
         self.transfers.parts.denylist.check_cid(cid)?;
         let (sources, mut tried) = (self.sources().await, Vec::new());
-        while let Some((peer, link, relayed)) = self.select(&sources, &tried) {
+        while let Some((peer, link, relayed)) = self.select(cid, &sources, &tried) {
             if let Some(data) = self.transfers.parts.bitswap.latest_block(cid).await {
                 return Ok(Some(data));
             }
@@ -128,20 +133,49 @@ impl Supply {
         Ok(None)
     }
 
-    /// Returns whether the node would ask a member for the next block.
-    pub(in super::super) async fn has_source(&self) -> bool {
-        self.select(&*self.sources().await, &[]).is_some()
+    /// Returns a block after it is durable, or `None` if no gateway sends it. The caller has tried
+    /// [`Self::get`].
+    pub(in super::super) async fn ask_gateways(
+        &self,
+        cid: &Cid,
+    ) -> Result<Option<Bytes>, IpfsError> {
+        match &self.origins {
+            Some(origins) => Box::pin(origins.fetch(&self.transfers.parts, cid)).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::ask_gateways`], but never returns if no gateway sends the block.
+    pub(in super::super) async fn wait_for_gateways(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        match self.ask_gateways(cid).await? {
+            Some(data) => Ok(data),
+            None => pending().await,
+        }
+    }
+
+    /// Lets the gateways compete with another request for a missing block.
+    pub(in super::super) async fn or_gateways(
+        &self,
+        cid: &Cid,
+        other: impl Future<Output = Result<Bytes, IpfsError>>,
+    ) -> Result<Bytes, IpfsError> {
+        tokio::select! {
+            biased;
+            fetched = other => fetched,
+            fetched = self.wait_for_gateways(cid) => fetched,
+        }
+    }
+
+    /// Returns whether a block of the pin waits for a gateway.
+    pub(in super::super) fn is_waiting(&self) -> bool {
+        self.origins.as_deref().is_some_and(PinOrigins::is_waiting)
     }
 
     /// Records that the node has got a block of the pin, from any source.
     pub(in super::super) fn block_received(&self) {
-        let last = self.last_block.get_or_init(|| {
-            let last = Arc::new(Mutex::new(Instant::now()));
-            let fetches = &self.transfers.parts.own_fetches;
-            fetches.lock().insert(self.root, Arc::downgrade(&last));
-            last
-        });
-        *last.lock() = Instant::now();
+        let (fetches, now) = (&self.transfers.parts.own_fetches, Instant::now());
+        let share = || fetches.share(self.root, |_| true, || Mutex::new(now));
+        *self.last_block.get_or_init(share).lock() = now;
     }
 
     async fn sources(&self) -> Arc<Sources> {
@@ -153,15 +187,22 @@ impl Supply {
             Some(members) => members.sources(&self.root).await,
             None => PinSources::default(),
         };
-        let (root, origins) = (self.root, std::mem::take(&mut members.origins));
+        let (root, mut origins) = (self.root, std::mem::take(&mut members.origins));
+        origins.retain(|address| self.origins.is_some() || !is_http_address(address));
         let relayed = Arc::new(RelayedPin { root, origins });
         let sources = Arc::new(Sources { members, relayed });
         *known = Some((Instant::now(), sources.clone()));
         sources
     }
 
-    /// Returns the holder with the fewest blocks in flight, or else the first fetcher that works.
-    fn select<'a>(&self, sources: &'a Sources, tried: &[&PeerId]) -> Option<Selected<'a>> {
+    /// Returns the holder with the fewest blocks in flight, or else the first fetcher that works, or else
+    /// a follower.
+    fn select<'a>(
+        &self,
+        cid: &Cid,
+        sources: &'a Sources,
+        tried: &[&PeerId],
+    ) -> Option<Selected<'a>> {
         let (members, now) = (&sources.members, Instant::now());
         let skipped = self.skipped_until.lock();
         let usable = |peer| Some((peer, self.transfers.link(peer, members.is_background)?));
@@ -173,7 +214,14 @@ impl Supply {
             return Some((peer, link, None));
         }
         // A fetcher that lacks a block has already asked those before it.
-        let (peer, link) = members.fetchers.iter().find_map(usable).filter(may_have)?;
-        Some((peer, link, Some(sources.relayed.clone())))
+        let mut fetchers = members.fetchers.iter().filter_map(usable);
+        if let Some((peer, link)) = fetchers.find(|(_, link)| link.can_relay()).filter(may_have) {
+            return Some((peer, link, Some(sources.relayed.clone())));
+        }
+        // The question would delay each small pin, and could save only its root.
+        let asks_followers = !self.is_relay && *cid != self.root;
+        let followers = members.followers.iter().filter(|_| asks_followers);
+        let (peer, link) = followers.filter_map(usable).find(may_have)?;
+        Some((peer, link, None))
     }
 }

@@ -58,8 +58,13 @@ struct Member {
 
 impl Member {
     async fn start() -> Self {
+        Self::with_storage(1 << 30).await
+    }
+
+    async fn with_storage(storage_max: u64) -> Self {
         let (dir, cluster) = (tempfile::tempdir().unwrap(), Arc::<Cluster>::default());
-        let (config, env) = (EmbeddedConfig::on_loopback(dir.path()), real::env());
+        let (mut config, env) = (EmbeddedConfig::on_loopback(dir.path()), real::env());
+        config.storage_max = storage_max;
         let node = embedded::start_in_cluster(config, cluster.clone(), Denylist::default(), &env);
         let node = node.await.unwrap();
         node.join_cluster(cluster.clone());
@@ -85,7 +90,11 @@ impl Member {
 
 /// Starts connected members.
 async fn members<const N: usize>() -> [Member; N] {
-    let all = join_all([(); N].map(|()| Member::start())).await;
+    members_with_storage([1 << 30; N]).await
+}
+
+async fn members_with_storage<const N: usize>(bytes: [u64; N]) -> [Member; N] {
+    let all = join_all(bytes.map(Member::with_storage)).await;
     for (n, member) in all.iter().enumerate() {
         let others = all.iter().map(Member::id).filter(|id| *id != member.id());
         member.node.set_members(&Vec::from_iter(others));
@@ -143,6 +152,33 @@ async fn each_node_of_a_chain_sends_once_although_the_first_has_not_started() {
     }
     let request = NodePinRequest::new(root, PinMode::Recursive, "");
     assert_eq!(first.node.pin_local(request).await, Ok(true));
+}
+
+#[tokio::test]
+async fn chain_passes_over_a_full_member() {
+    let origin = Member::start().await;
+    let [first, full, third] = members_with_storage([1 << 30, 1, 1 << 30]).await;
+    let (root, blocks) = file(1000);
+    origin.node.block_put(blocks.clone()).await.unwrap();
+    for (member, before) in [
+        (&full, vec![first.id()]),
+        (&third, vec![full.id(), first.id()]),
+    ] {
+        let mut sources = member.cluster.0.lock();
+        (sources.fetchers, sources.origins) = (before, origin.node.addresses());
+    }
+    assert_eq!(third.copy(root).await, Some(blocks[0].data.clone()));
+}
+
+#[tokio::test]
+async fn new_first_holder_takes_what_the_others_have_fetched() {
+    let [earlier, new] = members().await;
+    let (root, blocks) = file(1 << 20);
+    let leaf = blocks.into_iter().find(|block| block.cid != root).unwrap();
+    earlier.node.block_put(vec![leaf.clone()]).await.unwrap();
+    new.cluster.0.lock().followers = vec![earlier.id()];
+    let supply = Supply::new(&new.node.transfers, root);
+    assert_eq!(supply.get(&leaf.cid).await, Ok(Some(leaf.data)));
 }
 
 #[tokio::test]
@@ -263,6 +299,7 @@ async fn silent_member_is_skipped_by_later_pins() {
         store,
         bitswap,
         network.clone(),
+        OriginGateways::new(real::env().connect),
         Denylist::default(),
         membership,
     );
