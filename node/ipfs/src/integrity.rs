@@ -97,6 +97,9 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
         Err(IpfsError::Rejected(format!("failed to decode block {cid}")))
     }
 
+    /// Pauses after a read in the background, if the node serves clients.
+    async fn yield_to_clients(&self, _hashed_bytes: usize) {}
+
     /// Returns whether a new pin hashes all blocks that did not arrive within the last hour.
     fn hashes_new_pins(&self) -> bool {
         false
@@ -192,6 +195,8 @@ pub struct PinWalk<'a> {
     pub counters: Vec<&'a AtomicU64>,
     /// Pause after each read, as a multiple of the time of the read.
     pub rest: u32,
+    /// Whether the walk slows down while the node serves clients.
+    pub yields: bool,
 }
 
 /// Block after its read and its repair.
@@ -214,6 +219,7 @@ impl<'a> PinWalk<'a> {
             whole: None,
             counters: Vec::new(),
             rest: 0,
+            yields: false,
         }
     }
 
@@ -248,6 +254,11 @@ impl<'a> PinWalk<'a> {
                 break;
             };
             let checked = checked?;
+            if self.yields {
+                let blocks = checked.iter().filter_map(|block| block.data.as_ref());
+                let bytes = blocks.map(Bytes::len).sum();
+                self.blocks.yield_to_clients(bytes).await;
+            }
             let unread = batch.iter().skip(checked.len()).rev();
             frontier.pending.extend(unread);
             for (cid, block) in batch.into_iter().zip(checked).rev() {

@@ -198,6 +198,43 @@ fn gateway_sends_small_and_large_pins_once_for_three_peers() {
 }
 
 #[test]
+fn each_holder_asks_once_for_missing_root_and_reports_the_gateway() {
+    run_test(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (requests, mut task) = (Arc::<AtomicUsize>::default(), JoinSet::new());
+        let counted = requests.clone();
+        task.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let mut client = BufReader::new(client);
+                read_head(&mut client).await.unwrap();
+                counted.fetch_add(1, Ordering::Relaxed);
+                let response = "HTTP/1.1 404 X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+                let _ = client.write_all(response.as_bytes()).await;
+            }
+        });
+        let setup = Setup::with_peers(3).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "5s");
+        let (cluster, cid) = (Cluster::start(setup).await, random_cid());
+        expect(
+            &cluster.peers[0],
+            0,
+            &format!("pin add --origin {url} {cid}"),
+        );
+        let status = cluster.wait_for_status(0, &cid, "pin_error", 3).await;
+        let mut attempts = 0;
+        for peer in status["peer_map"].as_object().unwrap().values() {
+            let error = peer["error"].as_str().unwrap();
+            assert!(
+                error.contains(&format!("gateway {url}: response 404")),
+                "{error}"
+            );
+            attempts += peer["attempt_count"].as_u64().unwrap() + 1;
+        }
+        assert!(requests.load(Ordering::Relaxed) as u64 <= attempts + 1);
+    });
+}
+
+#[test]
 fn rule_ends_running_fetch_and_collection_removes_its_blocks() {
     run_test(async {
         let temp = tempfile::tempdir().unwrap();

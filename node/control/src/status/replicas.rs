@@ -363,13 +363,14 @@ impl ReplicaIndex {
             had_copy: state.set_segment(PinSet::HadCopy, segment)?,
             ..History::default()
         };
-        let (mut by_minimum, mut held) = (BTreeMap::new(), BTreeMap::new());
+        let mut by_minimum = BTreeMap::new();
+        let (mut was_held, mut held) = (BTreeMap::new(), BTreeMap::new());
         if let Some(block) = self.0.lock().blocks.get(&segment) {
             by_minimum.clone_from(&block.by_minimum);
             history.sized.clone_from(&block.sized);
             if let Some((_, count)) = &block.count {
                 history.was_lost.clone_from(&count.lost);
-                held.clone_from(&count.held);
+                was_held.clone_from(&count.held);
             }
         }
         let everywhere = state.set_segment(PinSet::Everywhere, segment)?;
@@ -385,9 +386,10 @@ impl ReplicaIndex {
                 };
                 let failing = phases.map(|phases| phases.failing_pins(segment));
                 let (pinned, failing) = (in_phase(PinPhase::Pinned), failing.unwrap_or_default());
-                let held: &mut RoaringBitmap = held.entry(member.number).or_default();
-                let requeued = (in_phase(PinPhase::PinQueued) - &failing) & &*held;
-                *held = &pinned | &requeued;
+                let key = (member.number, table.map(|table| table.id().boot));
+                let earlier: RoaringBitmap = was_held.remove(&key).unwrap_or_default();
+                let requeued = (in_phase(PinPhase::PinQueued) - &failing) & earlier;
+                held.insert(key, &pinned | &requeued);
                 MemberBlock {
                     is_live: member.is_live,
                     is_known: view.as_of(&member.peer) > Rev(0),
@@ -408,7 +410,6 @@ impl ReplicaIndex {
         let changed = state.set_segment(PinSet::WrongCopyCount, segment)?;
         let lacking = pins_with_fewer_replicas(&blocks, of_removed, &changed) - everywhere;
         count.lacking = lacking.intersection_len(&count.classes[ReplicaClass::Replicated as usize]);
-        held.retain(|number, _| members.present.iter().any(|m| m.number == *number));
         count.held = held;
         Ok(count)
     }

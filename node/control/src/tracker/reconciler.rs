@@ -362,8 +362,12 @@ impl Reconciler {
         let trigger = Trigger::Changed(Some(&changes.moved));
         self.process_pins(number, &changes.seqs, trigger).await?;
         self.processed_rev = self.processed_rev.max(changes.up_to);
+        // No job checks these pins, so a running scan still has to.
+        let moved = changes.moved.iter();
+        let kept = moved.filter(|seq| self.phase(PinSeq(*seq)) == Some(PinPhase::Pinned));
+        let kept: RoaringTreemap = kept.collect();
         if let Some(scan) = &mut self.scan {
-            scan.changed_pins |= &changes.seqs;
+            scan.changed_pins |= &changes.seqs - kept;
             if scan.rebuilds_table {
                 return Ok(());
             }

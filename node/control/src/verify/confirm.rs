@@ -197,6 +197,7 @@ impl Cluster {
         let (ledger, started_at) = (self.ledger(), Instant::now());
         ledger.start_hashing(pin.seq);
         let mut hashing = ledger.hashing(&**self.ipfs(), pin.seq, &pin.spec, Repair::Never);
+        hashing.walk.yields = true;
         hashing.is_known |= self.own_phase(pin.seq) == Some(PinPhase::UnexpectedlyUnpinned);
         let report = hashing.run().await.inspect_err(|error| {
             if matches!(error, IpfsError::Rejected(_)) {

@@ -1,6 +1,6 @@
 //! Walks the DAG of a pin and fetches its missing blocks.
 
-use std::{iter::repeat, time::Duration};
+use std::{future::pending, iter::repeat, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -233,16 +233,18 @@ impl DagFetch<'_> {
     }
 
     async fn read_or_fetch(&self, cid: &Cid, is_missing: bool) -> Result<Option<Bytes>, IpfsError> {
-        let block = match (&self.session, &self.supply) {
-            (Some(session), Some(supply)) if is_missing => {
-                let fetched = supply.or_gateways(cid, session.fetch_missing(cid));
-                return fetched.await.map(Some);
+        let gateways = async {
+            match &self.supply {
+                Some(supply) => supply.wait_for_gateways(cid).await,
+                None => pending().await,
             }
-            (Some(session), Some(supply)) => {
-                session.fetch_or(cid, supply.wait_for_gateways(cid)).await?
+        };
+        let block = match &self.session {
+            Some(session) if is_missing => {
+                return session.fetch_missing_or(cid, gateways).await.map(Some);
             }
-            (Some(session), None) => session.fetch(cid).await?,
-            (None, _) => match self.store.get(cid).await {
+            Some(session) => session.fetch_or(cid, gateways).await?,
+            None => match self.store.get(cid).await {
                 Ok(Some(block)) => block,
                 Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(None),
                 Err(error) => return Err(error.into()),

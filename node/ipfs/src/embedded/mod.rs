@@ -375,7 +375,7 @@ impl Embedded {
 
     /// Reports a request of a client. Repair, drain and balance then leave most of the node to clients.
     pub fn client_seen(&self) {
-        self.transfers.client_seen();
+        self.transfers.yielding().client_seen();
     }
 
     /// Returns the peer ID in the IPFS network.

@@ -235,7 +235,7 @@ struct EmbeddedUpload {
 #[async_trait]
 impl Upload for EmbeddedUpload {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
-        self.transfers.client_seen();
+        self.transfers.yielding().client_seen();
         self.guard.protect(blocks.iter().map(|block| &block.cid));
         self.store.put(blocks.clone()).await?;
         self.bitswap.blocks_stored(&blocks);

@@ -23,7 +23,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Embedded, bitswap::Bitswap, fetch::DagFetch, pin_store::PinDepth, store::BlockStore};
+use super::{
+    Embedded, bitswap::Bitswap, fetch::DagFetch, pin_store::PinDepth, store::BlockStore,
+    transfer::Transfers,
+};
 use crate::{
     IpfsError, IpfsStream,
     integrity::{BlockEvent, BlockState, REPLACE_TIMEOUT, StoredBlocks},
@@ -52,6 +55,7 @@ pub enum VerifyEvent {
 pub(super) struct OwnBlocks {
     store: BlockStore,
     bitswap: Bitswap,
+    transfers: Transfers,
 }
 
 impl OwnBlocks {
@@ -59,6 +63,7 @@ impl OwnBlocks {
         Self {
             store: node.store.clone(),
             bitswap: node.bitswap.clone(),
+            transfers: node.transfers.clone(),
         }
     }
 }
@@ -71,6 +76,10 @@ impl StoredBlocks for OwnBlocks {
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         self.bitswap.storing_session().fetch(cid).await
+    }
+
+    async fn yield_to_clients(&self, hashed_bytes: usize) {
+        self.transfers.yielding().hashed(hashed_bytes).await;
     }
 
     fn hashes_new_pins(&self) -> bool {

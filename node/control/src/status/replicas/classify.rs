@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_protocol::{
     api::{overview::PinClasses, time::Time},
-    id::MemberNo,
+    id::{Boot, MemberNo},
 };
 use roaring::RoaringBitmap;
 
@@ -71,8 +71,8 @@ pub(super) struct BlockCount {
     /// Number of replicated pins with fewer live replicas than at their placement.
     pub(super) lacking: u64,
     pub(super) members: Vec<MemberPins>,
-    /// Pinned and requeued pins of each member.
-    pub(super) held: BTreeMap<MemberNo, RoaringBitmap>,
+    /// Pinned and requeued pins of each member since its start.
+    pub(super) held: BTreeMap<(MemberNo, Option<Boot>), RoaringBitmap>,
 }
 
 /// Evidence that the pins of a block had a copy.

@@ -60,7 +60,7 @@ use crate::denylist::Denylist;
 
 pub(super) use self::{
     peer::StreamOpener,
-    session::{OFFER_TIMEOUT, Session, SessionKind},
+    session::{BLOCK_TIMEOUT, OFFER_TIMEOUT, Session, SessionKind},
 };
 
 /// Finds blocks on the public network.

@@ -48,7 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// delay, the node would receive most blocks twice.
 const HTTP_DELAY: Duration = Duration::from_secs(1);
 /// Timeout of a block for a reader. Pins have their own timeout.
-const BLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub(in super::super) const BLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Time after which a reader gives up a block that no node offers. Reverse proxies wait 60 seconds.
 const MISSING_BLOCK_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time after which a reader gives up a block that is damaged here, and that no node offers.
@@ -204,6 +204,25 @@ impl Session {
         {
             return Ok(data);
         }
+        self.compete(cid, is_damaged, other).await
+    }
+
+    /// Like [`Self::fetch_or`], for a block that the caller has just missed in the store.
+    pub(in super::super) async fn fetch_missing_or(
+        &self,
+        cid: &Cid,
+        other: impl Future<Output = Result<Bytes, IpfsError>>,
+    ) -> Result<Bytes, IpfsError> {
+        self.check(cid)?;
+        self.compete(cid, false, other).await
+    }
+
+    async fn compete(
+        &self,
+        cid: &Cid,
+        is_damaged: bool,
+        other: impl Future<Output = Result<Bytes, IpfsError>>,
+    ) -> Result<Bytes, IpfsError> {
         let request = async {
             let _permit = self.permit().await;
             self.request(cid, is_damaged).await
@@ -215,28 +234,22 @@ impl Session {
         }
     }
 
-    /// Like [`Self::fetch`], for a block that the caller has just missed in the store.
-    pub(in super::super) async fn fetch_missing(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        self.check(cid)?;
-        let _permit = self.permit().await;
-        self.request(cid, false).await
-    }
-
-    /// Stores a missing block, unless no connected peer offers it and the caller does not expect one to.
+    /// Stores a missing block. Returns false if no connected peer offers it and the caller does not
+    /// expect one to.
     pub(in super::super) async fn fetch_if_offered(
         &self,
         cid: &Cid,
         is_expected: impl Fn() -> bool,
-    ) -> Result<(), IpfsError> {
+    ) -> Result<bool, IpfsError> {
         self.check(cid)?;
         let _permit = self.permit().await;
         let mut request = pin!(self.request(cid, false));
         let started_at = Instant::now();
         loop {
             match timeout(OFFER_CHECK_INTERVAL, &mut request).await {
-                Ok(fetched) => return fetched.map(drop),
+                Ok(fetched) => return fetched.map(|_| true),
                 Err(_) if self.is_offered(cid, started_at.elapsed()) || is_expected() => {}
-                Err(_) => return Ok(()),
+                Err(_) => return Ok(false),
             }
         }
     }

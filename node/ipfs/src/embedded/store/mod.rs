@@ -486,11 +486,13 @@ impl StoreError {
 #[derive(Debug, Default)]
 pub(super) struct WriteErrors {
     last_log: Mutex<Option<Instant>>,
+    last_error: Mutex<Option<Instant>>,
 }
 
 impl WriteErrors {
     /// Logs an error unless another one was logged within [`WRITE_ERROR_LOG_INTERVAL`].
     pub(super) fn report(&self, error: &StoreError) {
+        *self.last_error.lock() = Some(Instant::now());
         let mut last = self.last_log.lock();
         if last.is_none_or(|at| at.elapsed() >= WRITE_ERROR_LOG_INTERVAL) {
             *last = Some(Instant::now());

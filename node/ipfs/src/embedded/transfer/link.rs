@@ -252,7 +252,7 @@ impl Link {
             groups,
             corrupt,
             is_background: self.is_background,
-            has_clients: self.parts.has_clients(),
+            has_clients: self.parts.yielding.has_clients(),
         })
     }
 

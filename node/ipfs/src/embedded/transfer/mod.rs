@@ -22,6 +22,7 @@ mod supply;
 #[cfg(test)]
 mod tests;
 mod weak_map;
+mod yielding;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +40,7 @@ use ipfs_cluster_runtime::env::FuturesByteStream;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
-use self::{link::Link, weak_map::WeakMap};
+use self::{link::Link, weak_map::WeakMap, yielding::Yielding};
 use super::{OriginGateways, StoreError, bitswap::Bitswap, members::Membership, store::BlockStore};
 use crate::denylist::Denylist;
 
@@ -48,8 +49,6 @@ pub(super) use self::supply::Supply;
 
 /// Name of the protocol.
 pub(super) const PROTOCOL: &str = "/ipfs-cluster/copy/1";
-/// Time after a request of a client for which copies in the background yield.
-const CLIENT_TIME: Duration = Duration::from_secs(1);
 /// Time after a failed write for which the node does not count as a relay.
 const FULL_TIME: Duration = Duration::from_secs(10);
 /// Size in bytes of the blocks that wait for the disk, from which each link writes its blocks before it
@@ -77,31 +76,18 @@ struct Parts {
     denylist: Denylist,
     /// One permit for each byte that waits for the disk.
     unwritten: Semaphore,
-    /// Time of the last request of a client.
-    last_client: Mutex<Option<Instant>>,
+    yielding: Yielding,
     /// Times of the last blocks of the pins that this node fetches, by their roots.
     own_fetches: WeakMap<Mutex<Instant>>,
-    /// Time at which a relay last failed to store a block.
-    last_failure: Mutex<Option<Instant>>,
     gateways: OriginGateways,
     /// Origins of the pins that this node fetches or relays, by their roots.
     origins: WeakMap<PinOrigins>,
 }
 
 impl Parts {
-    fn has_clients(&self) -> bool {
-        let last = *self.last_client.lock();
-        last.is_some_and(|at| at.elapsed() < CLIENT_TIME)
-    }
-
     /// Returns when the running fetch of a pin started or last got a block.
     fn last_progress(&self, root: &Cid) -> Option<Instant> {
         Some(*self.own_fetches.get(root)?.lock())
-    }
-
-    fn is_full(&self) -> bool {
-        let last = *self.last_failure.lock();
-        last.is_some_and(|at| at.elapsed() < FULL_TIME)
     }
 
     /// Stores verified blocks, and ends the wants for them.
@@ -152,9 +138,8 @@ impl Transfers {
             network,
             denylist,
             unwritten: Semaphore::new(UNWRITTEN_BYTES_MAX),
-            last_client: Mutex::default(),
+            yielding: Yielding::default(),
             own_fetches: WeakMap::default(),
-            last_failure: Mutex::default(),
             gateways,
             origins: WeakMap::default(),
         };
@@ -175,9 +160,8 @@ impl Transfers {
         }
     }
 
-    /// Records a request of a client.
-    pub(super) fn client_seen(&self) {
-        *self.parts.last_client.lock() = Some(Instant::now());
+    pub(super) fn yielding(&self) -> &Yielding {
+        &self.parts.yielding
     }
 
     /// Returns the link to a member, unless the member is disconnected or has failed recently.

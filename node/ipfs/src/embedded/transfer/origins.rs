@@ -2,24 +2,24 @@
 //!
 //! The node's own fetch and its relays share the requests, so a gateway sends each block once.
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{content::Block, id::Cid};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep_until},
+};
 
 use super::{super::GatewaySource, Parts, Transfers, weak_map::WeakMap};
 use crate::{
     BlockSource, IpfsError,
     copy::{CONCURRENT_FETCHES, FAILED_BLOCKS_MAX},
 };
+
+/// Time without a block after which a relay no longer waits for the gateways.
+const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// Origins of a pin. The node uses their gateways while the value exists.
 pub struct PinOrigins {
@@ -30,8 +30,15 @@ pub struct PinOrigins {
     requests: Semaphore,
     /// Has a clone for each block that waits for a gateway.
     waiting: Arc<()>,
-    failed_blocks: AtomicUsize,
-    dial_error: Mutex<Option<String>>,
+    attempt: Mutex<Attempt>,
+}
+
+/// Results since the start of the node's own attempt to fetch the pin.
+#[derive(Default)]
+struct Attempt {
+    last_block: Option<Instant>,
+    failed_blocks: BTreeSet<Cid>,
+    dial_error: Option<String>,
 }
 
 impl fmt::Debug for PinOrigins {
@@ -43,8 +50,10 @@ impl fmt::Debug for PinOrigins {
 impl Transfers {
     /// Starts an attempt of this node to fetch a pin.
     pub(in super::super) fn use_origins(&self, root: Cid, addresses: &[String]) -> Arc<PinOrigins> {
-        let origins = self.parts.origins_of(root, addresses);
-        origins.failed_blocks.store(0, Ordering::Relaxed);
+        let fits = |known: &PinOrigins| known.addresses == addresses;
+        let new = || self.parts.new_origins(addresses);
+        let origins = self.parts.origins.share(root, fits, new);
+        *origins.attempt.lock() = Attempt::default();
         origins
     }
 
@@ -55,17 +64,21 @@ impl Transfers {
 }
 
 impl Parts {
-    pub(super) fn origins_of(&self, root: Cid, addresses: &[String]) -> Arc<PinOrigins> {
-        let new = || PinOrigins {
+    /// Returns the origins for a relay. Those of the node's own fetch may be newer than the request.
+    pub(super) fn relayed_origins(&self, root: Cid, addresses: &[String]) -> Arc<PinOrigins> {
+        let new = || self.new_origins(addresses);
+        self.origins.share(root, PinOrigins::has_gateways, new)
+    }
+
+    fn new_origins(&self, addresses: &[String]) -> PinOrigins {
+        PinOrigins {
             addresses: addresses.to_vec(),
             gateways: self.gateways.source(addresses),
             blocks: WeakMap::default(),
             requests: Semaphore::new(CONCURRENT_FETCHES),
             waiting: Arc::default(),
-            failed_blocks: AtomicUsize::new(0),
-            dial_error: Mutex::default(),
-        };
-        (self.origins).share(root, |known| known.addresses == addresses, new)
+            attempt: Mutex::default(),
+        }
     }
 }
 
@@ -73,12 +86,28 @@ impl PinOrigins {
     /// Returns the latest error of a gateway, or else that of a connection. It names the origin.
     #[must_use]
     pub fn last_error(&self) -> Option<String> {
-        let of_gateway = self.gateways.as_ref().and_then(GatewaySource::last_error);
-        of_gateway.or_else(|| self.dial_error.lock().clone())
+        let attempt = self.attempt.lock();
+        let gateways = self.gateways.as_ref();
+        let failed = gateways.filter(|_| !attempt.failed_blocks.is_empty());
+        let of_gateway = failed.and_then(GatewaySource::last_error);
+        of_gateway.or_else(|| attempt.dial_error.clone())
     }
 
     pub(in super::super) fn set_dial_error(&self, error: String) {
-        *self.dial_error.lock() = Some(error);
+        self.attempt.lock().dial_error = Some(error);
+    }
+
+    pub(super) fn has_gateways(&self) -> bool {
+        self.gateways.is_some()
+    }
+
+    /// Waits until no block has arrived for [`IDLE_TIME`] since the call.
+    pub(super) async fn wait_until_idle(&self) {
+        let mut since = Some(Instant::now());
+        while let Some(start) = since {
+            sleep_until(start + IDLE_TIME).await;
+            since = self.attempt.lock().last_block.filter(|at| *at > start);
+        }
     }
 
     /// Waits until the root of a pin without a worker may be requested. Returns `None` without a gateway.
@@ -103,13 +132,16 @@ impl PinOrigins {
         if let Some(data) = parts.bitswap.latest_block(cid).await {
             return Ok(Some(data));
         }
-        if self.failed_blocks.load(Ordering::Relaxed) >= FAILED_BLOCKS_MAX {
+        let is_hopeless =
+            |failed: &BTreeSet<Cid>| failed.len() >= FAILED_BLOCKS_MAX || failed.contains(cid);
+        if is_hopeless(&self.attempt.lock().failed_blocks) {
             return Ok(None);
         }
         let Ok(data) = gateways.get(cid).await else {
-            self.failed_blocks.fetch_add(1, Ordering::Relaxed);
+            self.attempt.lock().failed_blocks.insert(*cid);
             return Ok(None);
         };
+        self.attempt.lock().last_block = Some(Instant::now());
         let bytes = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let _unwritten = parts.unwritten.acquire_many(bytes).await;
         drop(request);

@@ -4,11 +4,16 @@
 
 use std::{
     future::pending,
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{
+    StreamExt,
+    future::{Either, join_all, select},
+    stream::FuturesUnordered,
+};
 use ipfs_cluster_protocol::id::Cid;
 use tokio::{
     sync::{Notify, mpsc},
@@ -70,7 +75,6 @@ impl Relay {
         let is_expected = || {
             let progress = self.parts.last_progress(&self.pin.root);
             self.dialed.get().is_none()
-                || self.supply.is_waiting()
                 || progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
                     && started_at.elapsed() < OWN_FETCH_TIMEOUT
         };
@@ -78,19 +82,13 @@ impl Relay {
             let fetched = match self.supply.get(cid).await {
                 Ok(None) => {
                     needs_origins.notify_one();
-                    tokio::select! {
-                        biased;
-                        fetched = self.session.fetch_if_offered(cid, is_expected) => fetched,
-                        fetched = self.supply.wait_for_gateways(cid) => fetched.map(drop),
-                    }
+                    let offered = self.session.fetch_if_offered(cid, is_expected);
+                    either(offered, self.supply.relay_from_gateways(cid)).await
                 }
                 copied => copied.map(drop),
             };
             if let Err(error) = fetched {
                 tracing::debug!(%cid, %error, "failed to fetch block for member");
-                if !matches!(error, IpfsError::Denied { .. }) {
-                    *self.parts.last_failure.lock() = Some(Instant::now());
-                }
             }
             let _ = done.send(*cid).await;
         });
@@ -110,4 +108,17 @@ impl Relay {
         });
         join_all(connections).await;
     }
+}
+
+/// Runs two requests until one of them has stored the block, or both have given up.
+async fn either(
+    first: impl Future<Output = Result<bool, IpfsError>>,
+    second: impl Future<Output = Result<bool, IpfsError>>,
+) -> Result<(), IpfsError> {
+    let (first, second) = (pin!(first), pin!(second));
+    let _is_stored = match select(first, second).await {
+        Either::Left((is_stored, other)) => is_stored? || other.await?,
+        Either::Right((is_stored, other)) => is_stored? || other.await?,
+    };
+    Ok(())
 }

@@ -17,12 +17,13 @@ use tokio::{
 };
 
 use super::{
-    Transfers,
+    FULL_TIME, Transfers,
     message::{
         IDLE_TIMEOUT, PROGRESS_TIMEOUT, RelayedPin, Reply, Request, UNANSWERED_MAX, read_messages,
         write_frame,
     },
     relay::Relay,
+    yielding,
 };
 
 /// Size in bytes of the blocks in a reply, from which no further block is added.
@@ -33,12 +34,6 @@ const REPLY_BLOCKS_MAX: usize = 128;
 const RELAYS_MAX: usize = 32;
 /// Interval between empty replies while a relay waits for blocks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Size of a reply in bytes, and the pause after it, while a copy in the background yields to clients.
-/// A stream then carries about 30 MB or 2,000 blocks per second.
-const YIELDING_BYTES: usize = 256 * 1024;
-const YIELDING_PAUSE: Duration = Duration::from_millis(8);
-/// Maximum number of blocks in such a reply.
-const YIELDING_BLOCKS_MAX: usize = 16;
 
 /// Open requests of one stream.
 struct Exchange {
@@ -83,7 +78,7 @@ pub(super) async fn serve(
     };
     let mut reply = exchange.next_reply(&mut requests).await?;
     loop {
-        reply.is_full = exchange.transfers.parts.is_full();
+        reply.is_full = exchange.transfers.parts.store.has_failed_within(FULL_TIME);
         let bytes: usize = reply.blocks.iter().map(BlockBatch::bytes_of).sum();
         let frame = codec::encode_with_capacity(&reply, bytes + 64);
         drop(reply);
@@ -173,10 +168,10 @@ impl Exchange {
 
     /// Reads the first blocks of the queue, and starts the relays for missing ones.
     async fn read(&mut self) -> Reply {
-        let has_clients = self.receiver_has_clients || self.transfers.parts.has_clients();
+        let has_clients = self.receiver_has_clients || self.transfers.yielding().has_clients();
         let yields = self.is_background && has_clients;
         let (blocks_max, bytes_max) = match yields {
-            true => (YIELDING_BLOCKS_MAX, YIELDING_BYTES),
+            true => (yielding::REPLY_BLOCKS_MAX, yielding::REPLY_BYTES),
             false => (REPLY_BLOCKS_MAX, REPLY_BYTES),
         };
         let cids = self.queue.iter().take(blocks_max).map(|(cid, _)| *cid);
@@ -207,8 +202,7 @@ impl Exchange {
         self.unanswered -= reply.blocks.len() + reply.missing.len();
         if yields {
             let bytes: usize = reply.blocks.iter().map(|block| block.data.len()).sum();
-            let pauses = u32::try_from(bytes / YIELDING_BYTES).unwrap_or(1).max(1);
-            self.next_reply_at = Instant::now() + YIELDING_PAUSE * pauses;
+            self.next_reply_at = self.transfers.yielding().sent(bytes);
         }
         reply
     }

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     future::pending,
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -15,10 +16,17 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 
 use super::{
-    super::{PinSources, bitswap::Session, is_http_address},
+    super::{
+        PinSources,
+        bitswap::{BLOCK_TIMEOUT, Session},
+        is_http_address,
+    },
     PinOrigins, Transfers,
     link::Link,
     message::RelayedPin,
@@ -29,6 +37,9 @@ use crate::{BlockSource, IpfsError};
 const SOURCES_TIME: Duration = Duration::from_secs(1);
 /// Time for which a pin skips a member that has not sent one of its blocks.
 const SKIP_TIME: Duration = Duration::from_secs(5);
+/// Maximum number of blocks of a pin that a member fetches from a gateway for this node. A slow gateway
+/// must leave most of the link to other pins.
+const GATEWAY_BLOCKS_MAX: usize = 64;
 
 /// Blocks of one pin from other members.
 pub(in super::super) struct Supply {
@@ -40,6 +51,7 @@ pub(in super::super) struct Supply {
     origins: Option<Arc<PinOrigins>>,
     /// Latest sources and their time. Concurrent requests share a lookup.
     sources: tokio::sync::Mutex<Option<(Instant, Arc<Sources>)>>,
+    gateway_blocks: Semaphore,
     skipped_until: Mutex<BTreeMap<PeerId, Instant>>,
     /// Time of the last block, once there is one. Relays read it.
     last_block: OnceLock<Arc<Mutex<Instant>>>,
@@ -62,12 +74,18 @@ impl BlockSource for PinBlocks {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         let Self(supply, session) = self;
         let sizes = supply.transfers.parts.store.block_sizes(vec![*cid]).await;
-        if !matches!(sizes.as_deref(), Ok([None])) {
-            return session.get(cid).await;
+        if matches!(sizes.as_deref(), Ok([None]))
+            && let Some(data) = supply.get(cid).await?
+        {
+            return Ok(data);
         }
-        match supply.get(cid).await? {
-            Some(data) => Ok(data),
-            None => supply.or_gateways(cid, session.get(cid)).await,
+        let mut fetch = pin!(session.fetch_or(cid, supply.wait_for_gateways(cid)));
+        loop {
+            match timeout(BLOCK_TIMEOUT, &mut fetch).await {
+                Ok(fetched) => return fetched,
+                Err(_) if supply.is_waiting() => {}
+                Err(_) => return Err(IpfsError::Stalled(BLOCK_TIMEOUT)),
+            }
         }
     }
 }
@@ -86,6 +104,7 @@ impl Supply {
             is_relay: false,
             origins: transfers.origins(&root),
             sources: tokio::sync::Mutex::default(),
+            gateway_blocks: Semaphore::new(GATEWAY_BLOCKS_MAX),
             skipped_until: Mutex::default(),
             last_block: OnceLock::new(),
         }
@@ -106,7 +125,8 @@ impl Supply {
 
     pub(super) fn relayed(self, addresses: &[String]) -> Self {
         let has_gateway = addresses.iter().any(|address| is_http_address(address));
-        let origins = has_gateway.then(|| self.transfers.parts.origins_of(self.root, addresses));
+        let origins =
+            has_gateway.then(|| self.transfers.parts.relayed_origins(self.root, addresses));
         Self {
             is_relay: true,
             origins,
@@ -119,6 +139,14 @@ impl Supply {
         check_supported(cid)?;
         self.transfers.parts.denylist.check_cid(cid)?;
         let (sources, mut tried) = (self.sources().await, Vec::new());
+        let has_gateways = self
+            .origins
+            .as_deref()
+            .is_some_and(PinOrigins::has_gateways);
+        let _permit = match has_gateways && sources.members.holders.is_empty() {
+            true => self.gateway_blocks.acquire().await.ok(),
+            false => None,
+        };
         while let Some((peer, link, relayed)) = self.select(cid, &sources, &tried) {
             if let Some(data) = self.transfers.parts.bitswap.latest_block(cid).await {
                 return Ok(Some(data));
@@ -153,16 +181,19 @@ impl Supply {
         }
     }
 
-    /// Lets the gateways compete with another request for a missing block.
-    pub(in super::super) async fn or_gateways(
-        &self,
-        cid: &Cid,
-        other: impl Future<Output = Result<Bytes, IpfsError>>,
-    ) -> Result<Bytes, IpfsError> {
+    /// Like [`Self::ask_gateways`], for another member. Only the first node of a chain does so, and only
+    /// while the gateways send blocks. The member then asks them itself, and can report their errors.
+    pub(super) async fn relay_from_gateways(&self, cid: &Cid) -> Result<bool, IpfsError> {
+        let Some(origins) = &self.origins else {
+            return Ok(false);
+        };
+        if self.fetcher(&self.sources().await.members).is_some() {
+            return Ok(false);
+        }
         tokio::select! {
             biased;
-            fetched = other => fetched,
-            fetched = self.wait_for_gateways(cid) => fetched,
+            fetched = self.ask_gateways(cid) => Ok(fetched?.is_some()),
+            () = origins.wait_until_idle() => Ok(false),
         }
     }
 
@@ -214,8 +245,7 @@ impl Supply {
             return Some((peer, link, None));
         }
         // A fetcher that lacks a block has already asked those before it.
-        let mut fetchers = members.fetchers.iter().filter_map(usable);
-        if let Some((peer, link)) = fetchers.find(|(_, link)| link.can_relay()).filter(may_have) {
+        if let Some((peer, link)) = self.fetcher(members).filter(may_have) {
             return Some((peer, link, Some(sources.relayed.clone())));
         }
         // The question would delay each small pin, and could save only its root.
@@ -223,5 +253,13 @@ impl Supply {
         let followers = members.followers.iter().filter(|_| asks_followers);
         let (peer, link) = followers.filter_map(usable).find(may_have)?;
         Some((peer, link, None))
+    }
+
+    /// Returns the nearest holder before this one that can relay blocks.
+    fn fetcher<'a>(&self, members: &'a PinSources) -> Option<(&'a PeerId, Arc<Link>)> {
+        members.fetchers.iter().find_map(|peer| {
+            let link = self.transfers.link(peer, members.is_background)?;
+            link.can_relay().then_some((peer, link))
+        })
     }
 }
