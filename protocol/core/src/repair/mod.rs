@@ -284,8 +284,10 @@ pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -
     }
     // The destination of a move is among the first holders. Its release would undo the move.
     let mut first = need.kept_peers.iter().take(need.target_replicas);
-    let is_moving = need.urgency == Urgency::Surplus && input.is_movable(pin);
-    if is_moving && first.any(|peer| unconfirmed.contains(peer)) {
+    let is_destination = |peer| input.is_movable(pin) || pin.spec.user_allocations.contains(peer);
+    if need.urgency == Urgency::Surplus
+        && first.any(|peer| unconfirmed.contains(peer) && is_destination(peer))
+    {
         return None;
     }
     // A surplus copy is released from an unconfirmed peer first.

@@ -303,6 +303,21 @@ fn drain_without_replacement_stops_at_minimum_copies() {
 }
 
 #[test]
+fn move_to_a_named_peer_waits_for_its_copy() {
+    let mut moving = pin(1, (1, 1), 1, &[3, 2, 1]);
+    moving.spec.user_allocations = peers(&[3]);
+    with(&[member(1), member(2), member(3)], |input| {
+        assert_eq!(release_command(&moving, input, &peers(&[1])), None);
+        let Some(Command::SetAllocations { allocations, .. }) =
+            release_command(&moving, input, &peers(&[1, 3]))
+        else {
+            panic!("not released");
+        };
+        assert_eq!(allocations, peers(&[3]));
+    });
+}
+
+#[test]
 fn last_copies_precede_a_large_drain() {
     let mut cluster = TestState::new(6);
     for n in 1..=100 {
