@@ -66,9 +66,11 @@ pub(super) fn sources(
         }
         // A relay stores the blocks, so only a holder can be one.
         if pin.is_held_by(peer) && pin.is_held_by(local) {
-            let can_fetch = matches!(phase, None | Some(PinPhase::PinQueued | PinPhase::Pinning));
+            // The status keeps an error during the next attempt, which must not load the source twice.
+            let has_started = matches!(phase, Some(PinPhase::Pinning | PinPhase::PinError));
+            let can_fetch = has_started || matches!(phase, None | Some(PinPhase::PinQueued));
             let rank = Some(rank(&cid, peer)).filter(|rank| *rank < own_rank);
-            if rank.is_none() && phase == Some(PinPhase::Pinning) {
+            if rank.is_none() && has_started {
                 sources.followers.push(node.clone());
             }
             earlier.extend(rank.map(|rank| (rank, can_fetch.then_some(node))));
@@ -130,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn failed_holder_is_skipped() {
+    fn chain_stays_after_a_failed_attempt_and_skips_a_damaged_holder() {
         let all = (1..=3).map(|n| (n, sources_of(&pin(3), n, |_| PinPhase::Pinning).fetchers));
         let (last, order) = all.max_by_key(|(_, fetchers)| fetchers.len()).unwrap();
         let phase = |peer: &PeerId| match *peer == order[0] {
-            true => PinPhase::PinError,
-            false => PinPhase::Pinning,
+            true => PinPhase::UnexpectedlyUnpinned,
+            false => PinPhase::PinError,
         };
         assert_eq!(sources_of(&pin(3), last, phase).fetchers, order[1..]);
     }

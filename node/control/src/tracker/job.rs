@@ -4,6 +4,7 @@
 //! one necessary step.
 
 use std::{
+    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -40,6 +41,9 @@ use super::{
 
 /// Interval between two checks whether a fetch without a block has to stop.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a block after which a job connects to its origins again. It doubles each time.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
+const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
 /// Content that the IPFS node received in one attempt.
 #[derive(Debug, Default)]
@@ -295,7 +299,6 @@ impl JobContext {
             return owned_pins_failed(PinPhase::PinError, &e);
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
-        let _connecting = connect_origins(&self.parts.ipfs, &spec.origins);
         let ipfs = &self.parts.ipfs;
         let origins = ipfs.use_origins(spec.cid, &spec.origins);
         let copies = origins.is_none();
@@ -313,6 +316,7 @@ impl JobContext {
         let mut is_shortened = false;
         let result = tokio::select! {
             biased;
+            never = self.stay_connected(&spec.origins, &job.received) => match never {},
             result = pinned => result,
             denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
             () = self.wait_for_preemption(job.failures, &job.received) => {
@@ -428,6 +432,20 @@ impl JobContext {
         if responded && matches!(self.parts.ipfs.pin_mode(cid).await, Ok(None)) {
             self.owned_pins.remove(seq);
         }
+    }
+
+    /// Connects to the origins of a pin, and again while no block arrives.
+    async fn stay_connected(&self, origins: &[String], received: &ReceivedContent) -> Infallible {
+        let mut interval = RECONNECT_INTERVAL;
+        while !origins.is_empty() {
+            let _connecting = connect_origins(&self.parts.ipfs, origins);
+            let mut before = None;
+            while before.replace(received.blocks()) != Some(received.blocks()) {
+                tokio::time::sleep(interval).await;
+            }
+            interval = RECONNECT_INTERVAL_MAX.min(interval * 2);
+        }
+        std::future::pending().await
     }
 
     /// Resolves when another pin needs the worker and no block arrived in time.

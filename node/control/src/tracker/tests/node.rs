@@ -42,6 +42,7 @@ struct World {
     damage: watch::Sender<u64>,
     damage_checked: u64,
     calls: usize,
+    dials: usize,
     /// Number of requests for all pins.
     lists: usize,
     fetches: Vec<Cid>,
@@ -134,6 +135,9 @@ impl Node {
     }
     pub(super) fn calls(&self) -> usize {
         self.0.lock().calls
+    }
+    pub(super) fn dials(&self) -> usize {
+        self.0.lock().dials
     }
     pub(super) fn lists(&self) -> usize {
         self.0.lock().lists
@@ -273,6 +277,7 @@ impl IpfsNode for Node {
         pending().await
     }
     async fn swarm_connect(&self, _: String) -> Result<(), IpfsError> {
+        self.0.lock().dials += 1;
         pending().await
     }
     async fn swarm_peers(&self) -> Result<Vec<PeerId>, IpfsError> {

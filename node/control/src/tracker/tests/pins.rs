@@ -207,6 +207,20 @@ async fn scans_and_metadata_changes_do_not_restart_fetch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn origin_is_dialed_again_only_while_no_block_arrives() {
+    let mut peer = Peer::start().await;
+    peer.node.set_slow(cid(1), Duration::from_secs(600));
+    peer.node.set_dead(cid(2));
+    for (n, phase, dials) in [(1, PinPhase::Pinned, 1), (2, PinPhase::PinError, 9)] {
+        let mut spec = PinSpec::new(cid(n), Replication::new(1, 1).unwrap());
+        spec.origins = vec![format!("/ip4/127.0.0.1/tcp/1/p2p/{}", member(3))];
+        peer.pin_as(spec, IfRev::Any).await;
+        peer.until_phase(n, phase).await;
+        assert_eq!(peer.node.dials(), dials);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unpin_cancels_running_fetch() {
     let mut peer = Peer::start().await;
     peer.node.set_slow(cid(1), Duration::from_secs(36_000));
