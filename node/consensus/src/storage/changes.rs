@@ -79,7 +79,7 @@ impl FeedState {
 pub struct ChangeSet {
     /// Added, changed and removed pins.
     pub seqs: RoaringTreemap,
-    /// Those of them of which only the allocations have changed.
+    /// Changed pins of which only the allocations differ.
     pub moved: RoaringTreemap,
     /// Whether any pin may have changed, because the state was opened or replaced.
     pub everything: bool,

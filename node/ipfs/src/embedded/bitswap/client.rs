@@ -34,7 +34,7 @@ const RELEVANT_PEERS_MAX: usize = 32;
 /// Time for which a peer counts as sending after a block.
 const SENDING_TIME: Duration = Duration::from_secs(5);
 /// Minimum interval between two requests for a block to a peer that is sending. Kubo would send a block
-/// again that is already on its way.
+/// again that is already in flight.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Wantlist entry to send to a peer.

@@ -133,6 +133,16 @@ impl GatewaySource {
         turns.acquire_owned().await.ok()
     }
 
+    /// Returns whether a gateway makes requests wait: it has a pause, or has sent a block within this
+    /// time.
+    pub(in crate::embedded) fn is_busy(&self, time: Duration) -> bool {
+        self.gateways.lock().iter().any(|gateway| {
+            let pause = gateway.pause.lock().as_ref().map(|pause| pause.until);
+            let latest = pause.max(*gateway.last_block.lock());
+            latest.is_some_and(|at| at.elapsed() < time)
+        })
+    }
+
     /// Returns the latest error, including the URL of its gateway.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().clone()
@@ -167,6 +177,7 @@ struct Gateway {
     requests_ahead: Arc<Semaphore>,
     /// Latest pause since the last block.
     pause: Mutex<Option<Pause>>,
+    last_block: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Clone)]
@@ -195,6 +206,7 @@ impl Gateway {
             requests: Semaphore::new(REQUESTS_PER_SERVER_MAX),
             requests_ahead: Semaphore::new(REQUESTS_PER_SERVER_MAX).into(),
             pause: Mutex::default(),
+            last_block: Mutex::default(),
         }
     }
 
@@ -214,6 +226,7 @@ impl Gateway {
             match self.request(cid).await {
                 Ok(block) => {
                     let now = Instant::now();
+                    *self.last_block.lock() = Some(now);
                     self.pause.lock().take_if(|pause| pause.until <= now);
                     return Some(block);
                 }
@@ -360,6 +373,17 @@ mod tests {
         let blocks = join_all((0..50).map(|_| source.get(&cid))).await;
         assert!(blocks.iter().all(|block| *block == Ok("data".into())));
         assert_eq!(start.elapsed().as_secs(), 61);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn limited_gateway_is_busy_and_hanging_one_is_not() {
+        let hang = vec![Step::Wait(PAUSE_MAX * 10)];
+        for (steps, is_busy) in [(head(429, "retry-after: 60"), true), (hang, false)] {
+            let source = source(&ScriptedServer::new(move |_| steps.clone()));
+            let waited = tokio::time::timeout(PAUSE_MAX, source.get(&block().0)).await;
+            assert!(!matches!(waited, Ok(Ok(_))));
+            assert_eq!(source.is_busy(PAUSE_MIN), is_busy);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use crate::{
     copy::{CONCURRENT_FETCHES, FAILED_BLOCKS_MAX},
 };
 
-/// Time without a block after which a relay no longer waits for the gateways.
+/// Time without a block after which neither a relay nor a stalled pin waits for the gateways.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// Origins of a pin. The node uses their gateways while the value exists.
@@ -86,11 +86,8 @@ impl PinOrigins {
     /// Returns the latest error of a gateway, or else that of a connection. It names the origin.
     #[must_use]
     pub fn last_error(&self) -> Option<String> {
-        let attempt = self.attempt.lock();
-        let gateways = self.gateways.as_ref();
-        let failed = gateways.filter(|_| !attempt.failed_blocks.is_empty());
-        let of_gateway = failed.and_then(GatewaySource::last_error);
-        of_gateway.or_else(|| attempt.dial_error.clone())
+        let of_gateway = self.gateways.as_ref().and_then(GatewaySource::last_error);
+        of_gateway.or_else(|| self.attempt.lock().dial_error.clone())
     }
 
     pub(in super::super) fn set_dial_error(&self, error: String) {
@@ -115,9 +112,19 @@ impl PinOrigins {
         self.gateways.as_ref()?.turn_ahead().await
     }
 
-    /// Returns whether a block waits for a gateway. Such a request has its own time limits.
+    /// Returns whether blocks wait for a gateway that works, but is slow or limits its rate.
     pub(super) fn is_waiting(&self) -> bool {
         Arc::strong_count(&self.waiting) > 1
+            && self.attempt.lock().failed_blocks.is_empty()
+            && self
+                .gateways
+                .as_ref()
+                .is_some_and(|gateways| gateways.is_busy(IDLE_TIME))
+    }
+
+    /// Returns whether a gateway has sent a block in this attempt.
+    pub(super) fn has_sent(&self) -> bool {
+        self.attempt.lock().last_block.is_some()
     }
 
     /// Returns a block after it is durable, or `None` if no gateway sends it.

@@ -181,13 +181,13 @@ impl Supply {
         }
     }
 
-    /// Like [`Self::ask_gateways`], for another member. Only the first node of a chain does so, and only
-    /// while the gateways send blocks. The member then asks them itself, and can report their errors.
+    /// Like [`Self::ask_gateways`], for another member. A node behind another one does so only if it already
+    /// uses them. The wait ends when they send no blocks. The member then asks them itself, and can report their errors.
     pub(super) async fn relay_from_gateways(&self, cid: &Cid) -> Result<bool, IpfsError> {
         let Some(origins) = &self.origins else {
             return Ok(false);
         };
-        if self.fetcher(&self.sources().await.members).is_some() {
+        if !origins.has_sent() && self.fetcher(&self.sources().await.members).is_some() {
             return Ok(false);
         }
         tokio::select! {
@@ -197,7 +197,7 @@ impl Supply {
         }
     }
 
-    /// Returns whether a block of the pin waits for a gateway.
+    /// Returns whether a block of the pin waits for a gateway that works.
     pub(in super::super) fn is_waiting(&self) -> bool {
         self.origins.as_deref().is_some_and(PinOrigins::is_waiting)
     }
@@ -248,7 +248,7 @@ impl Supply {
         if let Some((peer, link)) = self.fetcher(members).filter(may_have) {
             return Some((peer, link, Some(sources.relayed.clone())));
         }
-        // The question would delay each small pin, and could save only its root.
+        // The request would delay each small pin, and could save only its root.
         let asks_followers = !self.is_relay && *cid != self.root;
         let followers = members.followers.iter().filter(|_| asks_followers);
         let (peer, link) = followers.filter_map(usable).find(may_have)?;
