@@ -182,17 +182,14 @@ fn gateway_sends_small_and_large_pins_once_for_three_peers() {
             cluster.wait_for_status(0, &cid, "pinned", 3).await;
             meter.sent.load(Ordering::Relaxed) - before
         };
-        // The IPFS nodes of a new cluster still have to connect.
-        let has_chain = || async {
-            let sent = pin(100_000).await;
-            (sent < 110_000)
-                .then_some(())
-                .ok_or(format!("{sent} bytes"))
-        };
-        wait_until("a chain", Duration::from_secs(60), has_chain).await;
         for bytes in [200_000, 2_000_000, 20_000_000] {
-            let sent = pin(bytes).await;
-            assert!(sent < bytes * 11 / 10, "{sent} for {bytes}");
+            // The IPFS nodes of a new cluster still have to connect.
+            let is_sent_once = || async {
+                let sent = pin(bytes).await;
+                let is_once = sent < bytes * 11 / 10;
+                is_once.then_some(()).ok_or(format!("{sent} for {bytes}"))
+            };
+            wait_until("a chain", Duration::from_secs(60), is_sent_once).await;
         }
     });
 }

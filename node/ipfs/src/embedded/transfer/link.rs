@@ -33,6 +33,8 @@ use super::{
 
 /// Size in bytes of the origins in a request, from which no further pin joins it.
 const ORIGIN_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of requests for a block that one caller waits for.
+const JOINED_REQUESTS_MAX: usize = 3;
 /// Time for which a member gets no requests after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// Time after which the node checks again whether a member has the protocol.
@@ -44,7 +46,7 @@ type Waiter = oneshot::Sender<Result<Bytes, StoreError>>;
 /// Block from its first request until it is stored.
 struct Awaited {
     /// Pin for which the member fetches the block.
-    relayed_root: Option<Cid>,
+    relayed: Option<Arc<RelayedPin>>,
     waiters: Vec<Waiter>,
 }
 
@@ -167,26 +169,44 @@ impl Link {
         relayed: Option<Arc<RelayedPin>>,
         is_relay: bool,
     ) -> Option<Result<Bytes, StoreError>> {
-        let (waiter, result) = oneshot::channel();
-        {
-            let mut guard = self.state.lock();
-            let state = Some(&mut *guard).filter(|state| state.is_usable())?;
-            let relayed_root = relayed.as_ref().map(|pin| pin.root);
-            let awaited = state.awaited.entry(cid).or_insert_with(|| {
-                state.unsent.push_back((cid, relayed));
-                Awaited {
-                    relayed_root,
-                    waiters: Vec::new(),
-                }
-            });
-            if is_relay && awaited.relayed_root.is_some() && awaited.relayed_root != relayed_root {
-                return None;
+        for _ in 0..JOINED_REQUESTS_MAX {
+            let (waiter, result) = oneshot::channel();
+            let is_own = self.request(cid, relayed.as_ref(), is_relay, waiter)?;
+            self.has_work.notify_one();
+            match result.await {
+                // The request of another caller may have had fewer sources.
+                Err(_) if !is_own => {}
+                result => return result.ok(),
             }
-            awaited.waiters.retain(|waiter| !waiter.is_closed());
-            awaited.waiters.push(waiter);
         }
-        self.has_work.notify_one();
-        result.await.ok()
+        None
+    }
+
+    /// Starts the request for a block, or joins the running one. Returns whether it has these sources.
+    fn request(
+        &self,
+        cid: Cid,
+        relayed: Option<&Arc<RelayedPin>>,
+        is_relay: bool,
+        waiter: Waiter,
+    ) -> Option<bool> {
+        let mut guard = self.state.lock();
+        let state = Some(&mut *guard).filter(|state| state.is_usable())?;
+        let awaited = state.awaited.entry(cid).or_insert_with(|| {
+            state.unsent.push_back((cid, relayed.cloned()));
+            Awaited {
+                relayed: relayed.cloned(),
+                waiters: Vec::new(),
+            }
+        });
+        let running = awaited.relayed.as_ref();
+        let root = relayed.map(|pin| pin.root);
+        if is_relay && running.is_some_and(|pin| Some(pin.root) != root) {
+            return None;
+        }
+        awaited.waiters.retain(|waiter| !waiter.is_closed());
+        awaited.waiters.push(waiter);
+        Some(relayed.is_none() || running == relayed)
     }
 
     /// Ends all requests, also future ones.

@@ -15,7 +15,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
     super::{Embedded, EmbeddedConfig, Members, PinDepth, PinSources, WantedPins},
-    message::{Group, Request, UNANSWERED_MAX, write_frame},
+    message::{Group, RelayedPin, Request, UNANSWERED_MAX, write_frame},
     *,
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, Reach, embedded};
@@ -168,6 +168,18 @@ async fn chain_passes_over_a_full_member() {
         (sources.fetchers, sources.origins) = (before, origin.node.addresses());
     }
     assert_eq!(third.copy(root).await, Some(blocks[0].data.clone()));
+}
+
+#[tokio::test]
+async fn request_with_origins_follows_a_running_one_without() {
+    let (origin, [first, second]) = (Member::start().await, members().await);
+    let (root, blocks) = file(1000);
+    origin.node.block_put(blocks.clone()).await.unwrap();
+    let link = second.node.transfers.link(&first.id(), false).unwrap();
+    let origins = origin.node.addresses();
+    let relayed = Some(Arc::new(RelayedPin { root, origins }));
+    let (without, with) = tokio::join!(link.get(root, None, false), link.get(root, relayed, false));
+    assert_eq!((without, with), (None, Some(Ok(blocks[0].data.clone()))));
 }
 
 #[tokio::test]
