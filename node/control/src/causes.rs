@@ -85,6 +85,11 @@ pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
                     remove this pin: ipfs-cluster-ctl pin rm CID";
         return Some(step.to_owned());
     }
+    if error.starts_with("content is larger than max-size") {
+        let step = "pin the content with a higher --max-size, or remove the pin: ipfs-cluster-ctl \
+                    pin rm CID";
+        return Some(step.to_owned());
+    }
     let permit = "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl \
                   deny rm PATH";
     error.contains(" is denied by ").then(|| permit.to_owned())

@@ -11,7 +11,8 @@ use ipfs_cluster_protocol::{
 
 use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
-    embedded::{PinDepth, fetch::Frontier},
+    embedded::PinDepth,
+    frontier::{Frontier, Place},
     integrity::{BlockState, StoredBlocks},
 };
 
@@ -82,7 +83,7 @@ pub async fn copy_dag(
             && unwritten_bytes < UNWRITTEN_BYTES_MAX
             && errors.len() < FAILED_BLOCKS_MAX
             && done.bytes <= part.bytes_max
-            && let Some(cid) = frontier.pending.pop()
+            && let Some((cid, _)) = frontier.pop()
         {
             fetches.push(find_block(node, &*stored, source, cid));
         }
@@ -97,7 +98,7 @@ pub async fn copy_dag(
         };
         match found.and_then(|(block, is_new)| Ok((part.links(&block)?, block, is_new))) {
             Ok((children, block, is_new)) => {
-                frontier.push_links(children)?;
+                frontier.push_links(Place::FRONT, children)?;
                 done.blocks += 1;
                 done.bytes = done.bytes.saturating_add(block.data.len() as u64);
                 progress(done);

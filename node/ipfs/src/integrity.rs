@@ -27,7 +27,8 @@ use tokio::{
 
 use crate::{
     BlockSource, IpfsError, IpfsNode,
-    embedded::{PinDepth, fetch::Frontier},
+    embedded::PinDepth,
+    frontier::{Frontier, Place},
 };
 
 /// Timeout for fetching a bad block from other nodes.
@@ -246,7 +247,7 @@ impl<'a> PinWalk<'a> {
                 false => Repair::Never,
             };
             while reads.len() < CONCURRENT_READS
-                && let Some(batch) = self.next_batch(&mut frontier.pending)
+                && let Some(batch) = self.next_batch(&mut frontier)
             {
                 reads.push_back(async move { (self.check(&batch, repair).await, batch) });
             }
@@ -254,17 +255,12 @@ impl<'a> PinWalk<'a> {
                 break;
             };
             let checked = checked?;
-            if self.yields {
-                let blocks = checked.iter().filter_map(|block| block.data.as_ref());
-                let bytes = blocks.map(Bytes::len).sum();
-                self.blocks.yield_to_clients(bytes).await;
-            }
-            let unread = batch.iter().skip(checked.len()).rev();
-            frontier.pending.extend(unread);
+            let unread = batch.iter().skip(checked.len()).copied();
+            frontier.push(Place::FRONT, unread.collect());
             for (cid, block) in batch.into_iter().zip(checked).rev() {
                 report.add(cid, &block);
                 let Some(data) = block.data else { continue };
-                frontier.push_links(self.links(&cid, &data).await?)?;
+                frontier.push_links(Place::FRONT, self.links(&cid, &data).await?)?;
                 if self.whole.is_some() && visited.len() < WHOLE_DAGS_MAX {
                     visited.push(cid.to_bytes().into());
                 }
@@ -280,10 +276,10 @@ impl<'a> PinWalk<'a> {
         Ok(report)
     }
 
-    /// Removes the next blocks to read from the end of a list.
-    fn next_batch(&self, pending: &mut Vec<Cid>) -> Option<Vec<Cid>> {
+    /// Removes the next blocks to read from the frontier.
+    fn next_batch(&self, frontier: &mut Frontier) -> Option<Vec<Cid>> {
         let is_new = |cid: &Cid| self.whole.is_none_or(|whole| !whole.contains(cid));
-        let next = std::iter::from_fn(|| pending.pop()).filter(is_new);
+        let next = std::iter::from_fn(|| Some(frontier.pop()?.0)).filter(is_new);
         Some(next.take(BATCH_BLOCKS_MAX).collect::<Vec<_>>()).filter(|batch| !batch.is_empty())
     }
 
@@ -317,9 +313,12 @@ impl<'a> PinWalk<'a> {
         let blocks =
             join_all(blocks.map(|(cid, state)| self.repair_block(cid, state, repair))).await;
         let sizes = blocks.iter().filter_map(|block| block.data.as_ref());
-        let bytes = sizes.map(|data| data.len() as u64).sum();
+        let bytes: usize = sizes.map(Bytes::len).sum();
         for counter in &self.counters {
-            counter.fetch_add(bytes, Ordering::Relaxed);
+            counter.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        if self.yields {
+            self.blocks.yield_to_clients(bytes).await;
         }
         Ok(blocks)
     }

@@ -9,6 +9,7 @@ pub mod copy;
 pub mod denylist;
 pub mod embedded;
 pub mod export;
+mod frontier;
 pub mod integrity;
 pub mod ipns;
 pub mod kubo;

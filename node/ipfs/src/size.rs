@@ -3,7 +3,7 @@
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{content::links::links, id::Cid, pin::PinMode};
 
-use crate::{BlockSource, IpfsError, PinProgress, embedded::fetch::Frontier};
+use crate::{BlockSource, IpfsError, PinProgress, frontier::Frontier};
 
 /// Maximum number of blocks that are fetched concurrently, and so beyond the limit.
 const CONCURRENT_FETCHES: usize = 16;
@@ -21,18 +21,18 @@ pub async fn measure(
     let mut done = PinProgress::default();
     while done.bytes <= limit {
         while fetches.len() < CONCURRENT_FETCHES
-            && let Some(cid) = frontier.pending.pop()
+            && let Some((cid, place)) = frontier.pop()
         {
-            fetches.push(async move { source.get(&cid).await.map(|block| (cid, block)) });
+            fetches.push(async move { source.get(&cid).await.map(|block| (cid, place, block)) });
         }
-        let Some((cid, block)) = fetches.next().await.transpose()? else {
+        let Some((cid, place, block)) = fetches.next().await.transpose()? else {
             break;
         };
         done.blocks += 1;
         done.bytes = done.bytes.saturating_add(block.len() as u64);
         progress(done);
         if mode == PinMode::Recursive {
-            frontier.push_links(links(&cid, &block).map_err(IpfsError::rejected)?)?;
+            frontier.push_links(place, links(&cid, &block).map_err(IpfsError::rejected)?)?;
         }
     }
     Ok(done.bytes)

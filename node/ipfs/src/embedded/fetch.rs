@@ -1,13 +1,16 @@
 //! Walks the DAG of a pin and fetches its missing blocks.
 
-use std::{future::pending, iter::repeat, time::Duration};
+use std::{
+    future::pending,
+    iter::{from_fn, repeat},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
-    content::{RAW, links::links, options::CHUNK_BYTES},
+    content::{links::links, options::CHUNK_BYTES},
     id::Cid,
-    limits::DAG_PENDING_MAX,
     mutation::{Mutation, is_injected},
 };
 use tokio::{
@@ -22,7 +25,7 @@ use super::{
     store::{BlockStore, StoreError},
     transfer::Supply,
 };
-use crate::{IpfsError, PinProgress, SeenBlocks};
+use crate::{IpfsError, PinProgress, frontier::Frontier};
 
 /// Maximum number of blocks of one DAG that are fetched concurrently.
 const DAG_FETCHES_MAX: usize = 512;
@@ -85,15 +88,15 @@ impl DagFetch<'_> {
             let limit = self.concurrent_fetches(done);
             let free = limit.saturating_sub(fetches.len());
             if free >= limit.div_ceil(4) {
-                let first = frontier.pending.len().saturating_sub(free);
-                let cids = Vec::from_iter(frontier.pending.drain(first..).rev());
-                for (cid, found) in self.find_stored(cids).await {
-                    fetches.push(self.fetch_block(cid, follow_links, found, &permits));
+                let (cids, places): (_, Vec<_>) = from_fn(|| frontier.pop()).take(free).unzip();
+                for ((cid, found), place) in self.find_stored(cids).await.into_iter().zip(places) {
+                    let fetch = self.fetch_block(cid, follow_links, found, &permits);
+                    fetches.push(fetch.map(move |fetched| (fetched, place)));
                     follow_links = depth == PinDepth::All;
                 }
             }
             let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
-            let fetched = match next {
+            let (fetched, place) = match next {
                 Ok(Some(fetched)) => fetched,
                 Ok(None) => break,
                 Err(_) if self.supply.as_ref().is_some_and(Supply::is_waiting) => {
@@ -111,13 +114,11 @@ impl DagFetch<'_> {
             };
             self.visit(&cid, bytes, &mut done);
             if !is_injected(Mutation::PinWithoutLinks) {
-                let earlier = frontier.pending.len();
-                frontier.push_links(children)?;
-                let new = frontier.pending.split_off(earlier);
-                for cids in new.chunks(LOOKUP_LEAVES_MAX) {
-                    let others = self.visit_stored_leaves(cids, &mut done).await?;
-                    frontier.pending.extend(others);
+                let mut others = Vec::new();
+                for cids in frontier.unseen(children)?.chunks(LOOKUP_LEAVES_MAX) {
+                    others.extend(self.visit_stored_leaves(cids, &mut done).await?);
                 }
+                frontier.push(place, others);
             }
             last_block = Instant::now();
             self.supply.iter().for_each(Supply::block_received);
@@ -265,40 +266,6 @@ fn concurrent_fetches(done: PinProgress) -> usize {
     let mean = bytes / done.blocks.saturating_add(ASSUMED_BLOCKS);
     let blocks = DAG_FETCH_BYTES_MAX / mean.max(1);
     usize::try_from(blocks).map_or(DAG_FETCHES_MAX, |n| n.clamp(1, DAG_FETCHES_MAX))
-}
-
-/// Blocks to visit, in depth-first order to keep the list short.
-pub(crate) struct Frontier {
-    /// The next block is the last one.
-    pub(crate) pending: Vec<Cid>,
-    /// Visited inner nodes. The set omits leaves: they are most of a DAG, and a repeated leaf only
-    /// costs a lookup.
-    seen: SeenBlocks,
-}
-
-impl Frontier {
-    pub(crate) fn new(root: Cid) -> Self {
-        let mut seen = SeenBlocks::default();
-        seen.insert(root.to_bytes());
-        Self {
-            pending: vec![root],
-            seen,
-        }
-    }
-
-    pub(crate) fn push_links(&mut self, children: Vec<Cid>) -> Result<(), IpfsError> {
-        for child in children.into_iter().rev() {
-            if child.0.codec() != RAW && !self.seen.insert(child.to_bytes()) {
-                continue;
-            }
-            if self.pending.len() >= DAG_PENDING_MAX {
-                let text = format!("DAG is too wide: more than {DAG_PENDING_MAX} pending links");
-                return Err(IpfsError::Rejected(text));
-            }
-            self.pending.push(child);
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

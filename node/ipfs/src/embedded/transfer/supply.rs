@@ -181,8 +181,8 @@ impl Supply {
         }
     }
 
-    /// Like [`Self::ask_gateways`], for another member. A node behind another one does so only if it already
-    /// uses them. The wait ends when they send no blocks. The member then asks them itself, and can report their errors.
+    /// Like [`Self::ask_gateways`], for another member. A node behind another one does so only if it
+    /// already uses them. When they send no blocks, the member asks them itself, to report their errors.
     pub(super) async fn relay_from_gateways(&self, cid: &Cid) -> Result<bool, IpfsError> {
         let Some(origins) = &self.origins else {
             return Ok(false);

@@ -362,7 +362,10 @@ impl Facts {
                 } else {
                     "fetch"
                 };
-                let message = format!("{names} {verb} the content{progress}");
+                let mut message = format!("{names} {verb} the content{progress}");
+                if let Some(cause) = failed.iter().find_map(|holder| stall_cause(&holder.error)) {
+                    message = format!("{message}; the last attempt stalled: {cause}");
+                }
                 (PinCause::Fetching, message, wait)
             }
         }
@@ -379,7 +382,10 @@ fn no_block(failed: &[&HolderFacts], provide: String) -> Texts {
         let message = format!("the search of {names} has failed: {search}");
         return (PinCause::NoProvider, message, CHECK_SEARCH.to_owned());
     }
-    let reason = error.unwrap_or("no IPFS node in reach provides this content");
+    let of_source = || failed.iter().find_map(|holder| stall_cause(&holder.error));
+    let reason = error
+        .or_else(of_source)
+        .unwrap_or("no IPFS node in reach provides this content");
     let message = format!("{names} received no block: {reason}");
     (PinCause::NoProvider, message, provide)
 }
@@ -441,6 +447,12 @@ fn first_cause(facts: &Facts) -> Explained {
 /// Returns whether an attempt ended because no block arrived. See `IpfsError::Stalled`.
 fn is_stall(error: &str) -> bool {
     error.starts_with("no progress for ")
+}
+
+/// Returns the failure of an origin, which the error of a stall names before the result of the search.
+fn stall_cause(error: &str) -> Option<&str> {
+    let cause = error.split("; ").nth(1).filter(|_| is_stall(error));
+    cause.filter(|cause| !cause.starts_with("found "))
 }
 
 fn block_count(blocks: u64) -> String {

@@ -231,6 +231,12 @@ fn attempts_show_whether_a_provider_exists() {
     facts.holders[0].blocks = Some(0);
     facts.holders[1].error = "merkledag: not found".to_owned();
     assert!(text(&facts).contains("received no block: merkledag: not found"));
+    facts.holders[1].error = "no progress for 2m0s; found no provider".to_owned();
+    assert!(text(&facts).contains("received no block: no IPFS node in reach"));
+    facts.holders[1].error = "no progress for 2m0s; gateway g: 404; found no provider".to_owned();
+    assert!(text(&facts).contains("received no block: gateway g: 404 ("));
+    facts.holders[0].blocks = Some(5);
+    assert!(text(&facts).contains("so far; the last attempt stalled: gateway g: 404 ("));
 }
 
 #[test]
