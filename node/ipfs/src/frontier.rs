@@ -30,7 +30,7 @@ struct Siblings {
 /// The order does not depend on which parent arrives first. Holders that walk the same DAG thus want
 /// the same blocks at the same time, and one can forward them to the next while they arrive.
 pub(crate) struct Frontier {
-    /// By the end of their places, and the number of their push.
+    /// The key is the end of their places, and the number of their push.
     pending: BTreeMap<(u64, Reverse<u64>), Siblings>,
     len: usize,
     pushes: u64,
