@@ -83,6 +83,44 @@ pub(crate) enum Action {
     },
     RemoveKey,
     CollectGarbage,
+    /// Request of one of the tenants of the round.
+    OfTenant {
+        tenant: u64,
+        action: TenantAction,
+    },
+}
+
+/// Request of a tenant. Each has one site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TenantAction {
+    Pin(u64),
+    Upload(u64),
+    /// Adds a request of the Pinning Service API.
+    Request(u64),
+    Update {
+        from: u64,
+        to: u64,
+    },
+    Unpin(u64),
+    Deploy(u64),
+    /// Removes the site with its content.
+    RemoveSite,
+    /// The operator removes the tenant with its content. The next request creates it again.
+    Purge,
+}
+
+impl TenantAction {
+    /// Returns the content that the action claims.
+    pub(crate) fn claimed(self) -> Option<u64> {
+        match self {
+            Self::Pin(file)
+            | Self::Upload(file)
+            | Self::Request(file)
+            | Self::Update { to: file, .. }
+            | Self::Deploy(file) => Some(file),
+            Self::Unpin(_) | Self::RemoveSite | Self::Purge => None,
+        }
+    }
 }
 
 impl Action {
@@ -94,6 +132,7 @@ impl Action {
             | Self::Request { file, .. }
             | Self::Deploy { file, .. }
             | Self::Publish { file } => Some(file),
+            Self::OfTenant { action, .. } => action.claimed(),
             _ => None,
         }
     }

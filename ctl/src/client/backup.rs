@@ -8,9 +8,10 @@ use http::Method;
 use ipfs_cluster_protocol::{
     api::backup::{
         RECORDS_PER_REQUEST_MAX, RecordBackup, RestoreOptions, RestoreRequest, RestoreResult,
+        SavedRecord,
     },
+    limited_token::LimitedToken,
     limits::JSON_BODY_BYTES_MAX,
-    records::{Record, version::Version},
 };
 use ipfs_cluster_runtime::http::empty_body;
 
@@ -64,17 +65,23 @@ impl Client {
         let (mut total, mut request) = (RestoreResult::default(), RestoreRequest::default());
         (request.cluster, request.options) = (backup.summary.cluster.clone(), options);
         let mut records = Vec::from_iter(&backup.records);
-        // A version needs its website, also in a file that someone has sorted.
-        records.sort_by_key(|record| record.kind == Version::NOUN);
-        let mut records = records.into_iter().peekable();
-        while records.peek().is_some() {
+        // Someone may have sorted the file. The tokens of one owner return only in one request.
+        let owner = |record: &SavedRecord| Some(record.decode::<LimitedToken>()?.tenant);
+        records.sort_by_cached_key(|record| (record.restore_rank(), owner(record)));
+        let groups = records.chunk_by(|a, b| owner(a).is_some() && owner(a) == owner(b));
+        let mut groups = Vec::from_iter(groups).into_iter().peekable();
+        while groups.peek().is_some() {
             let mut bytes = 0;
-            while bytes < JSON_BODY_BYTES_MAX / 4
-                && request.records.len() < RECORDS_PER_REQUEST_MAX
-                && let Some(record) = records.next()
-            {
-                bytes += record.row.len() + record.about.len();
-                request.records.push(record.clone());
+            while let Some(group) = groups.next_if(|group| {
+                bytes == 0
+                    || bytes < JSON_BODY_BYTES_MAX / 4
+                        && request.records.len() + group.len() <= RECORDS_PER_REQUEST_MAX
+            }) {
+                bytes += group
+                    .iter()
+                    .map(|record| 1 + record.row.len() + record.about.len())
+                    .sum::<usize>();
+                request.records.extend(group.iter().copied().cloned());
             }
             let response = self.post_json("/backup/records", &request).await?;
             let result: RestoreResult = response.json().await?;

@@ -14,7 +14,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::BodyExt;
-use ipfs_cluster_protocol::api::frames::{FRAMES, FULL_DUPLEX, STREAM_HEADER};
+use ipfs_cluster_protocol::api::{
+    frames::{FRAMES, FULL_DUPLEX, STREAM_HEADER},
+    tenant::TENANT_HEADER,
+};
 use ipfs_cluster_runtime::{
     env::{Addr, Connect},
     http::{
@@ -85,7 +88,7 @@ impl fmt::Debug for Options {
 
 /// Client for the API of a cluster. Sends requests to the first reachable target. Cheap to clone.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<Inner>, Option<Arc<str>>);
 
 struct Inner {
     connector: Arc<dyn Connector>,
@@ -138,13 +141,23 @@ impl Client {
         }
         let servers = targets.into_iter().map(Arc::new);
         let servers = servers.map(|target| Server::new(&connector, target, usize::MAX));
-        Ok(Self(Arc::new(Inner {
-            servers: servers.collect(),
-            connector,
-            reached: AtomicUsize::new(0),
-            options,
-            index: AtomicU64::new(0),
-        })))
+        Ok(Self(
+            Arc::new(Inner {
+                servers: servers.collect(),
+                connector,
+                reached: AtomicUsize::new(0),
+                options,
+                index: AtomicU64::new(0),
+            }),
+            None,
+        ))
+    }
+
+    /// Returns a client that acts as a tenant, or with `None` as its credentials say. This needs the scope
+    /// `admin`. Peers without tenants ignore it, so check it with [`Client::tenant`].
+    #[must_use]
+    pub fn acting_as(&self, tenant: Option<&str>) -> Self {
+        Self(self.0.clone(), tenant.map(Arc::from))
     }
 
     /// Returns the highest log index of this client's writes. A read with this `min-index` includes
@@ -317,6 +330,9 @@ impl Client {
             .header(STREAM_HEADER, FRAMES);
         if let Some(kind) = content_type {
             request = request.header(header::CONTENT_TYPE, kind);
+        }
+        if let Some(tenant) = &self.1 {
+            request = request.header(TENANT_HEADER, &**tenant);
         }
         if let Some(token) = &self.0.options.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));

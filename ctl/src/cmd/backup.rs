@@ -27,6 +27,7 @@ use super::{
     bulk::{BulkAction, BulkJob, PinSource},
     export::export_of_backup,
     partial_file::{PartialFile, with_suffix},
+    tenant::select_line,
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -101,6 +102,8 @@ struct Pins {
     index: u64,
     /// Number of the pins, if the peer has announced it.
     count: Option<u64>,
+    /// Tenant whose part is written.
+    tenant: Option<String>,
 }
 
 /// Result of a backup.
@@ -153,8 +156,11 @@ impl CommandContext {
             chunks,
             index,
             count,
+            tenant: self.tenant.clone(),
         };
-        records.summary.pins_sha256 = self.backup_pins(pins, &args).await?;
+        let report = self.backup_pins(pins, &args).await?;
+        (records.summary.pins, records.summary.pins_sha256) = (report.pins, report.sha256);
+        self.select_records(&mut records);
         records::write_backup(&records, &args)
     }
 
@@ -167,6 +173,7 @@ impl CommandContext {
             chunks,
             index,
             count,
+            tenant: None,
         };
         self.backup_pins(pins, args).await?;
         eprintln!("warning: the peer has an older version, so the backup lacks the tokens");
@@ -174,13 +181,17 @@ impl CommandContext {
         lists.write(args, false)
     }
 
-    /// Writes the pins, and returns their hash. A regular file with the final name is always complete.
-    async fn backup_pins(&self, pins: Pins, args: &BackupArgs) -> Result<String, CommandError> {
+    /// Writes the pins. A regular file with the final name is always complete.
+    async fn backup_pins(
+        &self,
+        pins: Pins,
+        args: &BackupArgs,
+    ) -> Result<BackupReport, CommandError> {
         if args.file == Path::new("-") {
             let output = BufWriter::new(io::stdout());
             let (report, _) = write_pins(pins, output, args.file.clone()).await?;
             eprint!("{}", report.text());
-            return Ok(report.sha256);
+            return Ok(report);
         }
         if is_stream(&args.file) {
             return backup_into(pins, args.file.clone()).await;
@@ -198,12 +209,12 @@ impl CommandContext {
             true => eprint!("{}", report.text()),
             false => self.encoding.print(&report)?,
         }
-        Ok(report.sha256)
+        Ok(report)
     }
 }
 
 /// Writes a backup into a pipe, a device or the target of a link.
-async fn backup_into(pins: Pins, path: PathBuf) -> Result<String, CommandError> {
+async fn backup_into(pins: Pins, path: PathBuf) -> Result<BackupReport, CommandError> {
     let name = path.display().to_string();
     let failed = |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
     let file = File::create(&path).map_err(failed)?;
@@ -213,7 +224,7 @@ async fn backup_into(pins: Pins, path: PathBuf) -> Result<String, CommandError> 
     }
     // The target can be standard output.
     eprint!("{}", report.text());
-    Ok(report.sha256)
+    Ok(report)
 }
 
 async fn write_pins<W: Write>(
@@ -221,6 +232,7 @@ async fn write_pins<W: Write>(
         mut chunks,
         index,
         count,
+        tenant,
     }: Pins,
     mut output: W,
     file: PathBuf,
@@ -230,16 +242,32 @@ async fn write_pins<W: Write>(
         _ => CommandError::local("writing the backup", e),
     };
     let (mut pins, mut bytes, mut hasher) = (0, 0, Sha256::new());
-    while let Some(chunk) = chunks.try_next().await? {
+    let (mut rest, mut received) = (Vec::new(), 0);
+    let count_lines = |text: &[u8]| text.iter().filter(|byte| **byte == b'\n').count() as u64;
+    while let Some(mut chunk) = chunks.try_next().await? {
+        received += count_lines(&chunk);
+        if let Some(tenant) = &tenant {
+            rest.extend_from_slice(&chunk);
+            let end = chunk
+                .iter()
+                .rposition(|byte| *byte == b'\n')
+                .map_or(0, |at| rest.len() - chunk.len() + at + 1);
+            let lines = rest[..end].split_inclusive(|byte| *byte == b'\n');
+            chunk = lines
+                .filter_map(|line| select_line(line, tenant))
+                .flat_map(|line| line.into_iter().chain(*b"\n"))
+                .collect();
+            rest.drain(..end);
+        }
         output.write_all(&chunk).map_err(failed)?;
         hasher.update(&chunk);
-        let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
-        pins += u64::try_from(lines).unwrap_or(u64::MAX);
-        bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+        pins += count_lines(&chunk);
+        bytes += chunk.len() as u64;
     }
     output.flush().map_err(failed)?;
-    if let Some(count) = count.filter(|count| *count != pins) {
-        let cause = format!("the peer has sent {pins} of {count} pins");
+    // A pin with many tenants has several lines.
+    if let Some(count) = count.filter(|count| *count > received) {
+        let cause = format!("the peer has sent {received} of {count} pins");
         return Err(Error::Decode(cause).into());
     }
     let report = BackupReport {
@@ -267,7 +295,14 @@ impl CommandContext {
             );
         }
         let (mut records, is_cut) = records::read_backup(&args)?;
-        let mut former = FormerFiles::read(&args, records.as_mut())?;
+        // The other files have no owners.
+        let mut former = match self.tenant {
+            Some(_) => FormerFiles::default(),
+            None => FormerFiles::read(&args, records.as_mut())?,
+        };
+        records
+            .iter_mut()
+            .for_each(|records| self.select_records(records));
         records
             .iter_mut()
             .for_each(records::drop_versions_without_site);

@@ -3,6 +3,7 @@
 use clap::{Subcommand, builder::PossibleValuesParser};
 use ipfs_cluster_protocol::{
     api::{
+        site::parse_host,
         time::Time,
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
     },
@@ -36,6 +37,9 @@ pub(crate) enum TokenArgs {
         /// Accept the token for this time, such as 12h or 90d, or `never` let it expire
         #[arg(long, default_value = "90d")]
         expires: String,
+        /// Allow only deployments to this site, with the scope pin
+        #[arg(long, value_name = "HOST", value_parser = parse_host)]
+        site: Option<String>,
     },
     /// List the tokens
     Ls,
@@ -57,6 +61,7 @@ impl CommandContext {
                 name,
                 scope,
                 expires,
+                site,
             }) => {
                 let request = CreateTokenRequest {
                     name,
@@ -67,7 +72,10 @@ impl CommandContext {
                     },
                     expires_at: expiry(&expires)?,
                 };
-                self.print(self.client.create_token(&request).await)?;
+                self.print(match site {
+                    Some(host) => self.client.create_site_token(&host, &request).await,
+                    None => self.client.create_token(&request).await,
+                })?;
             }
             Some(TokenArgs::Ls) => {
                 self.print(self.client.tokens().await.map(TokenTable))?;
@@ -106,7 +114,10 @@ impl Text for TokenTable {
         for token in &self.0 {
             table.row([
                 printable(&token.name),
-                token.scope.as_str().to_owned(),
+                match &token.site {
+                    Some(host) => format!("deploy to {}", printable(host)),
+                    None => token.scope.as_str().to_owned(),
+                },
                 format_time(token.created_at.whole_seconds()),
                 token
                     .expires_at
@@ -127,6 +138,7 @@ mod tests {
     fn tokens_are_listed_as_table() {
         let time = |ms| Time::from(Timestamp(ms));
         let token = |name: &str, expires_at| TokenInfo {
+            site: None,
             name: name.to_owned(),
             scope: TokenScope::Pin,
             created_at: time(1000),

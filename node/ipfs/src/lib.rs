@@ -16,6 +16,7 @@ pub mod kubo;
 pub mod links;
 pub mod read;
 pub mod size;
+mod untrusted;
 
 use std::{
     collections::BTreeSet,
@@ -47,12 +48,11 @@ use ipfs_cluster_protocol::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
+pub use self::capacity::Capacity;
 use self::{
     denylist::Denylist,
     integrity::{SourceBlocks, StoredBlocks},
 };
-
-pub use self::capacity::Capacity;
 
 /// Error of an operation of the IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -275,6 +275,13 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         None
     }
 
+    /// Returns those origins of tenants that the node may use, in the form for [`Self::use_origins`]. Kubo
+    /// gets only public IP addresses.
+    async fn admit_origins(&self, mut origins: Vec<String>) -> Vec<String> {
+        origins.retain(|origin| untrusted::has_only_public_hosts(origin));
+        origins
+    }
+
     /// Returns the results of the latest searches for a block, if the node still knows them.
     fn provider_search(&self, _cid: &Cid) -> Option<ProviderSearch> {
         None
@@ -439,6 +446,11 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// store their blocks.
     fn member_source(&self) -> Arc<dyn BlockSource> {
         self.block_source()
+    }
+
+    /// Returns whether [`Self::member_source`] never fetches from other nodes than those of the members.
+    fn has_member_source(&self) -> bool {
+        false
     }
 
     /// Returns the bytes of the file at a path.

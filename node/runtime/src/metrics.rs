@@ -7,6 +7,7 @@
 //! Metrics without a prefix of their own have the names of Go IPFS Cluster.
 
 use std::{
+    borrow::Cow,
     fmt,
     sync::Arc,
     time::{Duration, Instant},
@@ -37,7 +38,7 @@ pub struct Metric {
 }
 
 /// Name and value of a label.
-type Label = (&'static str, &'static str);
+type Label = (&'static str, Cow<'static, str>);
 
 /// Value of a metric.
 #[derive(Debug, Clone, Copy)]
@@ -95,8 +96,26 @@ impl Metric {
             help,
             is_counter: false,
             values: values
-                .map(|(of, value)| (Some((label, of)), value.into()))
+                .map(|(of, value)| (Some((label, of.into())), value.into()))
                 .collect(),
+        }
+    }
+
+    /// Like [`Self::gauges`], for label values that users choose. They contain no quotes.
+    pub fn named_gauges(
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (String, u64)>,
+    ) -> Self {
+        let values = values
+            .into_iter()
+            .map(|(of, value)| (Some((label, of.into())), value.into()));
+        Self {
+            name,
+            help,
+            is_counter: false,
+            values: values.collect(),
         }
     }
 
@@ -132,7 +151,9 @@ impl Metric {
         let mut metric = encoder.encode_descriptor(self.name, self.help, None, kind)?;
         for (label, value) in &self.values {
             match label {
-                Some(label) => self.encode_value(*value, metric.encode_family(&[*label])?)?,
+                Some(label) => {
+                    self.encode_value(*value, metric.encode_family(&[(label.0, &*label.1)])?)?
+                }
                 None => return self.encode_value(*value, metric),
             }
         }

@@ -29,7 +29,7 @@ const REFERRER_POLICY: HeaderValue = HeaderValue::from_static("same-origin");
 const INDEX: &str = "index.html";
 
 /// Names, content types and contents.
-const FILES: [(&str, &str, &[u8]); 7] = [
+const FILES: [(&str, &str, &[u8]); 8] = [
     (
         INDEX,
         "text/html; charset=utf-8",
@@ -49,6 +49,11 @@ const FILES: [(&str, &str, &[u8]); 7] = [
         "sites.js",
         "text/javascript; charset=utf-8",
         include_bytes!("console/sites.js"),
+    ),
+    (
+        "tenants.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("console/tenants.js"),
     ),
     (
         "verify.js",

@@ -3,10 +3,13 @@
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipfs_cluster_control::cluster::{ClusterError, RequestError};
 use ipfs_cluster_ipfs::IpfsError;
-use ipfs_cluster_protocol::api::{
-    error::ErrorBody,
-    hint::{Reason, encode_hint},
-    pinning_service::{ErrorReason, ErrorResponse},
+use ipfs_cluster_protocol::{
+    api::{
+        error::ErrorBody,
+        hint::{Reason, encode_hint},
+        pinning_service::{ErrorReason, ErrorResponse},
+    },
+    tenant::Refusal,
 };
 use serde::Serialize;
 
@@ -91,6 +94,10 @@ impl ApiError {
             Self::Status(status, _) => *status,
             Self::Cluster(error) => match error {
                 ClusterError::NotPinned => StatusCode::NOT_FOUND,
+                ClusterError::Tenant(Refusal::Quota(_)) => StatusCode::CONFLICT,
+                ClusterError::Tenant(Refusal::Pending(_)) => StatusCode::TOO_MANY_REQUESTS,
+                ClusterError::Tenant(Refusal::Option(_)) => StatusCode::BAD_REQUEST,
+                ClusterError::Tenant(_) => StatusCode::FORBIDDEN,
                 ClusterError::Ipfs(IpfsError::Denied { .. }) => StatusCode::GONE,
                 ClusterError::EpochMismatch { .. } | ClusterError::Claimed(_) => {
                     StatusCode::CONFLICT
@@ -130,7 +137,9 @@ impl ApiError {
         add_hint(&mut response, self.hint());
         // A fenced peer stays fenced.
         let is_temporary = !matches!(self, Self::Cluster(ClusterError::Fenced(_)));
-        if status == StatusCode::SERVICE_UNAVAILABLE && is_temporary {
+        if status == StatusCode::TOO_MANY_REQUESTS
+            || status == StatusCode::SERVICE_UNAVAILABLE && is_temporary
+        {
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
@@ -139,10 +148,13 @@ impl ApiError {
 
     /// Formats the error for the Pinning Service API.
     pub(crate) fn pinning_service(&self) -> Response {
-        let error = ErrorReason {
-            reason: self.to_string(),
-            details: String::new(),
+        let (reason, details) = match self {
+            Self::Cluster(ClusterError::Tenant(Refusal::Quota(_))) => {
+                ("INSUFFICIENT_FUNDS".to_owned(), self.to_string())
+            }
+            _ => (self.to_string(), String::new()),
         };
+        let error = ErrorReason { reason, details };
         let mut response = response::json(self.status(), &ErrorResponse { error });
         add_hint(&mut response, self.hint());
         response
@@ -151,6 +163,7 @@ impl ApiError {
     /// Formats the error for the IPFS API.
     pub(crate) fn kubo(&self) -> Response {
         let status = match self {
+            Self::Cluster(ClusterError::Tenant(_)) => self.status(),
             // For status 404, `ipfs` prints "Command not found" instead of the message.
             Self::Cluster(_) | Self::Status(StatusCode::NOT_FOUND, _) => {
                 StatusCode::INTERNAL_SERVER_ERROR

@@ -39,6 +39,7 @@ pub mod response;
 mod rest;
 mod routing;
 mod service;
+mod tenants;
 mod users;
 
 use std::{collections::BTreeMap, future::ready, path::PathBuf, sync::Arc, time::Duration};
@@ -46,6 +47,10 @@ use std::{collections::BTreeMap, future::ready, path::PathBuf, sync::Arc, time::
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipfs_cluster_control::{cluster::Cluster, config};
 use ipfs_cluster_protocol::api::query::Query;
+pub use ipfs_cluster_runtime::http::{
+    server::{IncomingConnections, ListenError, Server, ServerLimits},
+    tls::TlsServer,
+};
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::{access_log::LogComponent, filter},
@@ -57,15 +62,6 @@ use warp::{
     reject::{self, MethodNotAllowed},
 };
 
-use self::{
-    error::{ApiError, ErrorFormat},
-    filters::{Matched, always, by_path, recovered},
-    middleware::ServerConfig,
-    response::Response,
-    service::{ApiService, Route},
-    users::COMMANDS_PATH,
-};
-
 pub use self::{
     console::console_url,
     gateway::serve_gateway,
@@ -75,9 +71,13 @@ pub use self::{
     proxy::{ProxyConfig, ProxyTarget, serve_proxy},
     users::Users,
 };
-pub use ipfs_cluster_runtime::http::{
-    server::{IncomingConnections, ListenError, Server, ServerLimits},
-    tls::TlsServer,
+use self::{
+    error::{ApiError, ErrorFormat},
+    filters::{Matched, always, by_path, recovered},
+    middleware::ServerConfig,
+    response::Response,
+    service::{ApiService, Route},
+    users::COMMANDS_PATH,
 };
 
 /// Configuration of the REST API or the Pinning Service API.
@@ -198,6 +198,13 @@ async fn serve_api(
     metrics: &Metrics,
     connections: Option<IncomingConnections>,
 ) -> Result<Server, ListenError> {
+    if config.users.is_empty() {
+        let name = match api.component {
+            LogComponent::Rest => "REST API",
+            _ => "Pinning Service API",
+        };
+        cluster.add_open_api(name, config.listen.iter().any(Addr::is_public));
+    }
     let access = config.access(&cluster);
     let headers = config.headers.clone();
     let login = Login::for_cluster(

@@ -7,7 +7,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
-use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_control::cluster::{Cluster, RequestPlace};
 use ipfs_cluster_protocol::{api::hint::Reason, token::TokenScope};
 use ipfs_cluster_runtime::{
     env::{Addr, wall_clock},
@@ -20,6 +20,10 @@ use super::{
     refusal_log::RefusalLog,
     response::Response,
     users::{COMMANDS_PATH, PUBLISH_PATH, Unauthorized, Users, request_scope},
+};
+use crate::{
+    tenants,
+    users::{Caller, is_open_request},
 };
 
 /// Login and certificate of a server for IPFS clients. By default, each client that reaches the
@@ -67,8 +71,10 @@ enum ServerKind {
         /// Pages that may read the error responses.
         cors: Arc<Cors>,
     },
-    /// IPFS API.
+    /// RPC of the embedded node. Its pins belong to the node, so it refuses tenants.
     Ipfs,
+    /// IPFS proxy.
+    Proxy,
 }
 
 impl Login {
@@ -76,6 +82,15 @@ impl Login {
     #[must_use]
     pub fn for_ipfs(cluster: &Cluster, users: &Users) -> Option<Self> {
         (!users.is_empty()).then(|| Self::new(cluster, users, ServerKind::Ipfs))
+    }
+
+    /// Creates the login of the IPFS proxy. Without users, it only recognizes limited tokens.
+    pub(crate) fn for_proxy(cluster: &Cluster, login: Option<Self>) -> Self {
+        Self::new(
+            cluster,
+            &login.map(|login| login.users).unwrap_or_default(),
+            ServerKind::Proxy,
+        )
     }
 
     /// Creates the login of an API of the cluster. The users may be empty.
@@ -103,8 +118,12 @@ impl Login {
         }
     }
 
-    /// Checks a request. Returns the name for the access log, or the response to a refused request.
-    pub(crate) fn check<B>(&self, request: &mut Request<B>) -> Result<Option<User>, Response> {
+    /// Checks a request. Returns the name for the access log and the place among the requests of a tenant, or
+    /// the response to a refused request.
+    pub(crate) fn check<B>(
+        &self,
+        request: &mut Request<B>,
+    ) -> Result<(Option<User>, Option<RequestPlace>), Response> {
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         let tokens = self.cluster.access_tokens();
         let now = wall_clock().0 / 1000;
@@ -112,32 +131,63 @@ impl Login {
         // Kubo could serve these paths, too.
         let open_path = match self.kind {
             ServerKind::Cluster { .. } => path,
-            ServerKind::Ipfs => "",
+            ServerKind::Ipfs | ServerKind::Proxy => "",
         };
-        let caller = self
-            .users
-            .authorize(method, open_path, headers, &tokens, now);
-        let caller = caller.map_err(|rejected| {
+        let is_open = is_open_request(method, open_path);
+        let limited = match is_open {
+            true => Ok(None),
+            false => tenants::limited_caller(&self.cluster, headers, !self.users.is_empty(), now),
+        };
+        let caller = limited.transpose().unwrap_or_else(|| {
+            self.users
+                .authorize(method, open_path, headers, &tokens, now)
+        });
+        let mut caller = caller.map_err(|rejected| {
             if headers.contains_key(header::AUTHORIZATION) {
                 log(&rejected.message);
             }
             self.unauthorized(&rejected, request)
         })?;
-        if let Err(error) = caller.check_access(path, self.required_scope(request.uri())) {
+        let checked = match is_open {
+            true => Ok(None),
+            false => tenants::admit(&self.cluster, &mut caller, headers),
+        };
+        let checked =
+            checked.and_then(|place| self.check_path(&caller, request.uri()).map(|()| place));
+        let user = caller.name.clone().map(|name| match &caller.limits.tenant {
+            Some(tenant) if caller.has_cluster_token => User(format!("{tenant}/{name}")),
+            _ => User(name),
+        });
+        let place = checked.map_err(|error| {
             log(&error);
             let mut response = self.refusal(&error, request);
-            if let Some(name) = caller.name {
-                response.extensions_mut().insert(User(name));
+            if let Some(user) = user.clone() {
+                response.extensions_mut().insert(user);
             }
-            return Err(response);
-        }
-        if !self.users.is_empty() {
+            response
+        })?;
+        if !self.users.is_empty() || caller.is_limited() {
             // The IPFS node behind the proxy has another login, if any.
             request.headers_mut().remove(header::AUTHORIZATION);
         }
-        let user = caller.name.clone().map(User);
         request.extensions_mut().insert(caller);
-        Ok(user)
+        Ok((user, place))
+    }
+
+    /// Checks the limits and then the scope of a caller, as far as they do not depend on a route.
+    fn check_path(&self, caller: &Caller, uri: &http::Uri) -> Result<(), ApiError> {
+        let path = uri.path();
+        match self.kind {
+            ServerKind::Ipfs if caller.is_limited() => {
+                return Err(tenants::closed(
+                    caller,
+                    format_args!("the IPFS node; use the IPFS proxy"),
+                ));
+            }
+            ServerKind::Cluster { .. } if !path.starts_with(COMMANDS_PATH) => {}
+            _ => tenants::check_command(caller, path)?,
+        }
+        caller.check_access(path, self.required_scope(uri))
     }
 
     /// Logs why a request of a client was refused.

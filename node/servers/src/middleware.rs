@@ -106,19 +106,29 @@ fn observed(
         );
         let checked = login
             .as_ref()
-            .map_or(Ok(None), |login| login.check(&mut request));
-        let (user, response) = match checked {
-            Ok(user) => (user, service(request)),
+            .map_or(Ok((None, None)), |login| login.check(&mut request));
+        let ((user, place), response) = match checked {
+            Ok(caller) => (caller, service(request)),
             Err(refusal) => {
                 if request.uri().path().starts_with(COMMANDS_PATH) {
                     discard_upload(request);
                 }
-                (None, ready(refusal).boxed())
+                ((None, None), ready(refusal).boxed())
             }
         };
         let response = response.instrument(log_span).instrument(span.clone());
         async move {
             let mut response = response.await;
+            if let Some(place) = place {
+                // The request lasts until the end of its response.
+                let keep = move |error| {
+                    let _place = &place;
+                    error
+                };
+                response = response
+                    .map(|body| http_body_util::BodyExt::map_err(body, keep))
+                    .map(crate::response::Body::new);
+            }
             if wants_frames {
                 response = frames::with_frames(response);
             }

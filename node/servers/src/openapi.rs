@@ -145,6 +145,8 @@ impl Route {
             path,
             scope,
             is_like_go: false,
+            is_for_tenants: false,
+            is_for_sites: false,
             handler,
             operation,
         }
@@ -153,6 +155,18 @@ impl Route {
     /// Keeps status 500 for mistakes of clients, as clients of Go IPFS Cluster expect.
     pub(crate) const fn like_go(mut self) -> Self {
         self.is_like_go = true;
+        self
+    }
+
+    /// Opens the route to tenants.
+    pub(crate) const fn tenants(mut self) -> Self {
+        self.is_for_tenants = true;
+        self
+    }
+
+    /// Opens the route to the tokens for one website.
+    pub(crate) const fn sites(mut self) -> Self {
+        self.is_for_sites = true;
         self
     }
 
@@ -359,6 +373,18 @@ pub(crate) fn document(routes: &[Route]) -> Value {
         if route.is_like_go {
             operation["x-go-cluster"] = true.into();
         }
+        for (key, is_set) in [
+            ("x-tenants", route.is_for_tenants),
+            ("x-site-tokens", route.is_for_sites),
+        ] {
+            if is_set {
+                operation[key] = true.into();
+                for status in ["404", "409", "429"] {
+                    operation["responses"][status] =
+                        json!({"$ref": "#/components/responses/Error"});
+                }
+            }
+        }
         let methods = paths.entry(route.path).or_default();
         methods.insert(route.method.to_lowercase(), operation);
     }
@@ -370,6 +396,8 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             "description": "REST API of Go IPFS Cluster 1.1.6 with extensions: consistent reads, \
                             repair, content and metrics. The API ignores unknown parameters. \
                             `x-scope` is the scope that a token needs for an operation. \
+                `x-tenants` and `x-site-tokens` mark the operations for tenants and for the tokens of one site. \
+                With the header `X-Cluster-Tenant`, an administrator acts as a tenant. \
                             `x-go-cluster` marks the operations of Go IPFS Cluster, which reject some bad requests with status 500. \
                             The trailer X-Stream-Error reports an error during a streamed response. \
                             Behind a proxy that drops trailers, request frames with `X-Cluster-Stream: frames`.",

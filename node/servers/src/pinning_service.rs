@@ -19,11 +19,11 @@ use super::{
 };
 
 pub(super) const ROUTES: &[Route] = routes! { |r|
-    GET "/pins" Read, like_go => list(r).await;
-    POST "/pins" Pin, like_go => add(r).await;
-    GET "/pins/{id}" Read, like_go => get(r).await;
-    POST "/pins/{id}" Pin, like_go => replace(r).await;
-    DELETE "/pins/{id}" Pin, like_go => remove(r).await;
+    GET "/pins" Read, like_go, tenants => list(r).await;
+    POST "/pins" Pin, like_go, tenants => add(r).await;
+    GET "/pins/{id}" Read, like_go, tenants => get(r).await;
+    POST "/pins/{id}" Pin, like_go, tenants => replace(r).await;
+    DELETE "/pins/{id}" Pin, like_go, tenants => remove(r).await;
     POST "/token" Admin, like_go => issue_token(&r);
     GET "/health" Read, like_go => Ok(response::empty(StatusCode::NO_CONTENT));
 };

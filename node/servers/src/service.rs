@@ -7,7 +7,7 @@ use std::{borrow::Cow, future::ready, sync::Arc};
 
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
-use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_control::cluster::{Cluster, Limits};
 use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
 use ipfs_cluster_runtime::{http::server::ClientName, metrics::Metrics};
 use warp::{
@@ -26,6 +26,7 @@ use super::{
     response::{self, JSON, Response, empty_body, escape_html},
     users::{Caller, Users, check_scope},
 };
+use crate::tenants;
 
 /// Function that responds to a request.
 pub(crate) type Handler = fn(ApiRequest) -> BoxFuture<'static, Result<Response, ApiError>>;
@@ -39,19 +40,44 @@ pub(crate) struct Route {
     pub(crate) scope: TokenScope,
     /// Whether the statuses of errors are those of Go IPFS Cluster.
     pub(crate) is_like_go: bool,
+    /// Whether tenants may call the route. Its handler then gets a [limited](Cluster::limited) cluster.
+    pub(crate) is_for_tenants: bool,
+    /// Whether tokens for one website may call the route.
+    pub(crate) is_for_sites: bool,
     pub(crate) handler: Handler,
     /// Description for the OpenAPI document.
     pub(crate) operation: Operation,
 }
 
+impl Route {
+    /// Checks the limits and then the scope of a caller.
+    fn check(&self, caller: &Caller) -> Result<(), ApiError> {
+        let is_open = match &caller.limits {
+            Limits { site: Some(_), .. } => self.is_for_sites,
+            Limits {
+                tenant: Some(_), ..
+            } => self.is_for_tenants,
+            _ => true,
+        };
+        if !is_open {
+            return Err(tenants::closed(
+                caller,
+                format_args!("{} {}", self.method, self.path),
+            ));
+        }
+        check_scope(caller.name.as_deref(), caller.scope, self.scope)
+    }
+}
+
 /// Defines a table of [`Route`]s.
 ///
 /// A row contains the method, the path, the scope and the handler. `like_go` marks the endpoints of
-/// Go IPFS Cluster. A second part describes the operation for the OpenAPI document: ID, summary, and
+/// Go IPFS Cluster, `tenants` those for tenants, and `sites` those for the tokens of one website.
+/// A second part describes the operation for the OpenAPI document: ID, summary, and
 /// further methods of `Route` with their arguments.
 macro_rules! routes {
     (|$request:ident| $(
-        $method:ident $path:literal $scope:ident $(, $origin:ident)? => $handler:expr;
+        $method:ident $path:literal $scope:ident $(, $mark:ident)* => $handler:expr;
         $($id:literal, $summary:literal $(, $option:ident $(::<$type:ty>)? ($($value:expr)?))*;)?
     )*) => {
         &[$($crate::service::Route::new(
@@ -63,7 +89,7 @@ macro_rules! routes {
                 $handler
             }),
         )
-        $(.$origin())?
+        $(.$mark())*
         $(.describe($id, $summary)$(.$option$(::<$type>)?($($value)?))*)?),*]
     };
 }
@@ -179,14 +205,13 @@ impl ApiService {
         caller: Caller,
         client: Option<ClientName>,
     ) -> Response {
-        if let Err(error) = check_scope(caller.name.as_deref(), caller.scope, route.endpoint.scope)
-        {
+        if let Err(error) = route.endpoint.check(&caller) {
             self.login.log_refusal(client.as_ref(), &error);
             return (self.error_format)(&error);
         }
         let (head, body) = request.into_parts();
         let request = ApiRequest {
-            cluster: self.cluster.clone(),
+            cluster: self.cluster.limited(&caller.limits),
             metrics: self.metrics.clone(),
             users: self.users.clone(),
             user: caller.name,

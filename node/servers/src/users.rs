@@ -13,9 +13,10 @@ use base64::{
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use ipfs_cluster_consensus::tokens::TokenList;
+use ipfs_cluster_control::cluster::Limits;
 use ipfs_cluster_protocol::{
     api::{hint::Reason, query::Query, time::Time, token::TOKEN_PREFIX},
-    token::TokenScope,
+    token::{AccessToken, TokenScope},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
@@ -30,6 +31,11 @@ use super::error::ApiError;
 pub(crate) fn is_open_path(path: &str) -> bool {
     ["/health", "/health/live", "/health/ready", "/console"].contains(&path)
         || path.starts_with("/console/")
+}
+
+/// Returns whether a request requires no login.
+pub(crate) fn is_open_request(method: &Method, path: &str) -> bool {
+    method == Method::OPTIONS || method == Method::GET && is_open_path(path)
 }
 
 const BASIC_CHALLENGE: HeaderValue =
@@ -48,6 +54,7 @@ pub(crate) struct Caller {
     pub(crate) scope: TokenScope,
     /// Whether the request contains a token of the cluster.
     pub(crate) has_cluster_token: bool,
+    pub(crate) limits: Limits,
 }
 
 impl Caller {
@@ -57,7 +64,35 @@ impl Caller {
             name,
             scope: TokenScope::Admin,
             has_cluster_token: false,
+            limits: Limits::default(),
         }
+    }
+
+    /// Returns the sender of a token of the cluster, unless it has expired. `now` is in seconds since the Unix
+    /// epoch.
+    pub(crate) fn with_token(known: &AccessToken, now: u64) -> Result<Self, Unauthorized> {
+        if let Some(end) = known.expires_at.filter(|end| end.0 / 1000 <= now) {
+            let day = Time::from(end).to_string();
+            let day = day.split('T').next().unwrap_or_default();
+            return Err(Unauthorized {
+                hint: Some(format!(
+                    "create another token: {:?} expired on {day}",
+                    known.name
+                )),
+                ..Unauthorized::invalid_token()
+            });
+        }
+        Ok(Self {
+            name: Some(known.name.clone()),
+            scope: known.scope,
+            has_cluster_token: true,
+            limits: Limits::default(),
+        })
+    }
+
+    /// Returns whether the caller acts for a tenant or for one website.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.limits != Limits::default()
     }
 
     /// Checks the rights for a path. Requests for a JWT need a password or another JWT, because a
@@ -140,12 +175,12 @@ const PIN_COMMANDS: &[&str] = &[
     "pin/update",
 ];
 
-/// Returns the scope that a path of the IPFS API requires.
-pub(crate) fn command_scope(path: &str) -> TokenScope {
+/// Returns the command in a path of the IPFS API.
+pub(crate) fn command_name(path: &str) -> &str {
     // Further paths of Kubo include its debug information.
     let command = path.strip_prefix(COMMANDS_PATH).unwrap_or_default();
     // Pin commands accept an argument in the path.
-    let command = match command.rsplit_once('/') {
+    match command.rsplit_once('/') {
         Some((pins @ ("pin/add" | "pin/ls" | "pin/rm"), argument))
             if argument
                 .bytes()
@@ -154,7 +189,12 @@ pub(crate) fn command_scope(path: &str) -> TokenScope {
             pins
         }
         _ => command,
-    };
+    }
+}
+
+/// Returns the scope that a path of the IPFS API requires.
+pub(crate) fn command_scope(path: &str) -> TokenScope {
+    let command = command_name(path);
     if READ_COMMANDS.contains(&command) {
         TokenScope::Read
     } else if PIN_COMMANDS.contains(&command) {
@@ -212,8 +252,7 @@ impl Users {
         tokens: &TokenList,
         now: u64,
     ) -> Result<Caller, Unauthorized> {
-        let open = method == Method::OPTIONS || method == Method::GET && is_open_path(path);
-        if self.0.is_empty() || open {
+        if self.0.is_empty() || is_open_request(method, path) {
             return Ok(Caller::admin(None));
         }
         let given = headers
@@ -285,7 +324,7 @@ impl Unauthorized {
         }
     }
 
-    fn invalid_token() -> Self {
+    pub(crate) fn invalid_token() -> Self {
         Self::new("unauthorized: invalid token", [INVALID_TOKEN_CHALLENGE])
     }
 }
@@ -299,22 +338,7 @@ fn verify_cluster_token(
     let Some(known) = tokens.find(token) else {
         return Err(Unauthorized::invalid_token());
     };
-    if let Some(end) = known.expires_at.filter(|end| end.0 / 1000 <= now) {
-        let day = Time::from(end).to_string();
-        let day = day.split('T').next().unwrap_or_default();
-        return Err(Unauthorized {
-            hint: Some(format!(
-                "create another token: {:?} expired on {day}",
-                known.name
-            )),
-            ..Unauthorized::invalid_token()
-        });
-    }
-    Ok(Caller {
-        name: Some(known.name.clone()),
-        scope: known.scope,
-        has_cluster_token: true,
-    })
+    Caller::with_token(known, now)
 }
 
 /// Returns whether a request to a server without users has a token of the cluster with a scope.
@@ -331,7 +355,7 @@ pub(crate) fn has_cluster_token(
     scheme.eq_ignore_ascii_case(b"bearer") && caller.is_ok_and(|caller| caller.scope >= scope)
 }
 
-fn split_scheme(value: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_scheme(value: &[u8]) -> (&[u8], &[u8]) {
     let at = value.iter().position(|b| *b == b' ').unwrap_or(value.len());
     let (scheme, rest) = value.split_at(at);
     (scheme, rest.strip_prefix(b" ").unwrap_or(rest))

@@ -246,6 +246,9 @@ async fn serve_embedded_ipfs(
     let mut rpc = None;
     if !wanted.rpc_listen_multiaddress.is_empty() {
         let listen = &wanted.rpc_listen_multiaddress;
+        if access.login.is_none() {
+            cluster.add_open_api("IPFS RPC", listen.iter().any(Addr::is_public));
+        }
         let hosts = &config.api.allowed_hosts;
         let server = api::serve_ipfs_rpc(listen, access, hosts, env, node.clone(), metrics);
         let server = server.await?;

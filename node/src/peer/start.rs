@@ -328,6 +328,7 @@ impl Components {
         workers.spawn("updates", updates::run(leader.clone()));
         workers.spawn("shard claims", shards::run(leader.clone()));
         workers.spawn("expiry", expiry::run(leader, interval));
+        workers.spawn("tenants", self.cluster.clone().run_tenants());
         self.cluster.names().start(&mut workers);
         tokio::select! {
             biased;

@@ -478,6 +478,15 @@ const MISTAKES: &str = r#"
 400 POST /tokens {}
 404 DELETE /tokens/none
 404 DELETE /tokens/a%20b%00
+400 POST /tenants/A%20b {}
+400 POST /tenants/a {"max_size":-1}
+400 POST /tenants/a {"add_domains":["a_b"]}
+400 POST /tenants/a {"replication_factor_min":3,"replication_factor_max":2}
+404 POST /tenants/a {"exists":true}
+404 DELETE /tenants/none
+400 DELETE /tenants/none?purge=x
+404 GET /tenant
+400 POST /sites/a.test/tokens {"name":"a","scope":"admin"}
 400 POST /verify?cids=abc
 404 POST /verify?cids=bafkqaaa
 400 POST /verify?peer={other}

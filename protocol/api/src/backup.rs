@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
     codec::DecodeError,
+    limited_token::LimitedToken,
     limits::ROW_BYTES_MAX,
     records::{Kind, Record},
     stable_hash::StableHasher,
     state::ROW_FORMAT,
+    tenant::Tenant,
     token::AccessToken,
+    version::Version,
 };
 use multibase::Base;
 use schemars::JsonSchema;
@@ -26,7 +29,7 @@ pub const RECORDS_PER_REQUEST_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SavedRecord {
-    /// Kind of the record: `token`, `site`, `name`, `rule` or `version`.
+    /// Kind of the record: `token`, `site`, `name`, `rule`, `version`, `tenant` or `limited token`.
     pub kind: String,
     /// Description for readers. A restore ignores it.
     #[serde(default)]
@@ -51,7 +54,8 @@ impl SavedRecord {
             row: Base::Base64Pad.encode([row, &checksum(kind.noun, row)].concat()),
         };
         // Unlike events, backups are only for administrators.
-        if let Some(token) = saved.decode::<AccessToken>() {
+        let limited = || Some(saved.decode::<LimitedToken>()?.token);
+        if let Some(token) = saved.decode::<AccessToken>().or_else(limited) {
             saved.about = format!("{} {}", token.name, saved.about);
         }
         Ok(saved)
@@ -63,6 +67,19 @@ impl SavedRecord {
         match bytes.split_last_chunk() {
             Some((row, sum)) if *sum == checksum(&self.kind, row) => Ok(row.to_vec()),
             _ => Err("the record is damaged".to_owned()),
+        }
+    }
+
+    /// Returns the place of the kind in a restore. Records need those of lower ranks: versions their website,
+    /// and tokens, websites and names their tenant.
+    #[must_use]
+    pub fn restore_rank(&self) -> u8 {
+        match self.kind.as_str() {
+            AccessToken::NOUN => 0,
+            Tenant::NOUN => 1,
+            Version::NOUN => 3,
+            LimitedToken::NOUN => 4,
+            _ => 2,
         }
     }
 

@@ -7,6 +7,7 @@ use ipfs_cluster_core::{
     claim::{self, Claim, Owner},
     pin::{PinMode, PinSpec, Replication},
     state::query::DescribedClaim,
+    tenant::check_name,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct OwnerInfo {
-    /// `operator`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request` or `update`.
+    /// `operator`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request`, `update` or `tenant`.
     pub kind: String,
     /// Host, IPNS name, root CID, number of the upload, request ID, or new CID of the update.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -31,6 +32,9 @@ pub struct OwnerInfo {
     /// Number of the version of a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
+    /// Tenant to which the claim belongs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 impl From<&Owner> for OwnerInfo {
@@ -44,11 +48,21 @@ impl From<&Owner> for OwnerInfo {
             Owner::Deployment(host) => ("deployment", host.clone(), None),
             Owner::Backup => ("backup", String::new(), None),
             Owner::Request(id) => ("request", id.to_string(), None),
-            Owner::Update(cid) => ("update", cid.to_string(), None),
+            Owner::Update(cid) | Owner::TenantUpdate(_, cid) => ("update", cid.to_string(), None),
+            Owner::Tenant(_, id) => ("tenant", id.to_string(), None),
             _ => ("unknown", String::new(), None),
         };
         let kind = kind.to_owned();
-        Self { kind, id, version }
+        let tenant = match owner {
+            Owner::Tenant(name, _) | Owner::TenantUpdate(name, _) => Some(name.clone()),
+            _ => None,
+        };
+        Self {
+            kind,
+            id,
+            version,
+            tenant,
+        }
     }
 }
 
@@ -63,6 +77,7 @@ impl OwnerInfo {
             "upload" => Owner::Upload(id.parse().ok()?),
             "deployment" => Owner::Deployment(parse_host(id).ok()?),
             "backup" => Owner::Backup,
+            "tenant" => Owner::Tenant(self.tenant.clone()?, id.parse().ok()?),
             "request" => Owner::Request(id.parse().ok()?),
             _ => return None,
         })
@@ -151,7 +166,10 @@ impl From<&Claim> for ClaimInfo {
     fn from(claim: &Claim) -> Self {
         let spec = &claim.spec;
         Self {
-            owner: (&claim.owner).into(),
+            owner: OwnerInfo {
+                tenant: claim.tenant().map(str::to_owned),
+                ..(&claim.owner).into()
+            },
             role: String::new(),
             ending: String::new(),
             since: claim.since.into(),
@@ -202,6 +220,12 @@ impl ClaimInfo {
         };
         spec.check_restored_limits().map_err(|e| invalid(&e))?;
         let mut claim = Claim::new(owner, spec);
+        if claim.tenant().is_none() {
+            claim.payer.clone_from(&self.owner.tenant);
+        }
+        if let Some(tenant) = claim.tenant() {
+            check_name(tenant).map_err(|e| invalid(&e))?;
+        }
         claim.since = self.since.timestamp().unwrap_or(claim.since);
         Ok(claim)
     }

@@ -36,6 +36,7 @@ pub mod query;
 pub mod selection;
 pub mod site;
 pub mod status;
+pub mod tenant;
 pub mod token;
 pub mod verify;
 

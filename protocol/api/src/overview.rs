@@ -41,6 +41,9 @@ pub struct Overview {
     pub repair: Option<RepairReport>,
     /// Current problems, the most severe first.
     pub problems: Vec<Problem>,
+    /// Number of the tenants.
+    #[serde(default)]
+    pub tenants: u64,
 }
 
 /// Member of the cluster. Unknown values are `null`.
@@ -392,6 +395,8 @@ pub enum ProblemCode {
     StatusUnknown,
     /// A peer has not hashed all of its copies for two intervals.
     VerificationOverdue,
+    /// The cluster has tenants, and other machines reach an API of the contacted peer without a login.
+    OpenApi,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -399,7 +404,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -420,6 +425,7 @@ impl ProblemCode {
         Self::Denylist,
         Self::StatusUnknown,
         Self::VerificationOverdue,
+        Self::OpenApi,
     ];
 
     /// Returns the name in the API.
@@ -444,6 +450,7 @@ impl ProblemCode {
             Self::Certificate => "certificate",
             Self::Names => "names",
             Self::Denylist => "denylist",
+            Self::OpenApi => "open_api",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

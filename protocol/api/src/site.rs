@@ -34,6 +34,9 @@ pub struct SiteInfo {
     /// Number of the versions in the history.
     #[serde(default)]
     pub versions: u64,
+    /// Tenant that owns the site. Absent for sites of the operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Maximum number of versions in a page of a history.

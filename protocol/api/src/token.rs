@@ -1,7 +1,10 @@
 //! Tokens of the API. The state contains only their hashes, so a token appears once: in the
 //! response to its creation.
 
-use ipfs_cluster_core::token::{AccessToken, TokenScope};
+use ipfs_cluster_core::{
+    limited_token::LimitedToken,
+    token::{AccessToken, TokenScope},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +24,18 @@ pub struct TokenInfo {
     pub created_at: Time,
     /// Time from which the token is invalid, or `null`.
     pub expires_at: Option<Time>,
+    /// Only site to which the token deploys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+}
+
+impl From<&LimitedToken> for TokenInfo {
+    fn from(limited: &LimitedToken) -> Self {
+        Self {
+            site: limited.site.clone(),
+            ..Self::from(&limited.token)
+        }
+    }
 }
 
 impl From<&AccessToken> for TokenInfo {
@@ -30,6 +45,7 @@ impl From<&AccessToken> for TokenInfo {
             scope: token.scope,
             created_at: token.created_at.into(),
             expires_at: token.expires_at.map(Time::from),
+            site: None,
         }
     }
 }

@@ -7,11 +7,13 @@
 //! | expiry | the latest one, if all claims have one |
 //! | name, metadata, rules | those of the operator, else of the oldest claim; with the factor -1, rules have no effect |
 //! | size limit | none if the pin has several claims |
+//!
+//! Names, metadata and origins of tenants stay in their claims.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::IfRev,
+    command::{IfRev, LEVEL_CLAIMS, LEVEL_TENANTS},
     id::{Cid, PeerId, Rev},
     name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
@@ -55,6 +57,12 @@ pub enum Owner {
     /// Update to this CID, on the old content until the new content has its copies.
     #[serde(rename = "x")]
     Update(Cid),
+    /// Pin of the tenant with this name. Each is a request, whichever API has added it.
+    #[serde(rename = "t")]
+    Tenant(String, PinRequestId),
+    /// Like [`Owner::Update`], for the tenant with this name.
+    #[serde(rename = "y")]
+    TenantUpdate(String, Cid),
 }
 
 impl Owner {
@@ -79,6 +87,12 @@ pub struct Claim {
     /// Start of the claim. The state machine uses the log time if this one is later.
     #[serde(rename = "t")]
     pub since: Timestamp,
+    /// Tenant of the website or the name that owns the claim, see [`Claim::tenant`].
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub payer: Option<String>,
+    /// Whether this pin of a tenant stands for its sites and names until a restore brings them back.
+    #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
+    pub stands_in: bool,
 }
 
 impl Claim {
@@ -86,7 +100,44 @@ impl Claim {
     #[must_use]
     pub fn new(owner: Owner, spec: PinSpec) -> Self {
         let since = Timestamp(u64::MAX);
-        Self { owner, spec, since }
+        Self {
+            owner,
+            spec,
+            since,
+            payer: None,
+            stands_in: false,
+        }
+    }
+
+    /// Returns the same claim at the expense of a tenant.
+    #[must_use]
+    pub fn paid_by(self, tenant: Option<&str>) -> Self {
+        Self {
+            payer: tenant.map(str::to_owned),
+            ..self
+        }
+    }
+
+    /// Returns the tenant toward whose quotas the claim counts. Only this tenant can end it.
+    #[must_use]
+    pub fn tenant(&self) -> Option<&str> {
+        match &self.owner {
+            Owner::Tenant(name, _) | Owner::TenantUpdate(name, _) => Some(name),
+            _ => self.payer.as_deref(),
+        }
+    }
+
+    /// Returns the options that may enter the pin, which all owners share.
+    pub(crate) fn shared_spec(&self) -> PinSpec {
+        let mut spec = self.spec.clone();
+        if self.tenant().is_some() {
+            if !matches!(self.owner, Owner::Version(..)) {
+                spec.name.clear();
+            }
+            spec.metadata.retain(|key, _| key == RULES_KEY);
+            spec.origins.clear();
+        }
+        spec
     }
 }
 
@@ -100,6 +151,9 @@ pub struct PinClaims {
     pub operator: Option<PinSpec>,
     /// First few of the other owners.
     pub owners: Vec<Owner>,
+    /// Number of the claims of tenants.
+    #[serde(default)]
+    pub of_tenants: u64,
     /// Claims that a restore brings back. Empty except in backups and exports.
     #[serde(skip)]
     pub saved: Vec<Claim>,
@@ -181,7 +235,7 @@ impl PinSpec {
     }
 }
 
-/// Command that exists from [`LEVEL_CLAIMS`](crate::command::LEVEL_CLAIMS) on.
+/// Command that exists from [`LEVEL_CLAIMS`] on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
@@ -281,7 +335,7 @@ pub enum ClaimCommand {
         /// Host name of the website.
         #[serde(rename = "h")]
         host: String,
-        /// Whether the claims of the versions end. Otherwise they go to the operator.
+        /// Whether the claims of the versions end. Otherwise they become pins of its owner.
         #[serde(rename = "u")]
         unpin: bool,
     },
@@ -297,6 +351,16 @@ pub enum ClaimCommand {
 }
 
 impl ClaimCommand {
+    /// Returns the feature level that this command requires.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            Self::Add { claims, .. } => feature_level(claims),
+            Self::Deploy(deployment) if deployment.tenant.is_some() => LEVEL_TENANTS,
+            _ => LEVEL_CLAIMS,
+        }
+    }
+
     /// Returns the CID that the command pins.
     #[must_use]
     pub fn pinned_cid(&self) -> Option<&Cid> {
@@ -305,6 +369,15 @@ impl ClaimCommand {
             Self::Update { spec, .. } | Self::FinishUpload { root: spec, .. } => Some(&spec.cid),
             _ => None,
         }
+    }
+}
+
+/// Returns the feature level from which peers understand some claims.
+#[must_use]
+pub fn feature_level(claims: &[Claim]) -> u32 {
+    match claims.iter().any(|claim| claim.tenant().is_some()) {
+        true => LEVEL_TENANTS,
+        false => LEVEL_CLAIMS,
     }
 }
 
@@ -331,6 +404,9 @@ pub struct Deployment {
     /// Number of the version in a backup. The version gets it unless another target has it.
     #[serde(rename = "n")]
     pub number: Option<u64>,
+    /// Tenant to which the website belongs. Without one, a new website belongs to the operator.
+    #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 impl Deployment {
@@ -344,6 +420,7 @@ impl Deployment {
             keep: None,
             needs_pin: false,
             number: None,
+            tenant: None,
         }
     }
 }

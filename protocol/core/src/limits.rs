@@ -26,6 +26,20 @@ pub const EXPIRED_PINS_MAX: usize = 1024;
 pub const TOKENS_MAX: usize = 1000;
 /// Maximum length of the name of a token in bytes.
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
+/// Maximum number of tenants.
+pub const TENANTS_MAX: usize = 1000;
+/// Maximum length of the name of a tenant in bytes.
+pub const TENANT_NAME_BYTES_MAX: usize = 63;
+/// Maximum number of tokens of a tenant.
+pub const TENANT_TOKENS_MAX: usize = 10;
+/// Maximum number of websites of a tenant, and of its domains.
+pub const TENANT_SITES_MAX: usize = 100;
+/// Maximum number of versions of a website of a tenant.
+pub const TENANT_VERSIONS_MAX: u64 = 1000;
+/// Maximum number of IPNS names of a tenant.
+pub const TENANT_NAMES_MAX: usize = 100;
+/// Maximum number of requests of a tenant for one CID.
+pub const TENANT_REQUESTS_PER_PIN_MAX: usize = 64;
 /// Maximum number of websites.
 pub const SITES_MAX: usize = 10_000;
 /// Maximum number of versions of a website. One command removes all of them with the website.

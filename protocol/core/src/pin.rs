@@ -239,7 +239,7 @@ pub struct PinSpec {
     pub related_cid: Option<Cid>,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

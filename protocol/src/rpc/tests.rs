@@ -13,13 +13,22 @@ use crate::{
         peers::{IpfsInfo, PeerInfo, RepoGcKey, RepoGcPeer},
         time::Time,
     },
+    claim::Owner,
+    command::{Rejection, Session},
+    deny::RuleHash,
     gossip::{MetricVersion, MetricsMessage, StatusMessage},
-    id::{Boot, Incarnation},
+    id::{Boot, Incarnation, LogIndex},
     limits::FRAME_BYTES_MAX,
-    pin::{PinPhase, Replication},
+    name::NameChange,
+    pin::{Pin, PinPhase, PinSpec, Replication},
+    records::RecordChange,
+    request::{PinRequestId, PinRequestKey},
+    state::restore::RestoredPin,
     state_hashes::StateHash,
     status::{AttemptInfo, OwnTable, PullRequest, PullScope, TableId},
-    token::{TokenChange, TokenScope},
+    tenant::TenantAction,
+    time::Timestamp,
+    token::{AccessToken, TokenChange, TokenScope},
 };
 
 /// Generators for the values in messages.
@@ -329,6 +338,10 @@ impl Sample {
                 spec: *self.pin_spec(),
                 holders: self.maybe(vec![self.peer()]),
             })),
+            WriteRequest::Tenant(
+                self.text.clone(),
+                Box::new(TenantWrite::Action(TenantAction::ContinueRemoval)),
+            ),
             WriteRequest::SetSite {
                 host: self.text.clone(),
                 target: self.maybe(self.text.clone()),
@@ -396,7 +409,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         WriteRequest::CreateToken { .. } | WriteRequest::RevokeToken { .. } => {}
         WriteRequest::SetSite { .. } | WriteRequest::ChangeName { .. } => {}
         WriteRequest::SetDenied { .. } | WriteRequest::ChangeRecord(_) => {}
-        WriteRequest::Claim(_) => {}
+        WriteRequest::Claim(_) | WriteRequest::Tenant(..) => {}
     }
 }
 

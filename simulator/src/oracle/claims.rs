@@ -5,7 +5,7 @@
 //! certainly follows it.
 
 use crate::{
-    claims::{Action, Factors, Operation, Outcome},
+    claims::{Action, Factors, Operation, Outcome, TenantAction},
     workload::Shared,
 };
 
@@ -114,6 +114,13 @@ impl<'a> Round<'a> {
             _ => Threat::None,
         };
         let ends = match (claim.action, later.action) {
+            (
+                Action::OfTenant { tenant, action },
+                Action::OfTenant {
+                    tenant: other,
+                    action: later,
+                },
+            ) => tenant == other && ends_for_tenant(later, action),
             (Action::Pin { .. } | Action::Update { .. }, _) => return as_operator(),
             (Action::Request { .. }, action) => is_unpin || withdraws(action, number),
             (Action::Publish { .. }, Action::Publish { file: other }) => Some(other) != file,
@@ -148,9 +155,15 @@ impl<'a> Round<'a> {
                     return from == file || to == file;
                 }
                 Action::Pin { expires_at, .. } if expires_at.is_some() => false,
-                Action::Pin { .. } | Action::Update { .. } | Action::Request { .. } => {
-                    claim.action.claimed() == Some(file)
-                }
+                // The site refers to its content.
+                Action::OfTenant {
+                    action: TenantAction::Deploy(_),
+                    ..
+                } => false,
+                Action::Pin { .. }
+                | Action::Update { .. }
+                | Action::Request { .. }
+                | Action::OfTenant { .. } => claim.action.claimed() == Some(file),
                 Action::RemoveSite { site, unpin: false } => self.effective().any(|(_, op)| {
                     matches!(op.action, Action::Deploy { site: own, .. } if own == site)
                         && op.action.claimed() == Some(file)
@@ -167,7 +180,12 @@ impl<'a> Round<'a> {
         let is_request = matches!(claim.action, Action::Request { .. });
         let mut later = self.effective().filter(|(_, op)| !op.may_precede(claim));
         later.any(|(_, op)| match op.action {
-            // A refusal states that nothing of that kind is left.
+            Action::OfTenant { tenant, action: later } => {
+  let is_done = op.is_acknowledged() || matches!(later, TenantAction::Unpin(_)) && op.outcome() == Outcome::Refused;
+  is_done && matches!(claim.action, Action::OfTenant { tenant: owner, action } if owner == tenant && ends_for_tenant(later, action))
+}
+_ if matches!(claim.action, Action::OfTenant { .. }) => false,
+// A refusal states that nothing of that kind is left.
             Action::Unpin { file: own } => own == file && op.outcome() != Outcome::Unknown,
             _ if !op.is_acknowledged() => false,
             action if is_request => withdraws(action, number),
@@ -186,6 +204,10 @@ impl<'a> Round<'a> {
             }
             | Action::Deploy {
                 upload: Some(_), ..
+            }
+            | Action::OfTenant {
+                action: TenantAction::Deploy(_),
+                ..
             } => !op.is_acknowledged(),
             _ => false,
         };
@@ -194,6 +216,19 @@ impl<'a> Round<'a> {
             .iter()
             .filter(|(_, op)| op.action.claimed() == Some(file));
         self.may_expire(file) || own.any(|(_, op)| is_lingering(op))
+    }
+}
+
+/// Returns whether an action of a tenant ends a claim of the same tenant.
+fn ends_for_tenant(action: TenantAction, claim: TenantAction) -> bool {
+    let is_site = matches!(claim, TenantAction::Deploy(_));
+    match action {
+        TenantAction::Purge => true,
+        TenantAction::RemoveSite => is_site,
+        TenantAction::Unpin(file) | TenantAction::Update { from: file, .. } => {
+            !is_site && claim.claimed() == Some(file)
+        }
+        _ => false,
     }
 }
 

@@ -64,14 +64,24 @@ impl Reply {
 /// Sends a request on its own connection. `request` is the method and the path.
 pub(super) async fn send(
     connector: &dyn Connector,
-    (peer, port): (HostId, u16),
+    to: (HostId, u16),
     request: &str,
+    body: Body,
+) -> Result<Reply, Failure> {
+    send_with(connector, to, (request, ""), body).await
+}
+
+/// Like [`send`], with further header lines.
+pub(super) async fn send_with(
+    connector: &dyn Connector,
+    (peer, port): (HostId, u16),
+    (request, headers): (&str, &str),
     Body(content_type, body): Body,
 ) -> Result<Reply, Failure> {
     let host = address_of(peer).to_string();
     let head = format!(
         "{request} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\nTE: trailers\r\n\
-         Content-Length: {}\r\nContent-Type: {content_type}\r\n\r\n",
+         Content-Length: {}\r\nContent-Type: {content_type}\r\n{headers}\r\n",
         body.len()
     );
     let tls = None;

@@ -315,6 +315,46 @@ const tests = {
     await page.getByRole('button', { name: 'Add content' }).waitFor({ state: 'hidden' })
     await checkAccessibility(page, 'overview without permission to write')
   },
+
+  async tenants(page, dir, operator, alice) {
+    const signIn = async (token, title) => {
+      await page.getByLabel('Or a token').fill(token)
+      await click(page, 'Sign in')
+      await heading(page, title)
+    }
+    await signIn(alice, 'alice')
+    await see(page, 'of 1 MB')
+    await checkAccessibility(page, 'overview of a tenant')
+    assert.deepEqual(await page.getByRole('navigation', { name: 'Views' }).getByRole('link').allInnerTexts(), ['Overview', 'Pins', 'Sites'])
+    const site = join(dir, 'holiday')
+    await mkdir(site)
+    await writeFile(join(site, 'index.html'), '<h1>Holiday</h1>')
+    await drop(page, [site])
+    await click(page, 'Add')
+    await click(page, 'Open pin', 'link')
+    await see(page, 'Stored')
+    await checkAccessibility(page, 'pin of a tenant')
+    await click(page, 'Unpin…')
+    await click(page, 'Unpin')
+    await see(page, 'Nothing is pinned yet')
+    await click(page, 'Undo')
+    await page.getByRole('table').getByRole('link', { name: 'holiday' }).waitFor()
+    assert(!(await page.locator('main').innerText()).includes('of-bob'))
+    await view(page, 'Sites')
+    await see(page, 'No sites yet')
+    await drop(page, [site])
+    await page.getByLabel('Domain').fill('alice.test')
+    await click(page, 'Deploy')
+    await page.getByRole('cell', { name: 'alice.test' }).waitFor()
+
+    await view(page, 'Overview')
+    await click(page, 'Sign out')
+    await signIn(operator, 'Your content is safe.')
+    await view(page, 'Tenants')
+    await heading(page, '2 tenants')
+    await page.getByRole('row', { name: /^alice \d+ B of 1 MB 2 of/ }).waitFor()
+    await checkAccessibility(page, 'tenants')
+  },
 }
 
 const [name, url, ...parameters] = process.argv.slice(2)

@@ -1,4 +1,4 @@
-// Runs the compliance suite of the Pinning Service API: node run.mjs PINNING_URL REST_URL USER:PASSWORD
+// Runs the compliance suite of the Pinning Service API: node run.mjs PINNING_URL REST_URL USER:PASSWORD [TOKEN]
 //
 // Four expectations compare responses with the schemas of the specification, which no package contains. They run if
 // PINNING_SERVICE_SPEC is the path of ipfs-pinning-service.yaml, version 1.0.0.
@@ -9,14 +9,14 @@ import { stripVTControlCharacters } from 'node:util'
 const EXPECTATIONS = process.env.PINNING_SERVICE_SPEC ? 89 : 85
 const TIMEOUT_MS = 15 * 60 * 1000
 
-const [PINNING_URL, REST_URL, credentials] = process.argv.slice(2).map(text => text.replace(/\/$/, ''))
+const [PINNING_URL, REST_URL, credentials, ownToken] = process.argv.slice(2).map(text => text.replace(/\/$/, ''))
 const login = await fetch(`${REST_URL}/token`, { method: 'POST', headers: { authorization: `Basic ${btoa(credentials)}` } })
 const { token: TOKEN } = await login.json()
 
 const program = 'node_modules/@ipfs-shipyard/pinning-service-compliance/dist/src/index.js'
-const suite = spawnSync(process.execPath, ['--import', './setup.mjs', program, '-s', PINNING_URL, TOKEN], {
+const suite = spawnSync(process.execPath, ['--import', './setup.mjs', program, '-s', PINNING_URL, ownToken ?? TOKEN], {
   cwd: fileURLToPath(new URL('.', import.meta.url)),
-  env: { ...process.env, PINNING_URL, REST_URL, TOKEN },
+  env: { ...process.env, PINNING_URL, REST_URL, TOKEN, PINNING_TOKEN: ownToken ?? TOKEN },
   encoding: 'utf8',
   timeout: TIMEOUT_MS
 })

@@ -3,7 +3,7 @@ import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getQueue } from './node_modules/@ipfs-shipyard/pinning-service-compliance/dist/src/utils/getQueue.js'
 
-const { PINNING_URL, REST_URL, TOKEN, PINNING_SERVICE_SPEC } = process.env
+const { PINNING_URL, REST_URL, TOKEN, PINNING_TOKEN, PINNING_SERVICE_SPEC } = process.env
 
 // The suite would download the specification for its schemas.
 const util = createRequire(import.meta.url)('oas2joi/lib/util')
@@ -19,9 +19,9 @@ process.hrtime = Object.assign((...earlier) => {
   return reading
 }, hrtime)
 
-async function request (url, options) {
+async function request (url, token, options) {
   // The peer could close an idle connection at the moment of its reuse.
-  const response = await fetch(url, { ...options, headers: { authorization: `Bearer ${TOKEN}`, connection: 'close' } })
+  const response = await fetch(url, { ...options, headers: { authorization: `Bearer ${token}`, connection: 'close' } })
   if (!response.ok) throw new Error(`${url}: ${response.status} ${await response.text()}`)
   return response.json()
 }
@@ -31,9 +31,9 @@ async function finishPins () {
   for (const reading of readings.splice(0)) {
     const body = new FormData()
     body.append('file', new Blob([reading]))
-    await request(`${REST_URL}/api/v0/block/put`, { method: 'POST', body })
+    await request(`${REST_URL}/api/v0/block/put`, TOKEN, { method: 'POST', body })
   }
-  while ((await request(`${PINNING_URL}/pins?status=queued,pinning`)).count > 0) await sleep(100)
+  while ((await request(`${PINNING_URL}/pins?status=queued,pinning`, PINNING_TOKEN)).count > 0) await sleep(100)
 }
 
 const queue = getQueue(PINNING_URL)

@@ -60,6 +60,7 @@ mod sizes;
 mod slow_links;
 mod startup_errors;
 mod stored_data;
+mod tenants;
 mod timing;
 mod traces;
 mod uploads;

@@ -36,7 +36,7 @@ fn run_python(path: &str, args: &[&str]) {
     run(repository().join(PYTHON).to_str().unwrap(), path, args);
 }
 
-fn url(port: u16) -> String {
+pub(crate) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}/")
 }
 

@@ -21,7 +21,7 @@ use crate::kubo::KuboDaemon;
 /// Service of Go IPFS Cluster. `tests/peers/install` does not install it.
 pub(crate) const GO_CLUSTER: &str = "target/peers/go-cluster/ipfs-cluster-service";
 
-fn succeed(command: &mut Command) -> String {
+pub(crate) fn succeed(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()

@@ -27,6 +27,7 @@ mod origins;
 mod pebble;
 mod public_network;
 mod replace_kubo;
+mod tenants;
 mod unixfs_importer;
 mod uploads;
 mod verify;
@@ -64,7 +65,8 @@ const PYTHON: &str = "target/peers/py/bin/python";
 /// Current version of Kubo. Its installation requires micromamba or conda.
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
 /// Files that some machines cannot have.
-const OPTIONAL: [&str; 5] = [
+const OPTIONAL: [&str; 6] = [
+    tenants::GO_CTL,
     import::GO_CLUSTER,
     KUBO,
     names::FAKETIME,
@@ -86,6 +88,18 @@ const TESTS: &[(&str, &str, fn())] = &[
         PINNING_COMPLIANCE,
         clients::pinning_compliance,
     ),
+    (
+        "two_tenants_pass_compliance_suite",
+        PINNING_COMPLIANCE,
+        tenants::compliance,
+    ),
+    (
+        "tenant_pins_with_ipfs_pin_remote",
+        KUBO,
+        tenants::pin_remote,
+    ),
+    ("tenant_uses_go_ctl", tenants::GO_CTL, tenants::go_ctl),
+    ("tenant_signs_in_to_console", BROWSER, tenants::console),
     ("console_manages_pins", BROWSER, console::pins),
     (
         "console_shows_lost_peer_and_repair",

@@ -181,7 +181,12 @@ impl CommandContext {
                 printable(&result.revoked_tokens.join(", "))
             );
         }
-        if !args.dry_run && result.restored.get("token").is_some_and(|count| *count > 0) {
+        if !args.dry_run
+            && result
+                .restored
+                .iter()
+                .any(|(kind, count)| kind.ends_with("token") && *count > 0)
+        {
             eprintln!(
                 "Tokens that were revoked after the backup are valid again: check `ipfs-cluster-ctl token ls`."
             );

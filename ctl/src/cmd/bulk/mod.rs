@@ -5,6 +5,7 @@
 //! line of a CID decides.
 
 mod batch;
+mod pending;
 mod raise;
 mod report;
 
@@ -30,7 +31,7 @@ pub(super) use self::{
     batch::{BulkInput, PinSource, ServicePins, open},
     report::{BulkReport, count_if_any},
 };
-use super::{CommandContext, list::Columns};
+use super::{CommandContext, list::Columns, tenant::select_line};
 use crate::{
     exit::{CommandError, ExitReason},
     output::claims::describe_kept,
@@ -198,7 +199,17 @@ impl CommandContext {
         }
     }
 
-    async fn send_batch(&self, batch: Batch, job: &BulkJob) -> Result<SentBatch, Error> {
+    async fn send_batch(&self, mut batch: Batch, job: &BulkJob) -> Result<SentBatch, Error> {
+        if let Some(tenant) = self
+            .tenant
+            .as_ref()
+            .filter(|_| job.action == BulkAction::Restore)
+        {
+            batch.lines.retain_mut(|line| match &mut line.line {
+                Line::Json(json) => select_line(json, tenant).map(|own| *json = own).is_some(),
+                Line::Path(..) => true,
+            });
+        }
         let mode = BulkMode {
             restore: job.mode.restore || batch.is_restore,
             ..job.mode
@@ -209,15 +220,7 @@ impl CommandContext {
         if body.is_empty() {
             return Ok(sent);
         }
-        let response = match job.action {
-            BulkAction::Import => self.raise_pins(body.into(), &job.options, mode).await,
-            _ => {
-                self.client
-                    .change_pins(body.into(), &job.options, mode)
-                    .await
-            }
-        };
-        match response {
+        match self.send_lines(body.into(), job, mode).await {
             Ok(result) => sent.result = result,
             // A restore requires more rights than the other pins.
             Err(e @ Error::Api { .. }) if has_long_names => {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, time::Time},
     export::ExportedPin,
@@ -20,6 +20,7 @@ use sha2::{Digest, Sha256};
 use super::directory::{BACKUPS, Manifest, read_error, write_error, write_file};
 use crate::{
     cmd::{
+        CommandContext,
         backup::{examine_pins, read_records},
         partial_file::{PartialFile, sync_parent},
     },
@@ -90,13 +91,13 @@ impl Backup {
     /// Writes the backup of a cluster, unless it has the content of the previous one. `accept` can
     /// refuse it before anything is written.
     pub(super) async fn fetch(
-        client: &Client,
+        context: &CommandContext,
         export: &Path,
         mut selected: Selected,
         previous: Option<&Self>,
         accept: impl FnOnce(&RecordBackup) -> Result<(), CommandError>,
     ) -> Result<(Self, Selected), CommandError> {
-        let (mut records, mut chunks) = client.full_backup().await?;
+        let (mut records, mut chunks) = context.client.full_backup().await?;
         accept(&records)?;
         let path = export.join(BACKUPS).join(PINS);
         let mut file = PartialFile::create(&path).map_err(|e| write_error(&path, &e))?;
@@ -107,7 +108,10 @@ impl Backup {
             let mut kept = Vec::new();
             for line in rest[..end].split_inclusive(|byte| *byte == b'\n') {
                 received += 1;
-                written += u64::from(select(line, selected.as_mut(), &mut kept)?);
+                written += u64::from(match &context.tenant {
+                    Some(tenant) => select_of_tenant(line, tenant, selected.as_mut(), &mut kept)?,
+                    None => select(line, selected.as_mut(), &mut kept)?,
+                });
             }
             rest.drain(..end);
             if rest.len() > JSON_BODY_BYTES_MAX * 64 {
@@ -116,7 +120,8 @@ impl Backup {
             hasher.update(&kept);
             file.write_all(&kept).map_err(|e| write_error(&path, &e))?;
         }
-        if received != records.summary.pins {
+        // A pin with many tenants has several lines.
+        if received < records.summary.pins {
             let cause = format!(
                 "the peer has sent {received} of {} pins",
                 records.summary.pins
@@ -124,6 +129,7 @@ impl Backup {
             return Err(Error::Decode(cause).into());
         }
         records.records.retain(|_| selected.is_none());
+        context.select_records(&mut records);
         records.summary.pins = written;
         records.summary.pins_sha256 = hex::encode(hasher.finalize());
         let is_same = |old: &&Self| {
@@ -197,6 +203,25 @@ fn select(
     }
     pin.claims = None;
     serde_json::to_writer(&mut *kept, &exported).map_err(invalid)?;
+    kept.push(b'\n');
+    Ok(true)
+}
+
+/// Like [`select`], for the part of a tenant. The pin keeps this owner.
+fn select_of_tenant(
+    line: &[u8],
+    tenant: &str,
+    selected: Option<&mut BTreeSet<Box<[u8]>>>,
+    kept: &mut Vec<u8>,
+) -> Result<bool, Error> {
+    let invalid = |e: serde_json::Error| Error::Decode(e.to_string());
+    let exported: ExportedPin = serde_json::from_slice(line).map_err(invalid)?;
+    let is_selected =
+        |own: &ExportedPin| selected.is_none_or(|cids| cids.remove(&own.pin.cid.to_bytes()[..]));
+    let Some(own) = exported.of_tenant(tenant).filter(is_selected) else {
+        return Ok(false);
+    };
+    serde_json::to_writer(&mut *kept, &own).map_err(invalid)?;
     kept.push(b'\n');
     Ok(true)
 }

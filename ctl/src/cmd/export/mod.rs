@@ -168,7 +168,9 @@ impl CommandContext {
         if args.check {
             return self.check_export(&args.dir).await;
         }
-        let exported = self.write_export(&args).await;
+        self.check_tenant().await?;
+        let selection = self.select_for_export(&args).await;
+        let exported = async { self.as_operator().write_export(&args, selection?).await }.await;
         let report = exported.map_err(|error| match error {
             CommandError::Request(error) if error.is_unsupported() => {
                 CommandError::local("exporting", "the peer is too old for an export")
@@ -197,15 +199,21 @@ impl CommandContext {
         })
     }
 
-    async fn write_export(&self, args: &ExportArgs) -> Result<ExportReport, CommandError> {
+    async fn write_export(
+        &self,
+        args: &ExportArgs,
+        (mut selection, selected): (String, Selected),
+    ) -> Result<ExportReport, CommandError> {
         let (dir, started_at, time) = (&args.dir, Instant::now(), backup::time_text());
-        let (selection, selected) = self.select_for_export(args).await?;
+        if let Some(tenant) = &self.tenant {
+            selection = format!("tenant {tenant} {selection}").trim_end().to_owned();
+        }
         let _lock = directory::lock(dir)?;
         let previous = Manifest::read(dir)?;
         // A damaged backup only makes this run read the archives.
         let old = previous.as_ref().and_then(|m| Backup::of(dir, m).ok());
         let accept = |new: &RecordBackup| check_continues(dir, previous.as_ref(), new, &selection);
-        let fetched = Backup::fetch(&self.client, dir, selected, old.as_ref(), accept).await;
+        let fetched = Backup::fetch(self, dir, selected, old.as_ref(), accept).await;
         let (backup, unmatched) = fetched?;
         if let Some(cid) = unmatched
             .filter(|_| !args.cids.is_empty())

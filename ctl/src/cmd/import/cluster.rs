@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::{
-    api::{deny::DenylistInfo, name::NameInfo, site::SiteInfo, time::Time, token::TokenInfo},
+    api::{
+        deny::DenylistInfo, name::NameInfo, site::SiteInfo, tenant::TenantInfo, time::Time,
+        token::TokenInfo,
+    },
     limits::ORIGINS_MAX,
     units::format_count,
 };
@@ -59,7 +62,10 @@ pub(super) async fn list_cluster(
     intake: &mut Intake<'_>,
 ) -> Result<(), CommandError> {
     let nodes = read_nodes(service).await?;
-    let members = target.id().await?.cluster_peers.unwrap_or_default();
+    let members = match target.acting_as(None).id().await {
+        Err(error) if error.status() == 403 => Vec::new(),
+        id => id?.cluster_peers.unwrap_or_default(),
+    };
     let is_member = |id: &Value| members.iter().any(|member| *id == member.to_string());
     if nodes.iter().any(|(id, _)| is_member(id)) {
         let text = format!(
@@ -155,6 +161,7 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
     let names = missing_names(target, names.collect()).await;
     let lacking = [
         ("sites", hosts.collect()),
+        ("tenants", missing_tenants(service, target).await),
         ("IPNS names", names),
         ("deny rules", missing_rules(service, target, intake).await),
         ("tokens", missing_tokens(service, target, intake).await),
@@ -223,6 +230,23 @@ pub(super) fn name_some(items: &[String]) -> String {
             format!("{} and {more} more", first.join(", "))
         }
         _ => items.join(", "),
+    }
+}
+
+/// Returns the tenants of the old cluster that the target lacks. Their pins have become the operator's.
+async fn missing_tenants(service: &Service, target: &Client) -> Vec<String> {
+    let names = |tenants: Vec<TenantInfo>| {
+        BTreeSet::from_iter(tenants.into_iter().map(|tenant| tenant.name))
+    };
+    let old = service
+        .client()
+        .get("/tenants")
+        .await
+        .map(names)
+        .unwrap_or_default();
+    match old.is_empty() {
+        true => Vec::new(),
+        false => Vec::from_iter(&old - &target.tenants().await.map(names).unwrap_or_default()),
     }
 }
 

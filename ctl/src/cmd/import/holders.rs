@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Error;
-use ipfs_cluster_protocol::api::peers::PeerInfo;
 
 use super::{account::Account, copies::Copies};
 use crate::{cmd::CommandContext, exit::CommandError, output::table::printable};
@@ -33,7 +32,7 @@ impl CommandContext {
 
     /// Returns the names of the silent peers that should hold one of these sorted CIDs.
     async fn silent_holders(&self, cids: &[Box<[u8]>]) -> Result<Vec<String>, Error> {
-        let mut silent: Vec<PeerInfo> = self.client.peers().await?.try_collect().await?;
+        let mut silent = self.as_operator().client.visible_peers().await?;
         silent.retain(|peer| !peer.error.is_empty() || !peer.ipfs.error.is_empty());
         if silent.is_empty() {
             return Ok(Vec::new());

@@ -121,7 +121,7 @@ pub(super) async fn check_own_nodes(
     if nodes.iter().all(String::is_empty) {
         return Ok(());
     }
-    let peers: Vec<_> = target.peers().await?.try_collect().await?;
+    let peers = target.acting_as(None).visible_peers().await?;
     let mut ids = peers.iter().filter_map(|peer| peer.ipfs.id.as_ref());
     if ids.any(|id| nodes.contains(&id.to_string())) {
         let name = service.name();

@@ -23,7 +23,10 @@ mod records;
 mod report;
 mod source;
 
-use std::{path::PathBuf, time::Instant};
+use std::{
+    path::{Path, PathBuf},
+    time::Instant,
+};
 
 use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::api::time::Time;
@@ -91,6 +94,26 @@ pub(crate) struct ImportArgs {
 
 impl CommandContext {
     pub(super) async fn import(&self, args: ImportArgs) -> Result<ExitReason, CommandError> {
+        let is_export =
+            |source: &&String| self.tenant.is_some() && archives::is_export(Path::new(source));
+        match args.sources.iter().filter(is_export).count() {
+            0 => {
+                self.check_tenant().await?;
+                self.import_sources(args).await
+            }
+            // `--tenant` selects from exports, which keep their owners.
+            exports if exports == args.sources.len() => {
+                Box::pin(self.as_operator().import_sources(args)).await
+            }
+            _ => Err(CommandError::local(
+                "importing",
+                "--tenant selects from an export, and takes over other sources",
+            )
+            .with_hint("import the export with a command of its own")),
+        }
+    }
+
+    async fn import_sources(&self, args: ImportArgs) -> Result<ExitReason, CommandError> {
         let timeout = optional_duration("parsing wait-timeout", &args.wait_timeout)?;
         let token = read_token(args.token_file.as_deref())?;
         let job = BulkJob {

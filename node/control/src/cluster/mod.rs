@@ -21,6 +21,7 @@ pub(crate) mod pins;
 mod providers;
 mod records;
 pub mod rpc;
+mod tenants;
 mod tokens;
 pub mod tracker_reports;
 mod verification;
@@ -43,24 +44,11 @@ use ipfs_cluster_protocol::{
     placement::Rules,
     rpc::WriteError,
     state::{StateRead, StoreError},
+    tenant::Refusal,
     units::format_count,
 };
 use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
-
-use self::{
-    extension::{Extension, ProblemBoard},
-    forward::Forwarder,
-    health::{overview, replicas, stalls},
-    leader::Leader,
-    members::balance,
-};
-use crate::{
-    monitor::Monitor,
-    status::{ReplicaIndex, StatusTables},
-    tracker::Tracker,
-    verify::{CopyLedger, Verifier},
-};
 
 pub use self::{
     add::{UploadRoot, UploadSession},
@@ -72,8 +60,22 @@ pub use self::{
         bulk::{BulkOptions, BulkOutcome, ChangeEffect, PinChange},
         selection,
     },
+    tenants::{Limits, RequestPlace},
+};
+use self::{
+    extension::{Extension, ProblemBoard},
+    forward::Forwarder,
+    health::{overview, replicas, stalls},
+    leader::Leader,
+    members::balance,
 };
 pub use crate::compat::{ClusterParts, sites};
+use crate::{
+    monitor::Monitor,
+    status::{ReplicaIndex, StatusTables},
+    tracker::Tracker,
+    verify::{CopyLedger, Verifier},
+};
 
 /// Items of a response. The stream ends after an error.
 pub type ItemStream<T> = BoxStream<'static, Result<T, ClusterError>>;
@@ -115,9 +117,9 @@ pub(crate) struct CoreParts {
     pub(crate) extension: Box<dyn Extension>,
 }
 
-/// Operations on the cluster. Cheap to clone.
+/// Operations on the cluster, for the operator or within [`Limits`]. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Cluster(Arc<Inner>);
+pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>);
 
 #[derive(Debug)]
 struct Inner {
@@ -136,6 +138,7 @@ struct Inner {
     stalls: stalls::StallDetector,
     problems: ProblemBoard,
     verifier: Verifier,
+    tenants: tenants::TenantStatus,
 }
 
 impl Deref for Inner {
@@ -149,21 +152,25 @@ impl Deref for Inner {
 impl Cluster {
     pub(crate) fn from_parts(parts: CoreParts) -> Self {
         let replicas = ReplicaIndex::default();
-        let cluster = Self(Arc::new(Inner {
-            forwarder: Forwarder::new(parts.net.clone()),
-            balance: balance::BalanceState::default(),
-            pin_count: AtomicU64::new(0),
-            last_request_ms: AtomicU64::new(0),
-            upload_counters: add::receive::UploadCounters::default(),
-            silent_peers: add::silent_peers::SilentPeers::default(),
-            replica_counter: replicas::ReplicaCounter::new(&parts, replicas.clone()),
-            replicas,
-            observer: overview::Observer::default(),
-            stalls: stalls::StallDetector::default(),
-            problems: ProblemBoard::default(),
-            verifier: Verifier::default(),
-            parts,
-        }));
+        let cluster = Self(
+            Arc::new(Inner {
+                forwarder: Forwarder::new(parts.net.clone()),
+                balance: balance::BalanceState::default(),
+                pin_count: AtomicU64::new(0),
+                last_request_ms: AtomicU64::new(0),
+                upload_counters: add::receive::UploadCounters::default(),
+                silent_peers: add::silent_peers::SilentPeers::default(),
+                replica_counter: replicas::ReplicaCounter::new(&parts, replicas.clone()),
+                replicas,
+                observer: overview::Observer::default(),
+                stalls: stalls::StallDetector::default(),
+                problems: ProblemBoard::default(),
+                verifier: Verifier::default(),
+                tenants: tenants::TenantStatus::default(),
+                parts,
+            }),
+            None,
+        );
         cluster.0.leader.attach(&cluster);
         cluster
     }
@@ -341,6 +348,9 @@ pub enum ClusterError {
     /// Only other owners keep the pin. The text names one, and the command that ends its claim.
     #[error("{0}")]
     Claimed(String),
+    /// A quota or the rights of a tenant do not permit the request.
+    #[error(transparent)]
+    Tenant(#[from] Refusal),
 }
 
 /// Error of a request about a token, a website, a name or a rule.
@@ -362,6 +372,12 @@ pub enum RequestError {
 impl From<IpfsError> for RequestError {
     fn from(error: IpfsError) -> Self {
         Self::Cluster(error.into())
+    }
+}
+
+impl From<Refusal> for RequestError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Cluster(refusal.into())
     }
 }
 
@@ -425,6 +441,7 @@ impl ClusterError {
             | Self::Fenced(_)
             | Self::Ipfs(_)
             | Self::Claimed(_)
+            | Self::Tenant(_)
             | Self::Store(_) => None,
         };
         hint.map(str::to_owned)
@@ -444,6 +461,7 @@ impl From<WriteError> for ClusterError {
             WriteError::NotPinned => Self::NotPinned,
             WriteError::Invalid(text) => Self::Invalid(text),
             WriteError::Rejected(Rejection::Claimed(text)) => Self::Claimed(text),
+            WriteError::Rejected(Rejection::Tenant(refusal)) => refusal.into(),
             WriteError::Rejected(rejection) => Self::invalid(rejection),
             WriteError::Unknown(text) => Self::Unknown(text),
             WriteError::Fenced(text) => Self::Fenced(text),

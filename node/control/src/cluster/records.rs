@@ -4,6 +4,8 @@ use ipfs_cluster_protocol::{
     api::hint::Reason,
     claim::ClaimCommand,
     command::Rejection,
+    id::PeerId,
+    name::{Name, NameChange},
     records::{Kind, Record, RecordChange},
     rpc::{ClaimRequest, WriteRequest},
 };
@@ -29,6 +31,7 @@ impl From<Rejection> for RequestError {
             hint: (!hint.is_empty()).then(|| hint.to_owned()),
         };
         match rejection {
+            Rejection::Tenant(refusal) => refusal.into(),
             Rejection::UnknownToken(_) | Rejection::UnknownName | Rejection::UnknownRecord(_) => {
                 Self::NotFound(reason)
             }
@@ -60,8 +63,27 @@ impl Cluster {
         self.change_any(WriteRequest::Claim(request)).await
     }
 
-    async fn change_any(&self, request: WriteRequest) -> Result<(), RequestError> {
+    /// Commits a change of a name, with the results of [`Cluster::change`].
+    pub(crate) async fn change_name(
+        &self,
+        id: PeerId,
+        change: NameChange,
+    ) -> Result<(), RequestError> {
+        match self.is_limited() {
+            true => {
+                self.change_any(WriteRequest::ChangeName {
+                    id,
+                    change: change.into(),
+                })
+                .await
+            }
+            false => self.change::<Name>((id, change)).await,
+        }
+    }
+
+    pub(super) async fn change_any(&self, request: WriteRequest) -> Result<(), RequestError> {
         self.check_writes_enabled()?;
+        let request = Box::pin(self.within_limits(request)).await?;
         let deadline = Instant::now() + self.0.settings.write_timeout;
         let written = match Box::pin(self.commit(request, deadline)).await {
             Ok(outcome) => outcome?,

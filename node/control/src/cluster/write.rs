@@ -41,6 +41,16 @@ impl Cluster {
     /// Returns [`ClusterError::Unknown`] if a leader received the write and the outcome is unknown. After
     /// all other errors, the write has no effect.
     pub(crate) async fn write(&self, request: WriteRequest) -> Result<Written, ClusterError> {
+        match self.is_limited() {
+            true => Box::pin(self.write_limited(request)).await,
+            false => self.write_unlimited(request).await,
+        }
+    }
+
+    pub(super) async fn write_unlimited(
+        &self,
+        request: WriteRequest,
+    ) -> Result<Written, ClusterError> {
         let is_report = matches!(
             request,
             WriteRequest::ReportRemoved { .. } | WriteRequest::ReportSizes { .. }

@@ -11,10 +11,12 @@ use ipfs_cluster_protocol::{
         site::{parse_host, parse_target},
     },
     claim::{ClaimCommand, Deployment},
+    limited_token::LimitedToken,
     name::Name,
     records::{Kind, Record, version::Version},
     site::Site,
     state::StateHeader,
+    tenant,
     token::AccessToken,
 };
 
@@ -42,20 +44,36 @@ pub async fn restore(
     let own = cluster.read_state(StateHeader::load).await?.cluster;
     let tokens = cluster.records::<AccessToken>().borrow().clone();
     // The state does not remember revocations, so only a new cluster gets missing tokens unasked.
-    let is_new = tokens.is_empty() && own.is_none_or(|id| id.to_string() != request.cluster);
+    let is_other = own.is_none_or(|id| id.to_string() != request.cluster);
+    let is_new = tokens.is_empty() && is_other;
     let keeps_revoked = !(is_new || request.options.revoked_tokens);
     let (mut result, mut restores) = (RestoreResult::default(), Vec::new());
+    let limited = cluster.records::<LimitedToken>().borrow().clone();
     for record in &request.records {
+        // The same holds for the limited tokens of each owner.
+        if let Some(saved) = record.decode::<LimitedToken>() {
+            let own = Vec::from_iter(limited.values().filter(|own| own.tenant == saved.tenant));
+            if own.iter().any(|own| own.token.name == saved.token.name) {
+                continue;
+            }
+            if !(is_other && own.is_empty() || request.options.revoked_tokens) {
+                let tenant = saved
+                    .tenant
+                    .map(|tenant| format!("{tenant}/"))
+                    .unwrap_or_default();
+                result.revoked_tokens.push(tenant + &saved.token.name);
+                continue;
+            }
+        }
         match record.decode::<AccessToken>().filter(|_| keeps_revoked) {
             Some(token) if tokens.contains_key(&token.name) => {}
             Some(token) => result.revoked_tokens.push(token.name),
             None => restores.push(record),
         }
     }
-    // A version needs its website.
-    let (versions, others) = restores.into_iter().partition(|r| r.kind == Version::NOUN);
-    for records in [others, versions] {
-        restore_all(cluster, records, request, &mut result).await?;
+    restores.sort_by_key(|record| record.restore_rank());
+    for records in restores.chunk_by(|a, b| a.restore_rank() == b.restore_rank()) {
+        restore_all(cluster, records.to_vec(), request, &mut result).await?;
     }
     Ok(result)
 }
@@ -116,12 +134,24 @@ async fn restore_one(
     if let Some(name) = record.decode::<Name>() {
         return Box::pin(Names::of(cluster).restore_name(name, dry_run)).await;
     }
-    if let Some(Version { host, target, .. }) = record.decode() {
+    if let Some(Version {
+        host,
+        target,
+        tenant,
+        ..
+    }) = record.decode()
+    {
         check_site(&host, &target)?;
+        // Without the tenant, the cluster may have members that cannot decode the version.
+        if let Some(tenant) =
+            tenant.filter(|tenant| !dry_run && cluster.find_tenant(tenant).is_none())
+        {
+            return Err(tenant::unknown(&tenant).into());
+        }
     }
     if let Some(site) = record.decode::<Site>() {
         check_site(&site.host, &site.target)?;
-        if !site.history.is_empty() && cluster.has_claims().await? {
+        if site.tenant.is_some() || !site.history.is_empty() && cluster.has_claims().await? {
             return Box::pin(restore_live_version(cluster, site, request)).await;
         }
     }
@@ -147,7 +177,16 @@ async fn restore_live_version(
 ) -> Result<bool, RequestError> {
     let mut deployment = Deployment::new(site.host.clone(), site.target.clone());
     deployment.number = Some(site.history.live);
+    deployment.tenant.clone_from(&site.tenant);
     let current = find_site(&Sites::of(cluster).all(), &site.host).cloned();
+    if current
+        .as_ref()
+        .is_some_and(|current| current.tenant != site.tenant)
+    {
+        return Err(RequestError::Conflict(
+            "the site now belongs to another owner".to_owned().into(),
+        ));
+    }
     let is_due = !site.restore(current, request.options.overwrite).is_empty();
     if is_due && !request.options.dry_run {
         cluster

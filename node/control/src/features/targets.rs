@@ -165,10 +165,14 @@ impl Targets<'_> {
             self.0.ipfs().denylist().check_path(target)?;
         }
         let pin = self.0.read_state(move |state| recursive_pin(state, &root));
-        let unpinned = pin.await?.is_none();
+        let unpinned = pin.await?.is_none() || !self.0.owns(root).await?;
         if unpinned && !force {
-            let hint =
-                format!("use --force, or pin the content: `ipfs-cluster-ctl pin add {root}`");
+            let or = if self.0.is_limited() {
+                ""
+            } else {
+                "use --force, or "
+            };
+            let hint = format!("{or}pin the content: `ipfs-cluster-ctl pin add {root}`");
             return Err(refused(target, "the content is not pinned", &hint));
         }
         Ok(unpinned)

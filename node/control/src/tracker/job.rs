@@ -20,23 +20,23 @@ use ipfs_cluster_ipfs::{
     size::measure,
 };
 use ipfs_cluster_protocol::{
-    id::{Cid, MemberNo, PinSeq},
-    pin::{Pin, PinMode, PinPhase, PinSpec, PinType},
+    id::{Cid, MemberNo, PinSeq, Rev},
+    pin::{PinMode, PinPhase, PinSpec, PinType},
     placement::OptionError,
     reconcile::{Action, Desired, Observed, next_action},
-    state::{
-        StateHeader,
-        query::{self, StoredPin},
-    },
+    state::StateHeader,
     status::AttemptInfo,
+    units::format_count,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 
 use super::{
     JobContext, MeasuredSize, RemovalReport,
+    admission::Rivals,
     gateways::with_copy,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
+    tenant_pins::{ABOVE_QUOTA, WantedPin},
 };
 
 /// Interval between two checks whether a fetch without a block has to stop.
@@ -59,6 +59,10 @@ impl ReceivedContent {
     pub(super) fn blocks(&self) -> u64 {
         self.blocks.load(Ordering::Relaxed)
     }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
 }
 
 /// Work on one pin.
@@ -72,6 +76,10 @@ pub(super) struct Job {
     /// Progress of the job.
     pub(super) received: Arc<ReceivedContent>,
     pub(super) priority: Priority,
+    /// Other pins that wait, if the job has the place of a tenant.
+    pub(super) rivals: Option<Rivals>,
+    /// Remaining quota of the tenants of the pin. The job reads it.
+    pub(super) quota: Option<u64>,
 }
 
 impl Job {
@@ -136,20 +144,52 @@ pub(super) async fn run(context: JobContext, job: Job) -> JobResult {
     }
 }
 
-pub(super) async fn execute(context: JobContext, job: Job) -> JobResult {
+pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     let Job { seq, member_no, .. } = job;
     let read = context.parts.state.read(move |state| {
-        let desired = query::desired_state(state, member_no, seq)?;
-        let pin = query::stored(state, seq)?.and_then(StoredPin::live);
-        let has_surplus = |pin: Pin| pin.allocations.len() as u64 > u64::from(pin.target_copies);
-        let is_moving = pin.is_some_and(has_surplus);
-        Ok((desired, is_moving, StateHeader::load(state)?.rev))
+        Ok((
+            WantedPin::read(state, member_no, seq)?,
+            StateHeader::load(state)?.rev,
+        ))
     });
-    let (desired, is_moving, as_of) = match read.await {
+    let (mut wanted, as_of) = match read.await {
         Ok(read) => read,
         Err(e) => return JobResult::failed(PinPhase::PinError, e.to_string()),
     };
-    let (cid, rev, error_phase) = match &desired {
+    let is_moving = wanted
+        .pin
+        .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
+    let (Some(of_tenants), Desired::Hold { spec, .. }) = (&wanted.of_tenants, &mut wanted.desired)
+    else {
+        return reconcile(&context, job, &wanted.desired, (is_moving, as_of)).await;
+    };
+    job.quota = of_tenants.bytes_max;
+    if !job.is_local() {
+        context.add_origins(spec, Some(of_tenants)).await;
+    }
+    let spec = spec.clone();
+    match Box::pin(reconcile(
+        &context,
+        job.clone(),
+        &wanted.desired,
+        (is_moving, as_of),
+    ))
+    .await
+    {
+        JobResult::Pinned => Box::pin(context.report_size(&job, &spec)).await,
+        result => result,
+    }
+}
+
+/// Performs the step towards the state that was desired at the revision `as_of`.
+async fn reconcile(
+    context: &JobContext,
+    job: Job,
+    desired: &Desired,
+    (is_moving, as_of): (bool, Rev),
+) -> JobResult {
+    let seq = job.seq;
+    let (cid, rev, error_phase) = match desired {
         Desired::Hold { spec, rev, .. } => (spec.cid, *rev, PinPhase::PinError),
         Desired::Unpin { cid, rev } => (*cid, *rev, PinPhase::UnpinError),
         Desired::Nothing => return JobResult::NotNeeded,
@@ -171,7 +211,7 @@ pub(super) async fn execute(context: JobContext, job: Job) -> JobResult {
     if confirms {
         ledger.start_hashing(seq);
     }
-    let result = match (next_action(&desired, observed), &desired) {
+    let result = match (next_action(desired, observed), desired) {
         (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) if job.is_local() => {
             context.pin_local(&job, spec, mode, observed).await
         }
@@ -184,7 +224,7 @@ pub(super) async fn execute(context: JobContext, job: Job) -> JobResult {
         (None, Desired::Hold { spec, .. }) => context.complete_pin(job, spec, observed).await,
         (None, _) => JobResult::NotNeeded,
     };
-    match (result, &desired) {
+    match (result, desired) {
         (JobResult::Pinned, Desired::Hold { spec, .. }) if ledger.is_damaged(seq) => {
             Box::pin(context.repair(seq, spec)).await
         }
@@ -273,7 +313,7 @@ impl JobContext {
         mode: PinMode,
         observed: Observed,
     ) -> JobResult {
-        if unchecked_limit(spec).is_some() {
+        if unchecked_limit(job, spec).is_some() {
             return JobResult::BlocksMissing;
         }
         let seq = job.seq;
@@ -315,18 +355,19 @@ impl JobContext {
         let started = Instant::now();
         let mut is_shortened = false;
         let result = tokio::select! {
-            biased;
-            never = self.stay_connected(&spec.origins, &job.received) => match never {},
-            result = pinned => result,
-            denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
-            () = self.wait_for_preemption(job.failures, &job.received) => {
-                let elapsed = Duration::from_secs(started.elapsed().as_secs());
-                is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX;
-                Err(IpfsError::Stalled(elapsed))
-            }
-        };
+                    biased;
+                    never = self.stay_connected(&spec.origins, &job.received) => match never {},
+                    result = pinned => result,
+                    denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
+                    elapsed = self.wait_for_rivals(&job) => { is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX; Err(IpfsError::Stalled(elapsed)) }
+        () = self.wait_for_preemption(job.failures, &job.received) => {
+                        let elapsed = Duration::from_secs(started.elapsed().as_secs());
+                        is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX;
+                        Err(IpfsError::Stalled(elapsed))
+                    }
+                };
         let Err(e) = result else {
-            let bytes = job.received.bytes.load(Ordering::Relaxed);
+            let bytes = job.received.bytes();
             if bytes > 0 && spec.needs_size() {
                 let seq = job.seq;
                 // If the channel is full, another holder reports the size.
@@ -351,13 +392,14 @@ impl JobContext {
             Some(origins) => origins.last_error(),
             None => gateways.as_ref().and_then(GatewaySource::last_error),
         };
-        self.fetch_failed(phase, spec, &e, of_origin)
+        self.fetch_failed(&job, phase, spec, &e, of_origin)
     }
 
     /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
     /// the error names the providers.
     pub(super) fn fetch_failed(
         &self,
+        job: &Job,
         phase: PinPhase,
         spec: &PinSpec,
         e: &IpfsError,
@@ -373,7 +415,7 @@ impl JobContext {
                 ]
             }
             // The errors of Kubo are long, and the status shows only the start.
-            IpfsError::Rejected(_) if !is_too_large(spec, e) => {
+            IpfsError::Rejected(_) if !is_too_large(job, spec, e) => {
                 [of_origin, Some(e.to_string()), None]
             }
             _ => return JobResult::ipfs_failed(phase, e),
@@ -392,14 +434,14 @@ impl JobContext {
     ) -> Result<(), IpfsError> {
         let depth = PinDepth::new(mode, spec.pin_type == PinType::Shard);
         let mut part = DagPart::new(spec.cid, depth);
-        part.bytes_max = unchecked_limit(spec).unwrap_or(u64::MAX);
+        part.bytes_max = unchecked_limit(job, spec).map_or(u64::MAX, |(limit, _)| limit);
         let report = |done: PinProgress| {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
         let copy = copy_dag(&*self.parts.ipfs, source, part, report);
         let fetch = || self.fetch(job, spec, mode);
-        with_copy(fetch, copy, |e| is_too_large(spec, e)).await
+        with_copy(fetch, copy, |e| is_too_large(job, spec, e)).await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.
@@ -411,8 +453,7 @@ impl JobContext {
                 .fetch_max(progress.blocks, Ordering::Relaxed);
             received.bytes.fetch_max(progress.bytes, Ordering::Relaxed);
         };
-        if let Some(limit) = unchecked_limit(spec) {
-            let error = OptionError::TooLarge(limit).to_string();
+        if let Some((limit, error)) = unchecked_limit(job, spec) {
             // The size of a CID never changes, so a retry would fetch the same blocks in vain.
             let is_known = self.parts.tables.read_own(|own| {
                 let info = own.phases().get(job.seq).and_then(|(_, info)| info);
@@ -490,16 +531,28 @@ impl JobContext {
     }
 }
 
-/// Returns the size limit of a pin if the leader could not check it.
-fn unchecked_limit(spec: &PinSpec) -> Option<u64> {
-    let is_unknown = spec.size == 0 && spec.pin_type == PinType::Data;
-    spec.placement().max_size.filter(|_| is_unknown)
+/// Returns the size limit of a pin if the leader could not check it, and the error beyond the limit.
+fn unchecked_limit(job: &Job, spec: &PinSpec) -> Option<(u64, String)> {
+    if spec.size > 0 || spec.pin_type != PinType::Data {
+        return None;
+    }
+    // With the number in the error, a larger quota leads to another attempt.
+    let quota = job.quota.map(|limit| {
+        (
+            limit,
+            format!("{ABOVE_QUOTA} of {} bytes", format_count(limit)),
+        )
+    });
+    quota.or_else(|| {
+        spec.placement()
+            .max_size
+            .map(|limit| (limit, OptionError::TooLarge(limit).to_string()))
+    })
 }
 
 /// Returns whether an error means that the content of a pin exceeds its limit.
-fn is_too_large(spec: &PinSpec, e: &IpfsError) -> bool {
-    let error = unchecked_limit(spec).map(OptionError::TooLarge);
-    error.is_some_and(|error| *e == IpfsError::rejected(error))
+fn is_too_large(job: &Job, spec: &PinSpec, e: &IpfsError) -> bool {
+    unchecked_limit(job, spec).is_some_and(|(_, error)| *e == IpfsError::Rejected(error))
 }
 
 fn pin_request(spec: &PinSpec, mode: PinMode) -> NodePinRequest {

@@ -17,6 +17,7 @@
 //!
 //! **Invariant:** the tracker unpins only pins that the cluster ordered.
 
+mod admission;
 mod failure_log;
 mod gateways;
 mod job;
@@ -26,6 +27,7 @@ mod owned_pins;
 mod queue;
 mod reconciler;
 mod scan;
+mod tenant_pins;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -49,10 +51,10 @@ use ipfs_cluster_runtime::env::Env;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::owned_pins::owns_pins;
+pub(crate) use self::tenant_pins::ABOVE_QUOTA;
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};
-
-pub use self::owned_pins::owns_pins;
 
 /// Default of [`TrackerParts::listed_pins_max`].
 pub const LISTED_PINS_MAX: usize = 100_000;

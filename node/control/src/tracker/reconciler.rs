@@ -18,7 +18,6 @@ use ipfs_cluster_protocol::{
     limits::LIST_PAGE_PINS_MAX,
     mutation::{Mutation, is_injected},
     pin::PinPhase,
-    reconcile::Desired,
     state::query,
     time::millis,
 };
@@ -37,11 +36,12 @@ use self::{
 };
 use super::{
     Inbox, JobContext, Load, TrackerRequest,
+    admission::Admission,
     failure_log::FailureLog,
     job::{self, Job, JobResult, ReceivedContent},
     overflow::Overflow,
     queue::{ActiveJobs, JobQueue, Priority, ReservedPlace},
-    scan::{self, IpfsPins, Scan},
+    scan::{self, DesiredPin, IpfsPins, Scan},
 };
 
 /// Maximum pause after the IPFS node did not respond.
@@ -69,6 +69,7 @@ pub(super) struct Reconciler {
     queue: JobQueue,
     /// Pins that the queue had no place for.
     overflow: Overflow,
+    admission: Admission,
     tasks: BTreeMap<PinSeq, PinTask>,
     jobs: JoinSet<JobResult>,
     /// Pins of the running jobs.
@@ -103,6 +104,7 @@ impl Reconciler {
             queue: JobQueue::new(context.parts.config.max_pin_queue_size)
                 .with_searches(context.parts.ipfs.roots_ahead()),
             overflow: Overflow::default(),
+            admission: Admission::new(context.parts.config.concurrent_pins),
             tasks: BTreeMap::new(),
             jobs: JoinSet::new(),
             job_pins: HashMap::new(),
@@ -185,6 +187,9 @@ impl Reconciler {
     fn start_jobs(&mut self) {
         let workers = self.context.parts.config.concurrent_pins.max(1);
         let now = self.now_ms();
+        while let Some(seq) = self.admission.pop_ready() {
+            self.return_to_queue(seq);
+        }
         self.queue.release_due_retries(now);
         if let Some(member_no) = self.member_no
             && Instant::now() >= self.ipfs_retry_at
@@ -199,7 +204,7 @@ impl Reconciler {
         // Jobs without a worker search for their root, or wait.
         let ahead = self.active_jobs.pin_jobs().saturating_sub(workers);
         let load = Load {
-            queued: self.queue.len() + self.overflow.len() + ahead,
+            queued: self.queue.len() + self.overflow.len() + self.admission.len() + ahead,
             runnable: self.queue.runnable() + ahead,
             running: self.job_pins.len() - ahead,
         };
@@ -215,6 +220,18 @@ impl Reconciler {
         place: Option<ReservedPlace>,
     ) {
         let task = self.tasks.entry(seq).or_default();
+        let mut rivals = None;
+        if let Some(tenants) = task
+            .unmeasured
+            .as_ref()
+            .filter(|tenants| !tenants.is_empty())
+            && !matches!(priority, Priority::Local | Priority::Unpin)
+        {
+            rivals = self.admission.enter(seq, tenants, task.failures > 0);
+            if rivals.is_none() {
+                return;
+            }
+        }
         let received = Arc::<ReceivedContent>::default();
         task.received = Some(received.clone());
         let job = Job {
@@ -223,6 +240,8 @@ impl Reconciler {
             failures: task.failures,
             received,
             priority,
+            rivals,
+            quota: None,
         };
         let abort = self.jobs.spawn(job::run(self.context.clone(), job));
         self.job_pins.insert(abort.id(), seq);
@@ -265,6 +284,9 @@ impl Reconciler {
             return;
         };
         self.active_jobs.remove(job.priority);
+        if job.place.is_none() || !matches!(ended, Ok((_, JobResult::BlocksMissing))) {
+            self.admission.leave(seq);
+        }
         if let Some(scan) = &mut self.scan {
             scan.changed_pins.insert(seq.0);
         }
@@ -391,8 +413,8 @@ impl Reconciler {
             }
             let state = &self.context.parts.state;
             let read = state.read(move |state| scan::desired_pins(state, number, &page));
-            for (seq, desired) in read.await? {
-                self.apply_desired(seq, &desired, trigger);
+            for pin in read.await? {
+                self.apply_desired(pin, trigger);
             }
         }
     }
@@ -437,8 +459,8 @@ impl Reconciler {
         };
         match scan.next_page(&self.context.parts.state, number).await {
             Ok(page) => {
-                for (seq, desired) in page {
-                    self.apply_scanned(&scan, seq, &desired);
+                for pin in page {
+                    self.apply_scanned(&scan, pin);
                 }
                 if !scan.is_complete() {
                     self.scan = Some(scan);
@@ -454,12 +476,13 @@ impl Reconciler {
         }
     }
 
-    fn apply_scanned(&mut self, scan: &Scan, seq: PinSeq, desired: &Desired) {
+    fn apply_scanned(&mut self, scan: &Scan, pin: DesiredPin) {
+        let seq = pin.seq;
         let changed = scan.changed_pins.contains(seq.0);
         let ipfs_pins = scan.ipfs_pins_for(seq);
         let is_known = changed || self.phase(seq) == Some(PinPhase::Pinned);
         if ipfs_pins.is_some() || scan.rebuilds_table || !is_known {
-            self.apply_desired(seq, desired, Trigger::Scanned(ipfs_pins));
+            self.apply_desired(pin, Trigger::Scanned(ipfs_pins));
         }
     }
 }

@@ -22,6 +22,8 @@ use rand::Rng;
 use roaring::RoaringTreemap;
 use sha2::{Digest, Sha256};
 
+use super::tenant_pins;
+
 /// Number of separate lists, so that a growing list copies only a small part of the keys.
 const BUCKETS: usize = 256;
 
@@ -199,7 +201,7 @@ impl Scan {
         &mut self,
         state: &StateStore,
         number: MemberNo,
-    ) -> Result<Vec<(PinSeq, Desired)>, ReadError> {
+    ) -> Result<Vec<DesiredPin>, ReadError> {
         let (hold, unpin) = (self.next_to_hold, self.next_to_unpin);
         let read = state.read(move |state| {
             let page = match (hold, unpin) {
@@ -221,14 +223,35 @@ impl Scan {
     }
 }
 
+/// Desired state of a pin on this peer.
+#[derive(Debug)]
+pub(super) struct DesiredPin {
+    pub(super) seq: PinSeq,
+    pub(super) desired: Desired,
+    /// Result of [`tenant_pins::unmeasured`].
+    pub(super) unmeasured: Option<Vec<String>>,
+}
+
 /// Returns the desired state of some pins on this peer.
 pub(super) fn desired_pins(
     state: &dyn StateRead,
     number: MemberNo,
     seqs: &[PinSeq],
-) -> Result<Vec<(PinSeq, Desired)>, StoreError> {
-    let desired = |seq: &PinSeq| Ok((*seq, query::desired_state(state, number, *seq)?));
-    seqs.iter().map(desired).collect()
+) -> Result<Vec<DesiredPin>, StoreError> {
+    let has_tenants = query::has_tenants(state)?;
+    let read = |&seq: &PinSeq| {
+        let desired = query::desired_state(state, number, seq)?;
+        let unmeasured = match has_tenants {
+            true => tenant_pins::unmeasured(state, seq, &desired)?,
+            false => None,
+        };
+        Ok(DesiredPin {
+            seq,
+            desired,
+            unmeasured,
+        })
+    };
+    seqs.iter().map(read).collect()
 }
 
 #[cfg(test)]

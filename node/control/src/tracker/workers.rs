@@ -10,7 +10,7 @@ use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     pin::{PinPhase, PinSpec},
     reconcile::Desired,
-    state::{StateRead, query},
+    state::StateRead,
 };
 use ipfs_cluster_runtime::turns::{Turn, Turns};
 
@@ -18,6 +18,7 @@ use super::{
     JobContext,
     job::{self, Job, JobResult},
     queue::{FIRST_BLOCK_TIMEOUT_MAX, LOCAL_WORKERS, Priority},
+    tenant_pins::WantedPin,
 };
 
 /// Number of failures after which even an incomplete search is an error of the pin.
@@ -67,15 +68,20 @@ impl JobContext {
             return Ok(Worker::default());
         }
         let (seq, member_no) = (job.seq, job.member_no);
-        let read = move |state: &dyn StateRead| query::desired_state(state, member_no, seq);
+        let read = move |state: &dyn StateRead| WantedPin::read(state, member_no, seq);
         // The job repeats each step that fails here, and reports the error.
-        if let Ok(Desired::Hold { spec, .. }) = self.parts.state.read(read).await
+        if let Ok(WantedPin {
+            desired: Desired::Hold { mut spec, .. },
+            of_tenants,
+            ..
+        }) = self.parts.state.read(read).await
             && !self.ledger.is_damaged(seq)
         {
             if ipfs.may_pin_local(spec.cid).await {
                 self.try_locally(job).await?;
             } else if matches!(ipfs.pin_mode(spec.cid).await, Ok(None)) {
                 self.show_attempt(seq, PinPhase::Pinning);
+                self.add_origins(&mut spec, of_tenants.as_ref()).await;
                 self.fetch_root(job, &spec).await?;
             }
         }
@@ -102,7 +108,12 @@ impl JobContext {
     async fn fetch_root(&self, job: &Job, spec: &PinSpec) -> Result<(), JobResult> {
         let ipfs = &*self.parts.ipfs;
         let origins = ipfs.use_origins(spec.cid, &spec.origins);
-        match ipfs.fetch_root(spec.cid, &spec.origins).await {
+        let fetched = tokio::select! {
+            biased;
+            fetched = ipfs.fetch_root(spec.cid, &spec.origins) => fetched,
+            elapsed = self.wait_for_rivals(job) => Err(IpfsError::Stalled(elapsed)),
+        };
+        match fetched {
             Err(IpfsError::Stalled(time)) => {
                 let of_origin = origins.and_then(|origins| origins.last_error());
                 Err(self.root_not_found(job, spec, time, of_origin))
@@ -126,11 +137,15 @@ impl JobContext {
         let is_unavailable = search.is_some_and(|search| search.is_complete())
             || time >= FIRST_BLOCK_TIMEOUT_MAX
             || self.load.borrow().runnable == 0
+                && job
+                    .rivals
+                    .as_ref()
+                    .is_none_or(|n| n.load(Ordering::Relaxed) == 0)
             || job.failures >= INCOMPLETE_SEARCHES_MAX;
         let phase = match is_unavailable {
             true => PinPhase::PinError,
             false => PinPhase::PinQueued,
         };
-        self.fetch_failed(phase, spec, &IpfsError::Stalled(time), of_origin)
+        self.fetch_failed(job, phase, spec, &IpfsError::Stalled(time), of_origin)
     }
 }

@@ -73,25 +73,22 @@ use self::{
     swarm::{IpfsSwarm, KnownServers},
     transfer::Transfers,
 };
-use super::{
-    BlockSource, IpfsError, IpfsStream,
-    denylist::{Denylist, Subject},
-};
-
 pub use self::{
     members::{Members, PinSources},
     pin_check::PinCheck,
     pin_store::{PinDepth, PinRecord},
+    public::{PublicNetwork, RoutingType, SwarmSettings},
     remove::BlockRemoval,
     retrieval::{GatewaySource, OriginGateways, is_http_address, server_url},
+    store::StoreError,
+    swarm::{ConnectedPeer, EntryPoint, PeerIdentity, Traffic, check_bootstrap, check_routers},
     transfer::PinOrigins,
     verify::VerifyEvent,
     wanted::WantedPins,
 };
-pub use self::{
-    public::{PublicNetwork, RoutingType, SwarmSettings},
-    store::StoreError,
-    swarm::{ConnectedPeer, EntryPoint, PeerIdentity, Traffic, check_bootstrap, check_routers},
+use super::{
+    BlockSource, IpfsError, IpfsStream,
+    denylist::{Denylist, Subject},
 };
 
 /// Version of the directory layout, in the file `format`.
@@ -267,7 +264,7 @@ pub async fn start_with(
         store.clone(),
         bitswap.clone(),
         Arc::new(swarm.clone()),
-        OriginGateways::new(env.connect.clone()),
+        OriginGateways::new(env.connect.clone()).with_filter(swarm.address_filter()),
         denylist.clone(),
         membership.clone(),
     );

@@ -20,6 +20,8 @@ use super::{
     Embedded, Members, PinOrigins,
     bitswap::Bitswap,
     gc_guard::UploadGuard,
+    is_http_address,
+    retrieval::origins::FILTERED,
     search_ahead,
     store::BlockStore,
     transfer::{Supply, Transfers},
@@ -64,6 +66,16 @@ impl IpfsNode for Embedded {
 
     fn use_origins(&self, root: Cid, origins: &[String]) -> Option<Arc<PinOrigins>> {
         Some(self.transfers.use_origins(root, origins))
+    }
+
+    async fn admit_origins(&self, origins: Vec<String>) -> Vec<String> {
+        let admit = async |origin: String| match is_http_address(&origin) {
+            true => vec![format!("{FILTERED}{origin}")],
+            false => self.swarm.filter_origin(&origin).await,
+        };
+        futures::future::join_all(origins.into_iter().map(admit))
+            .await
+            .concat()
     }
 
     fn provider_search(&self, cid: &Cid) -> Option<ProviderSearch> {
@@ -216,6 +228,10 @@ impl IpfsNode for Embedded {
 
     fn member_source(&self) -> Arc<dyn BlockSource> {
         self.cluster_blocks()
+    }
+
+    fn has_member_source(&self) -> bool {
+        true
     }
 
     fn client_source(&self) -> Arc<dyn BlockSource> {

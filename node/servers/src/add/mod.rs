@@ -25,6 +25,8 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyDataStream;
+use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
+use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams, AddedOutput},
@@ -34,6 +36,7 @@ use ipfs_cluster_protocol::{
     },
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
 };
+use ipfs_cluster_runtime::{env::wall_clock, http::client::with_causes};
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -42,10 +45,6 @@ pub(super) use self::{
     import::ROOTS_MAX,
     missing::MissingBlocks,
 };
-use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
-use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_runtime::{env::wall_clock, http::client::with_causes};
-
 use self::{
     import::{AddError, UploadImport},
     multipart::{MultipartError, MultipartEvent, MultipartParser, boundary},
@@ -221,6 +220,18 @@ pub(super) async fn upload(
     let mut parts = parts.map_err(|e| invalid_body(e.into()))?;
     if !parts.has_parts().await.map_err(invalid_body)? {
         return Err(invalid_body(AddError::NoParts));
+    }
+    // A streamed response could report the refusal only in its trailer.
+    let checked = match &target {
+        Some(UploadTarget::Cluster(cluster)) => cluster.check_upload(&params, None).await,
+        Some(UploadTarget::Deployment(cluster, host)) => {
+            cluster.check_upload(&params, Some(host)).await
+        }
+        _ => Ok(()),
+    };
+    if let Err(refusal) = checked {
+        parts.drain().await;
+        return Err(refusal.into());
     }
     let mut response = match params.stream_channels {
         true if frames::is_proxied(headers) => {

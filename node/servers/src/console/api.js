@@ -97,12 +97,37 @@
 
   const claims = (cid, cursor, limit = 20) => request('GET', `/pins/${encodeURIComponent(cid)}/claims`, { ...written, limit, cursor });
 
+  /** Whether the token is that of a tenant, who sees neither the peers nor other owners. */
+  let isTenant = false;
+  /** Returns the state of the cluster. For a tenant, it has no peers, and the member `tenant`. */
+  async function overview(headers = authorization()) {
+    if (!isTenant) {
+      try { return await object('GET', '/overview', {}, undefined, headers); } catch (error) { if (error.status !== 403) throw error; }
+    }
+    isTenant = false;
+    const tenant = await object('GET', '/tenant', {}, undefined, headers);
+    isTenant = true;
+    return { tenant, scope: tenant.scope, peers: [], problems: [], quorum: true };
+  }
+  /** Returns a pin of a tenant with the statuses of its copies, or nothing. */
+  async function tenantPin(cid) {
+    const path = encodeURIComponent(cid), get = (route) => object('GET', `/${route}/${path}`, written);
+    try {
+      const [pin, { peer_map }] = await Promise.all([get('allocations'), get('pins')]);
+      const isStored = Object.values(peer_map).some(({ status }) => status === 'pinned');
+      const stat = isStored && await object('GET', '/ipfs/stat', { arg: cid }).catch(() => null); // only files and directories have a size
+      return { ...pin, created: pin.timestamp, size: stat?.size, peer_map };
+    } catch (error) { if (error.status !== 404) throw error; }
+  }
+
   globalThis.api = {
-    overview: () => object('GET', '/overview'),
+    overview,
+    tenantPin,
+    tenants: () => object('GET', '/tenants'),
 
     /** Returns one page of pins. A response can be short or empty before the end of the list. */
     async pins({ q = '', show, peer, cursor }, limit = 50) {
-      if (CID.test(q.trim())) return { pins: await pinsWithCid(q.trim()), cursor: '' };
+      if (CID.test(q.trim())) return { pins: isTenant ? [await tenantPin(q.trim())].filter(Boolean) : await pinsWithCid(q.trim()), cursor: '' };
       const query = { ...written, details: true, peer, ...search(q.trim()), ...show && (show === 'failing' ? { failing: true } : { replicas: show }) };
       const pins = [];
       for (let requests = 0; requests < 5 && pins.length < limit; requests++) {
@@ -171,9 +196,10 @@
     /** Exchanges a password for a token, or checks a token. The token lasts as long as the browser tab. */
     async signIn({ user, password, token }) {
       const basic = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
-      if (token) await request('GET', '/overview', {}, undefined, { authorization: `Bearer ${token}` });
+      isTenant = false;
+      if (token) await overview({ authorization: `Bearer ${token}` });
       sessionStorage.token = token || (await object('POST', '/token', {}, undefined, { authorization: `Basic ${basic}` })).token;
     },
-    signOut: () => sessionStorage.removeItem('token'),
+    signOut() { isTenant = false; sessionStorage.removeItem('token'); },
   };
 }

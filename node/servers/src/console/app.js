@@ -105,7 +105,7 @@ const STATUS = {
 /** The copies of a pin: one mark for each peer that should have one, then the same in words. */
 function copies(pin) {
   const all = Object.entries(pin.peer_map).map(([id, p]) => ({ ...p, id })), is = (status) => (p) => p.status === status;
-  const first = (test) => { const found = all.find(test); return found && peerOf(found.id).name; };
+  const first = (test) => { const found = all.find(test); return found && (cluster.tenant && found.peername || peerOf(found.id).name); };
   const failed = first((p) => p.status === 'pin_error' || (p.attempt_count > 0 && ['pinning', 'pin_queued'].includes(p.status)));
   const there = all.filter(is('pinned')).length, coming = first(is('pinning')), down = first(is('cluster_error'));
   if (all.some(is('sharded'))) return 'In shards';
@@ -248,12 +248,12 @@ const views = {
       <form class="filters" role="search">
         <input type="search" name="q" value="${q}" placeholder="Part of a name, CID or key=value" aria-label="Search" aria-keyshortcuts="Control+K">
         <select name="show" aria-label="Status">${options(show, [['', 'All pins'], ...Object.entries(CLASS), ['failing', 'Failing']])}</select>
-        <select name="peer" aria-label="Peer">${peerOptions(peer)}</select>
+        <select name="peer" aria-label="Peer" class="operator">${peerOptions(peer)}</select>
         <span class="quiet" role="status">${total != null && count(total, 'pin')}</span></form>
       ${rows.length ? table('pins', [all, 'Name', 'CID', 'Copies', 'Size', 'Pinned'], rows) : html`<div class="empty">${none}</div>`}
       <nav class="pages" aria-label="Pages">${query.cursor && to(previous.get(query.cursor), 'Back')} ${rows.length > 0 && cursor && to(cursor, 'More')}</nav>
       ${selected.size > 0 && html`<div class="selected" role="region" aria-label="Selected pins"><b>${count(selected.size, 'pin')} selected</b>
-        ${act('retry', 'Retry')}${act('unpin', 'Unpin…')}<button class="plain" data-do="clear">Clear</button></div>`}`];
+        ${!cluster.tenant && act('retry', 'Retry')}${act('unpin', 'Unpin…')}<button class="plain" data-do="clear">Clear</button></div>`}`];
   },
 
   async pin(cid, query) {
@@ -308,6 +308,7 @@ const views = {
   },
 
   sites: sitesView,
+  tenants: tenantsView,
   verify: verifyView,
 
   async events(_, query) {
@@ -321,6 +322,8 @@ const views = {
         <a class="button" href="${link('events', { ...query, before: events.at(-1).index })}">Older</a></nav>`}`];
   },
 };
+
+const tenantViews = { overview: () => tenantHome(cluster.tenant), pins: views.pins, pin: tenantPinView, sites: sitesView };
 
 /** What can be done with a peer, and the consequences in numbers. */
 function maintenance(p, { if_stopped: stopped, if_drained: drained }) {
@@ -381,10 +384,10 @@ function unpinQuestion(cids, { kept, failed }) {
   const list = (items, item) => html`<ul class="names">${items.slice(0, 5).map((one) => html`<li>${item(one)}</li>`)}${
     items.length > 5 && html`<li>and ${number(items.length - 5)} more</li>`}</ul>`;
   const staying = new Set([...kept, ...failed].map(({ cid }) => cid)), removed = cids.filter((cid) => !staying.has(cid));
-  return html`${removed.length > 0 && html`${list(removed, name)}<p>The peers then delete the content. If no other IPFS node has it, it is lost.</p>`}
+  return html`${removed.length > 0 && html`${list(removed, name)}<p>The peers then delete the content${cluster.tenant && ', unless others pin it'}. If no other IPFS node has it, it is lost.</p>`}
     ${kept.length > 0 && html`<p>Other owners keep ${count(kept.length, 'pin')}:</p>${list(kept, ({ cid, claim }) => `${name(cid)} is ${claim.role}`)}`}
     ${failed.length > 0 && html`<p>${count(failed.length, 'pin')} cannot be unpinned:</p>${list(failed, ({ message }) => sentence(message))}`}
-    <p class="quiet">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo does not restore those.</p>`;
+    <p class="quiet operator">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo does not restore those.</p>`;
 }
 
 const actions = {
@@ -430,7 +433,8 @@ const actions = {
     const kept = new Set(done.filter((pin) => pin.claims).map((pin) => pin.cid)), ended = [...removed, ...own.filter((pin) => kept.has(pin.cid))];
     // The parts of a sharded upload are gone with its pin.
     const undo = ended.length > 0 && done.every((pin) => pin.type === 'pin') && (async () => {
-      const { failed } = await api.add(ended, { restore: cluster.scope === 'admin' });
+      const { failed } = await api.add(cluster.tenant ? ended.map(({ cid, name, metadata, origins }) => ({ cid, name, metadata, origins })) : ended,
+        { restore: cluster.scope === 'admin' && !cluster.tenant });
       if (failed.length) notify(`${count(failed.length, 'pin')} could not be pinned again: ${failed[0].message}.`);
     });
     notify(`${count(removed.length, 'pin')} unpinned${kept.size ? `, ${number(kept.size)} kept by other owners` : ''}${
@@ -462,8 +466,8 @@ const actions = {
       <label>Content that is already on IPFS<textarea name="cids" rows="3" placeholder="One CID or link per line; a name can follow">${pasted}</textarea></label>
       ${problems.length > 0 && html`<ul class="bad" role="alert">${problems.map((problem) => html`<li>${problem}</li>`)}</ul>`}
       <div class="row"><label>Name<input name="name" maxlength="255" placeholder="Optional"></label>
-        <label>Copies<input name="copies" type="number" min="1" max="${cluster.peers.length}" placeholder="Default"></label>
-        <label>Expires<input name="expires" type="date" min="${new Date(Date.now() + 864e5).toISOString().slice(0, 10)}"></label></div>`, 'Add');
+        <label class="operator">Copies<input name="copies" type="number" min="1" max="${cluster.peers.length}" placeholder="Default"></label>
+        <label class="operator">Expires<input name="expires" type="date" min="${new Date(Date.now() + 864e5).toISOString().slice(0, 10)}"></label></div>`, 'Add');
     dialog.take = (more) => { picked.push(...more); $('#picked').innerHTML = text(picked.map(item)); };
     dialog.take(dropped);
     const form = await sent;
@@ -590,7 +594,7 @@ function errorView({ status, message, hint }) {
     : status === 503 ? ['This peer is starting', html`<p>${sentence(message)}</p>`]
       : status === 0 ? ['This peer does not respond', html`<p>The console tries again every 5 seconds.
           Every peer serves it: you can open it on another one.</p><small>${message}</small>`]
-        : ['This did not work', html`<p>${sentence(message)} ${nextStep(hint)}</p>`];
+        : ['This did not work', html`<p>${sentence(message)} ${nextStep(hint)}</p>${status === 403 && html`<button data-do="signOut">Sign out</button>`}`];
   return [title, html`<div class="empty"><h1>${title}</h1>${more}</div>`];
 }
 
@@ -604,13 +608,16 @@ async function render() {
   running++;
   try {
     cluster = await api.overview();
-    const content = await (Object.hasOwn(views, name) ? views[name] : views.overview)(id, Object.fromEntries(new URLSearchParams(query)));
+    const known = cluster.tenant ? tenantViews : views;
+    const content = await (Object.hasOwn(known, name) ? known[name] : known.overview)(id, Object.fromEntries(new URLSearchParams(query)));
     if (mine !== renders) return;
     show(...content);
     lastSuccess = Date.now();
-    const { quorum, voters, voters_up: up, scope, peer } = cluster;
-    $('#seen').innerHTML = text(html`Connected to ${peerOf(peer).name}${sessionStorage.token && html` <button class="plain" data-do="signOut">Sign out</button>`}`);
+    const { quorum, voters, voters_up: up, scope, peer, tenant } = cluster;
+    $('#seen').innerHTML = text(html`${tenant ? `Signed in as ${tenant.name}` : `Connected to ${peerOf(peer).name}`}${sessionStorage.token && html` <button class="plain" data-do="signOut">Sign out</button>`}`);
     document.body.dataset.scope = scope;
+    document.body.toggleAttribute('data-tenant', Boolean(tenant));
+    $('[href="#/tenants"]').hidden = !cluster.tenants || scope !== 'admin';
     writable = quorum;
     if (!writable && name) notice = `Nothing can be changed now: only ${up} of ${voters} voting peers respond.`;
   } catch (error) {

@@ -25,7 +25,8 @@ function versionChoice({ number, target, deployed_at: at, size, by, live, unpinn
 async function sitesView() {
   const sites = await api.sites(), create = act('deploy', 'New site', false, 'admin');
   const rows = sites.map((site) => [
-    html`<b data-site="${site.host}">${site.url ? html`<a href="${site.url}" target="_blank" rel="noreferrer">${wrapping(site.host)}</a>` : wrapping(site.host)}</b>`,
+    html`<b data-site="${site.host}">${site.url ? html`<a href="${site.url}" target="_blank" rel="noreferrer">${wrapping(site.host)}</a>` : wrapping(site.host)}</b>${
+      !cluster.tenant && site.tenant && html` <small>of ${site.tenant}</small>`}`,
     siteContent(site), time(site.updated_at),
     html`<div class="actions">${site.versions > 1 && html`<button data-do="versions" data-value="${site.host}">Versions…</button>`}
       ${!site.versions && site.previous && act('rollBack', 'Roll back…', site.host)}${act('deploy', 'Deploy…', site.host)}${act('removeSite', 'Remove…', site.host, 'admin')}</div>`]);
@@ -35,7 +36,7 @@ async function sitesView() {
   }
   return ['Sites', html`<section class="verdict"><h1>Sites</h1>
       <p class="write">Drop a directory on a site to deploy a new version.</p><div class="actions">${create}</div></section>
-    ${!sites[0].url && html`<section><b class="warn">This peer has no gateway.</b> Set <code>gateway_listen_multiaddress</code> on the peers that serve the sites.</section>`}
+    ${!sites[0].url && !cluster.tenant && html`<section><b class="warn">This peer has no gateway.</b> Set <code>gateway_listen_multiaddress</code> on the peers that serve the sites.</section>`}
     <section>${table('sites', ['Domain', 'Content', 'Updated', html`<span class="unseen">Actions</span>`], rows)}</section>`];
 }
 
@@ -53,7 +54,7 @@ async function waitForCopies(cid) {
   for (const end = Date.now() + COPIES_TIMEOUT; ;) {
     const { state } = await api.waitForCopies(cid);
     if (state === 'enough') return;
-    if (!['fetching', 'failing'].includes(state) || Date.now() > end) throw new Error(`the site is unchanged: ${(await api.explain(cid)).message}`);
+    if (!['fetching', 'failing'].includes(state) || Date.now() > end) throw new Error(`the site is unchanged: ${cluster.tenant ? 'the peers lack their copies' : (await api.explain(cid)).message}`);
   }
 }
 
@@ -117,6 +118,7 @@ const siteActions = {
     const site = (await api.sites()).find((site) => site.host === value);
     if (!site || !await openDialog(`Remove ${value}?`, html`<p>The gateways stop serving this domain. Its content stays pinned.</p>`, 'Remove', 'danger')) return;
     await api.removeSite(value);
-    notify(`${value} removed.`, () => api.setSite(value, site.target, true));
+    // The operator would own the site afterwards.
+    notify(`${value} removed.`, (cluster.tenant || !site.tenant) && (() => api.setSite(value, site.target, true)));
   },
 };

@@ -24,7 +24,17 @@ use futures::{future::BoxFuture, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded};
 use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_runtime::{
+    env::{Addr, Env},
+    http::{
+        access_log::LogComponent,
+        server::{ListenError, Server},
+    },
+    metrics::Metrics,
+};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 use warp::{
@@ -34,6 +44,7 @@ use warp::{
     reject::{self, Reject},
 };
 
+use self::commands::COMMANDS;
 pub(super) use self::{
     add::upload,
     names::DEFAULT_KEY,
@@ -42,18 +53,6 @@ pub(super) use self::{
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
 };
-use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded};
-use ipfs_cluster_runtime::{
-    env::{Addr, Env},
-    http::{
-        access_log::LogComponent,
-        server::{ListenError, Server},
-    },
-    metrics::Metrics,
-};
-
-use self::commands::COMMANDS;
 use super::{
     error::ApiError,
     filters::{Matched, RequestBody, always, by_path, recovered, request},
@@ -172,6 +171,7 @@ async fn run(
     mut request: IpfsRequest,
 ) -> Result<Response, ApiError> {
     if let Some(cluster) = cluster {
+        request.is_limited = cluster.is_limited();
         if names::COMMANDS
             .iter()
             .any(|of_names| of_names.name == command.name)
@@ -239,6 +239,7 @@ impl IpfsRequest {
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
         match self.flag("offline") {
             true => node.local_blocks(),
+            false if self.is_limited => node.cluster_blocks(),
             false => ipfs_cluster_ipfs::IpfsNode::client_source(node),
         }
     }

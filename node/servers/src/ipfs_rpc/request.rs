@@ -317,6 +317,8 @@ pub(crate) struct IpfsRequest {
     pub(crate) options: Query,
     pub(crate) headers: HeaderMap,
     pub(crate) body: RequestBody,
+    /// Whether the client may read only the blocks of the members.
+    pub(crate) is_limited: bool,
 }
 
 impl IpfsRequest {
@@ -351,6 +353,7 @@ impl IpfsRequest {
             options,
             headers,
             body,
+            is_limited: false,
         };
         request.check_encoding()?;
         Ok(request)

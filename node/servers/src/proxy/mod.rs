@@ -16,6 +16,7 @@
 
 mod cluster_commands;
 mod denials;
+mod node;
 mod pages;
 mod pin_check;
 mod publication;
@@ -24,7 +25,6 @@ mod put;
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
-use http_body_util::BodyExt;
 use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::api::query::Query;
@@ -37,10 +37,9 @@ use ipfs_cluster_runtime::{
     },
     metrics::Metrics,
 };
-use parking_lot::Mutex;
-use tokio::time::Instant;
 use warp::{Filter, filters::BoxedFilter, reject};
 
+use self::node::{Headers, NodeHeaders, forward_to_kubo};
 use super::{
     add::{self, UploadTarget},
     error::ApiError,
@@ -49,37 +48,14 @@ use super::{
     ipfs_rpc::{self, FoundCommand, IpfsRequest},
     login::Access,
     middleware::ServerConfig,
-    response::{self, BoxError, Response, empty_body},
+    response::{self, Response},
     service::redirect_to_clean_path,
     users::{Caller, PUBLISH_PATH},
 };
+use crate::{login::Login, tenants, users::command_name};
 
 /// Value of the header `Server` in responses of the cluster.
 const SERVER: HeaderValue = HeaderValue::from_static("ipfs-cluster/ipfsproxy/1.1.6");
-/// Maximum time until Kubo responds to a request for its headers.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time until Kubo starts a response. Kubo waits for the end of uploads and searches the
-/// network.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-
-/// Headers that depend on the web page that sends a request.
-const CORS_HEADERS: [HeaderName; 3] = [
-    header::ACCESS_CONTROL_ALLOW_ORIGIN,
-    header::VARY,
-    header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
-];
-
-/// Headers that concern a single connection.
-const HOP_BY_HOP: [HeaderName; 7] = [
-    header::CONNECTION,
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TE,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-    HeaderName::from_static("keep-alive"),
-];
-
 /// Configuration of the IPFS proxy.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
@@ -119,10 +95,13 @@ pub async fn serve_proxy(
     cluster: Cluster,
     metrics: &Metrics,
 ) -> Result<Server, ListenError> {
-    let filter = filter(&config, None, cluster);
+    if config.access.login.is_none() {
+        cluster.add_open_api("IPFS proxy", config.listen.iter().any(Addr::is_public));
+    }
+    let filter = filter(&config, None, cluster.clone());
     let server = ServerConfig {
         tls: config.access.tls,
-        login: config.access.login,
+        login: Some(Login::for_proxy(&cluster, config.access.login)),
         limits: config.limits,
         log_file: config.log_file,
         ..ServerConfig::new(LogComponent::Proxy, &config.listen)
@@ -335,10 +314,23 @@ impl ProxyService {
             }
             pages::remove_browser_headers(request.headers_mut());
         }
-        let mut response = match (self.check_publisher(caller, request.uri()), cluster_command) {
-            (Err(refusal), _) => refusal.kubo(),
-            (Ok(()), Some(command)) => self.run_command(command, request).await,
-            (Ok(()), None) => self.forward(node_command, request).await,
+        let limited = caller.clone().filter(Caller::is_limited);
+        let mut response = match (
+            self.check_publisher(caller, request.uri()),
+            cluster_command,
+            limited,
+        ) {
+            (Err(refusal), ..) => refusal.kubo(),
+            (Ok(()), Some(command), limited) => {
+                let cluster = self
+                    .cluster
+                    .limited(&limited.map(|caller| caller.limits).unwrap_or_default());
+                self.run_command(&cluster, command, request).await
+            }
+            (Ok(()), None, Some(caller)) => {
+                self.read_for_tenant(&caller, node_command, request).await
+            }
+            (Ok(()), None, None) => self.forward(node_command, request).await,
         };
         if let Some(page) = page {
             page.allow(response.headers_mut());
@@ -355,8 +347,39 @@ impl ProxyService {
         caller.check_access(PUBLISH_PATH, required)
     }
 
+    /// Executes a command of a tenant that does not concern pins. Kubo never gets such a request.
+    async fn read_for_tenant(
+        &self,
+        caller: &Caller,
+        command: FoundCommand,
+        request: Request<RequestBody>,
+    ) -> Response {
+        let name = command_name(request.uri().path());
+        match &self.node {
+            ProxyTarget::Embedded(node) if tenants::NODE_COMMANDS.contains(&name) => {
+                let cluster = self.cluster.limited(&caller.limits);
+                ipfs_rpc::respond(node.clone(), Some(&cluster), command, request).await
+            }
+            ProxyTarget::Http(_) if name == "version" => {
+                match self.cluster.ipfs().version().await {
+                    Ok(version) => response::kubo_json(
+                        StatusCode::OK,
+                        &serde_json::json!({"Version": version}),
+                    ),
+                    Err(error) => ApiError::from(error).kubo(),
+                }
+            }
+            _ => tenants::closed(
+                caller,
+                format_args!("{name} in this form, or on a peer with Kubo"),
+            )
+            .kubo(),
+        }
+    }
+
     async fn run_command(
         &self,
+        cluster: &Cluster,
         command: Matched<ClusterCommand>,
         request: Request<RequestBody>,
     ) -> Response {
@@ -365,7 +388,9 @@ impl ProxyService {
         if command.is_write() && is_foreign_write(&request, &node_headers) {
             return ForeignPage::Origin.response();
         }
-        let response = self.run_in_cluster(command, argument, request).await;
+        let response = self
+            .run_in_cluster(cluster, command, argument, request)
+            .await;
         let mut response = response.unwrap_or_else(|error| error.kubo());
         let headers = response.headers_mut();
         headers.insert(header::SERVER, SERVER);
@@ -377,11 +402,11 @@ impl ProxyService {
 
     async fn run_in_cluster(
         &self,
+        cluster: &Cluster,
         command: ClusterCommand,
         argument: Option<String>,
         request: Request<RequestBody>,
     ) -> Result<Response, ApiError> {
-        let cluster = &self.cluster;
         let (head, body) = request.into_parts();
         let mut query = ipfs_rpc::parse_query(head.uri.query().unwrap_or_default())?;
         if let Some(argument) = argument {
@@ -457,135 +482,6 @@ impl ProxyService {
                 ipfs_rpc::respond(node.clone(), Some(&self.cluster), command, request).await
             }
         }
-    }
-}
-
-type Headers = Vec<(HeaderName, HeaderValue)>;
-
-/// Response headers of the IPFS node.
-struct NodeHeaders {
-    /// `None` for the embedded node, whose headers are known.
-    client: Option<HttpClient>,
-    names: Vec<HeaderName>,
-    path: String,
-    ttl: Duration,
-    cached: Mutex<Option<(Instant, Headers)>>,
-}
-
-impl NodeHeaders {
-    fn new(config: &ProxyConfig) -> Self {
-        let mut names = vec![header::ACCESS_CONTROL_EXPOSE_HEADERS];
-        names.extend(config.extract_headers.iter().cloned());
-        Self {
-            client: match &config.node {
-                ProxyTarget::Http(client) => Some(client.clone()),
-                ProxyTarget::Embedded(_) => None,
-            },
-            names,
-            path: config.extract_path.clone(),
-            ttl: config.extract_ttl,
-            cached: Mutex::default(),
-        }
-    }
-
-    /// Returns the headers that the node adds to the response to a request. If the node does not
-    /// respond, there are none.
-    async fn get<B>(&self, request: &Request<B>) -> Headers {
-        let Some(client) = &self.client else {
-            return guard::kubo_cors_headers(request.headers());
-        };
-        let mut headers = self.common_headers(client).await;
-        headers.extend(preflight_headers(client, request).await);
-        headers
-    }
-
-    /// Returns the headers that all responses have.
-    async fn common_headers(&self, client: &HttpClient) -> Headers {
-        let cached = self.cached.lock().clone();
-        if let Some((at, headers)) = cached
-            && (self.ttl.is_zero() || at.elapsed() < self.ttl)
-        {
-            return headers;
-        }
-        let request = Request::post(self.path.as_str());
-        let Some(received) = request_headers(client, request).await else {
-            return Vec::new();
-        };
-        let headers = select_headers(&received, &self.names);
-        *self.cached.lock() = Some((Instant::now(), headers.clone()));
-        headers
-    }
-}
-
-/// Returns the CORS headers for the page that sent a request.
-async fn preflight_headers<B>(client: &HttpClient, request: &Request<B>) -> Headers {
-    let mut preflight = Request::builder()
-        .method(Method::OPTIONS)
-        .uri(request.uri().path());
-    for name in [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD] {
-        if let Some(value) = request.headers().get(&name) {
-            preflight = preflight.header(name, value);
-        }
-    }
-    match request_headers(client, preflight).await {
-        Some(received) => select_headers(&received, &CORS_HEADERS),
-        None => Vec::new(),
-    }
-}
-
-async fn request_headers(
-    client: &HttpClient,
-    request: http::request::Builder,
-) -> Option<HeaderMap> {
-    let request = request.body(empty_body()).ok()?;
-    let response = client.request(request, HEADERS_TIMEOUT).await.ok()?;
-    Some(response.into_parts().0.headers)
-}
-
-fn select_headers(from: &HeaderMap, names: &[HeaderName]) -> Headers {
-    let found = names
-        .iter()
-        .filter_map(|name| Some((name.clone(), from.get(name)?.clone())));
-    found.collect()
-}
-
-async fn forward_to_kubo(client: &HttpClient, request: Request<RequestBody>) -> Response {
-    let (mut head, body) = request.into_parts();
-    let has_body = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING]
-        .iter()
-        .any(|name| head.headers.contains_key(name));
-    let body = match has_body {
-        true => body.map_err(BoxError::from).boxed_unsync(),
-        false => empty_body(),
-    };
-    remove_hop_by_hop(&mut head.headers);
-    // Kubo rejects unknown host names. The client adds the name of the node.
-    head.headers.remove(header::HOST);
-    let request = Request::from_parts(head, body);
-    match client.request(request, RESPONSE_TIMEOUT).await {
-        Ok(response) => {
-            let (mut head, body) = response.into_parts();
-            remove_hop_by_hop(&mut head.headers);
-            Response::from_parts(head, body.map_err(BoxError::from).boxed_unsync())
-        }
-        Err(error) => {
-            tracing::warn!(%error, "failed to forward request to IPFS node");
-            response::new(StatusCode::BAD_GATEWAY, empty_body())
-        }
-    }
-}
-
-/// Removes the headers that concern a single connection, including those that `Connection` lists.
-fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let listed: Vec<HeaderName> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
-    for name in listed.iter().chain(&HOP_BY_HOP) {
-        headers.remove(name);
     }
 }
 

@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     state::query::UnpinPlan,
+    tenant::Refusal,
     token::TokenScope,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -67,6 +68,12 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         restore: flag("restore")?,
         raise: flag("raise")?,
     };
+    if defaults.restore && request.cluster.is_limited() {
+        return Err(ClusterError::Tenant(Refusal::Denied(
+            "tenants cannot restore backups".to_owned(),
+        ))
+        .into());
+    }
     request.require_scope(defaults.required_scope())?;
     if defaults.options.pin_update.is_some() {
         let message = "parameter pin-update invalid: it is not possible with several pins";

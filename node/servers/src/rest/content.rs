@@ -58,7 +58,9 @@ async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> O
 /// Returns the error of a failed read. The IPFS node reports its own faults like a malformed path or
 /// content of the wrong kind, so this function examines both.
 async fn failure(request: &ApiRequest, path: &str, needs_file: bool, error: IpfsError) -> ApiError {
-    let source = request.cluster.ipfs().client_source();
+    let Ok(source) = request.cluster.content_source(path).await else {
+        return error.into();
+    };
     match error {
         IpfsError::Rejected(_) if is_mistake(&*source, path, needs_file).await == Some(true) => {
             ApiError::bad_request(error)
@@ -69,7 +71,7 @@ async fn failure(request: &ApiRequest, path: &str, needs_file: bool, error: Ipfs
 
 pub(super) async fn stat(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
-    let source = request.cluster.ipfs().client_source();
+    let source = request.cluster.content_source(&path).await?;
     match read::stat(&source, &path).await {
         Ok(entry) => ok(&entry),
         Err(error) => Err(failure(&request, &path, false, error).await),
@@ -78,7 +80,7 @@ pub(super) async fn stat(request: ApiRequest) -> Result<Response, ApiError> {
 
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
-    let source = request.cluster.ipfs().client_source();
+    let source = request.cluster.content_source(&path).await?;
     let listed = async {
         let root = source.resolve(&path).await?;
         read::list_directory(&source, root, &LinkMemory::default()).await
@@ -93,7 +95,15 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
 
 pub(super) async fn read(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
-    let content = match request.cluster.ipfs().cat(path.clone()).await {
+    let content = match request.cluster.is_limited() {
+        true => {
+            let source = request.cluster.content_source(&path).await?;
+            async { read::read_file(&source, source.resolve(&path).await?, (0, u64::MAX)).await }
+                .await
+        }
+        false => request.cluster.ipfs().cat(path.clone()).await,
+    };
+    let content = match content {
         Ok(content) => content,
         Err(error) => return Err(failure(&request, &path, true, error).await),
     };

@@ -17,6 +17,7 @@ mod parameters;
 mod peers;
 mod pins;
 mod sites;
+mod tenants;
 mod tokens;
 mod verify;
 
@@ -45,6 +46,7 @@ use ipfs_cluster_protocol::{
         selection::ListedPin,
         site::{SetSiteRequest, SiteInfo, VersionInfo},
         status::GlobalPinInfo,
+        tenant::{TenantInfo, TenantSettings},
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
         verify::Verification,
     },
@@ -58,8 +60,8 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL,
-    PAGE, PAUSE, PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, UPLOAD,
-    VERIFY, VERSIONS,
+    PAGE, PAUSE, PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS,
+    TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -76,7 +78,7 @@ const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/id" Read, like_go => ok(&r.cluster.id().await);
         "id", "Return information about the contacted peer", json::<PeerInfo>();
-    GET "/version" Read, like_go => ok(&Version::default());
+    GET "/version" Read, like_go, tenants, sites => ok(&Version::default());
         "version", "Return the version of the API", json::<Version>();
     GET "/peers" Read, like_go => peers::list(r).await;
         "peers", "List all peers", lines::<PeerInfo>(), errors(&[500, 503]);
@@ -99,13 +101,27 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "peerImpact", "Estimate the effects of a stop and of a drain of a peer",
         json::<PeerImpact>(), errors(&[400, 404, 500, 503]);
     // A later position would change the status of `DELETE /ipfs/gc`, see `with_method`.
-    GET "/tokens" Admin => tokens::list(&r);
+    GET "/tokens" Admin, tenants => tokens::list(&r);
         "tokens", "List the tokens of the cluster", json::<Vec<TokenInfo>>();
-    POST "/tokens" Admin => tokens::create(r).await;
+    POST "/tokens" Admin, tenants => tokens::create(r).await;
         "tokenCreate", "Create a token with limited rights",
         body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);
-    DELETE "/tokens/{name}" Admin => tokens::revoke(r).await;
+    DELETE "/tokens/{name}" Admin, tenants => tokens::revoke(r).await;
         "tokenRevoke", "Delete a token", errors(&[400, 404, 500, 503]);
+    GET "/tenants" Admin => ok(&r.cluster.tenants().await?);
+        "tenants", "List the tenants with their usage", json::<Vec<TenantInfo>>(), errors(&[500, 503]);
+    POST "/tenants/{name}" Admin => tenants::set(r).await;
+        "tenantSet", "Create or change a tenant",
+        body::<TenantSettings>(), json::<TenantInfo>(), errors(&[400, 404, 409, 500, 503]);
+    DELETE "/tenants/{name}" Admin => tenants::remove(r).await;
+        "tenantRemove", "Remove a tenant with its tokens",
+        parameters(&[TENANT_REMOVAL]), errors(&[400, 404, 409, 500, 503]);
+    GET "/tenant" Read, tenants => tenants::own(r).await;
+        "tenant", "Return the quotas and the usage of the caller's tenant",
+        json::<TenantInfo>(), errors(&[404, 500, 503]);
+    POST "/sites/{host}/tokens" Admin, tenants => tokens::create(r).await;
+        "siteTokenCreate", "Create a token that only deploys to one website",
+        body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);
     POST "/verify" Admin => verify::start(r).await;
         "verifyStart", "Hash the copies of pins, and repair damaged ones",
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 404, 500, 503]);
@@ -115,43 +131,43 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     DELETE "/verify" Admin => verify::cancel(r).await;
         "verifyCancel", "End the verification of the same pins",
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
-    GET "/sites" Read => sites::list(r).await;
+    GET "/sites" Read, tenants => sites::list(r).await;
         "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
-    POST "/sites/{host}" Pin => sites::set(r).await;
+    POST "/sites/{host}" Pin, tenants, sites => sites::set(r).await;
         "siteSet", "Create a website or change its content", parameters(&[KEEP]),
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
-    DELETE "/sites/{host}" Admin => sites::remove(r).await;
+    DELETE "/sites/{host}" Admin, tenants => sites::remove(r).await;
         "siteRemove", "Remove a website",
         parameters(&[SITE_REMOVAL]), errors(&[400, 404, 409, 500, 503]);
-    GET "/sites/{host}/versions" Read => sites::history(r).await;
+    GET "/sites/{host}/versions" Read, tenants, sites => sites::history(r).await;
         "siteHistory", "List the versions of a website, the newest first",
         parameters(&[VERSIONS]), json::<Vec<VersionInfo>>(), errors(&[400, 404, 409, 500, 503]);
-    POST "/sites/{host}/rollback" Pin => sites::roll_back(r).await;
+    POST "/sites/{host}/rollback" Pin, tenants, sites => sites::roll_back(r).await;
         "siteRollback", "Serve another version of a website",
         parameters(&[ROLLBACK]), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
-    GET "/names" Read => ok(&r.cluster.names().list_with_pins().await?);
+    GET "/names" Read, tenants => ok(&r.cluster.names().list_with_pins().await?);
         "names", "List the IPNS names", json::<Vec<NameInfo>>(), errors(&[500]);
     POST "/names/{name}" Admin => names::keep(r).await;
         "nameKeep", "Keep a name alive whose owner signs the records",
         json::<NameInfo>(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/names/{name}" Admin => names::forget(r).await;
         "nameRemove", "Stop keeping a name", errors(&[400, 404, 409, 500, 503]);
-    POST "/names/{name}/publish" Pin => names::publish(r).await;
+    POST "/names/{name}/publish" Pin, tenants => names::publish(r).await;
         "namePublish", "Point the name of a key to content",
         body::<PublishRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
-    GET "/names/{name}/resolve" Read => names::resolve(r).await;
+    GET "/names/{name}/resolve" Read, tenants => names::resolve(r).await;
         "nameResolve", "Return the content of a name",
         json::<ResolvedName>(), errors(&[400, 404, 410, 500]);
-    POST "/keys/{label}" Admin => names::add_key(r).await;
+    POST "/keys/{label}" Admin, tenants => names::add_key(r).await;
         "keyAdd", "Generate or import the key of a name",
         body::<PrivateKey>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
-    POST "/keys/{label}/export" Admin => names::export_key(r).await;
+    POST "/keys/{label}/export" Admin, tenants => names::export_key(r).await;
         "keyExport", "Return a private key",
         json::<PrivateKey>(), errors(&[400, 404, 409, 500, 503]);
-    POST "/keys/{label}/rename" Admin => names::rename_key(r).await;
+    POST "/keys/{label}/rename" Admin, tenants => names::rename_key(r).await;
         "keyRename", "Change the label of a key",
         body::<RenameKeyRequest>(), json::<NameInfo>(), errors(&[400, 404, 409, 500, 503]);
-    DELETE "/keys/{label}" Admin => names::remove_key(r).await;
+    DELETE "/keys/{label}" Admin, tenants => names::remove_key(r).await;
         "keyRemove", "Delete a key with its name",
         json::<NameInfo>(), errors(&[400, 404, 500, 503]);
     GET "/backup/all" Admin => backup::all(r).await;
@@ -178,20 +194,20 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/denylist/remove" Admin => denylist::set(r, false).await;
         "denyRemove", "Remove rules of the cluster",
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
-    POST "/add" Pin, like_go => add::add(r).await;
+    POST "/add" Pin, like_go, tenants, sites => add::add(r).await;
         "add", "Upload content and pin it",
         parameters(&[PIN, UPLOAD, DEPLOY]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
-    GET "/allocations" Read, like_go => pins::list_allocations(r).await;
+    GET "/allocations" Read, like_go, tenants => pins::list_allocations(r).await;
         "allocations", "List all pins", parameters(&[ALLOCATIONS, SELECTION, READ]),
         lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);
-    GET "/allocations/{hash}" Read, like_go => pins::allocation(r).await;
+    GET "/allocations/{hash}" Read, like_go, tenants, sites => pins::allocation(r).await;
         "allocation", "Return a pin",
         parameters(&[READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
-    GET "/pins" Read, like_go => pins::list(r).await;
+    GET "/pins" Read, like_go, tenants => pins::list(r).await;
         "statusAll", "Return the status of all pins on all peers",
         parameters(&[STATUS, DETAILS, SELECTION, LOCAL, READ]),
         lines::<ListedPin>(), position(), errors(&[400, 409, 500, 503]);
-    POST "/pins" Pin => bulk::change_pins(r).await;
+    POST "/pins" Pin, tenants => bulk::change_pins(r).await;
         "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, PIN]),
         body_lines::<BulkLine>(), json::<BulkResult>(), position(), errors(&[400, 500, 503]);
     GET "/backup" Admin => backup::pins(r).await;
@@ -203,7 +219,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/pins/recover" Pin, like_go => pins::recover_all(r).await;
         "recoverAll", "Retry all failed pins",
         parameters(&[LOCAL]), lines::<GlobalPinInfo>(), errors(&[500, 503]);
-    GET "/pins/{hash}" Read, like_go => pins::status(r).await;
+    GET "/pins/{hash}" Read, like_go, tenants => pins::status(r).await;
         "status", "Return the status of a CID on all peers", parameters(&[LOCAL, READ]),
         json::<GlobalPinInfo>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/pins/{hash}/explain" Read => pins::explain(r).await;
@@ -213,31 +229,31 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "claims", "List the owners that keep a pin, and how their claims end",
         parameters(&[PAGE, READ]),
         lines::<ClaimInfo>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
-    POST "/pins/{hash}" Pin, like_go => pins::pin(r).await;
+    POST "/pins/{hash}" Pin, like_go, tenants => pins::pin(r).await;
         "pin", "Pin a CID",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
-    POST "/pins/{namespace}/{path}" Pin, like_go => pins::pin_path(r).await;
+    POST "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::pin_path(r).await;
         "pinPath", "Resolve an IPFS path and pin the result",
         parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
-    DELETE "/pins/{hash}" Pin, like_go => pins::unpin(r).await;
+    DELETE "/pins/{hash}" Pin, like_go, tenants => pins::unpin(r).await;
         "unpin", "Unpin a CID; status 409 if only other owners have claims",
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
-    DELETE "/pins/{namespace}/{path}" Pin, like_go => pins::unpin_path(r).await;
+    DELETE "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result",
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
-    GET "/copies" Read => pins::copies(r).await;
+    GET "/copies" Read, tenants, sites => pins::copies(r).await;
         "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),
         lines::<PinCopies>(), position(), errors(&[400, 404, 409, 500, 503]);
     POST "/ipfs/gc" Admin, like_go => pins::collect_garbage(r).await;
         "repoGc", "Collect garbage on the IPFS nodes",
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);
-    GET "/ipfs/stat" Read => content::stat(r).await;
+    GET "/ipfs/stat" Read, tenants => content::stat(r).await;
         "contentStat", "Describe a file or directory",
         parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
-    GET "/ipfs/ls" Read => content::list(r).await;
+    GET "/ipfs/ls" Read, tenants => content::list(r).await;
         "contentList", "List the entries of a directory",
         parameters(&[CONTENT]), lines::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
-    GET "/ipfs/cat" Read => content::read(r).await;
+    GET "/ipfs/cat" Read, tenants => content::read(r).await;
         "contentRead", "Return the content of a file",
         parameters(&[CONTENT]), content("application/octet-stream"),
         errors(&[400, 404, 410, 500, 503]);

@@ -194,3 +194,9 @@ parameters! {
         "preserve-mtime", Boolean, "Keep the modification times that the upload contains.";
     }
 }
+
+pub(super) const TENANT_REMOVAL: &[Parameter] = &[Parameter::new(
+    "purge",
+    Boolean,
+    "Also remove its pins, sites and names. This can continue after the response.",
+)];

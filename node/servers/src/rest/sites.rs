@@ -40,8 +40,10 @@ pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
     let body: SetSiteRequest = request.read_json().await?;
     let (sites, keep) = (Sites::of(&request.cluster), number(&request, "keep")?);
     let change = sites.check(request.path_parameter(), &body).await?;
-    // A new host can hide the gateway itself, and causes the order of a certificate.
+    // A new host can hide the gateway itself, and causes the order of a certificate. With the token for one
+    // site, an administrator has chosen the host.
     if change.is_new
+        && request.cluster.only_site().is_none()
         && let Err(refusal) = request.require_scope(TokenScope::Admin)
     {
         sites.refuse(&change).await;

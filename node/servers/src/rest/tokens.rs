@@ -1,10 +1,7 @@
 //! Handlers of `/tokens`.
 
 use http::StatusCode;
-use ipfs_cluster_protocol::api::{
-    hint::Reason,
-    token::{CreateTokenRequest, TokenInfo},
-};
+use ipfs_cluster_protocol::api::{hint::Reason, token::CreateTokenRequest};
 
 use crate::{
     error::ApiError,
@@ -13,13 +10,12 @@ use crate::{
 };
 
 pub(super) fn list(request: &ApiRequest) -> Result<Response, ApiError> {
-    let tokens = request.cluster.access_tokens();
-    let tokens = tokens.by_name().into_iter().map(TokenInfo::from);
-    ok(&tokens.collect::<Vec<_>>())
+    ok(&request.cluster.tokens())
 }
 
 pub(super) async fn create(mut request: ApiRequest) -> Result<Response, ApiError> {
-    if request.users.is_empty() {
+    // Such an API still honors the limits of a token.
+    if request.users.is_empty() && !request.cluster.is_limited() && request.path.is_empty() {
         let message =
             "failed to create token: this API has no credentials and accepts all requests";
         let hint = "set api.basic_auth_credentials, then restart the peer";
@@ -29,9 +25,20 @@ pub(super) async fn create(mut request: ApiRequest) -> Result<Response, ApiError
         ));
     }
     let body: CreateTokenRequest = request.read_json().await?;
-    let created = request.cluster.create_token(body).await?;
+    let created = match request.path.first() {
+        Some(host) => request.cluster.create_site_token(host, body).await?,
+        None => request.cluster.create_token(body).await?,
+    };
     let (token, scope) = (&created.info.name, created.info.scope.as_str());
-    tracing::info!(token, scope, user = request.user, "token created");
+    let (tenant, site) = (request.cluster.tenant(), created.info.site.as_deref());
+    tracing::info!(
+        token,
+        scope,
+        tenant,
+        site,
+        user = request.user,
+        "token created"
+    );
     ok(&created)
 }
 

@@ -7,13 +7,14 @@ use crate::{
     claim::{Claim, ClaimCommand, Deployment, Owner},
     deny::RuleHash,
     id::{Boot, ClusterId, Epoch, Incarnation, MemberNo, PinSeq, Rev},
+    limited_token::{LimitedToken, LimitedTokenChange},
     limits::ENTRY_BYTES_MAX,
-    name::Name,
-    name::NameChange,
+    name::{Name, NameChange},
     pin::{PinMode, PinType},
     records::RecordChange,
     request::{PinRequest, PinRequestId, PinRequestKey},
     state::tests::{cid, name_key, name_record, peer, peers, spec},
+    tenant::{Tenant, TenantAction, TenantChange, TenantSettings, WantedPin},
     time::Timestamp,
     token::{AccessToken, TokenScope},
 };
@@ -27,6 +28,7 @@ fn all() -> Vec<Command> {
         on_requests(),
         on_operations(),
         claims,
+        on_tenants(),
     ]
     .concat()
 }
@@ -241,6 +243,70 @@ fn on_claims() -> Vec<ClaimCommand> {
         .into_iter()
         .chain(others)
         .collect()
+}
+
+fn on_tenants() -> Vec<Command> {
+    let (name, id) = (|| "t".to_owned(), PinRequestId(4));
+    let pin = WantedPin {
+        id: Some(id),
+        replaces: Some(PinRequestKey::Id(id)),
+        deploys_to: Some("n".into()),
+        ..spec(1, 1, 1).into()
+    };
+    let deployment = Deployment {
+        tenant: Some(name()),
+        ..Deployment::new("n".into(), "v".into())
+    };
+    let claim = |owner| Claim {
+        stands_in: true,
+        ..Claim::new(owner, spec(1, 1, 1)).paid_by(Some("t"))
+    };
+    let claims = [
+        Owner::Tenant(name(), id),
+        Owner::TenantUpdate(name(), cid(2)),
+    ]
+    .map(claim)
+    .into();
+    let actions = [
+        TenantAction::Pin {
+            pin: pin.into(),
+            allocations: peers(&[1]),
+            if_rev: IfRev::Any,
+            retries: true,
+        },
+        TenantAction::Unpin(PinRequestKey::Cid(cid(1))),
+        TenantAction::Claim(ClaimCommand::Deploy(deployment)),
+        TenantAction::Claim(ClaimCommand::Add {
+            claims,
+            allocations: Vec::new(),
+            if_rev: IfRev::Any,
+            retries: false,
+        }),
+        TenantAction::Name(peer(1), NameChange::Remove),
+        TenantAction::Remove { purge: true },
+        TenantAction::ContinueRemoval,
+    ];
+    let token = AccessToken {
+        name: "n".into(),
+        scope: TokenScope::Pin,
+        created_at: Timestamp(1),
+        expires_at: None,
+        digest: [1; 32],
+    };
+    let records = [
+        RecordChange::new::<Tenant>(&TenantChange::Set(name(), TenantSettings::default())),
+        RecordChange::new::<Tenant>(&TenantChange::Restore(Tenant::new(name()))),
+        RecordChange::new::<LimitedToken>(&LimitedTokenChange::Create(LimitedToken::new(
+            token,
+            Some(name()),
+            Some("n".into()),
+        ))),
+        RecordChange::new::<LimitedToken>(&LimitedTokenChange::Revoke(None, "n".into())),
+    ];
+    let actions = actions
+        .into_iter()
+        .map(|action| Command::Tenant(name(), action));
+    actions.chain(records.map(Command::from)).collect()
 }
 
 fn change_name(change: NameChange) -> Command {

@@ -24,7 +24,7 @@ macro_rules! define_kinds {
         })*
 
         impl Kind {
-            /// All kinds, in the order of their tables.
+            /// All kinds, in the order of a backup.
             pub const ALL: &[Self] = &[$(Self::of::<super::$file::$record>()),*];
         }
 

@@ -7,9 +7,11 @@
 pub mod deny;
 mod former;
 mod kind;
+pub mod limited_token;
 pub mod name;
 mod rows;
 pub mod site;
+pub mod tenant;
 #[cfg(test)]
 mod tests;
 pub mod token;
@@ -29,14 +31,17 @@ pub use crate::state::apply::CommandError;
 
 /// Passes the list of the kinds to a macro. Each row has the variant of [`Table`], its number, its name
 /// on disk, and the type. A new row takes the next free number of a table, and no row ever changes.
+/// Backups have this order.
 macro_rules! with_kinds {
     ($define:ident) => {
         $define! {
             Token = 11, "token": token::AccessToken;
+            Tenant = 18, "tenant": tenant::Tenant;
             Site = 12, "site": site::Site;
             Ipns = 13, "ipns": name::Name;
             Denied = 14, "denied": deny::DenyRule;
             Version = 15, "version": version::Version;
+            LimitedToken = 19, "limited_token": limited_token::LimitedToken;
         }
     };
 }

@@ -38,13 +38,27 @@ impl Name {
     pub fn label(&self) -> Option<&str> {
         self.key.as_ref().map(|key| key.label.as_str())
     }
+
+    /// Returns the tenant that owns the key.
+    #[must_use]
+    pub fn tenant(&self) -> Option<&str> {
+        split_label(self.label()?).0
+    }
+}
+
+/// Splits the label of a key, `LABEL` or `TENANT/LABEL`, into its tenant and the rest.
+#[must_use]
+pub fn split_label(label: &str) -> (Option<&str>, &str) {
+    label
+        .split_once('/')
+        .map_or((None, label), |(tenant, rest)| (Some(tenant), rest))
 }
 
 /// Private key of a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NameKey {
-    /// Name of the key for users, unique in the cluster.
+    /// Name of the key for users, unique in the cluster. See [`split_label`].
     #[serde(rename = "l")]
     pub label: String,
     /// Key, encrypted with a secret from `names.key`.

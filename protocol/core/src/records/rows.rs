@@ -10,7 +10,7 @@ use crate::{
 
 /// Table of a kind during a change. Reads return the rows before the change.
 pub struct Rows<'a, R> {
-    state: &'a dyn StateRead,
+    pub(super) state: &'a dyn StateRead,
     now: Timestamp,
     /// Keys with their new rows, in the order of the calls. The state hash covers this order.
     writes: Vec<(Vec<u8>, Option<R>)>,
@@ -47,6 +47,11 @@ impl<R: Record> Rows<'_, R> {
     /// Removes a record if it exists.
     pub fn remove(&mut self, key: &R::Key) {
         self.writes.push((key.as_ref().to_vec(), None));
+    }
+
+    /// Removes a record whose row has another key than the record.
+    pub(super) fn remove_record(&mut self, record: &R) {
+        self.writes.push((record.row_key(), None));
     }
 
     /// Rejects the change if the table lacks the capacity for `new` records.

@@ -36,6 +36,9 @@ pub struct Site {
     /// Versions. Empty below [`LEVEL_CLAIMS`](crate::command::LEVEL_CLAIMS).
     #[serde(rename = "v", default, skip_serializing_if = "History::is_empty")]
     pub history: History,
+    /// Tenant that owns the website and pays for its versions. `None` stands for the operator.
+    #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Summary of the versions of a website.
@@ -174,6 +177,7 @@ impl Record for Site {
                 previous,
                 updated_at: rows.now(),
                 history: History::default(),
+                tenant: None,
             }),
         }
         Ok(())

@@ -25,6 +25,9 @@ pub struct Version {
     /// Token or user that deployed. Empty without a login.
     #[serde(rename = "b", default, skip_serializing_if = "String::is_empty")]
     pub by: String,
+    /// Tenant of the website, so that a restore cannot put the version into that of another owner.
+    #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.

@@ -218,7 +218,9 @@ impl EntryRun<'_> {
         let before = changes_view(command).then(|| self.view());
         let mut changed = self.execute(command, rev)?;
         self.context(rev).follow_pins()?;
-        if !self.effects.changed.is_empty() || matches!(command, Command::Claim(_)) {
+        if !self.effects.changed.is_empty()
+            || matches!(command, Command::Claim(_) | Command::Tenant(..))
+        {
             self.report_pin(command)?;
         }
         changed.append(&mut self.effects.changed);
@@ -369,6 +371,10 @@ impl EntryRun<'_> {
             }
             Command::Claim(command) => {
                 context.run_claim_command(command)?;
+                return Ok(Vec::new());
+            }
+            Command::Tenant(tenant, action) => {
+                context.act_for_tenant(tenant, action)?;
                 return Ok(Vec::new());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,

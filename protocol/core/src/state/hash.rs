@@ -57,6 +57,7 @@ fn rejection_code(rejection: &Rejection) -> u8 {
         Rejection::UnknownRecord(_) => 39,
         Rejection::RecordConflict(_) => 40,
         Rejection::Claimed(_) => 41,
+        Rejection::Tenant(_) => 42,
     }
 }
 

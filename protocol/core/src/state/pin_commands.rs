@@ -511,6 +511,7 @@ impl CommandContext<'_> {
             self.effects.followed.push(before.spec.cid);
         }
         index::update_indexes(self.tx, seq, old_live, new_live)?;
+        self.charge_new_size(seq, old_live, new_live)?;
         self.update_counts(old, new);
         match (old, new) {
             (_, Some(row)) => {

@@ -66,8 +66,10 @@ macro_rules! define_all_tables {
             Requested = 10, "requested";
             /// Pin number, owner → claim of another owner than the operator.
             Claim = 16, "claim";
-            /// Claims by age, expiry and owner → key in [`Table::Claim`].
+            /// Claims by age, expiry, owner and tenant → key in [`Table::Claim`].
             ClaimIndex = 17, "claim_index";
+            /// Name of a tenant → its usage.
+            Usage = 20, "usage";
             $($records)*
         }
     };

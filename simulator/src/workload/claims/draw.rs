@@ -1,13 +1,15 @@
 //! Draws the next request of a round. Most requests fit the earlier ones, so that they succeed.
 
 use crate::{
-    claims::{Action, Operation},
+    claims::{Action, Operation, TenantAction},
     workload::{PIN_LIFETIME_US, content::Shared, mix::weighted},
     world::{Micros, Rng},
 };
 
 /// Interval of the rounds with updates to content that no node has. Each such pin occupies a worker.
 const MISSING_EVERY: u64 = 4;
+/// Number of the tenants of a round.
+const TENANTS: u64 = 2;
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -48,6 +50,7 @@ pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) factors: &'a [(i32, i32)],
     pub(super) round: u64,
+    pub(super) tenant_percent: u64,
     /// Operations of all rounds.
     pub(super) earlier: &'a [Operation],
     pub(super) now: Micros,
@@ -55,6 +58,13 @@ pub(super) struct Draw<'a> {
 
 impl Draw<'_> {
     pub(super) fn action(mut self) -> Action {
+        if self.tenant_percent > 0 && self.rng.chance_ppm(self.tenant_percent * 10_000) {
+            let tenant = self.rng.in_range(1, TENANTS);
+            return Action::OfTenant {
+                tenant,
+                action: self.of_tenant(tenant),
+            };
+        }
         let kind = weighted(self.rng, &WEIGHTS);
         let action = kind.and_then(|kind| self.of_kind(kind));
         action.unwrap_or_else(|| self.pin(Shared::Plain, false))
@@ -98,6 +108,29 @@ impl Draw<'_> {
             })?,
             Kind::CollectGarbage => Action::CollectGarbage,
         })
+    }
+
+    fn of_tenant(&mut self, tenant: u64) -> TenantAction {
+        let file = self.file(Shared::Plain);
+        let own = self.pick(|_, action| match action {
+            Action::OfTenant {
+                tenant: owner,
+                action,
+            } if owner == tenant => action.claimed(),
+            _ => None,
+        });
+        match (self.rng.in_range(1, 16), own) {
+            (1..=2, _) => TenantAction::Upload(file),
+            (3..=4, _) => TenantAction::Request(file),
+            (5..=6, _) => TenantAction::Deploy(file),
+            (7..=8, Some(from)) if from != file => TenantAction::Update { from, to: file },
+            (9..=11, Some(own)) => TenantAction::Unpin(own),
+            // The content may belong to others.
+            (12, _) => TenantAction::Unpin(file),
+            (13, Some(_)) => TenantAction::RemoveSite,
+            (14, Some(_)) => TenantAction::Purge,
+            _ => TenantAction::Pin(file),
+        }
     }
 
     fn pin(&mut self, kind: Shared, is_upload: bool) -> Action {

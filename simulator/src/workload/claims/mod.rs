@@ -5,6 +5,7 @@
 
 mod draw;
 mod send;
+mod tenants;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -91,6 +92,7 @@ impl Workload {
             let action = draw::Draw {
                 rng: &mut claims.rng,
                 factors: &self.plan.replication,
+                tenant_percent: self.plan.tenant_percent,
                 round,
                 earlier: &claims.operations.lock(),
                 now: sim.now(),
@@ -118,6 +120,7 @@ impl Workload {
             round,
             peer,
             origin: self.origin.clone(),
+            headers: String::new(),
             connector: self.clients.connector.clone(),
             operations: self.claims.operations.clone(),
             world: sim.world().clone(),

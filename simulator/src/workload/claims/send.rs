@@ -28,9 +28,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const NAME_TTL: &str = "2s";
 
 /// Outcome of a request without success, and its cause.
-type Failed = (Outcome, String);
+pub(super) type Failed = (Outcome, String);
 
 /// Client of one operation.
+#[derive(Clone)]
 pub(super) struct ClaimClient {
     /// Position of the operation.
     pub(super) number: usize,
@@ -41,6 +42,8 @@ pub(super) struct ClaimClient {
     pub(super) connector: Arc<dyn Connector>,
     pub(super) operations: Operations,
     pub(super) world: World,
+    /// Further header lines of each request.
+    pub(super) headers: String,
 }
 
 fn cid(file: u64) -> String {
@@ -63,7 +66,7 @@ impl ClaimClient {
         }
     }
 
-    async fn execute(&self, action: Action) -> Result<(), Failed> {
+    pub(super) async fn execute(&self, action: Action) -> Result<(), Failed> {
         let key = format!("key-{}", self.round);
         let (port, request) = match action {
             Action::Pin {
@@ -108,13 +111,16 @@ impl ClaimClient {
                 let record = json!({"target": cid(file), "ttl": NAME_TTL});
                 return self.post(&format!("/names/{key}/publish"), &record).await;
             }
+            Action::OfTenant { tenant, action } => {
+                return Box::pin(self.act_for_tenant(tenant, action)).await;
+            }
             Action::RemoveKey => (REST_PORT, format!("DELETE /keys/{key}")),
             Action::CollectGarbage => (REST_PORT, "POST /ipfs/gc?local=true".to_owned()),
         };
         self.send(port, &request, Body::empty()).await.map(drop)
     }
 
-    fn host(&self, site: u64) -> String {
+    pub(super) fn host(&self, site: u64) -> String {
         format!("site-{site}.round-{}.test", self.round)
     }
 
@@ -189,7 +195,7 @@ impl ClaimClient {
     }
 
     /// Sends a request with one write.
-    async fn send(&self, port: u16, request: &str, body: Body) -> Result<Reply, Failed> {
+    pub(super) async fn send(&self, port: u16, request: &str, body: Body) -> Result<Reply, Failed> {
         let reply = self.exchange(port, request, body).await?;
         let (status, message) = (reply.status(), reply.body().to_owned());
         let outcome = match status {
@@ -204,7 +210,12 @@ impl ClaimClient {
     }
 
     async fn exchange(&self, port: u16, request: &str, body: Body) -> Result<Reply, Failed> {
-        let reply = http::send(&*self.connector, (self.peer, port), request, body);
+        let reply = http::send_with(
+            &*self.connector,
+            (self.peer, port),
+            (request, &self.headers),
+            body,
+        );
         reply.await.map_err(|failure| match failure {
             Failure::Unreachable => (Outcome::Rejected, "no connection".to_owned()),
             Failure::Broken => (Outcome::Unknown, "broken connection".to_owned()),

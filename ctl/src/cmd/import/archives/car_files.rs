@@ -125,7 +125,8 @@ impl CommandContext {
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
-        let uploader = Uploader::new(&self.client, archives);
+        let mut uploader = Uploader::new(&self.client, archives);
+        uploader.pins_roots = self.client.tenant().await.is_ok();
         let (mut walk, mut incomplete) = (Walk::default(), 0);
         // The size limit concerns each pin, and an upload has several.
         let mut options = job.options.clone();

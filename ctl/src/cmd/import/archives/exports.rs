@@ -66,6 +66,11 @@ fn left_out(pin: &Pin) -> Option<LeftOut> {
     }
 }
 
+fn has_tenants(pin: &Pin) -> bool {
+    let mut saved = pin.claims.iter().flat_map(|claims| &claims.saved);
+    saved.any(|claim| claim.owner.tenant.is_some())
+}
+
 /// Replaces the factors of a pin and of its claims with those of the command line, if it has some.
 fn override_factors(pin: &mut Pin, options: &PinOptions) {
     let factors = (
@@ -122,8 +127,10 @@ impl PinImport<'_> {
             while !pins.is_empty() {
                 let mut batch = next_upload(&mut pins);
                 self.upload(&placement, &mut batch).await?;
-                let (direct, others) = batch.into_iter().partition(|p| p.1 == Presence::Direct);
-                // A restore would leave a direct pin as it is.
+                let (direct, others) = batch
+                    .into_iter()
+                    .partition(|p| p.1 == Presence::Direct && !has_tenants(&p.0.pin));
+                // A restore would leave a direct pin as it is, but only a restore keeps tenants.
                 if !(self.pin(others, BulkAction::Restore).await?
                     && self.pin(direct, BulkAction::Import).await?)
                 {
@@ -256,13 +263,19 @@ impl CommandContext {
             import.uploader.bar.set_message(message);
             let mut pins = Vec::new();
             for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
-                let mut exported = exported?;
+                done += 1;
+                let selected = match &self.tenant {
+                    Some(tenant) => exported?.of_tenant(tenant),
+                    None => Some(exported?),
+                };
+                let Some(mut exported) = selected else {
+                    continue;
+                };
                 override_factors(&mut exported.pin, &job.options);
                 match left_out(&exported.pin) {
                     Some(reason) => import.account.leave_out(reason),
                     None => pins.push(exported),
                 }
-                done += 1;
             }
             if !import.import(pins).await? {
                 return Ok(false);
@@ -288,7 +301,8 @@ impl CommandContext {
     ) -> Result<(), CommandError> {
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
-        let records = &export.backup.records;
+        let records = &mut export.backup.records.clone();
+        self.select_records(records);
         if !records.summary.is_latest {
             let problem = format!("{} was written without a quorum", export.dir.display());
             let next = "the latest writes may be missing; export again if the old cluster recovers";

@@ -123,6 +123,11 @@ fn check_not_of_export(cars: &[PathBuf], account: &mut Account) -> Result<(), Co
     Ok(())
 }
 
+/// Returns whether a path is an export, which may be damaged.
+pub(super) fn is_export(path: &Path) -> bool {
+    path.is_dir() && !matches!(Export::open(path), Ok(None))
+}
+
 impl CommandContext {
     /// Imports the archives and exports among the paths, and removes them. Returns `false` after an
     /// interruption.

@@ -91,6 +91,8 @@ pub(super) struct Uploader<'a> {
     client: &'a Client,
     pub(super) archives: Arc<Archives>,
     pub(super) bar: ProgressBar,
+    /// Whether an upload pins its roots. Tenants cannot upload without a pin.
+    pub(super) pins_roots: bool,
 }
 
 impl<'a> Uploader<'a> {
@@ -99,6 +101,7 @@ impl<'a> Uploader<'a> {
             client,
             archives: Arc::new(archives),
             bar: progress_bar("{spinner} {msg}, {bytes} uploaded {elapsed}"),
+            pins_roots: false,
         }
     }
 
@@ -120,7 +123,9 @@ impl<'a> Uploader<'a> {
         }
         // One root suffices without a pin, unless the peer takes it for a placeholder.
         let mut named = Vec::from_iter(roots.iter().map(|root| root.cid));
-        if let Some(root) = named.iter().find(|cid| !may_be_placeholder(cid)) {
+        if !self.pins_roots
+            && let Some(root) = named.iter().find(|cid| !may_be_placeholder(cid))
+        {
             named = vec![*root];
         }
         let chunks = std::iter::once(Ok(encode_header(&named).into())).chain(chunks);
@@ -131,7 +136,7 @@ impl<'a> Uploader<'a> {
         let params = AddParams {
             options,
             format: AddFormat::Car,
-            no_pin: true,
+            no_pin: !self.pins_roots,
             ..AddParams::default()
         };
         let outputs: Vec<_> = self

@@ -1,7 +1,10 @@
 //! Uploads of archives with several roots, which are pinned on the same peers.
 
 use ipfs_cluster_protocol::{
-    api::{add::AddParams, pin::PinOptions},
+    api::{
+        add::{AddFormat, AddParams},
+        pin::PinOptions,
+    },
     content::Block,
     id::Cid,
     pin::Pin,
@@ -26,10 +29,11 @@ impl Cluster {
     ) -> Result<ArchiveUpload, ClusterError> {
         let params = AddParams {
             options,
+            format: AddFormat::Car,
             ..AddParams::default()
         };
         Ok(ArchiveUpload {
-            upload: self.start_replicated_upload(params, bytes).await?,
+            upload: self.start_replicated_upload(params, bytes, None).await?,
         })
     }
 }

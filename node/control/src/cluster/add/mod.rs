@@ -19,8 +19,9 @@ use futures::{
     future::{BoxFuture, join_all},
     stream::FuturesOrdered,
 };
+use ipfs_cluster_ipfs::size::measure;
 use ipfs_cluster_protocol::{
-    api::add::{AddParams, AddedOutput},
+    api::add::{AddFormat, AddParams, AddedOutput},
     claim::Owner,
     content::Block,
     id::{Cid, PeerId},
@@ -141,9 +142,9 @@ impl Cluster {
         params: AddParams,
         bytes: u64,
     ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        Ok(match params.shard {
+        Ok(match params.shard && !self.is_limited() {
             true => Box::new(self.start_sharded_upload(params).await?),
-            false => Box::new(self.start_replicated_upload(params, bytes).await?),
+            false => Box::new(self.start_replicated_upload(params, bytes, None).await?),
         })
     }
 
@@ -160,8 +161,10 @@ impl Cluster {
                 "a deployment can have no shards and no expiry",
             ));
         }
+        let upload = self
+            .start_replicated_upload(params, bytes, Some(&host))
+            .await?;
         let owner = self.has_claims().await?.then_some(Owner::Deployment(host));
-        let upload = self.start_replicated_upload(params, bytes).await?;
         Ok(Box::new(ReplicatedUpload { owner, ..upload }))
     }
 
@@ -191,8 +194,10 @@ impl Cluster {
         &self,
         params: AddParams,
         bytes: u64,
+        host: Option<&str>,
     ) -> Result<ReplicatedUpload, ClusterError> {
         self.check_not_fenced()?;
+        let quota = self.upload_quota(&params, host).await?;
         // The CID is still unknown. It only affects the placement if several peers are equally
         // suitable.
         let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
@@ -227,7 +232,7 @@ impl Cluster {
         }
         let mut upload = ReplicatedUpload {
             cluster: self.clone(),
-            size: UploadSize::new(&params.options)?,
+            size: UploadSize::new(&params.options)?.with_quota(quota),
             params,
             owner: None,
             allocations,
@@ -381,6 +386,14 @@ impl ReplicatedUpload {
     async fn commit_pin(&self, root: UploadRoot) -> Result<(Pin, Commit), ClusterError> {
         let mut spec = self.cluster.pin_spec(root.cid, &self.params.options)?;
         spec.size = root.bytes;
+        if self.cluster.tenant().is_some() && self.params.format == AddFormat::Car {
+            // An archive can contain other blocks than those of its root. If some lack, the holders measure.
+            let (source, limit) = (self.cluster.block_source(), self.size.quota());
+            let measured = measure(&*source, root.cid, spec.mode, limit, drop).await;
+            spec.size = measured.unwrap_or(0);
+            // Beyond the quota, the walk has stopped early.
+            self.size.check_quota(spec.size)?;
+        }
         if self.owner.is_some() {
             spec.name.clear();
         }

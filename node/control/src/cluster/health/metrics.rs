@@ -29,6 +29,7 @@ impl Cluster {
         metrics.extend(self.health_metrics());
         metrics.extend(self.announcement_metrics());
         metrics.extend(self.verification_metrics());
+        metrics.extend(self.tenant_metrics());
         metrics.extend(self.0.extension.metrics());
         metrics
     }

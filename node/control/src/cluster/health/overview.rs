@@ -28,6 +28,7 @@ use ipfs_cluster_protocol::{
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
+    tenant::Tenant,
     time::Timestamp,
     token::TokenScope,
 };
@@ -147,6 +148,7 @@ impl Cluster {
         let settings = &self.0.settings;
         let majority = now.voters / 2 + 1;
         Ok(Overview {
+            tenants: self.records::<Tenant>().borrow().len() as u64,
             status: ClusterStatus::of(&now.problems),
             peer: self.0.local_peer.clone(),
             scope: match settings.follower_mode {

@@ -44,7 +44,8 @@ impl Leader {
     ) -> Result<Written, WriteError> {
         // A raised pin is an ordinary pin, which older members can apply.
         if !matches!(request, ClaimRequest::Raise(_)) {
-            self.ensure_feature_level(LEVEL_CLAIMS, deadline).await?;
+            self.ensure_feature_level(request.feature_level(), deadline)
+                .await?;
         }
         match request {
             ClaimRequest::Raise(spec) => self.ensure_claim(session, spec, true, deadline).await,

@@ -360,7 +360,8 @@ impl Leader {
     /// Returns whether a member has a whole copy of a pin or nothing of it, or `None` if neither is
     /// certain.
     pub(super) async fn has_pin(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Option<bool> {
-        let cluster = self.0.cluster.get()?.upgrade().map(Cluster)?;
+        let cluster = self.0.cluster.get()?.upgrade()?;
+        let cluster = Cluster(cluster, None);
         let request = RpcRequest::HasPin { seq, rev };
         match Box::pin(cluster.call(peer, request)).await {
             Ok(RpcResponse::Bool(holds)) => Some(holds),

@@ -27,12 +27,12 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    command::{Command, Session},
+    command::{Command, LEVEL_TENANTS, Session},
     hello,
     id::LogIndex,
     name::Name,
     records::RecordChange,
-    rpc::{WriteError, WriteRequest, Written},
+    rpc::{TenantWrite, WriteError, WriteRequest, Written},
     state::{StateHeader, StateRead, StoreError, query},
 };
 use ipfs_cluster_runtime::{
@@ -152,6 +152,22 @@ impl Leader {
             WriteRequest::Claim(request) => {
                 return Box::pin(self.claim(session, *request, deadline)).await;
             }
+            WriteRequest::Tenant(tenant, write) => match *write {
+                TenantWrite::Pin(pin, holders) => {
+                    self.ensure_feature_level(LEVEL_TENANTS, deadline).await?;
+                    let spec = pin.spec.clone();
+                    return Box::pin(self.pin(
+                        session,
+                        spec,
+                        holders,
+                        PinWrite::Tenant(tenant, Box::new(pin)),
+                        deadline,
+                    ))
+                    .await;
+                }
+                TenantWrite::Action(action) => Command::Tenant(tenant, action),
+                _ => return Err(WriteError::invalid("unknown request; upgrade the leader")),
+            },
             WriteRequest::Update {
                 from,
                 to,

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     request::{PinRequestId, PinRequestKey},
     rpc::{WriteError, Written},
     state::{StateRead, StoreError, query},
+    tenant::{TenantAction, WantedPin},
     time::Timestamp,
 };
 use tokio::time::Instant;
@@ -95,6 +96,8 @@ pub(super) enum PinWrite {
     Request(PinRequestId, Option<PinRequestKey>),
     /// Temporary claim of an upload.
     Upload(Owner),
+    /// Pin of the tenant with this name.
+    Tenant(String, Box<WantedPin>),
 }
 
 impl PinWrite {
@@ -103,6 +106,8 @@ impl PinWrite {
             Self::Operator | Self::Replace(_) => Owner::Operator,
             Self::Request(id, _) => Owner::Request(*id),
             Self::Upload(owner) => owner.clone(),
+            // The selection of the peers does not depend on the ID.
+            Self::Tenant(tenant, _) => Owner::Tenant(tenant.clone(), PinRequestId::default()),
         }
     }
 
@@ -132,6 +137,19 @@ impl PinWrite {
                 allocations,
                 if_rev,
             }),
+            Self::Tenant(ref tenant, ref wanted) => {
+                let mut pin = wanted.clone();
+                pin.spec = spec;
+                Command::Tenant(
+                    tenant.clone(),
+                    TenantAction::Pin {
+                        pin,
+                        allocations,
+                        if_rev,
+                        retries,
+                    },
+                )
+            }
             Self::Upload(_) => Command::Claim(ClaimCommand::Add {
                 claims: vec![Claim::new(self.owner(), spec)],
                 allocations,
@@ -221,7 +239,7 @@ impl Leader {
             .allocate(spec, current.as_ref(), holders, write.owner())
             .await?;
         // Holders that have failed to fetch the content can now get it from the upload.
-        let retries = matches!(write, PinWrite::Upload(_))
+        let retries = matches!(write, PinWrite::Upload(_) | PinWrite::Tenant(..))
             && current.as_ref().is_some_and(|pin| {
                 let (holders, complete) = self.reported_copies(pin);
                 complete.len() < holders

@@ -47,6 +47,10 @@ impl Cluster {
 
     /// Returns the result that an unpin would have in the local state.
     pub async fn unpin_plan(&self, cid: Cid) -> Result<UnpinPlan, ClusterError> {
+        // Nothing keeps a pin for a tenant after its unpin, and other owners stay hidden.
+        if self.is_limited() {
+            return Ok(UnpinPlan::Removed);
+        }
         self.read_state(move |state| query::unpin_plan(state, &cid))
             .await
     }

@@ -6,12 +6,14 @@ use ipfs_cluster_protocol::{
     api::copies::{CopiesGoal, CopiesState, PinCopies},
     id::Cid,
     pin::PinType,
-    state::{StateRead, query},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{
+    Cluster, ClusterError,
+    tenants::{SeenPin, hide_errors},
+};
 
 /// First and maximum time between two counts. The time doubles.
 const COUNT_INTERVALS: (Duration, Duration) =
@@ -26,8 +28,7 @@ impl Cluster {
         goal: CopiesGoal,
         deadline: Instant,
     ) -> Result<PinCopies, ClusterError> {
-        let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
-        let spec = self.read_state(read).await?.map(|pin| pin.spec);
+        let spec = self.seen_pin(cid).await?.map(|seen| seen.pin.spec);
         let sharded = spec.filter(|spec| spec.pin_type == PinType::Meta);
         let Some((list, name)) = sharded.and_then(|spec| Some((spec.related_cid?, spec.name)))
         else {
@@ -94,14 +95,16 @@ impl Cluster {
         goal: CopiesGoal,
     ) -> Result<PinCopies, ClusterError> {
         let view = self.status_view(false).await?;
-        let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
-        let pin = self.read_state(read).await?;
+        let seen = self.seen_pin(cid).await?;
         Ok(self.0.tables.read(|tables| {
-            let Some(pin) = pin else {
+            let Some(SeenPin { pin, is_shared }) = seen else {
                 let info = view.unpinned_status(cid, None, tables, wall_clock());
                 return PinCopies::count(&info, -1, goal);
             };
             let mut info = view.pin_status(&pin, tables);
+            if is_shared {
+                hide_errors(&mut info);
+            }
             // An attempt without a response of the IPFS node says nothing about the content.
             for (peer, shown) in &mut info.peer_map {
                 if let Some((_, Some(attempt))) = tables.status(peer, pin.seq, pin.rev) {

@@ -4,7 +4,7 @@ pub(super) mod backup;
 pub(super) mod bulk;
 mod claims;
 mod copies;
-mod pin_requests;
+pub(super) mod pin_requests;
 mod request_lists;
 pub(super) mod rules;
 pub mod selection;
@@ -14,7 +14,11 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    api::{error::parse_cid, pin::PinOptions, status::PinTypeFilter},
+    api::{
+        error::parse_cid,
+        pin::PinOptions,
+        status::{PinTypeFilter, StatusFilter},
+    },
     id::{Cid, Epoch, LogIndex, PinSeq, Rev},
     limits,
     pin::{Pin, PinSpec, Replication},
@@ -29,6 +33,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::Instant;
 
+use self::selection::PinList;
 use super::{Cluster, ClusterError, ItemStream};
 
 /// Position of a write in the log.
@@ -147,6 +152,9 @@ impl Cluster {
         let rest = namespaces.iter().find_map(|n| path.strip_prefix(n));
         match rest.and_then(|root| parse_cid(root.trim_end_matches('/')).ok()) {
             Some(cid) => Ok(cid),
+            None if self.is_limited() => {
+                Ok(self.content_source(&path).await?.resolve(&path).await?)
+            }
             None => Ok(self.0.ipfs.block_source().resolve(&path).await?),
         }
     }
@@ -163,14 +171,18 @@ impl Cluster {
 
     /// Returns the pin of a CID from the local state.
     pub async fn allocation(&self, cid: Cid) -> Result<Pin, ClusterError> {
-        let pin = self
-            .read_state(move |state| query::pin_by_cid(state, &cid))
-            .await?;
-        pin.ok_or(ClusterError::NotPinned)
+        Ok(self
+            .seen_pin(cid)
+            .await?
+            .ok_or(ClusterError::NotPinned)?
+            .pin)
     }
 
     /// Returns the pins of some types from the local state, in the order of their creation.
     pub fn allocations(&self, types: PinTypeFilter) -> ItemStream<Pin> {
+        if self.is_limited() {
+            return self.selected_allocations(PinList::of_all(types, StatusFilter::ALL, false));
+        }
         let pins = self.read_pages(|state, from| {
             query::pins(state, from, limits::LIST_PAGE_PINS_MAX, &|_| true)
         });
@@ -180,6 +192,12 @@ impl Cluster {
 
     /// Returns the same pins, each with its requests of the Pinning Service API.
     pub fn exported_pins(&self, types: PinTypeFilter) -> ItemStream<(Pin, Vec<PinRequest>)> {
+        if self.is_limited() {
+            return self
+                .allocations(types)
+                .map_ok(|pin| (pin, Vec::new()))
+                .boxed();
+        }
         let pins = self.read_pages(|state, from| {
             query::exported_pins(state, from, limits::LIST_PAGE_PINS_MAX)
         });

@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
     api::{
         pin::PinOptions,
         pinning_service::{PinStatus, RequestStatus, RequestedPin},
+        status::GlobalPinInfo,
         time::Time,
     },
     claim::ClaimCommand,
@@ -48,6 +49,27 @@ pub(crate) struct RequestProgress {
     pub(crate) status: RequestStatus,
     /// Errors of the peers that do not store the content yet.
     details: String,
+}
+
+impl RequestProgress {
+    /// Returns the progress of a pin with this status on the peers.
+    pub(in crate::cluster) fn of(
+        pin: &Pin,
+        info: &GlobalPinInfo,
+        status_view: &StatusView,
+    ) -> Option<Self> {
+        let minimum = minimum_replicas(pin.spec.holders(), status_view.peers.len());
+        let statuses = info.peer_map.values().map(|peer| peer.status);
+        let status = RequestStatus::from_copies(statuses, minimum)?;
+        let errors = info.peer_map.values().filter(|peer| !peer.error.is_empty());
+        let errors = errors.map(|peer| format!("{}: {}", peer.peername, peer.error));
+        let errors: Vec<String> = match status {
+            RequestStatus::Pinned => Vec::new(),
+            _ => errors.take(ERRORS_MAX).collect(),
+        };
+        let details = errors.join("; ");
+        Some(Self { status, details })
+    }
 }
 
 impl ListedRequest {
@@ -141,6 +163,7 @@ impl Cluster {
                 .write(WriteRequest::RemoveRequest { id })
                 .await
                 .map(drop),
+            PinRequestKey::Cid(cid) if self.is_limited() => self.unpin(cid).await.map(drop),
             PinRequestKey::Cid(cid) => {
                 let is_data = |pin: Pin| pin.spec.pin_type == PinType::Data;
                 if !(self.has_claims().await? && self.allocation(cid).await.map_or(true, is_data)) {
@@ -154,6 +177,9 @@ impl Cluster {
 
     /// Returns the status of a request. For a CID, returns its newest request or its pin.
     pub async fn pin_request(&self, key: PinRequestKey) -> Result<PinStatus, ClusterError> {
+        if let Some(tenant) = self.tenant() {
+            return self.tenant_request(tenant, key).await;
+        }
         let found = self.read_state(move |state| {
             let id = match key {
                 PinRequestKey::Id(id) => id,
@@ -201,17 +227,7 @@ impl Cluster {
             .0
             .tables
             .read(|tables| status_view.pin_status(pin, tables));
-        let minimum = minimum_replicas(pin.spec.holders(), status_view.peers.len());
-        let statuses = info.peer_map.values().map(|peer| peer.status);
-        let status = RequestStatus::from_copies(statuses, minimum)?;
-        let errors = info.peer_map.values().filter(|peer| !peer.error.is_empty());
-        let errors = errors.map(|peer| format!("{}: {}", peer.peername, peer.error));
-        let errors: Vec<String> = match status {
-            RequestStatus::Pinned => Vec::new(),
-            _ => errors.take(ERRORS_MAX).collect(),
-        };
-        let details = errors.join("; ");
-        Some(RequestProgress { status, details })
+        RequestProgress::of(pin, &info, status_view)
     }
 
     pub(crate) fn pin_status(&self, entry: ListedRequest, progress: RequestProgress) -> PinStatus {

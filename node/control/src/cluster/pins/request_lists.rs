@@ -57,6 +57,9 @@ impl Cluster {
     /// as long as there are more.
     pub async fn pin_requests(&self, filter: RequestFilter) -> Result<PinResults, ClusterError> {
         let status_view = Arc::new(self.status_view(false).await?);
+        if let Some(tenant) = self.tenant() {
+            return self.tenant_requests(tenant, &filter, &status_view).await;
+        }
         if !filter.cids.is_empty() {
             let pins = self.pins_of_cids(filter.cids.clone()).await?;
             return self.sorted_requests(pins, &filter, &status_view).await;

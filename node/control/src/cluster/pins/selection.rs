@@ -30,12 +30,12 @@ use roaring::RoaringBitmap;
 
 use super::status::{PinSelection, StatusView, apply_filter};
 use crate::{
-    cluster::{Cluster, ClusterError, ItemStream},
+    cluster::{Cluster, ClusterError, ItemStream, tenants::SeenPin},
     status::{ReplicaIndex, StatusTables, TablesView},
 };
 
 /// Maximum number of candidates that a page examines.
-const EXAMINED_PINS_MAX: usize = 10_000;
+pub(in crate::cluster) const EXAMINED_PINS_MAX: usize = 10_000;
 /// Number of pins per page of a list without a limit. One read of the state returns the page and
 /// one more pin.
 const STREAM_PAGE_PINS: usize = LIST_PAGE_PINS_MAX - 1;
@@ -309,7 +309,8 @@ impl Cluster {
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
         let status_view = Arc::new(self.status_view(false).await?);
-        self.list_page(list, status_view, from, limit, Some).await
+        self.list_page(list, status_view, from, limit, |seen| Some(seen.pin))
+            .await
     }
 
     /// Returns a page of a list, with the status of the pins. With `details`, each pin also has its
@@ -326,10 +327,10 @@ impl Cluster {
             shows_last_error: list.conditions.failing,
             ..self.status_view(list.local).await?
         });
-        let (tables, replicas) = (&self.0.tables, &self.0.replicas);
+        let replicas = &self.0.replicas;
         let view = status_view.clone();
-        let show = |pin: Pin| {
-            let info = tables.read(|tables| view.pin_status(&pin, tables));
+        let show = |seen: SeenPin| {
+            let (info, pin) = (self.seen_status(&seen, &view), seen.pin);
             let mut info = apply_filter(list.statuses, info)?;
             if details {
                 info.peer_map
@@ -351,8 +352,13 @@ impl Cluster {
         status_view: Arc<StatusView>,
         from: ListPosition,
         limit: usize,
-        show: impl Fn(Pin) -> Option<T>,
+        show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
+        if let Some(tenant) = self.tenant() {
+            return self
+                .tenant_list_page(tenant, (list, &status_view), (from, limit), show)
+                .await;
+        }
         let mut items = Vec::new();
         let holder = match &list.conditions.peer {
             None => None,
@@ -396,7 +402,10 @@ impl Cluster {
             search = returned;
             for pin in found.pins {
                 let after = list.position_after(&pin);
-                if let Some(item) = show(pin) {
+                if let Some(item) = show(SeenPin {
+                    pin,
+                    is_shared: false,
+                }) {
                     items.push(item);
                     positions.push(after);
                 }

@@ -10,13 +10,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     api::{
-        status::{GlobalPinInfo, PinInfoShort, StatusFilter, TrackerStatus},
+        status::{GlobalPinInfo, PinInfoShort, PinTypeFilter, StatusFilter, TrackerStatus},
         time::Time,
     },
     id::{Cid, MemberNo, PeerId, PinSeq},
@@ -31,10 +33,9 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 use ipfs_cluster_runtime::env::wall_clock;
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::pages;
+use super::{pages, selection::PinList};
 use crate::{
     cluster::{Cluster, ClusterError, ItemStream, rpc::call_error},
     monitor::Monitor,
@@ -49,6 +50,15 @@ impl Cluster {
     /// Returns the status of one CID on all peers, or only on this peer.
     pub async fn status(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
         let status_view = self.status_view(local).await?;
+        if self.is_limited() {
+            return Ok(match self.seen_pin(cid).await? {
+                Some(seen) => self.seen_status(&seen, &status_view),
+                None => self
+                    .0
+                    .tables
+                    .read(|tables| status_view.unpinned_status(cid, None, tables, wall_clock())),
+            });
+        }
         let stored = self
             .read_state(move |state| query::pin_or_tombstone_by_cid(state, &cid))
             .await?;
@@ -334,6 +344,13 @@ impl PinSelection {
 impl Cluster {
     /// Returns the status of all pins. A filter selects peers, and the pins with such a peer.
     pub fn status_all(&self, filter: StatusFilter, local: bool) -> ItemStream<GlobalPinInfo> {
+        if self.is_limited() {
+            let list = PinList::of_all(PinTypeFilter::ALL, filter, local);
+            return self
+                .selected_statuses(list, false)
+                .map_ok(|listed| listed.info)
+                .boxed();
+        }
         let cluster = self.clone();
         pages(move |from| cluster.clone().status_page(filter, local, from))
     }

@@ -4,9 +4,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ipfs_cluster_ipfs::ipns;
 use ipfs_cluster_protocol::{
     api::name::{ExportedName, parse_name},
-    name::{Name, NameKey, NameRecord},
+    name::{Name, NameKey, NameRecord, split_label},
     records::Kind,
     state::ROW_FORMAT,
+    tenant,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
@@ -74,7 +75,13 @@ impl Names {
         let saved_key = name.key.take().filter(|_| !has_key);
         let key_result = async {
             if let Some(mut key) = saved_key {
-                check_label(&key.label)?;
+                let (tenant, label) = split_label(&key.label);
+                check_label(label)?;
+                if let Some(tenant) =
+                    tenant.filter(|tenant| !dry_run && self.0.find_tenant(tenant).is_none())
+                {
+                    return Err(tenant::unknown(tenant).into());
+                }
                 let private_key = self.open_key(&name.id, &key).await?.1;
                 if !dry_run {
                     key.sealed = self.seal(&name.id, &private_key).await?;

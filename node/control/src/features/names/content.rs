@@ -5,6 +5,7 @@ use ipfs_cluster_protocol::{
     content::ipns::format_name,
     id::PeerId,
     name::Name,
+    site::target_root,
 };
 
 use super::Names;
@@ -31,6 +32,9 @@ impl Names {
         let faults = Targets(&self.0).faults(&targets).await?;
         for (name, faults) in names.iter_mut().zip(faults) {
             name.unpinned = faults.unpinned;
+            if let Some(root) = name.target.as_deref().and_then(target_root) {
+                name.unpinned |= !self.0.owns(root).await?;
+            }
         }
         Ok(names)
     }
@@ -77,7 +81,7 @@ impl Names {
         if !has_path || targets.check_pin(&path, true).await? {
             return Ok(());
         }
-        let source = self.0.ipfs().block_source();
+        let source = self.0.block_source();
         Targets::check_found(&path, source.resolve(&path)).await
     }
 }

@@ -31,6 +31,11 @@ pub(super) fn check_label(label: &str) -> Result<(), RequestError> {
     })
 }
 
+/// Returns a label as the state contains it.
+fn with_tenant(tenant: Option<&str>, label: &str) -> String {
+    tenant.map_or_else(|| label.to_owned(), |tenant| format!("{tenant}/{label}"))
+}
+
 impl Names {
     /// Generates a key, or imports a file of `ipfs key export`. A repeated import encrypts the key
     /// again. A key has one label, so an import under another one fails.
@@ -69,7 +74,12 @@ impl Names {
     ) -> Result<NameInfo, RequestError> {
         self.0.wait_for_latest_writes().await?;
         self.check_unused(label, id)?;
-        if let Some(other) = self.table().get(id).and_then(Name::label)
+        // The state machine refuses the key of another owner.
+        if let Some(other) = self
+            .table()
+            .get(id)
+            .filter(|name| self.may_see(name))
+            .and_then(|name| self.label(name))
             && other != label
         {
             let message = format!("the cluster already has this key under the name {other:?}");
@@ -77,7 +87,7 @@ impl Names {
             return Err(RequestError::Conflict(Reason::new(message, hint)));
         }
         let key = NameKey {
-            label: label.to_owned(),
+            label: with_tenant(self.0.tenant(), label),
             sealed: self.seal(id, private_key).await?,
             is_imported,
         };
@@ -126,12 +136,14 @@ impl Names {
     ) -> Result<(NameInfo, bool), RequestError> {
         check_label(label)?;
         let (name, key) = self.require_key(key).await?;
+        // A key stays with its tenant, also if the operator renames it.
+        let label = &with_tenant(name.tenant().filter(|_| self.0.tenant().is_none()), label);
         let other = self.find(label).filter(|other| other.id != name.id);
         match &other {
             Some(other) if overwrite => self.write(&other.id, NameChange::Remove).await?,
             _ => self.check_unused(label, &name.id)?,
         }
-        let label = label.to_owned();
+        let label = with_tenant(self.0.tenant(), label);
         let key = NameKey { label, ..key };
         self.replace_key(&name.id, key.clone()).await?;
         Ok((self.describe_key(&name.id, key), other.is_some()))

@@ -30,7 +30,7 @@ use ipfs_cluster_protocol::{
     command::Rejection,
     content::ipns::{RecordData, format_name},
     id::PeerId,
-    name::{Name, NameChange, NameKey, NameRecord, NameTable},
+    name::{Name, NameChange, NameKey, NameRecord, NameTable, split_label},
     time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::{
@@ -39,6 +39,7 @@ use ipfs_cluster_runtime::{
 };
 use parking_lot::Mutex;
 
+pub use self::resolver::{Resolved, Resolver, SearchScope};
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
 use super::{Features, targets::Targets};
 use crate::{
@@ -46,8 +47,6 @@ use crate::{
     cluster::{Cluster, RequestError},
     config::{Config, IpfsConnector},
 };
-
-pub use self::resolver::{Resolved, Resolver, SearchScope};
 
 /// Default time for which clients cache a record.
 const TTL: Duration = Duration::from_secs(5 * 60);
@@ -167,9 +166,29 @@ impl Names {
     /// Describes all names, also without a quorum. Those with keys come first, by their labels.
     #[must_use]
     pub fn list(&self) -> Vec<NameInfo> {
-        let mut names: Vec<_> = self.table().values().map(|n| self.describe(n)).collect();
+        let mut names: Vec<_> = self
+            .table()
+            .values()
+            .filter(|n| self.may_see(n))
+            .map(|n| self.describe(n))
+            .collect();
         names.sort_by_cached_key(|name| (name.key.is_none(), name.key.clone()));
         names
+    }
+
+    /// Returns whether a name belongs to the client. The operator sees all of them.
+    fn may_see(&self, name: &Name) -> bool {
+        self.0
+            .tenant()
+            .is_none_or(|tenant| name.tenant() == Some(tenant))
+    }
+
+    /// Returns the label of a key as the client knows it. Only the operator sees the tenant in it.
+    fn label<'a>(&self, name: &'a Name) -> Option<&'a str> {
+        name.label().map(|label| match self.0.tenant() {
+            Some(_) => split_label(label).1,
+            None => label,
+        })
     }
 
     fn describe(&self, name: &Name) -> NameInfo {
@@ -177,7 +196,7 @@ impl Names {
         let (published_at, error) = self.parts().publications.result(name);
         NameInfo {
             name: format_name(&name.id),
-            key: name.label().map(str::to_owned),
+            key: self.label(name).map(str::to_owned),
             target: record.map(|record| record.target.clone()),
             sequence: record.map(|record| record.sequence),
             valid_until: record.map(|record| record.valid_until.into()),
@@ -193,8 +212,11 @@ impl Names {
     fn find(&self, text: &str) -> Option<Name> {
         let table = self.table();
         match parse_name(text) {
-            Ok(id) => table.get(&id).cloned(),
-            Err(_) => table.values().find(|n| n.label() == Some(text)).cloned(),
+            Ok(id) => table.get(&id).filter(|n| self.may_see(n)).cloned(),
+            Err(_) => table
+                .values()
+                .find(|n| self.label(n) == Some(text) && self.may_see(n))
+                .cloned(),
         }
     }
 
@@ -218,7 +240,7 @@ impl Names {
     }
 
     async fn write(&self, id: &PeerId, change: NameChange) -> Result<(), RequestError> {
-        self.0.change::<Name>((id.clone(), change)).await
+        self.0.change_name(id.clone(), change).await
     }
 
     /// Keeps the records of a name alive, starting with the newest one in the network.
@@ -239,7 +261,7 @@ impl Names {
             let hint = "list the names: `ipfs-cluster-ctl name ls`";
             return Err(RequestError::NotFound(Reason::new(message, hint)));
         };
-        if let Some(label) = name.label() {
+        if let Some(label) = self.label(&name) {
             let hint = format!("delete the key with the name: `ipfs-cluster-ctl key rm {label}`");
             let reason = Reason::new("cannot remove name: the cluster has its key", hint);
             return Err(RequestError::Conflict(reason));

@@ -144,11 +144,19 @@ impl Sites {
 
     /// Describes all websites.
     pub async fn list(&self) -> Result<Vec<SiteInfo>, ClusterError> {
-        let sites = self.all();
+        let all = self.all();
+        let sites = Vec::from_iter(all.iter().filter(|site| self.may_see(site)));
         let targets = Vec::from_iter(sites.iter().map(|site| site.target.as_str()));
         let faults = self.targets().faults(&targets).await?;
         let describe = |(site, faults): (&Site, Faults)| self.describe(site.clone(), faults);
-        Ok(sites.iter().zip(faults).map(describe).collect())
+        Ok(sites.into_iter().zip(faults).map(describe).collect())
+    }
+
+    /// Returns whether a website belongs to the client. The operator sees all of them.
+    fn may_see(&self, site: &Site) -> bool {
+        self.0
+            .tenant()
+            .is_none_or(|tenant| site.tenant.as_deref() == Some(tenant))
     }
 
     /// Checks the host and the target of a website.
@@ -160,6 +168,7 @@ impl Sites {
         let host = parse_host(host).map_err(RequestError::invalid)?;
         let target = parse_target(&request.target).map_err(RequestError::invalid)?;
         self.0.wait_for_latest_writes().await?;
+        self.0.check_host(&host, true)?;
         self.check_target(host, target, request.force).await
     }
 
@@ -170,9 +179,13 @@ impl Sites {
         force: bool,
     ) -> Result<SiteChange, RequestError> {
         self.targets().follow(&target, &host)?;
-        let unpinned = self.targets().check_pin(&target, force).await?;
+        // Within limits, a website serves only own content, also with `force`.
+        let unpinned = self
+            .targets()
+            .check_pin(&target, force && !self.0.is_limited())
+            .await?;
         if !force {
-            let source = self.0.ipfs().block_source();
+            let source = self.0.block_source();
             Targets::check_found(&target, read::stat(&source, &target)).await?;
         }
         Ok(SiteChange {
@@ -260,17 +273,28 @@ impl Sites {
 
     fn find(&self, host: &str) -> Result<Site, RequestError> {
         let host = parse_host(host).map_err(RequestError::invalid)?;
-        find_site(&self.all(), &host).cloned().ok_or_else(|| {
-            let text = format!("site {host} does not exist");
-            let hint = "list the sites: `ipfs-cluster-ctl site ls`";
-            RequestError::NotFound(Reason::new(text, hint))
-        })
+        self.0.check_host(&host, false)?;
+        find_site(&self.all(), &host)
+            .filter(|site| self.may_see(site))
+            .cloned()
+            .ok_or_else(|| {
+                let text = format!("site {host} does not exist");
+                let hint = "list the sites: `ipfs-cluster-ctl site ls`";
+                RequestError::NotFound(Reason::new(text, hint))
+            })
     }
 
     /// Removes a website. Its content stays pinned.
     pub async fn remove(&self, host: &str) -> Result<(), RequestError> {
         let host = self.require(host).await?.host;
-        self.0.change::<Site>(SiteTarget::new(host, None)).await
+        match self.0.is_limited() {
+            true => {
+                self.0
+                    .change_owner(ClaimCommand::RemoveSite { host, unpin: false })
+                    .await
+            }
+            false => self.0.change::<Site>(SiteTarget::new(host, None)).await,
+        }
     }
 
     /// Removes a website, and unpins the versions that nothing else needs.
@@ -289,7 +313,7 @@ impl Sites {
     }
 
     async fn check_redirects(&self, change: &SiteChange) -> Result<(), RequestError> {
-        let (source, target) = (self.0.ipfs().block_source(), &change.target);
+        let (source, target) = (self.0.block_source(), &change.target);
         let reason = match timeout(TARGET_TIMEOUT, redirects::check(&source, target)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(cause)) => {
@@ -323,6 +347,7 @@ impl Sites {
             denied: faults.denied,
             version: (!site.history.is_empty()).then_some(site.history.live),
             versions: site.history.count,
+            tenant: site.tenant,
         }
     }
 }

@@ -136,8 +136,8 @@ impl Reconciler {
                 return None;
             }
         };
-        let expected = pins.filter_map(|(seq, desired)| match desired {
-            Desired::Hold { spec, .. } => Some((seq, spec.cid, spec.mode)),
+        let expected = pins.filter_map(|pin| match pin.desired {
+            Desired::Hold { spec, .. } => Some((pin.seq, spec.cid, spec.mode)),
             Desired::Unpin { .. } | Desired::Nothing => None,
         });
         Some(expected.collect())

@@ -23,7 +23,7 @@ use crate::tracker::{
     failure_log::LOGGED_ATTEMPTS_MIN,
     job::{JobResult, ReceivedContent},
     queue::{JobKind, Place, Priority, ReservedPlace},
-    scan::PinnedSet,
+    scan::{DesiredPin, PinnedSet},
 };
 
 /// Age from which a newly allocated pin counts as a replacement for a lost copy. The clocks of the
@@ -64,6 +64,8 @@ pub(super) struct PinTask {
     /// Content of the latest attempt.
     pub(super) received: Option<Arc<ReceivedContent>>,
     pub(super) running: Option<RunningJob>,
+    /// See [`DesiredPin::unmeasured`].
+    pub(super) unmeasured: Option<Vec<String>>,
 }
 
 /// Job of a pin. It counts as running until it ended, even after an abort, so that two jobs never
@@ -105,7 +107,16 @@ impl PinTask {
 
 impl Reconciler {
     /// Updates the status table, and schedules a job if the pin may need one.
-    pub(super) fn apply_desired(&mut self, seq: PinSeq, desired: &Desired, trigger: Trigger<'_>) {
+    pub(super) fn apply_desired(&mut self, pin: DesiredPin, trigger: Trigger<'_>) {
+        let DesiredPin {
+            seq,
+            ref desired,
+            unmeasured,
+        } = pin;
+        let is_unmeasured = unmeasured.is_some();
+        if is_unmeasured || self.tasks.contains_key(&seq) {
+            self.tasks.entry(seq).or_default().unmeasured = unmeasured;
+        }
         if matches!(trigger, Trigger::Changed(_))
             && let Some(task) = self.tasks.get_mut(&seq)
         {
@@ -169,11 +180,16 @@ impl Reconciler {
         }
         let is_lost = self.lost_pins.contains(seq.0);
         let is_moved = matches!(trigger, Trigger::Changed(Some(moved)) if moved.contains(seq.0));
-        if is_moved && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
+        // Only a job finds the size for which the tenants pay.
+        let needs_size = self
+            .tasks
+            .get(&seq)
+            .is_some_and(|task| task.unmeasured.is_some());
+        if is_moved && !needs_size && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
             // The new holders copy from this one, which must not appear as queued.
             return;
         }
-        if is_pinned && !is_running && !is_lost {
+        if is_pinned && !is_running && !is_lost && !needs_size {
             // A pin that existed before this peer ordered it stays foreign, because `owned_pins`
             // has no record of it.
             let failures = self.tasks.get(&seq).map_or(0, |task| task.failures);
@@ -184,6 +200,8 @@ impl Reconciler {
         } else if !self.is_in_progress(seq, goal) {
             let phase = if is_lost {
                 PinPhase::UnexpectedlyUnpinned
+            } else if is_pinned && needs_size {
+                PinPhase::Pinned
             } else {
                 PinPhase::PinQueued
             };
@@ -194,7 +212,8 @@ impl Reconciler {
                 self.schedule_retry(seq, failures);
             }
         } else if matches!(trigger, Trigger::Changed(_))
-            && (self.queue.contains(seq) || (!spec.origins.is_empty() && self.is_searching(seq)))
+            && (self.is_waiting(seq)
+                || ((needs_size || !spec.origins.is_empty()) && self.is_searching(seq)))
         {
             // A change ends the delay of a retry, and may have added an origin.
             self.schedule(seq, goal, kind, PinPhase::PinQueued);
@@ -213,7 +232,21 @@ impl Reconciler {
     /// Returns whether a job with this goal waits or runs.
     fn is_in_progress(&self, seq: PinSeq, goal: Goal) -> bool {
         let task = self.tasks.get(&seq).filter(|t| t.goal == Some(goal));
-        task.is_some_and(|t| t.running.is_some() || self.queue.contains(seq))
+        task.is_some_and(|t| t.running.is_some() || self.is_waiting(seq))
+    }
+
+    /// Returns whether a pin waits for a worker, or for a place of its tenants.
+    fn is_waiting(&self, seq: PinSeq) -> bool {
+        self.queue.contains(seq) || self.admission.line_len(seq).is_some()
+    }
+
+    /// Queues a pin that has got a place of a tenant.
+    pub(super) fn return_to_queue(&mut self, seq: PinSeq) {
+        match self.tasks.get(&seq).filter(|task| task.running.is_none()) {
+            Some(task) if task.failures > 0 => self.schedule_retry(seq, 1),
+            Some(task) => self.enqueue(seq, task.job_kind()),
+            None => {}
+        }
     }
 
     /// Selects the part of the queue for a pin. If this peer receives an older pin, the pin has
@@ -262,6 +295,7 @@ impl Reconciler {
 
     fn enqueue(&mut self, seq: PinSeq, kind: JobKind) {
         self.overflow.remove(seq);
+        self.admission.stop_waiting(seq);
         if let Some(evicted) = self.queue.push(seq, kind) {
             self.move_to_overflow(evicted);
         }
@@ -270,6 +304,7 @@ impl Reconciler {
     /// Removes the task of a pin until the queue has space for it. The status table keeps the
     /// number of failures.
     fn move_to_overflow(&mut self, seq: PinSeq) {
+        self.admission.leave(seq);
         let task = self.tasks.remove(&seq);
         let has_failed = task.is_some_and(|task| task.failures > 0);
         self.overflow.insert(seq, has_failed);
@@ -279,6 +314,7 @@ impl Reconciler {
     fn cancel(&mut self, seq: PinSeq) {
         self.queue.remove(seq);
         self.overflow.remove(seq);
+        self.admission.leave(seq);
         if let Some(task) = self.tasks.get_mut(&seq) {
             task.goal = None;
             task.failures = 0;

@@ -76,6 +76,7 @@ impl Reconciler {
             None => {
                 let pins = self.overflow.place(seq);
                 pins.map(|pins| self.queue.len() + pins)
+                    .or_else(|| self.admission.line_len(seq))
             }
         };
         let tables = &self.context.parts.tables;

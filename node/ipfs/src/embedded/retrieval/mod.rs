@@ -8,7 +8,7 @@
 //! with each failure. `origins` has other rules for the gateways that a client has named.
 
 mod connect;
-mod origins;
+pub(super) mod origins;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -27,12 +27,11 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::{connect::FilteredConnect, server::Server};
-use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
-
 pub use self::{
     origins::{GatewaySource, OriginGateways},
     server::{is_http_address, server_url},
 };
+use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
 
 /// Maximum number of registered providers. A new provider replaces the oldest one.
 const PROVIDERS_MAX: usize = 1024;

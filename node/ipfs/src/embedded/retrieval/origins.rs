@@ -2,7 +2,7 @@
 //!
 //! Unlike a provider from a search, such a gateway is often the only source of thousands of pins. Its
 //! pauses are therefore short, and requests wait for their end. A client has chosen the gateway, so
-//! plain HTTP and private addresses are permitted.
+//! plain HTTP and private addresses are permitted. For a tenant, `Swarm.AddrFilters` applies.
 //!
 //! **Invariants:** every block is verified. A redirect may only lead to a subdomain of the gateway.
 
@@ -32,10 +32,13 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::server::{
-    Outcome, REQUESTS_PER_SERVER_MAX, block_path, block_request, gateway_url, read_block,
+use super::{
+    FilteredConnect,
+    server::{
+        Outcome, REQUESTS_PER_SERVER_MAX, block_path, block_request, gateway_url, read_block,
+    },
 };
-use crate::{BlockSource, IpfsError};
+use crate::{BlockSource, IpfsError, embedded::swarm::AddressFilter};
 
 /// Maximum number of gateways whose connections and pauses are kept.
 const KNOWN_GATEWAYS_MAX: usize = 256;
@@ -54,13 +57,20 @@ const AWAITED_PAUSES_MAX: u32 = 5;
 /// Maximum number of requests for one block to a busy gateway.
 const ATTEMPTS_MAX: usize = 3;
 
+/// Start of the origins of tenants. It never leaves this peer.
+pub(in crate::embedded) const FILTERED: &str = "filtered:";
+
 /// Gateways among the origins of all pins. The pins share connections, limits and pauses.
 pub struct OriginGateways {
     connect: Arc<dyn Connect>,
+    /// Connections below TLS.
+    connect_tls: Arc<dyn Connect>,
     /// Created on first use, because it reads the certificate authorities of the machine.
     tls: OnceLock<Result<Arc<dyn Connect>, String>>,
     /// Gateways by URL, the least recently used one first.
     known: Mutex<IndexMap<String, Arc<Gateway>>>,
+    /// Gateways of tenants. They share neither connections nor pauses with the others.
+    filtered: Option<Box<Self>>,
 }
 
 impl fmt::Debug for OriginGateways {
@@ -73,17 +83,40 @@ impl OriginGateways {
     /// Creates an empty set.
     pub fn new(connect: Arc<dyn Connect>) -> Self {
         Self {
+            connect_tls: connect.clone(),
             connect,
             tls: OnceLock::new(),
             known: Mutex::default(),
+            filtered: None,
         }
+    }
+
+    /// Adds the gateways of tenants, whose addresses must pass a filter.
+    pub(in crate::embedded) fn with_filter(self, filter: &AddressFilter) -> Self {
+        let connect = |is_https| {
+            Arc::new(FilteredConnect {
+                connect: self.connect.clone(),
+                filter: filter.clone(),
+                is_https,
+            })
+        };
+        let filtered = Some(Box::new(Self {
+            connect_tls: connect(true),
+            ..Self::new(connect(false))
+        }));
+        Self { filtered, ..self }
     }
 
     /// Returns the blocks of the gateways among the origins of a pin, or `None` if there are none.
     pub fn source(&self, origins: &[String]) -> Option<GatewaySource> {
-        let urls = origins.iter().filter_map(|a| gateway_url(a, |_| true));
-        let gateways = urls.take(GATEWAYS_PER_PIN_MAX).map(|url| self.gateway(url));
-        let gateways: Vec<_> = gateways.collect();
+        let gateways = origins.iter().filter_map(|origin| {
+            let (set, address) = match origin.strip_prefix(FILTERED) {
+                Some(address) => (self.filtered.as_deref()?, address),
+                None => (self, origin.as_str()),
+            };
+            Some(set.gateway(gateway_url(address, |_| true)?))
+        });
+        let gateways: Vec<_> = gateways.take(GATEWAYS_PER_PIN_MAX).collect();
         (!gateways.is_empty()).then(|| GatewaySource {
             gateways: Mutex::new(gateways),
             last_error: Mutex::default(),
@@ -107,7 +140,7 @@ impl OriginGateways {
     }
 
     fn new_tls(&self) -> Result<Arc<dyn Connect>, String> {
-        let tls = TlsConnect::with_system_roots(self.connect.clone())?;
+        let tls = TlsConnect::with_system_roots(self.connect_tls.clone())?;
         Ok(Arc::new(tls))
     }
 }

@@ -20,7 +20,7 @@ use super::{
     event_loop::Command,
     manager::{Hold, Path, Purpose},
 };
-use crate::embedded::routing::Provider;
+use crate::{embedded::routing::Provider, untrusted::has_only_hosts};
 
 /// Time for which a connection stays open without streams if a caller named its address, such as
 /// the origin of a pin.
@@ -36,6 +36,9 @@ const RELAYS_MAX: usize = 3;
 const HOLE_PUNCHING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of addresses of a peer that are being dialed.
 const PENDING_ADDRESSES_MAX: usize = 64;
+
+/// Maximum number of IP addresses for a name in an untrusted origin.
+const IPS_PER_NAME_MAX: usize = 4;
 
 /// Cause of a failed connection. If the addresses of a peer differ, the last cause in this list counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -183,6 +186,41 @@ impl IpfsSwarm {
             hold: self.manager.hold(peer, Purpose::Named).await,
         };
         Ok((id, self.dial(dial).await))
+    }
+
+    /// Returns the addresses of an untrusted origin that pass the filter. They have no names, because the
+    /// filter does not apply to [`Self::connect`].
+    pub(in crate::embedded) async fn filter_origin(&self, origin: &str) -> Vec<String> {
+        let Ok((peer, address)) = parse_peer_address(origin) else {
+            return Vec::new();
+        };
+        let (dialable, mut found) = (&self.dialable, Vec::new());
+        for address in dialable
+            .select(peer, vec![address], false)
+            .await
+            .unwrap_or_default()
+        {
+            let Some(Protocol::Dns(name) | Protocol::Dns4(name) | Protocol::Dns6(name)) =
+                address.iter().next()
+            else {
+                found.push(address);
+                continue;
+            };
+            let ips = dialable
+                .resolver
+                .resolve(name.into_owned())
+                .await
+                .unwrap_or_default();
+            found.extend(
+                ips.into_iter()
+                    .take(IPS_PER_NAME_MAX)
+                    .filter_map(|ip| address.replace(0, |_| Some(ip.into()))),
+            );
+        }
+        let found = found.iter().map(|address| format!("{address}/p2p/{peer}"));
+        found
+            .filter(|address| has_only_hosts(address, |ip| dialable.filter.allows_ip(ip)))
+            .collect()
     }
 
     /// Connects to a provider at the addresses of its record, unless it is connected.

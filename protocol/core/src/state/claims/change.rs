@@ -15,6 +15,7 @@ use crate::{
         rows::{self, LiveRow, PinRow},
         tx::StoreError,
     },
+    tenant::Usage,
     time::Timestamp,
 };
 
@@ -95,20 +96,22 @@ impl CommandContext<'_> {
         };
         let live = old.as_ref().and_then(PinRow::live);
         let mut counts = ClaimCounts::of(live);
+        // `write_row` later applies a new size to the tenants that are left.
+        let content = Usage::of_content(live.map(|row| &row.spec));
         let since = change.stored.iter().map(|claim| claim.since).min();
         let since = since.unwrap_or(self.log_time).min(self.log_time);
         for owner in &change.ended {
-            self.end_claim(seq, &mut counts, owner)?;
+            self.end_claim((seq, content), &mut counts, owner)?;
         }
         for claim in &change.stored {
-            self.store_claim(seq, &mut counts, claim.clone())?;
+            self.store_claim((seq, content), &mut counts, claim.clone())?;
         }
         let spec = counts.derive(self.tx, seq, live.map(|row| &row.spec))?;
         let is_last = is_injected(Mutation::UnpinIgnoresClaims) && change.stored.is_empty();
         let Some(mut spec) = spec.filter(|_| !is_last) else {
             if let Some(PinRow::Live(row)) = old {
                 for claim in store::of_pin(self.tx, seq, &[])? {
-                    self.end_claim(seq, &mut counts, &claim.owner)?;
+                    self.end_claim((seq, content), &mut counts, &claim.owner)?;
                 }
                 let removed = self.remove_pin(seq, row, change.removal)?;
                 self.effects.changed.extend(removed);
@@ -137,7 +140,7 @@ impl CommandContext<'_> {
 
     fn end_claim(
         &mut self,
-        seq: PinSeq,
+        (seq, content): (PinSeq, Usage),
         counts: &mut ClaimCounts,
         owner: &Owner,
     ) -> Result<(), StoreError> {
@@ -147,8 +150,9 @@ impl CommandContext<'_> {
                 self.delete_request(seq, id)?;
             }
         } else if let Some(claim) = store::get(self.tx, seq, owner)? {
-            counts.count_claim(&claim.spec, false);
+            counts.count_claim(&claim, false);
             store::delete(self.tx, seq, &claim)?;
+            self.charge(seq, &claim, content, Usage::minus)?;
             if let Owner::Request(id) = owner {
                 self.delete_request(seq, *id)?;
             }
@@ -158,7 +162,7 @@ impl CommandContext<'_> {
 
     fn store_claim(
         &mut self,
-        seq: PinSeq,
+        (seq, content): (PinSeq, Usage),
         counts: &mut ClaimCounts,
         mut claim: Claim,
     ) -> Result<(), StoreError> {
@@ -167,8 +171,9 @@ impl CommandContext<'_> {
             return Ok(());
         }
         claim.since = claim.since.min(self.log_time);
-        self.end_claim(seq, counts, &claim.owner)?;
-        counts.count_claim(&claim.spec, true);
+        self.end_claim((seq, content), counts, &claim.owner)?;
+        counts.count_claim(&claim, true);
+        self.charge(seq, &claim, content, Usage::plus)?;
         if let Owner::Request(id) = claim.owner {
             self.store_request(id, &rows::RequestRow::new(seq, &claim.spec))?;
         }
@@ -255,8 +260,8 @@ fn asks_for_the_same(old: &PinSpec, new: &PinSpec) -> bool {
 
 /// Adds what any owner knows about the content: its size, and origins as far as they fit.
 fn add_hints(spec: &mut PinSpec, stored: &[Claim], live: Option<&LiveRow>) {
-    let known = stored.iter().map(|claim| &claim.spec);
-    let known = known.chain(live.map(|row| &row.spec));
+    let stored = Vec::from_iter(stored.iter().map(Claim::shared_spec));
+    let known = stored.iter().chain(live.map(|row| &row.spec));
     let mut sizes = known.clone().filter(|known| known.mode == spec.mode);
     if let Some(known) = sizes.find(|known| known.size > 0) {
         spec.size = known.size;

@@ -11,6 +11,7 @@ use crate::{
     command::{IfRev, LEVEL_CLAIMS, Rejection},
     event::EventType,
     id::{Cid, PeerId, PinSeq},
+    limited_token::LimitedToken,
     limits::{CLAIMED_FACTORS_MAX, HOST_BYTES_MAX},
     name::{Name, NameChange},
     pin::{Holders, PinSpec, PinType},
@@ -24,6 +25,7 @@ use crate::{
         rows::LiveRow,
         tx::StoreError,
     },
+    token::{AccessToken, TokenChange},
     version::Version,
 };
 
@@ -119,6 +121,14 @@ impl CommandContext<'_> {
             }
             if let Some(version) = change.decode::<Version>() {
                 return self.restore_version(&version, change);
+            }
+            if let Some(TokenChange::Create(AccessToken { name, .. })) =
+                change.decode::<AccessToken>()
+                && LimitedToken::of(self.tx, None)?
+                    .iter()
+                    .any(|other| other.token.name == name)
+            {
+                return Err(Rejection::TokenExists(name).into());
             }
             if let Some((id, _)) = change.decode::<Name>() {
                 name = Some((self.name(&id)?, id));
@@ -237,14 +247,20 @@ impl CommandContext<'_> {
                     requests.extend(row.is_none().then_some(*id));
                 }
                 Owner::Root(_) => claim.spec.expire_at = None,
-                Owner::Backup => {}
+                Owner::Backup | Owner::Tenant(..) => {}
                 Owner::Name(_) if claim.spec.expire_at.is_some() => {}
                 owner => {
                     let text = format!("cannot add a claim of {owner:?} without its owner");
                     return Err(Rejection::LimitExceeded(text).into());
                 }
             }
-            claims.push(self.raised_claim(claim)?);
+            // The tenant gets its own owner in place of this one.
+            let is_stand_in = claim.owner == Owner::Backup && claim.tenant().is_some();
+            claims.push(if is_stand_in {
+                claim
+            } else {
+                self.raised_claim(claim)?
+            });
         }
         if claims.is_empty() {
             return Ok(());
@@ -252,7 +268,7 @@ impl CommandContext<'_> {
         self.check_request_count(seq, requests.len())?;
         let mut placement = self.check_claims(&claims, allocations, if_rev)?;
         placement.is_submission = retries;
-        let change = ClaimChange::new([], claims);
+        let change = ClaimChange::new([], self.admit_tenants(claims)?);
         Ok(self.change_claims(
             &cid,
             ClaimChange {
@@ -408,7 +424,10 @@ fn check_claim(claim: &Claim, cid: &Cid, live: Option<&LiveRow>) -> Result<(), R
         (Owner::Deployment(host), _) if host.len() > HOST_BYTES_MAX => {
             invalid(format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes"))
         }
-        (Owner::Operator | Owner::Request(_) | Owner::Deployment(_), Some(live)) => {
+        (
+            Owner::Operator | Owner::Request(_) | Owner::Deployment(_) | Owner::Tenant(..),
+            Some(live),
+        ) => {
             // Only the mode of the same owner cannot become direct.
             let own = live
                 .operator_spec()

@@ -1,6 +1,6 @@
 //! Checks the invariants of the claims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     names::claimed_root,
@@ -12,6 +12,7 @@ use crate::{
     id::PinSeq,
     pin::PinSpec,
     records::version::Version,
+    request::PinRequestKey,
     site::target_root,
     state::{
         StateHeader, StateViolation,
@@ -20,6 +21,7 @@ use crate::{
         rows::{self, LiveRow},
         tx::{StateRead, StoreError, Table},
     },
+    tenant::Usage,
 };
 
 /// Checks that each claim has its pin, its owner and its index rows, and each website its versions.
@@ -28,10 +30,18 @@ pub(crate) fn check_claims(
     header: &StateHeader,
 ) -> Result<(), StateViolation> {
     let mut expected = BTreeMap::new();
+    let (mut usage, mut paid) = (BTreeMap::<String, Usage>::new(), BTreeSet::new());
     each_row(read, Table::Claim, |key, value| {
         let seq = rows::seq_of_key(Table::Claim, key.get(..8).unwrap_or_default())?;
         let claim: Claim = rows::decode(Table::Claim, &key, &value)?;
         let pin = rows::live_row_of_cid(read, &claim.spec.cid)?;
+        if let Some((tenant, (_, row))) = claim.tenant().zip(pin.as_ref()) {
+            let counted = usage.entry(tenant.to_owned()).or_default();
+            *counted = counted.plus(Usage::CLAIM);
+            if paid.insert((seq, tenant.to_owned())) {
+                *counted = counted.plus(Usage::of_content(Some(&row.spec)));
+            }
+        }
         let has_pin = pin.is_some_and(|(found, row)| found == seq && row.claims.is_some());
         if !has_pin || key != store::claim_key(seq, &claim.owner) || !has_owner(read, seq, &claim)?
         {
@@ -54,10 +64,37 @@ pub(crate) fn check_claims(
             found: found.len().to_string(),
         });
     }
+    check_usage(read, &usage)?;
     match header.feature_level >= LEVEL_CLAIMS {
         true => check_versions(read),
         false => Ok(()),
     }
+}
+
+/// Checks that the counters of the tenants equal a recount.
+fn check_usage(
+    read: &dyn StateRead,
+    counted: &BTreeMap<String, Usage>,
+) -> Result<(), StateViolation> {
+    let mut stored = BTreeMap::new();
+    each_row(read, Table::Usage, |key, value| {
+        let name = String::from_utf8_lossy(&key).into_owned();
+        if query::tenant(read, &name)?.is_none() {
+            return Err(StateViolation::System(format!(
+                "tenant {name} has claims but no row"
+            )));
+        }
+        stored.insert(name, rows::decode(Table::Usage, &key, &value)?);
+        Ok(())
+    })?;
+    if stored != *counted {
+        return Err(StateViolation::Index {
+            name: "usage".to_owned(),
+            expected: format!("{counted:?}"),
+            found: format!("{stored:?}"),
+        });
+    }
+    Ok(())
 }
 
 fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, StoreError> {
@@ -67,7 +104,10 @@ fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, S
         Owner::Operator => false,
         Owner::Version(host, number) => {
             let version = query::version(read, host, *number)?;
-            !expires && version.and_then(|version| target_root(&version.target)) == cid
+            !expires
+                && version.is_some_and(|version| {
+                    target_root(&version.target) == cid && version.tenant == claim.payer
+                })
         }
         Owner::Name(id) => {
             let name = rows::load(read, Table::Ipns, id.as_bytes())?;
@@ -76,6 +116,10 @@ fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, S
         Owner::Request(id) => query::request(read, *id)?.is_some_and(|request| request.seq == seq),
         Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_some(),
         Owner::Upload(_) | Owner::Deployment(_) => expires,
+        Owner::Tenant(..) => !expires,
+        Owner::TenantUpdate(tenant, to) => {
+            !query::tenants::requests_for(read, tenant, PinRequestKey::Cid(*to))?.is_empty()
+        }
         // A restore may bring the root later.
         Owner::Root(_) | Owner::Backup => true,
     })
@@ -123,7 +167,7 @@ pub(crate) fn check_counts(
         ..ClaimCounts::default()
     };
     for claim in store::of_pin(read, seq, &[])? {
-        counts.count_claim(&claim.spec, true);
+        counts.count_claim(&claim, true);
     }
     let derived = counts.derive(read, seq, Some(&row.spec))?;
     // Hints of former claims may stay.

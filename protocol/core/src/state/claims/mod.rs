@@ -12,5 +12,7 @@ mod names;
 mod shards;
 mod sites;
 pub(crate) mod store;
+mod tenants;
+mod usage;
 
 pub(crate) use self::store::ClaimCounts;

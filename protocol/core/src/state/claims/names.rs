@@ -5,14 +5,16 @@
 use super::{change::ClaimChange, store};
 use crate::{
     claim::{Claim, Owner},
+    command::LEVEL_TENANTS,
     id::{Cid, PeerId},
+    limits::TENANT_REQUESTS_PER_PIN_MAX,
     name::Name,
     pin::PinSpec,
     placement::RULES_KEY,
     site::target_root,
     state::{
         pin_commands::CommandContext,
-        rows,
+        query, rows,
         tx::{StoreError, Table},
     },
 };
@@ -40,7 +42,14 @@ impl CommandContext<'_> {
         if let Some(cid) = root
             && (is_published || self.claim(&cid, &owner)?.is_none())
         {
-            self.claim_pinned(owner.clone(), &cid, None)?;
+            match name
+                .tenant()
+                .filter(|_| self.header.feature_level >= LEVEL_TENANTS)
+            {
+                // A forced target must not keep content beyond the quota.
+                Some(tenant) if query::tenant_claim(self.tx, tenant, &cid)?.is_none() => {}
+                tenant => self.claim_pinned(owner.clone(), &cid, None, tenant)?,
+            }
         }
         let former = old.and_then(|old| claimed_root(&old).zip(old.record));
         if let Some((cid, record)) = former.filter(|(cid, _)| root != Some(*cid))
@@ -54,16 +63,35 @@ impl CommandContext<'_> {
 
     /// Claims a CID with the present factors and rules of its pin, unless the owner already has a
     /// lasting claim with these. Does nothing without a pin. Without `name`, the claim has that of
-    /// the pin.
+    /// the pin. For a tenant, its own claim on the CID takes the place of the pin.
     pub(super) fn claim_pinned(
         &mut self,
         owner: Owner,
         cid: &Cid,
         name: Option<&str>,
+        tenant: Option<&str>,
     ) -> Result<(), StoreError> {
-        let Some((seq, row)) = self.live_row(cid)? else {
+        let Some((seq, mut row)) = self.live_row(cid)? else {
             return Ok(());
         };
+        let mut stand_ins = vec![Owner::Backup];
+        if let Some(tenant) = tenant {
+            let requests = query::tenants::requests_on(self.tx, tenant, seq)?.into_iter();
+            stand_ins = requests
+                .filter(|claim| claim.stands_in)
+                .map(|claim| claim.owner)
+                .collect();
+            let own = store::with_prefix(
+                self.tx,
+                &store::payer_prefix(seq, tenant),
+                TENANT_REQUESTS_PER_PIN_MAX,
+            )?;
+            let own = own
+                .iter()
+                .map(Claim::shared_spec)
+                .reduce(|all, spec| all.raised_to(&spec));
+            row.spec = own.unwrap_or(row.spec);
+        }
         let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.covers(&row.spec);
         if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {
             return Ok(());
@@ -78,7 +106,7 @@ impl CommandContext<'_> {
         }
         self.change_claims(
             cid,
-            ClaimChange::new([Owner::Backup], [Claim::new(owner, spec)]),
+            ClaimChange::new(stand_ins, [Claim::new(owner, spec).paid_by(tenant)]),
         )
     }
 }

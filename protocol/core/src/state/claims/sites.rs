@@ -6,7 +6,7 @@ use super::{change::ClaimChange, store};
 use crate::{
     claim::{Claim, Deployment, Owner},
     command::Rejection,
-    limits::{TOKEN_NAME_BYTES_MAX, VERSIONS_PER_SITE_MAX},
+    limits::{TENANT_VERSIONS_MAX, TOKEN_NAME_BYTES_MAX, VERSIONS_PER_SITE_MAX},
     name::Name,
     pin::{PinMode, PinSpec},
     records::{
@@ -25,8 +25,12 @@ use crate::{
 /// Maximum number of a version in a backup. Higher ones would leave too few for later versions.
 const RESTORED_NUMBER_MAX: u64 = u64::MAX / 2;
 
+pub(super) fn of_another_owner(host: &str) -> Rejection {
+    Rejection::RecordConflict(format!("site {host} belongs to another owner"))
+}
+
 impl CommandContext<'_> {
-    fn site(&self, host: &str) -> Result<Option<Site>, StoreError> {
+    pub(super) fn site(&self, host: &str) -> Result<Option<Site>, StoreError> {
         rows::load(self.tx, Table::Site, host.as_bytes())
     }
 
@@ -58,8 +62,16 @@ impl CommandContext<'_> {
         }
         let old = self.site(host)?;
         Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?;
+        let tenant = deployment.tenant.clone();
+        // Only a deployment of the operator can change the website of another owner.
+        if old.as_ref().is_some_and(|site| site.tenant != tenant)
+            && (tenant.is_some() || deployment.number.is_some())
+        {
+            return Err(of_another_owner(host).into());
+        }
         let mut site = old.unwrap_or_else(|| Site {
             host: host.clone(),
+            tenant,
             ..Site::default()
         });
         let (number, existing) = self.version_for(&site, deployment)?;
@@ -70,6 +82,9 @@ impl CommandContext<'_> {
                 if deployment.keep.is_none_or(|keep| keep > site.history.count) {
                     self.check_version_room(&site)?;
                 }
+                if let Some(tenant) = &site.tenant {
+                    self.ensure_tenants([tenant.as_str()])?;
+                }
                 let by = by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned();
                 let (host, target) = (host.clone(), target.clone());
                 let version = Version {
@@ -78,6 +93,7 @@ impl CommandContext<'_> {
                     target,
                     deployed_at: self.log_time,
                     by,
+                    tenant: site.tenant.clone(),
                 };
                 self.add_version(&mut site.history, &version)?;
                 version
@@ -115,9 +131,13 @@ impl CommandContext<'_> {
     }
 
     fn check_version_room(&self, site: &Site) -> Result<(), CommandError> {
-        if site.history.count >= VERSIONS_PER_SITE_MAX {
+        let max = match site.tenant {
+            Some(_) => TENANT_VERSIONS_MAX,
+            None => VERSIONS_PER_SITE_MAX,
+        };
+        if site.history.count >= max {
             return Err(Rejection::LimitExceeded(format!(
-                "too many versions of {}: the limit is {VERSIONS_PER_SITE_MAX}; deploy with --keep",
+                "too many versions of {}: the limit is {max}; deploy with --keep",
                 site.host
             ))
             .into());
@@ -139,18 +159,19 @@ impl CommandContext<'_> {
             return Ok(());
         };
         let owner = Owner::Version(version.host.clone(), version.number);
+        let tenant = version.tenant.as_deref();
         let Some(upload) = self.claim(&cid, &Owner::Deployment(version.host.clone()))? else {
-            return self.claim_pinned(owner, &cid, Some(&version.host));
+            return self.claim_pinned(owner, &cid, Some(&version.host), tenant);
         };
         let mut spec = PinSpec {
             name: version.host.clone(),
             expire_at: None,
-            ..upload.spec
+            ..upload.shared_spec()
         };
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }
-        let claim = self.raised_claim(Claim::new(owner, spec))?;
+        let claim = self.raised_claim(Claim::new(owner, spec).paid_by(tenant))?;
         self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))
     }
 
@@ -214,7 +235,7 @@ impl CommandContext<'_> {
                 .claim(&cid, &owner)?
                 .is_none_or(|claim| claim.spec.mode != PinMode::Recursive)
         {
-            self.claim_pinned(owner, &cid, Some(host))?;
+            self.claim_pinned(owner, &cid, Some(host), site.tenant.as_deref())?;
         }
         let note = (site.history.live != number).then(|| format!("rollback to version {number}"));
         site.switch_to(&version, self.log_time);
@@ -227,9 +248,10 @@ impl CommandContext<'_> {
         };
         for claim in store::of_owner(self.tx, &Owner::Version(host.to_owned(), 0))? {
             let cid = claim.spec.cid;
-            let own = match unpin {
-                true => Vec::new(),
-                false => self.operator_claim_for(claim.spec)?,
+            let own = match (unpin, &site.tenant) {
+                (true, _) => Vec::new(),
+                (false, Some(tenant)) => self.tenant_claim_for(tenant, claim.spec)?,
+                (false, None) => self.operator_claim_for(claim.spec)?,
             };
             self.change_claims(&cid, ClaimChange::new([claim.owner], own))?;
         }
@@ -262,6 +284,9 @@ impl CommandContext<'_> {
         let Version { host, number, .. } = version;
         check_sizes(host, Some(&version.target))?;
         let mut site = self.existing_site(host)?;
+        if site.tenant != version.tenant {
+            return Err(of_another_owner(host).into());
+        }
         let current = query::version(self.tx, host, *number)?;
         if current
             .as_ref()
@@ -280,7 +305,12 @@ impl CommandContext<'_> {
         }
         change.apply(&mut self.effects.records, self.tx, self.log_time)?;
         if let Some(cid) = target_root(&version.target) {
-            self.claim_pinned(Owner::Version(host.clone(), *number), &cid, Some(host))?;
+            self.claim_pinned(
+                Owner::Version(host.clone(), *number),
+                &cid,
+                Some(host),
+                site.tenant.as_deref(),
+            )?;
         }
         Ok(self.effects.records.write(self.tx, site, None)?)
     }
@@ -303,6 +333,7 @@ impl CommandContext<'_> {
                     target,
                     deployed_at,
                     by,
+                    tenant: None,
                 };
                 self.add_version(&mut site.history, &version)?;
                 self.claim_version(&version)?;

@@ -1,13 +1,15 @@
 //! Rows of the claims, and the pin that follows from them.
 //!
 //! The row of a pin has the operator's claim and counts the others. [`Table::Claim`] has these others,
-//! and [`Table::ClaimIndex`] three indexes, whose values are keys of [`Table::Claim`]:
+//! and [`Table::ClaimIndex`] five indexes, whose values are keys of [`Table::Claim`]:
 //!
 //! | key | use |
 //! |---|---|
 //! | `a`, pin, start, owner | oldest claim of a pin |
 //! | `e`, pin, expiry, owner | first and last expiry of a pin |
 //! | `o`, owner without its version, pin, version | claims of an owner, except requests |
+//! | `p`, pin, tenant, owner | tenants that pay for a pin |
+//! | `t`, tenant, request ID or else pin and owner | claims of a tenant, its requests first |
 //!
 //! So the change of a claim reads a fixed number of rows, however many claims its pin has.
 
@@ -17,8 +19,9 @@ use crate::{
     claim::{Claim, Owner, PinClaims},
     id::PinSeq,
     limits::PAGE_MAX,
-    pin::{PinMode, PinSpec, Replication},
+    pin::{PinMode, PinSpec, Replication, is_default},
     placement::MAX_SIZE_KEY,
+    request::PinRequestId,
     state::{
         rows::{self, LiveRow, ROW_FORMAT},
         tx::{Row, StateRead, StateTx, StoreError, Table},
@@ -32,6 +35,8 @@ const NAMED_OWNERS_MAX: usize = 4;
 const BY_AGE: u8 = b'a';
 const BY_EXPIRY: u8 = b'e';
 const BY_OWNER: u8 = b'o';
+const BY_PAYER: u8 = b'p';
+const BY_TENANT: u8 = b't';
 
 /// First bytes of the keys of owners. Lists of claims have this order.
 pub(crate) mod kind {
@@ -42,6 +47,7 @@ pub(crate) mod kind {
     pub(crate) const DEPLOYMENT: u8 = 5;
     pub(crate) const BACKUP: u8 = 6;
     pub(crate) const REQUEST: u8 = 7;
+    pub(crate) const TENANT: u8 = 8;
     /// Stays the highest number, so that the first owner of a pin shows whether only updates keep it.
     pub(crate) const UPDATE: u8 = 64;
 }
@@ -64,6 +70,9 @@ pub(crate) struct ClaimCounts {
     /// First of the other owners.
     #[serde(rename = "w")]
     pub(crate) owners: Vec<Owner>,
+    /// Number of the claims of tenants.
+    #[serde(rename = "t", default, skip_serializing_if = "is_default")]
+    pub(crate) of_tenants: u64,
 }
 
 impl ClaimCounts {
@@ -82,7 +91,8 @@ impl ClaimCounts {
     }
 
     /// Counts a claim of another owner than the operator, or removes it from the counts.
-    pub(crate) fn count_claim(&mut self, spec: &PinSpec, exists: bool) {
+    pub(crate) fn count_claim(&mut self, claim: &Claim, exists: bool) {
+        let spec = &claim.spec;
         let step = |count: u64| count.saturating_add_signed(if exists { 1 } else { -1 });
         let (factors, mode) = (spec.replication, spec.mode);
         let found = self
@@ -96,6 +106,9 @@ impl ClaimCounts {
         self.needs.retain(|(.., count)| *count > 0);
         if spec.expire_at.is_none() {
             self.lasting = step(self.lasting);
+        }
+        if claim.tenant().is_some() {
+            self.of_tenants = step(self.of_tenants);
         }
     }
 
@@ -135,7 +148,7 @@ impl ClaimCounts {
     ) -> Result<Option<PinSpec>, StoreError> {
         let base = match &self.operator {
             Some(own) => Some(own.clone()),
-            None => oldest(read, seq)?.map(|claim| claim.spec),
+            None => oldest(read, seq)?.map(|claim| claim.shared_spec()),
         };
         let Some(base) = base else {
             return Ok(None);
@@ -168,13 +181,15 @@ impl From<ClaimCounts> for PinClaims {
             count: counts.count(),
             operator: counts.operator,
             owners: counts.owners,
+            of_tenants: counts.of_tenants,
             saved: Vec::new(),
         }
     }
 }
 
-/// Returns the common start of the keys of an owner, and of all versions of a website.
-fn owner_prefix(owner: &Owner) -> Vec<u8> {
+/// Returns the common start of the keys of an owner, of all versions of a website, of all
+/// requests of a tenant, and of all updates to a CID.
+pub(crate) fn owner_prefix(owner: &Owner) -> Vec<u8> {
     let (kind, id) = match owner {
         Owner::Operator => return Vec::new(),
         Owner::Version(host, _) => (kind::VERSION, host.as_bytes().to_vec()),
@@ -184,7 +199,8 @@ fn owner_prefix(owner: &Owner) -> Vec<u8> {
         Owner::Deployment(host) => (kind::DEPLOYMENT, host.as_bytes().to_vec()),
         Owner::Backup => (kind::BACKUP, Vec::new()),
         Owner::Request(id) => (kind::REQUEST, rows::request_key(*id).to_vec()),
-        Owner::Update(cid) => (kind::UPDATE, cid.to_bytes()),
+        Owner::Update(cid) | Owner::TenantUpdate(_, cid) => (kind::UPDATE, cid.to_bytes()),
+        Owner::Tenant(name, _) => (kind::TENANT, name.as_bytes().to_vec()),
     };
     // Hosts, peer IDs and CIDs have fewer than 255 bytes.
     [&[kind, u8::try_from(id.len()).unwrap_or(u8::MAX)], &id[..]].concat()
@@ -193,6 +209,8 @@ fn owner_prefix(owner: &Owner) -> Vec<u8> {
 fn version_bytes(owner: &Owner) -> Vec<u8> {
     match owner {
         Owner::Version(_, number) => number.to_be_bytes().to_vec(),
+        Owner::Tenant(_, id) => rows::request_key(*id).to_vec(),
+        Owner::TenantUpdate(name, _) => name.as_bytes().to_vec(),
         _ => Vec::new(),
     }
 }
@@ -215,6 +233,26 @@ pub(crate) fn owned_prefix(owner: &Owner) -> Vec<u8> {
     [&[BY_OWNER][..], &owner_prefix(owner)].concat()
 }
 
+/// Returns the start of the index keys of all tenants that pay for a pin.
+pub(crate) fn payers_prefix(seq: PinSeq) -> Vec<u8> {
+    pin_prefix(BY_PAYER, seq)
+}
+
+/// Returns the start of the index keys of a tenant's claims on a pin.
+pub(crate) fn payer_prefix(seq: PinSeq, tenant: &str) -> Vec<u8> {
+    [&payers_prefix(seq), tenant.as_bytes(), &[0]].concat()
+}
+
+/// Returns the start of the index keys of all claims of a tenant.
+pub(crate) fn tenant_prefix(tenant: &str) -> Vec<u8> {
+    [&[BY_TENANT], tenant.as_bytes(), &[0]].concat()
+}
+
+/// Returns the index key of a request of a tenant.
+pub(crate) fn request_index_key(tenant: &str, id: PinRequestId) -> Vec<u8> {
+    [&tenant_prefix(tenant)[..], &[0], &rows::request_key(id)].concat()
+}
+
 /// Returns the lowest key above all keys with a prefix. No prefix consists of the byte 0xff only.
 pub(crate) fn above(prefix: &[u8]) -> Vec<u8> {
     let mut key = prefix.to_vec();
@@ -227,10 +265,11 @@ pub(crate) fn above(prefix: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Returns the order in which claims name a pin. A deployment has no name and comes last.
+/// Returns the order in which claims name a pin. Deployments and tenants come last.
 pub(crate) fn age(claim: &Claim) -> (bool, u64) {
     match claim.owner {
         Owner::Deployment(_) => (true, u64::MAX),
+        _ if claim.tenant().is_some() => (true, u64::MAX),
         _ => (false, claim.since.0),
     }
 }
@@ -248,7 +287,14 @@ pub(crate) fn index_keys(seq: PinSeq, claim: &Claim) -> Vec<Vec<u8>> {
     };
     let mut keys = vec![ordered(BY_AGE, age(claim).1)];
     keys.extend(claim.spec.expire_at.map(|at| ordered(BY_EXPIRY, at.0)));
-    if !matches!(owner, Owner::Request(_)) {
+    if let Some(tenant) = claim.tenant() {
+        keys.push([payer_prefix(seq, tenant), owner_key(owner)].concat());
+        keys.push(match owner {
+            Owner::Tenant(_, id) => request_index_key(tenant, *id),
+            _ => [tenant_prefix(tenant), vec![1], claim_key(seq, owner)].concat(),
+        });
+    }
+    if !matches!(owner, Owner::Request(_) | Owner::Tenant(..)) {
         let pin = rows::seq_key(seq).to_vec();
         keys.push([owned_prefix(owner), pin, version_bytes(owner)].concat());
     }
@@ -282,9 +328,8 @@ pub(crate) fn get(
 /// Returns the claim of the operator.
 pub(crate) fn of_operator(row: &LiveRow) -> Option<Claim> {
     Some(Claim {
-        owner: Owner::Operator,
-        spec: row.operator_spec()?.clone(),
         since: row.timestamp,
+        ..Claim::new(Owner::Operator, row.operator_spec()?.clone())
     })
 }
 
@@ -315,8 +360,7 @@ pub(crate) fn of_pin(
 
 /// Returns all claims of an owner. For a version, returns those of all versions of its website.
 pub(crate) fn of_owner(read: &dyn StateRead, owner: &Owner) -> Result<Vec<Claim>, StoreError> {
-    let prefix = owned_prefix(owner);
-    indexed(read, &prefix, &above(&prefix), usize::MAX)
+    with_prefix(read, &owned_prefix(owner), usize::MAX)
 }
 
 /// Returns up to `limit` claims of updates, ordered by their new CIDs, after those of `after`.
@@ -343,8 +387,25 @@ pub(crate) fn expired(
 
 /// Returns the claim that names a pin without a claim of the operator.
 pub(crate) fn oldest(read: &dyn StateRead, seq: PinSeq) -> Result<Option<Claim>, StoreError> {
-    let prefix = pin_prefix(BY_AGE, seq);
-    Ok(indexed(read, &prefix, &above(&prefix), 1)?.pop())
+    Ok(with_prefix(read, &pin_prefix(BY_AGE, seq), 1)?.pop())
+}
+
+/// Returns the claim of a row in [`Table::ClaimIndex`].
+pub(crate) fn of_index_row(
+    read: &dyn StateRead,
+    (index_key, key): &Row,
+) -> Result<Claim, StoreError> {
+    let missing = || rows::invalid_row(Table::ClaimIndex, index_key, "missing claim");
+    rows::load(read, Table::Claim, key)?.ok_or_else(missing)
+}
+
+/// Returns up to `limit` claims whose index keys have a prefix.
+pub(crate) fn with_prefix(
+    read: &dyn StateRead,
+    prefix: &[u8],
+    limit: usize,
+) -> Result<Vec<Claim>, StoreError> {
+    indexed(read, prefix, &above(prefix), limit)
 }
 
 fn indexed(
@@ -353,10 +414,6 @@ fn indexed(
     below: &[u8],
     limit: usize,
 ) -> Result<Vec<Claim>, StoreError> {
-    let load = |(index_key, key): &Row| {
-        let missing = || rows::invalid_row(Table::ClaimIndex, index_key, "missing claim");
-        rows::load(read, Table::Claim, key)?.ok_or_else(missing)
-    };
     let found = read.range(Table::ClaimIndex, from, Some(below), limit)?;
-    found.iter().map(load).collect()
+    found.iter().map(|row| of_index_row(read, row)).collect()
 }

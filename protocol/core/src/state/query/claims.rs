@@ -1,5 +1,7 @@
 //! Queries for claims and for the versions of websites.
 
+use std::collections::BTreeMap;
+
 use super::{page_limit, request, request_ids};
 use crate::{
     claim::{Claim, Owner},
@@ -96,6 +98,18 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
         .unwrap_or_default();
     let (role, ending) = match &claim.owner {
         Owner::Operator => ("a pin of the operator".to_owned(), unpin),
+        Owner::Tenant(tenant, _) => (
+            format!("a pin of tenant {tenant}"),
+            format!("run \"--tenant {tenant} pin rm {}\"", claim.spec.cid),
+        ),
+        Owner::TenantUpdate(tenant, to) => (
+            format!("the predecessor of {to} for tenant {tenant}"),
+            "wait until that has its copies".to_owned(),
+        ),
+        Owner::Version(host, number) if claim.payer.is_some() => (
+            format!("version {number} of {host}, a site of a tenant"),
+            format!("deploy with --keep or run \"site rm --unpin {host}\""),
+        ),
         Owner::Version(host, _) if !ends_with_unpin(read, &claim)? => (
             format!("the live version of {host}"),
             format!("deploy another version or run \"site rm {host}\""),
@@ -152,6 +166,8 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
 /// Returns whether an unpin of the operator ends a claim.
 fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
     Ok(match &claim.owner {
+        Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
+        _ if claim.payer.is_some() => false,
         Owner::Operator | Owner::Request(_) | Owner::Backup => true,
         Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
         Owner::Version(host, number) => {
@@ -238,7 +254,7 @@ pub(crate) fn plan(
             counts.operator = Some(claim.spec.clone());
             continue;
         }
-        counts.count_claim(&claim.spec, true);
+        counts.count_claim(claim, true);
         if oldest
             .as_ref()
             .is_none_or(|other| store::age(claim) < store::age(other))
@@ -246,10 +262,8 @@ pub(crate) fn plan(
             oldest = Some(claim.clone());
         }
     }
-    let base = counts
-        .operator
-        .as_ref()
-        .or(oldest.as_ref().map(|claim| &claim.spec));
+    let oldest = oldest.map(|claim| claim.shared_spec());
+    let base = counts.operator.as_ref().or(oldest.as_ref());
     let spec = base.map(|base| counts.merge(base, live.map(|(_, row)| &row.spec)));
     Ok((counts, spec))
 }
@@ -287,6 +301,10 @@ pub fn missing_claims<'a>(
 ) -> Result<Vec<&'a Claim>, StoreError> {
     let mut missing = Vec::new();
     for new in wanted {
+        if let Some(tenant) = new.tenant().filter(|_| !new.owner.is_temporary()) {
+            missing.extend(super::tenants::is_missing(read, tenant, new)?.then_some(new));
+            continue;
+        }
         let current = claim(read, &new.spec.cid, &new.owner)?;
         let is_contained = current.is_some_and(|own| own.spec.raised_to(&new.spec) == own.spec);
         let is_replaced = new.owner == Owner::Backup && has_lasting_record(read, &new.spec)?;
@@ -305,6 +323,7 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
     let versions = store::of_pin(read, seq, &[kind::VERSION])?.into_iter();
     let specs = versions
         .chain(store::of_pin(read, seq, &[kind::NAME])?)
+        .filter(|claim| claim.tenant().is_none())
         .map(|claim| claim.spec);
     let lasting = specs.filter(|spec| spec.expire_at.is_none());
     let all = lasting.reduce(|all, spec| all.raised_to(&spec));
@@ -314,31 +333,42 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
 /// Returns the claims of a pin for a backup.
 ///
 /// Websites and names claim the pin again when they are restored. Until then, one claim of
-/// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later.
+/// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later. Each
+/// tenant has its own such claim.
 pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
         return Ok(Vec::new());
     };
-    let (mut saved, mut backup) = (Vec::from_iter(store::of_operator(&row)), None::<Claim>);
+    let mut saved = Vec::from_iter(store::of_operator(&row));
+    let mut backups = BTreeMap::<Option<String>, Claim>::new();
     for mut claim in store::of_pin(read, seq, &[])? {
         // A restore skips the parts of an expired root.
         if let Owner::Root(root) = &claim.owner {
             let root = rows::live_row_of_cid(read, root)?;
             claim.spec.expire_at = root.and_then(|(_, row)| row.spec.expire_at);
         }
-        match (&claim.owner, &mut backup) {
-            (Owner::Name(_), _) if claim.spec.expire_at.is_some() => saved.push(claim),
-            (Owner::Version(..) | Owner::Name(_) | Owner::Update(_) | Owner::Backup, all) => {
-                let all = all.get_or_insert_with(|| Claim {
-                    owner: Owner::Backup,
-                    ..claim.clone()
-                });
-                all.spec = all.spec.raised_to(&claim.spec);
-            }
-            _ => saved.push(claim),
+        let needs_stand_in = match claim.owner {
+            Owner::Name(_) => claim.spec.expire_at.is_none(),
+            Owner::Version(..) | Owner::Update(_) | Owner::TenantUpdate(..) | Owner::Backup => true,
+            _ => claim.stands_in,
+        };
+        if !needs_stand_in {
+            saved.push(claim);
+            continue;
         }
+        let all = backups
+            .entry(claim.tenant().map(str::to_owned))
+            .or_insert_with(|| {
+                Claim {
+                    owner: Owner::Backup,
+                    stands_in: false,
+                    ..claim.clone()
+                }
+                .paid_by(claim.tenant())
+            });
+        all.spec = all.spec.raised_to(&claim.spec);
     }
-    saved.extend(backup);
+    saved.extend(backups.into_values());
     Ok(saved)
 }
 
@@ -350,7 +380,7 @@ pub fn pending_updates(
 ) -> Result<Vec<Cid>, StoreError> {
     let claims = store::of_updates(read, after.map(Owner::Update).as_ref(), page_limit(limit))?;
     let mut targets = Vec::from_iter(claims.iter().filter_map(|claim| match claim.owner {
-        Owner::Update(to) => Some(to),
+        Owner::Update(to) | Owner::TenantUpdate(_, to) => Some(to),
         _ => None,
     }));
     targets.dedup();
@@ -363,6 +393,16 @@ pub fn is_version_of(read: &dyn StateRead, seq: PinSeq, host: &str) -> Result<bo
     prefix.extend(rows::seq_key(seq));
     let found = read.range(Table::ClaimIndex, &prefix, Some(&store::above(&prefix)), 1)?;
     Ok(!found.is_empty())
+}
+
+/// Returns the claim of the oldest version of a website on a pin.
+pub fn version_claim(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    host: &str,
+) -> Result<Option<Claim>, StoreError> {
+    let prefix = store::owner_prefix(&Owner::Version(host.to_owned(), 0));
+    Ok(store::page(read, seq, &prefix, None, 1)?.pop())
 }
 
 /// Returns a version of a website.

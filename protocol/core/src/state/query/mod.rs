@@ -11,11 +11,12 @@ pub(crate) mod pins;
 mod records;
 pub(crate) mod requests;
 pub(crate) mod sets;
+pub(crate) mod tenants;
 
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
-    pending_updates, planned_spec, unclaimed_requests, unpin_plan, version,
+    pending_updates, planned_spec, unclaimed_requests, unpin_plan, version, version_claim,
 };
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
@@ -31,9 +32,12 @@ pub use pins::{
 pub use records::{denied_hashes, deny_rules, names, records, sites, tokens};
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
+pub use tenants::{
+    TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_requests,
+    tenant_requests_page, tenant_usage,
+};
 
 pub use super::sessions::applied_rev;
-
 use crate::{id::PinSeq, limits::PAGE_MAX};
 
 /// Page of a list.

@@ -2,8 +2,10 @@
 
 use super::{Page, claims::saved_claims, page_limit, pins};
 use crate::{
+    claim::Claim,
+    codec::encoded_len,
     id::PinSeq,
-    limits::REQUESTS_PER_PIN_MAX,
+    limits::{REQUESTS_PER_PIN_MAX, SPEC_BYTES_MAX},
     pin::Pin,
     request::{PinRequest, PinRequestId},
     state::{
@@ -11,6 +13,9 @@ use crate::{
         tx::{StateRead, StoreError, Table},
     },
 };
+
+/// Size of the claims of tenants in a line of a backup. JSON can make a text six times as long.
+const TENANT_CLAIMS_BYTES_MAX: usize = 768 * 1024;
 
 fn from_row(id: PinRequestId, row: RequestRow) -> PinRequest {
     PinRequest {
@@ -56,7 +61,8 @@ pub fn requests_of_pin(read: &dyn StateRead, seq: PinSeq) -> Result<Vec<PinReque
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Returns a page of all live pins with their requests and saved claims, starting at `from`.
+/// Returns a page of all live pins with their requests and saved claims, starting at `from`. A pin repeats
+/// if the claims of its tenants would make its line too long for a restore.
 pub fn exported_pins(
     read: &dyn StateRead,
     from: PinSeq,
@@ -65,11 +71,29 @@ pub fn exported_pins(
     let page = pins(read, from, limit, &|_| true)?;
     let mut items = Vec::with_capacity(page.items.len());
     for mut pin in page.items {
+        let mut further = Vec::new();
         if let Some(claims) = &mut pin.claims {
-            claims.saved = saved_claims(read, &pin.spec.cid)?;
+            let (mut saved, mut bytes) = (saved_claims(read, &pin.spec.cid)?, 0);
+            let exceeds = |claim: &mut Claim| {
+                claim.tenant().is_some() && {
+                    bytes += encoded_len(claim);
+                    bytes > TENANT_CLAIMS_BYTES_MAX
+                }
+            };
+            further = saved.extract_if(.., exceeds).collect();
+            claims.saved = saved;
+        }
+        let mut continued = Vec::new();
+        for claims in further.chunks(TENANT_CLAIMS_BYTES_MAX / SPEC_BYTES_MAX) {
+            let mut pin = pin.clone();
+            pin.claims
+                .iter_mut()
+                .for_each(|all| all.saved = claims.to_vec());
+            continued.push((pin, Vec::new()));
         }
         let requests = requests_of_pin(read, pin.seq)?;
         items.push((pin, requests));
+        items.extend(continued);
     }
     Ok(Page {
         items,

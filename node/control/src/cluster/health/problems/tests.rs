@@ -308,7 +308,10 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
             let (message, hint) = (String::new(), "replace the file".to_owned());
             s.members[0].certificate = Some(CertificateProblem { message, hint });
         }
-        ProblemCode::Names | ProblemCode::Denylist | ProblemCode::SiteUnpinned => {
+        ProblemCode::Names
+        | ProblemCode::Denylist
+        | ProblemCode::SiteUnpinned
+        | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
             s.reported = vec![(code, Cause::new("", hint))];
         }

@@ -3,7 +3,7 @@
 use ipfs_cluster_protocol::{
     id::Cid,
     pin::PinSpec,
-    request::PinRequest,
+    request::{PinRequest, PinRequestKey},
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, restore::RestoredPin},
     time::Timestamp,
@@ -209,6 +209,28 @@ pub(super) fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<Know
         }));
     }
     Ok(known)
+}
+
+/// Returns the current pins of a tenant for several CIDs.
+pub(super) fn known_pins_of_tenant(
+    state: &dyn StateRead,
+    tenant: &str,
+    cids: &[Cid],
+) -> Result<Vec<KnownPin>, StoreError> {
+    let known = |cid: &Cid| {
+        Ok(
+            match query::tenant_requests(state, tenant, PinRequestKey::Cid(*cid))?.pop() {
+                // The restore of a website ends a claim that only stands in for it.
+                Some(newest) if !newest.claim.stands_in => KnownPin::Exists {
+                    spec: Box::new(newest.claim.spec),
+                    origin: None,
+                },
+                _ if query::tenant_claim(state, tenant, cid)?.is_some() => KnownPin::OfOthers,
+                _ => KnownPin::Absent,
+            },
+        )
+    };
+    cids.iter().map(known).collect()
 }
 
 #[cfg(test)]

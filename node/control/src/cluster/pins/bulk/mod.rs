@@ -31,7 +31,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
-use self::compare::{KnownPin, has_expired, known_pins};
+use self::compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant};
 use crate::cluster::{
     Cluster, ClusterError, Commit, ReadConsistency, leader::pin_writes::check_request,
 };
@@ -260,9 +260,11 @@ impl BulkRun {
         batch: Vec<CidChanges>,
     ) -> Result<Vec<(KnownPin, Vec<(usize, PinChange)>)>, ClusterError> {
         let cids: Vec<Cid> = batch.iter().map(|group| group.cid).collect();
-        let pins = self
-            .cluster
-            .read_state(move |state| known_pins(state, &cids));
+        let tenant = self.cluster.tenant().map(str::to_owned);
+        let pins = self.cluster.read_state(move |state| match tenant {
+            Some(tenant) => known_pins_of_tenant(state, &tenant, &cids),
+            None => known_pins(state, &cids),
+        });
         let changes = batch.into_iter().map(|group| group.changes);
         Ok(pins.await?.into_iter().zip(changes).collect())
     }

@@ -5,6 +5,7 @@ mod model;
 mod owners;
 pub(super) mod random;
 mod steps;
+mod tenants;
 mod transfer;
 
 use std::collections::BTreeMap;

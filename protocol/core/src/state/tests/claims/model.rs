@@ -436,6 +436,7 @@ impl Model {
             Owner::Root(root) => self.pin(*root).is_none(),
             Owner::Update(to) => self.claims_on(*to).keys().all(is_update),
             Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
+            Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
         };
         self.claims_on(cid).into_keys().filter(ends).collect()
     }

@@ -110,7 +110,7 @@ fn adoption_ends_only_at_its_revision() {
 }
 
 /// Returns a new cluster with the exported pins of another one.
-fn import(from: &TestState) -> TestState {
+pub(super) fn import(from: &TestState) -> TestState {
     let exported = query::exported_pins(&from.model, PinSeq(0), 100)
         .unwrap()
         .items;
@@ -127,7 +127,8 @@ fn import(from: &TestState) -> TestState {
             claims,
         )
     });
-    let mut cluster = at_level(3, LEVEL_CLAIMS);
+    let level = StateHeader::load(&from.model).unwrap().feature_level;
+    let mut cluster = at_level(3, level);
     cluster.clock = from.clock;
     let header = restore_saved_pins(
         &mut cluster.model,

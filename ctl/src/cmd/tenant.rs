@@ -1,0 +1,344 @@
+//! `tenant`: creates, changes, lists and removes tenants. Also selects the part of a tenant from a backup.
+
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{
+        backup::RecordBackup,
+        tenant::{TenantInfo, TenantSettings, TenantState, parse_domain},
+    },
+    export::ExportedPin,
+    tenant::check_name,
+    units::{format_count, format_size, parse_size},
+};
+use serde::Serialize;
+
+use super::{CommandContext, status::progress_bar};
+use crate::{
+    args::help,
+    exit::{CommandError, ExitReason},
+    output::{
+        Text,
+        table::{Align, Table, printable},
+    },
+};
+
+/// Interval at which `tenant rm` asks whether the removal has ended.
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TenantArgs {
+    /// Create a tenant
+    ///
+    /// Then give it a token: ipfs-cluster-ctl token create laptop --tenant NAME --scope pin
+    Create(SettingFlags),
+    /// Change the quotas, factors or domains of a tenant, or suspend it
+    ///
+    /// A lower quota removes nothing. New factors apply to later pins.
+    Set(SettingFlags),
+    /// List the tenants with their usage
+    Ls,
+    /// Show the usage and the settings of a tenant
+    Show {
+        /// Show this tenant [default: that of the token]
+        #[arg(value_parser = parse_tenant)]
+        name: Option<String>,
+    },
+    /// Remove a tenant with its tokens
+    Rm {
+        /// Remove this tenant
+        #[arg(value_parser = parse_tenant)]
+        name: String,
+        /// Unpin its content and delete its sites and keys, too
+        #[arg(long)]
+        purge: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long, requires = "purge")]
+        yes: bool,
+    },
+}
+
+/// Settings of a tenant.
+#[derive(Debug, Args)]
+pub(crate) struct SettingFlags {
+    /// Use this name of a-z, 0-9, "-", "_" and "."
+    #[arg(value_parser = parse_tenant)]
+    name: String,
+    /// Limit the size of its pins, counted once and not per copy: 100GB, or none [default: none]
+    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
+    max_size: Option<u64>,
+    /// Limit the number of its pins and versions of sites [default: 1000000]
+    #[arg(long, value_name = "N")]
+    max_pins: Option<u64>,
+    /// Limit the number of its pins that no peer has fetched yet [default: 1000]
+    #[arg(long, value_name = "N")]
+    max_pending: Option<u64>,
+    /// Store at least this many copies; -1 for all peers, 0 for the configured default
+    #[arg(
+        long,
+        visible_alias = "rmin",
+        value_name = "N",
+        allow_negative_numbers = true
+    )]
+    replication_min: Option<i32>,
+    /// Store at most this many copies; -1 for all peers, 0 for the configured default
+    #[arg(
+        long,
+        visible_alias = "rmax",
+        value_name = "N",
+        allow_negative_numbers = true
+    )]
+    replication_max: Option<i32>,
+    /// Permit sites at this host, or with *.HOST at all hosts below it; can be repeated
+    #[arg(long, value_name = "HOST", value_parser = parse_domain)]
+    domain: Vec<String>,
+    /// Permit no further deployments to this domain; can be repeated
+    #[arg(long, value_name = "HOST", value_parser = parse_domain)]
+    remove_domain: Vec<String>,
+    /// Refuse all of its tokens, and keep its content
+    #[arg(long, conflicts_with = "active")]
+    suspended: bool,
+    /// End the suspension
+    #[arg(long)]
+    active: bool,
+}
+
+pub(crate) fn parse_tenant(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
+/// Parses a size. `none` becomes the largest one.
+fn parse_quota(text: &str) -> Result<u64, String> {
+    match text {
+        "none" => Ok(u64::MAX),
+        size => parse_size(size).map_err(|e| format!("{e}, or none")),
+    }
+}
+
+impl SettingFlags {
+    fn settings(&self, exists: bool) -> TenantSettings {
+        let mut settings = TenantSettings::default();
+        settings.max_size = self.max_size.filter(|size| *size < u64::MAX);
+        settings.unlimited_size = self.max_size == Some(u64::MAX);
+        (settings.max_pins, settings.max_pending) = (self.max_pins, self.max_pending);
+        settings.replication_factor_min = self.replication_min;
+        settings.replication_factor_max = self.replication_max;
+        settings.add_domains.clone_from(&self.domain);
+        settings.remove_domains.clone_from(&self.remove_domain);
+        settings.suspended = (self.suspended || self.active).then_some(self.suspended);
+        settings.exists = Some(exists);
+        settings
+    }
+}
+
+impl CommandContext {
+    pub(super) async fn tenant(
+        &self,
+        command: Option<TenantArgs>,
+    ) -> Result<ExitReason, CommandError> {
+        match command {
+            None => return Ok(help(&["tenant"])),
+            Some(TenantArgs::Create(flags)) => {
+                let (name, settings) = (&flags.name, flags.settings(false));
+                let tenant = self.client.set_tenant(name, &settings).await?;
+                self.encoding.print(&tenant)?;
+                for warning in &tenant.warnings {
+                    eprintln!("warning: {}", printable(warning));
+                }
+                eprintln!(
+                    "next: `ipfs-cluster-ctl token create laptop --tenant {name} --scope pin`"
+                );
+            }
+            Some(TenantArgs::Set(flags)) => self.print(
+                self.client
+                    .set_tenant(&flags.name, &flags.settings(true))
+                    .await,
+            )?,
+            Some(TenantArgs::Ls) => self.print(self.client.tenants().await.map(TenantTable))?,
+            Some(TenantArgs::Show { name }) => {
+                let client = self
+                    .client
+                    .acting_as(name.as_deref().or(self.tenant.as_deref()));
+                self.print(client.tenant().await)?;
+            }
+            Some(TenantArgs::Rm { name, purge, yes }) => {
+                self.remove_tenant(&name, purge, yes).await?
+            }
+        }
+        Ok(ExitReason::Success)
+    }
+
+    async fn remove_tenant(
+        &self,
+        name: &str,
+        purge: bool,
+        is_confirmed: bool,
+    ) -> Result<(), CommandError> {
+        let own = self.client.acting_as(Some(name));
+        if purge && !is_confirmed {
+            confirm_purge(&own.tenant().await?)?;
+        }
+        self.client.remove_tenant(name, purge).await?;
+        let bar = progress_bar("{spinner} {human_pos} pins left {elapsed}");
+        loop {
+            match own.tenant().await {
+                Ok(tenant) if tenant.state == TenantState::Removing => {
+                    bar.set_position(tenant.usage.pins)
+                }
+                Ok(_) | Err(Error::Api { code: 404, .. }) => break,
+                Err(error) => return Err(error.into()),
+            }
+            tokio::time::sleep(REMOVAL_INTERVAL).await;
+        }
+        bar.finish_and_clear();
+        Ok(())
+    }
+
+    /// Fails unless the peer knows the tenant in `--tenant`. An older one would act as the operator.
+    pub(super) async fn check_tenant(&self) -> Result<(), CommandError> {
+        match self.tenant {
+            None => Ok(()),
+            Some(_) => match self.client.tenant().await {
+                Err(error) if error.is_unsupported() => Err(CommandError::local(
+                    "selecting the tenant",
+                    "the peer is too old for tenants",
+                )
+                .with_hint("upgrade all peers")),
+                found => Ok(found.map(drop)?),
+            },
+        }
+    }
+
+    /// Returns the context for backups, in which `--tenant` only selects.
+    pub(super) fn as_operator(&self) -> Self {
+        Self {
+            client: self.client.acting_as(None),
+            console: self.console.clone(),
+            encoding: self.encoding,
+            tenant: self.tenant.clone(),
+        }
+    }
+
+    /// Keeps only the records of the tenant in `--tenant`, if there is one.
+    pub(super) fn select_records(&self, backup: &mut RecordBackup) {
+        if self.tenant.is_some() {
+            backup
+                .records
+                .retain(|record| record.tenant() == self.tenant);
+        }
+    }
+}
+
+/// Returns the part of a tenant from a line of a backup, without a line end. An invalid line stays.
+pub(super) fn select_line(line: &[u8], tenant: &str) -> Option<Vec<u8>> {
+    match serde_json::from_slice::<ExportedPin>(line) {
+        Ok(pin) => serde_json::to_vec(&pin.of_tenant(tenant)?).ok(),
+        Err(_) => Some(line.trim_ascii_end().to_vec()),
+    }
+}
+
+fn confirm_purge(tenant: &TenantInfo) -> Result<(), CommandError> {
+    let (name, pins, size) = (
+        &tenant.name,
+        format_count(tenant.usage.pins),
+        format_size(tenant.usage.bytes),
+    );
+    let loss = format!(
+        "this unpins the content of {name} (pins: {pins}, {size}), and deletes its sites and keys"
+    );
+    let refused = |cause| CommandError::local("removing the tenant", cause);
+    if !io::stdin().is_terminal() {
+        return Err(refused(loss).with_hint("confirm it with --yes"));
+    }
+    eprint!("{loss}\ntype the name of the tenant to continue: ");
+    let mut answer = String::new();
+    io::stdin()
+        .read_line(&mut answer)
+        .map_err(|e| refused(e.to_string()))?;
+    (answer.trim() == name)
+        .then_some(())
+        .ok_or_else(|| refused("not confirmed; nothing has changed".to_owned()))
+}
+
+fn state_text(state: TenantState) -> &'static str {
+    match state {
+        TenantState::Active => "active",
+        TenantState::Suspended => "suspended",
+        _ => "removing",
+    }
+}
+
+fn size_text(tenant: &TenantInfo) -> String {
+    let max = tenant
+        .max_size
+        .map(|max| format!(" of {}", format_size(max)));
+    format_size(tenant.usage.bytes) + &max.unwrap_or_default()
+}
+
+fn count_text(used: u64, max: u64) -> String {
+    format!("{} of {}", format_count(used), format_count(max))
+}
+
+impl Text for TenantInfo {
+    fn text(&self) -> String {
+        let factor = |factor: i32| match factor {
+            -1 => "all peers".to_owned(),
+            0 => "the default".to_owned(),
+            copies => copies.to_string(),
+        };
+        let mut copies = vec![
+            factor(self.replication_factor_min),
+            factor(self.replication_factor_max),
+        ];
+        copies.dedup();
+        let rows = [
+            (
+                "tenant",
+                format!("{} ({})", self.name, state_text(self.state)),
+            ),
+            ("size", size_text(self)),
+            ("pins", count_text(self.usage.pins, self.max_pins)),
+            ("pending", count_text(self.usage.pending, self.max_pending)),
+            ("copies", copies.join(" to ")),
+            (
+                "domains",
+                if self.domains.is_empty() {
+                    "none".to_owned()
+                } else {
+                    self.domains.join(", ")
+                },
+            ),
+            ("tokens", self.tokens.to_string()),
+        ];
+        rows.map(|(name, value)| format!("{name:<9}{}\n", printable(&value)))
+            .concat()
+    }
+}
+
+/// Tenants of the cluster.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct TenantTable(Vec<TenantInfo>);
+
+impl Text for TenantTable {
+    fn text(&self) -> String {
+        let columns = ["NAME", "PINS", "PENDING", "SIZE", "TOKENS", "STATE"];
+        let mut table = Table::new(&columns.map(|name| (name, Align::Left)));
+        for tenant in &self.0 {
+            table.row([
+                printable(&tenant.name),
+                format_count(tenant.usage.pins),
+                count_text(tenant.usage.pending, tenant.max_pending),
+                size_text(tenant),
+                tenant.tokens.to_string(),
+                state_text(tenant.state).to_owned(),
+            ]);
+        }
+        table.render()
+    }
+}

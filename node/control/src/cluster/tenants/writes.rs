@@ -1,0 +1,251 @@
+//! Converts the writes of a limited [`Cluster`], and checks the options that tenants may use.
+
+use std::collections::BTreeMap;
+
+use ipfs_cluster_protocol::{
+    api::{add::AddParams, pin::PinOptions},
+    claim::Owner,
+    id::{Cid, PeerId},
+    pin::{PinMode, PinSpec},
+    placement::{MAX_SIZE_KEY, RULES_KEY},
+    request::PinRequestKey,
+    rpc::{ClaimRequest, TenantWrite, WriteRequest, Written},
+    state::query,
+    tenant::{Refusal, TenantAction, WantedPin},
+};
+use ipfs_cluster_runtime::env::wall_clock;
+
+use crate::cluster::{Cluster, ClusterError, leader::pin_writes::raised_by_import};
+
+fn unsupported(option: &str) -> ClusterError {
+    Refusal::Option(format!("only the operator can use {option}")).into()
+}
+
+fn denied(request: &WriteRequest) -> ClusterError {
+    Refusal::Denied(format!("this token cannot write {}", request.name())).into()
+}
+
+fn check_spec(spec: &PinSpec) -> Result<(), ClusterError> {
+    match spec {
+        _ if spec.mode != PinMode::Recursive => Err(unsupported("direct pins")),
+        _ if spec.expire_at.is_some() => Err(unsupported("an expiry")),
+        _ if !spec.user_allocations.is_empty() => Err(unsupported("allocations")),
+        _ => Ok(()),
+    }
+}
+
+fn pin_write(
+    mut pin: WantedPin,
+    holders: Option<Vec<PeerId>>,
+) -> Result<TenantWrite, ClusterError> {
+    check_spec(&pin.spec)?;
+    (
+        pin.spec.shard_size,
+        pin.spec.pin_update,
+        pin.spec.related_cid,
+    ) = (0, None, None);
+    Ok(TenantWrite::Pin(pin, holders))
+}
+
+impl Cluster {
+    /// Returns the factors of the tenant for which this handle acts. Fails if a request chooses a placement.
+    pub(in crate::cluster) fn tenant_factors(
+        &self,
+        metadata: &BTreeMap<String, String>,
+    ) -> Result<Option<(i32, i32)>, ClusterError> {
+        let Some(tenant) = self.own_tenant()? else {
+            return Ok(None);
+        };
+        if metadata.contains_key(RULES_KEY) || metadata.contains_key(MAX_SIZE_KEY) {
+            return Err(unsupported("rules and max-size"));
+        }
+        Ok(Some(tenant.factors))
+    }
+
+    /// Checks an upload before it starts. `host` is the website of a deployment.
+    pub async fn check_upload(
+        &self,
+        params: &AddParams,
+        host: Option<&str>,
+    ) -> Result<(), ClusterError> {
+        self.upload_quota(params, host).await.map(drop)
+    }
+
+    /// Like [`Self::check_upload`]. Returns the remaining quota in bytes, and the refusal beyond it.
+    pub(in crate::cluster) async fn upload_quota(
+        &self,
+        params: &AddParams,
+        host: Option<&str>,
+    ) -> Result<Option<(u64, Refusal)>, ClusterError> {
+        if !self.is_limited() {
+            return Ok(None);
+        }
+        if host.is_some() || self.only_site().is_some() {
+            self.check_host(host.unwrap_or_default(), true)?;
+        }
+        match (params.no_pin, params.shard) {
+            (true, _) => return Err(unsupported("uploads without a pin")),
+            (_, true) => return Err(unsupported("shards")),
+            _ => {}
+        }
+        let Some(tenant) = self.own_tenant()? else {
+            return Ok(None);
+        };
+        check_spec(&self.pin_spec(self.0.settings.placeholder_cid, &params.options)?)?;
+        if tenant.max_size.is_none() {
+            return Ok(None);
+        }
+        // The client may just have removed pins through another peer.
+        self.wait_for_latest_writes().await?;
+        let (name, tenant) = (tenant.name.clone(), self.own_tenant()?.unwrap_or(tenant));
+        let usage = self
+            .read_state(move |state| query::tenant_usage(state, &name))
+            .await?;
+        match tenant.remaining_bytes(usage) {
+            Some(0) => Err(tenant.too_large(usage).into()),
+            remaining => Ok(remaining.map(|bytes| (bytes, tenant.too_large(usage)))),
+        }
+    }
+
+    /// Commits a write within the limits of this handle. The result shows nothing of other owners.
+    pub(in crate::cluster) async fn write_limited(
+        &self,
+        request: WriteRequest,
+    ) -> Result<Written, ClusterError> {
+        let removed = match &request {
+            WriteRequest::Unpin { cid } => self.seen_pin(*cid).await?.map(|seen| seen.pin),
+            _ => None,
+        };
+        let request = self.within_limits(request).await?;
+        let wanted = match &request {
+            WriteRequest::Tenant(_, write) => match &**write {
+                TenantWrite::Pin(pin, _) => Some(pin.spec.clone()),
+                _ => None,
+            },
+            _ => None,
+        };
+        let mut written = self.write_unlimited(request).await?;
+        written.pin = match (self.tenant(), wanted) {
+            (None, _) => written.pin,
+            (Some(_), Some(spec)) => written
+                .pin
+                .map(|pin| self.with_own_options(pin, spec, wall_clock())),
+            (Some(_), None) => removed,
+        };
+        Ok(written)
+    }
+
+    /// Returns the write that this handle sends for a request.
+    pub(in crate::cluster) async fn within_limits(
+        &self,
+        request: WriteRequest,
+    ) -> Result<WriteRequest, ClusterError> {
+        if !self.is_limited() {
+            return Ok(request);
+        }
+        let is_of_site = matches!(&request, WriteRequest::Claim(claim) if matches!(**claim, ClaimRequest::Upload { owner: Owner::Deployment(_), .. } | ClaimRequest::Command(_)));
+        if self.only_site().is_some() && !is_of_site {
+            return Err(denied(&request));
+        }
+        match self.tenant() {
+            Some(name) => Ok(WriteRequest::Tenant(
+                name.to_owned(),
+                Box::new(self.tenant_write(request).await?),
+            )),
+            None => Ok(request),
+        }
+    }
+
+    async fn tenant_write(&self, request: WriteRequest) -> Result<TenantWrite, ClusterError> {
+        let unpin = |key| Ok(TenantWrite::Action(TenantAction::Unpin(key)));
+        match request {
+            WriteRequest::Pin { spec, holders } => pin_write((*spec).into(), holders),
+            WriteRequest::PinIfAbsent { spec } => pin_write((*spec).into(), None),
+            WriteRequest::AddRequest { id, spec, replaces } => {
+                let mut pin = WantedPin::from(*spec);
+                (pin.id, pin.replaces) = (Some(id), replaces);
+                pin_write(pin, None)
+            }
+            WriteRequest::Update {
+                from,
+                to,
+                name,
+                expire_at,
+            } => {
+                let mut spec = self.updated_spec(from, to).await?;
+                spec.expire_at = expire_at;
+                if !name.is_empty() {
+                    spec.name = name;
+                }
+                pin_write(spec.into(), None)
+            }
+            WriteRequest::Unpin { cid } => unpin(PinRequestKey::Cid(cid)),
+            WriteRequest::RemoveRequest { id } => unpin(PinRequestKey::Id(id)),
+            WriteRequest::ChangeName { id, change } => {
+                Ok(TenantWrite::Action(TenantAction::Name(id, *change)))
+            }
+            WriteRequest::Claim(claim) => match *claim {
+                ClaimRequest::Raise(wanted) => {
+                    let own = self.seen_pin(wanted.cid).await?.map(|seen| seen.pin.spec);
+                    let mut spec =
+                        own.map_or_else(|| wanted.clone(), |own| raised_by_import(&own, &wanted));
+                    // The requested options have the rules of the configuration.
+                    spec.metadata.extend(
+                        wanted
+                            .metadata
+                            .into_iter()
+                            .filter(|(key, _)| key == RULES_KEY),
+                    );
+                    pin_write(
+                        PinSpec {
+                            expire_at: wanted.expire_at,
+                            ..spec
+                        }
+                        .into(),
+                        None,
+                    )
+                }
+                ClaimRequest::Upload {
+                    owner: Owner::Deployment(host),
+                    spec,
+                    holders,
+                } => {
+                    let mut pin = WantedPin::from(spec);
+                    pin.deploys_to = Some(host);
+                    pin_write(pin, holders)
+                }
+                ClaimRequest::Replace { from, to } => {
+                    let mut pin = WantedPin::from(self.updated_spec(from, to).await?);
+                    pin.replaces = Some(PinRequestKey::Cid(from));
+                    pin_write(pin, None)
+                }
+                // The state machine permits only commands for the sites and names of the tenant.
+                ClaimRequest::Command(command) => {
+                    Ok(TenantWrite::Action(TenantAction::Claim(command)))
+                }
+                other => Err(denied(&WriteRequest::Claim(Box::new(other)))),
+            },
+            request => Err(denied(&request)),
+        }
+    }
+
+    /// Returns the options that `to` inherits from the tenant's pin of `from`.
+    async fn updated_spec(&self, from: Cid, to: Cid) -> Result<PinSpec, ClusterError> {
+        self.wait_for_latest_writes().await?;
+        let PinSpec {
+            name,
+            metadata,
+            origins,
+            ..
+        } = self.allocation(from).await?.spec;
+        self.pin_spec(
+            to,
+            &PinOptions {
+                name,
+                metadata,
+                origins,
+                ..PinOptions::default()
+            },
+        )
+    }
+}

@@ -1,0 +1,127 @@
+//! Finds the tenant or the website to which a request is limited, and the commands that it may call.
+//!
+//! **Invariant:** a route or a command refuses limited callers unless its row names them.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use http::{HeaderMap, StatusCode, header};
+use ipfs_cluster_control::cluster::{Cluster, ClusterError, Limits, RequestError, RequestPlace};
+use ipfs_cluster_protocol::{
+    api::{hint::Reason, tenant::TENANT_HEADER, token::TOKEN_PREFIX},
+    tenant::{self, Refusal, Tenant},
+    token::TokenScope,
+};
+
+use crate::{
+    error::ApiError,
+    users::{Caller, Unauthorized, check_scope, command_name, split_scheme},
+};
+
+/// Commands of the IPFS API that the cluster executes for tenants.
+const CLUSTER_COMMANDS: &[&str] = &[
+    "add",
+    "dag/import",
+    "pin/add",
+    "pin/ls",
+    "pin/rm",
+    "pin/update",
+];
+/// Commands that the embedded node executes for tenants, with the blocks of the members.
+pub(crate) const NODE_COMMANDS: &[&str] = &["cat", "dag/export", "dag/get", "get", "ls", "version"];
+
+/// Returns the token of the cluster in a request. Go's `ipfs-cluster-ctl` can only send it as a password.
+fn cluster_token(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let (scheme, value) = split_scheme(headers.get(header::AUTHORIZATION)?.as_bytes());
+    let mut token = value.trim_ascii().to_vec();
+    if scheme.eq_ignore_ascii_case(b"basic") {
+        let credentials = STANDARD.decode(token).ok()?;
+        token = credentials.splitn(2, |byte| *byte == b':').last()?.to_vec();
+    } else if !scheme.eq_ignore_ascii_case(b"bearer") {
+        return None;
+    }
+    token.starts_with(TOKEN_PREFIX.as_bytes()).then_some(token)
+}
+
+/// Returns the sender of a request with a limited token. `now` is in seconds since the Unix epoch.
+pub(crate) fn limited_caller(
+    cluster: &Cluster,
+    headers: &HeaderMap,
+    has_users: bool,
+    now: u64,
+) -> Result<Option<Caller>, Unauthorized> {
+    let Some(secret) = cluster_token(headers) else {
+        return Ok(None);
+    };
+    if let Some(found) = cluster.find_limited_token(&secret) {
+        return Ok(Some(Caller {
+            limits: Limits::from(&found),
+            ..Caller::with_token(&found.token, now)?
+        }));
+    }
+    // On an API without users, the revoked token of a tenant would act as the operator.
+    let has_tenants = !cluster.records::<Tenant>().borrow().is_empty();
+    match !has_users && has_tenants && cluster.access_tokens().find(&secret).is_none() {
+        true => Err(Unauthorized::invalid_token()),
+        false => Ok(None),
+    }
+}
+
+/// Checks the tenant of a caller, or gives an administrator the tenant in the header. Counts the
+/// requests of a tenant's tokens.
+pub(crate) fn admit(
+    cluster: &Cluster,
+    caller: &mut Caller,
+    headers: &HeaderMap,
+) -> Result<Option<RequestPlace>, ApiError> {
+    let named = headers
+        .get(TENANT_HEADER)
+        .map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+    if let Some(name) = named.filter(|name| caller.limits.tenant.as_ref() != Some(name)) {
+        if caller.is_limited() {
+            return Err(denied("this token cannot act as another tenant".to_owned()));
+        }
+        check_scope(caller.name.as_deref(), caller.scope, TokenScope::Admin)?;
+        cluster
+            .find_tenant(&name)
+            .ok_or_else(|| RequestError::from(tenant::unknown(&name)))?;
+        caller.limits.tenant = Some(name);
+        return Ok(None);
+    }
+    let Some(name) = &caller.limits.tenant else {
+        return Ok(None);
+    };
+    let tenant = cluster
+        .find_tenant(name)
+        .ok_or_else(|| denied(format!("tenant {name:?} does not exist")))?;
+    tenant.check_active().map_err(ClusterError::from)?;
+    cluster.start_request(name).map(Some).ok_or_else(|| {
+        let reason = Reason::new(
+            format!("too many concurrent requests of tenant {name:?}"),
+            "send fewer at a time",
+        );
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, reason)
+    })
+}
+
+fn denied(text: String) -> ApiError {
+    ClusterError::Tenant(Refusal::Denied(text)).into()
+}
+
+/// Returns the refusal of an endpoint that is closed to a limited caller.
+pub(crate) fn closed(caller: &Caller, endpoint: std::fmt::Arguments<'_>) -> ApiError {
+    let who = if caller.limits.site.is_some() {
+        "tokens for one site"
+    } else {
+        "tenants"
+    };
+    denied(format!("{who} cannot call {endpoint}"))
+}
+
+/// Checks that a caller may send a path of the IPFS API to the proxy.
+pub(crate) fn check_command(caller: &Caller, path: &str) -> Result<(), ApiError> {
+    let command = command_name(path);
+    let is_open = CLUSTER_COMMANDS.contains(&command) || NODE_COMMANDS.contains(&command);
+    match !caller.is_limited() || is_open && caller.limits.site.is_none() {
+        true => Ok(()),
+        false => Err(closed(caller, format_args!("{path}"))),
+    }
+}

@@ -1,0 +1,519 @@
+//! Actions of tenants: checks their rights and quotas, and changes their claims.
+//!
+//! **Invariant:** a claim of [`Owner::TenantUpdate`] exists only while its tenant has a request for the new
+//! CID. So a tenant can free all that it pays for.
+
+use std::collections::BTreeSet;
+
+use super::{change::ClaimChange, sites::of_another_owner, store};
+use crate::{
+    claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
+    command::{IfRev, Rejection},
+    id::{Cid, MemberNo, PeerId},
+    limited_token::LimitedToken,
+    limits::{TENANT_NAMES_MAX, TENANT_REQUESTS_PER_PIN_MAX, TENANT_SITES_MAX},
+    name::{Name, NameChange, split_label},
+    pin::{PinMode, PinSpec, PinType},
+    records::{Changes, CommandError, RecordChange},
+    request::{PinRequestId, PinRequestKey},
+    site::target_root,
+    state::{pin_commands::CommandContext, query, tx::StoreError},
+    tenant::{self, Refusal, Tenant, TenantAction, TenantState, Usage, WantedPin},
+};
+
+/// Number of claims after which a command leaves the rest of a tenant to the next one.
+const REMOVED_CLAIMS_MAX: usize = 1024;
+/// Member number in the request IDs that the state machine assigns. Real members have lower ones.
+const ASSIGNED_IDS: u16 = 0x8000;
+
+impl CommandContext<'_> {
+    pub(crate) fn act_for_tenant(
+        &mut self,
+        name: &str,
+        action: &TenantAction,
+    ) -> Result<(), CommandError> {
+        let tenant = query::tenant(self.tx, name)?.ok_or_else(|| tenant::unknown(name))?;
+        // The APIs refuse the tokens of a suspended tenant. The operator can still act for it.
+        match (action, tenant.state == TenantState::Removing) {
+            (TenantAction::Remove { .. } | TenantAction::ContinueRemoval, true) => {
+                Ok(self.remove_tenant(tenant)?)
+            }
+            (TenantAction::ContinueRemoval, false) => Ok(()),
+            (_, true) => Ok(tenant.check_active()?),
+            (TenantAction::Remove { purge }, false) => {
+                if !purge {
+                    self.check_empty(name)?;
+                }
+                Ok(self.remove_tenant(tenant)?)
+            }
+            (
+                TenantAction::Pin {
+                    pin,
+                    allocations,
+                    if_rev,
+                    retries,
+                },
+                false,
+            ) => self.pin_for_tenant(&tenant, pin, (allocations, *if_rev), *retries),
+            (TenantAction::Unpin(key), false) => {
+                let (cid, requests) = self.tenant_requests(name, *key)?;
+                Ok(self.end_requests(name, &cid, requests, None)?)
+            }
+            (TenantAction::Claim(command), false) => self.run_for_tenant(&tenant, command),
+            (TenantAction::Name(id, change), false) => {
+                self.check_name_change(name, id, change)?;
+                self.change_record(&RecordChange::new::<Name>(&(id.clone(), change.clone())))
+            }
+        }
+    }
+
+    fn pin_for_tenant(
+        &mut self,
+        tenant: &Tenant,
+        pin: &WantedPin,
+        (allocations, if_rev): (&[PeerId], IfRev),
+        retries: bool,
+    ) -> Result<(), CommandError> {
+        let (name, cid) = (tenant.name.as_str(), pin.spec.cid);
+        if (pin.spec.mode, pin.spec.pin_type, pin.spec.expire_at)
+            != (PinMode::Recursive, PinType::Data, None)
+        {
+            return Err(
+                Refusal::Option("pins of tenants are recursive and do not expire".into()).into(),
+            );
+        }
+        let (claim, mut ended) = self.wanted_claim(tenant, pin)?;
+        let mut replaced = pin
+            .replaces
+            .map(|key| self.tenant_requests(name, key))
+            .transpose()?;
+        if let Some((_, same)) = replaced.take_if(|(old, _)| *old == cid)
+            && pin.id.is_some()
+        {
+            ended = same;
+        }
+        let live = self.live_row(&cid)?;
+        if let Some((seq, _)) = &live
+            && pin.id.is_some()
+            && ended.is_empty()
+            && query::tenants::requests_on(self.tx, name, *seq)?.len()
+                >= TENANT_REQUESTS_PER_PIN_MAX
+        {
+            let text = format!(
+                "too many requests for one CID: the limit is {TENANT_REQUESTS_PER_PIN_MAX}"
+            );
+            return Err(Rejection::LimitExceeded(text).into());
+        }
+        let claims = vec![claim];
+        let mut placement = self.check_claims(&claims, allocations, if_rev)?;
+        placement.is_submission = retries;
+
+        let known = live.as_ref().map(|(_, row)| &row.spec);
+        let content =
+            match known.filter(|known| pin.spec.size == 0 && known.mode == PinMode::Recursive) {
+                Some(known) => Usage::of_content(Some(known)),
+                None => Usage::of_content(Some(&pin.spec)),
+            };
+        let mut added = content;
+        if query::tenant_claim(self.tx, name, &cid)?.is_some() {
+            added = content.minus(Usage::of_content(known));
+        }
+        added.pins = u64::from(ended.is_empty());
+        let freed = match &replaced {
+            Some((old, requests)) => query::tenants::freed_by(self.tx, name, old, requests.len())?,
+            None => Usage::default(),
+        };
+        tenant.check_quotas(query::tenant_usage(self.tx, name)?, added, freed)?;
+
+        let change = ClaimChange::new(ended.into_iter().map(|claim| claim.owner), claims);
+        self.change_claims(
+            &cid,
+            ClaimChange {
+                placement,
+                ..change
+            },
+        )?;
+        // The holders use new origins, even if the shared pin stays the same.
+        self.effects.changed.extend(live.map(|(seq, _)| seq));
+        if let Some((old, requests)) = replaced {
+            self.end_requests(name, &old, requests, Some(cid))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the claim for a pin, and the claims of the tenant on the same CID that it replaces.
+    fn wanted_claim(
+        &self,
+        tenant: &Tenant,
+        pin: &WantedPin,
+    ) -> Result<(Claim, Vec<Claim>), CommandError> {
+        let (name, mut spec) = (tenant.name.as_str(), pin.spec.clone());
+        if let Some(host) = &pin.deploys_to {
+            self.check_site(tenant, host)?;
+            spec.expire_at = Some(self.log_time.plus_ms(TEMPORARY_CLAIM_MS));
+            let owner = Owner::Deployment(host.clone());
+            // The claim of another sender would not count for this tenant.
+            let own = self
+                .claim(&spec.cid, &owner)?
+                .filter(|own| own.tenant() == Some(name));
+            return Ok((
+                Claim::new(owner, spec).paid_by(Some(name)),
+                Vec::from_iter(own),
+            ));
+        }
+        let (id, ended) = match pin.id {
+            Some(id) if query::tenants::request(self.tx, name, id)?.is_some() => {
+                return Err(
+                    Rejection::LimitExceeded(format!("request ID {id} already exists")).into(),
+                );
+            }
+            Some(id) => (id, Vec::new()),
+            None => {
+                let own =
+                    query::tenants::requests_for(self.tx, name, PinRequestKey::Cid(spec.cid))?;
+                // Clients of the Pinning Service API keep the ID of the request.
+                match own.last().map(|newest| &newest.owner) {
+                    Some(Owner::Tenant(_, id)) => (*id, own),
+                    _ => (self.new_request_id(name)?, own),
+                }
+            }
+        };
+        Ok((Claim::new(Owner::Tenant(name.to_owned(), id), spec), ended))
+    }
+
+    /// Returns an ID above all of the tenant's, near the log time.
+    fn new_request_id(&self, tenant: &str) -> Result<PinRequestId, StoreError> {
+        let now = PinRequestId::new(self.log_time, MemberNo(0));
+        let next = query::tenants::last_request_id(self.tx, tenant)?.map(PinRequestId::next);
+        Ok(PinRequestId(
+            now.max(next.unwrap_or(now)).0 | u64::from(ASSIGNED_IDS),
+        ))
+    }
+
+    /// Returns the requests with a key and their CID. Fails if there are none.
+    fn tenant_requests(
+        &self,
+        tenant: &str,
+        key: PinRequestKey,
+    ) -> Result<(Cid, Vec<Claim>), CommandError> {
+        let requests = query::tenants::requests_for(self.tx, tenant, key)?;
+        if let Some(first) = requests.first() {
+            return Ok((first.spec.cid, requests));
+        }
+        let PinRequestKey::Cid(cid) = key else {
+            return Err(Rejection::NotPinned.into());
+        };
+        Err(query::tenants::unpin_refusal(self.tx, tenant, &cid)?.into())
+    }
+
+    /// Ends requests for a CID. With a `successor`, the content stays until that has its copies.
+    fn end_requests(
+        &mut self,
+        tenant: &str,
+        cid: &Cid,
+        requests: Vec<Claim>,
+        successor: Option<Cid>,
+    ) -> Result<(), StoreError> {
+        let update = |to: Cid, spec| Claim::new(Owner::TenantUpdate(tenant.to_owned(), to), spec);
+        let needed = requests
+            .iter()
+            .map(Claim::shared_spec)
+            .reduce(|all, spec| all.raised_to(&spec));
+        let kept = successor
+            .zip(needed)
+            .map(|(to, spec)| self.raised_claim(update(to, spec)));
+        let ended = requests.into_iter().map(|claim| claim.owner);
+        self.change_claims(cid, ClaimChange::new(ended, kept.transpose()?))?;
+        if !query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(*cid))?.is_empty() {
+            return Ok(());
+        }
+        for older in query::tenants::predecessors(self.tx, tenant, cid)? {
+            let older_cid = older.spec.cid;
+            let kept = successor
+                .filter(|to| *to != older_cid)
+                .map(|to| self.raised_claim(update(to, older.spec)));
+            self.change_claims(
+                &older_cid,
+                ClaimChange::new([older.owner], kept.transpose()?),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns the request that keeps the content of a removed version, unless the tenant has one.
+    pub(super) fn tenant_claim_for(
+        &self,
+        tenant: &str,
+        spec: PinSpec,
+    ) -> Result<Vec<Claim>, StoreError> {
+        let newest =
+            query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(spec.cid))?.pop();
+        Ok(vec![match newest {
+            Some(own) => Claim {
+                spec: own.spec.raised_to(&spec),
+                stands_in: false,
+                ..own
+            },
+            None => Claim::new(
+                Owner::Tenant(tenant.to_owned(), self.new_request_id(tenant)?),
+                spec,
+            ),
+        }])
+    }
+
+    /// Prepares claims of a backup: creates their tenants, and gives their requests unused IDs. Quotas do
+    /// not apply to a restore.
+    pub(super) fn admit_tenants(
+        &mut self,
+        mut claims: Vec<Claim>,
+    ) -> Result<Vec<Claim>, CommandError> {
+        self.ensure_tenants(claims.iter().filter_map(Claim::tenant))?;
+        let mut used = BTreeSet::from_iter(claims.iter().map(|claim| claim.owner.clone()));
+        for claim in &mut claims {
+            let Some(tenant) = claim.tenant().map(str::to_owned) else {
+                continue;
+            };
+            match claim.owner {
+                Owner::Backup => (claim.payer, claim.stands_in) = (None, true),
+                Owner::Tenant(_, id)
+                    if query::tenants::is_taken(self.tx, &tenant, id, &claim.spec.cid)? => {}
+                _ => continue,
+            }
+            let mut id = self.new_request_id(&tenant)?;
+            while id.0 < u64::MAX && !used.insert(Owner::Tenant(tenant.clone(), id)) {
+                id = id.next();
+            }
+            claim.owner = Owner::Tenant(tenant, id);
+        }
+        Ok(claims)
+    }
+
+    /// Creates the missing ones among the tenants of restored content.
+    pub(super) fn ensure_tenants<'n>(
+        &mut self,
+        names: impl IntoIterator<Item = &'n str>,
+    ) -> Result<(), CommandError> {
+        let mut missing = Vec::new();
+        for name in BTreeSet::from_iter(names) {
+            tenant::check_name(name).map_err(Rejection::LimitExceeded)?;
+            match query::tenant(self.tx, name)? {
+                Some(tenant) if tenant.state == TenantState::Removing => tenant.check_active()?,
+                Some(_) => {}
+                None => missing.push(Tenant {
+                    is_implicit: true,
+                    ..Tenant::new(name.to_owned())
+                }),
+            }
+        }
+        if !missing.is_empty() {
+            Changes::check_room::<Tenant>(self.tx, missing.len())?;
+        }
+        for tenant in missing {
+            self.effects
+                .records
+                .write(self.tx, tenant, Some("restored".to_owned()))?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless a tenant can deploy to a host. Returns whether the website exists.
+    fn check_site(&self, tenant: &Tenant, host: &str) -> Result<bool, CommandError> {
+        tenant.check_domain(host)?;
+        match self.site(host)? {
+            Some(site) if site.tenant.as_ref() != Some(&tenant.name) => {
+                Err(of_another_owner(host).into())
+            }
+            site => Ok(site.is_some()),
+        }
+    }
+
+    /// Fails if a target starts with a CID for which a tenant does not pay.
+    fn require_own(&self, tenant: &str, target: &str) -> Result<(), CommandError> {
+        if let Some(root) = target_root(target)
+            && query::tenant_claim(self.tx, tenant, &root)?.is_none()
+        {
+            let text = format!("cannot serve {target}: the content is not pinned");
+            return Err(Rejection::RecordConflict(text).into());
+        }
+        Ok(())
+    }
+
+    fn run_for_tenant(
+        &mut self,
+        tenant: &Tenant,
+        command: &ClaimCommand,
+    ) -> Result<(), CommandError> {
+        let name = tenant.name.as_str();
+        match command {
+            ClaimCommand::Deploy(deployment) => return self.deploy_for_tenant(tenant, deployment),
+            ClaimCommand::RollBack { host, .. } | ClaimCommand::RemoveSite { host, .. } => {
+                if self
+                    .site(host)?
+                    .is_none_or(|site| site.tenant.as_deref() != Some(name))
+                {
+                    return Err(
+                        Rejection::UnknownRecord(format!("site {host} does not exist")).into(),
+                    );
+                }
+                if let ClaimCommand::RollBack { version, .. } = command
+                    && let Some(version) = query::version(self.tx, host, *version)?
+                {
+                    self.require_own(name, &version.target)?;
+                }
+            }
+            ClaimCommand::RefuseDeployment(host, cid) => {
+                let upload = self.claim(cid, &Owner::Deployment(host.clone()))?;
+                if upload.is_none_or(|claim| claim.tenant() != Some(name)) {
+                    return Ok(());
+                }
+            }
+            ClaimCommand::Publish { name: id, record } => {
+                self.check_name_change(name, id, &NameChange::Remove)?;
+                self.require_own(name, &record.target)?;
+            }
+            _ => return Err(Refusal::Denied("tenants cannot send this command".into()).into()),
+        }
+        self.run_claim_command(command)
+    }
+
+    fn deploy_for_tenant(
+        &mut self,
+        tenant: &Tenant,
+        deployment: &Deployment,
+    ) -> Result<(), CommandError> {
+        let (name, host) = (tenant.name.as_str(), &deployment.host);
+        if !self.check_site(tenant, host)? && self.sites_of(name)?.len() >= TENANT_SITES_MAX {
+            let text = format!("too many sites: the limit is {TENANT_SITES_MAX} for each tenant");
+            return Err(Rejection::LimitExceeded(text).into());
+        }
+        self.require_own(name, &deployment.target)?;
+        if let Some(root) = target_root(&deployment.target) {
+            let (site, upload) = (
+                self.site(host)?,
+                self.claim(&root, &Owner::Deployment(host.clone()))?,
+            );
+            let replaces = site.is_some_and(|site| {
+                site.target == deployment.target
+                    || deployment
+                        .keep
+                        .is_some_and(|keep| keep <= site.history.count)
+            });
+            if !replaces && upload.is_none_or(|claim| claim.tenant() != Some(name)) {
+                tenant.check_quotas(
+                    query::tenant_usage(self.tx, name)?,
+                    Usage::CLAIM,
+                    Usage::default(),
+                )?;
+            }
+        }
+        self.deploy(&Deployment {
+            tenant: Some(name.to_owned()),
+            number: None,
+            ..deployment.clone()
+        })
+    }
+
+    /// Fails unless a name belongs to a tenant, before and after a change.
+    fn check_name_change(
+        &self,
+        tenant: &str,
+        id: &PeerId,
+        change: &NameChange,
+    ) -> Result<(), CommandError> {
+        if let NameChange::SetKey(key) | NameChange::ReplaceKey(key) = change
+            && split_label(&key.label).0 != Some(tenant)
+        {
+            return Err(Refusal::Denied("the label belongs to another owner".into()).into());
+        }
+        let rejection = match (self.name(id)?, change) {
+            (Some(name), _) if name.tenant() == Some(tenant) => return Ok(()),
+            (Some(_), NameChange::SetKey(_)) => {
+                Rejection::RecordConflict("the name belongs to another owner".into())
+            }
+            (None, NameChange::SetKey(_)) if self.names_of(tenant)?.len() < TENANT_NAMES_MAX => {
+                return Ok(());
+            }
+            (None, NameChange::SetKey(_)) => Rejection::LimitExceeded(format!(
+                "too many names: the limit is {TENANT_NAMES_MAX} for each tenant"
+            )),
+            _ => Rejection::UnknownName,
+        };
+        Err(rejection.into())
+    }
+
+    /// Returns the hosts of the websites of a tenant.
+    fn sites_of(&self, tenant: &str) -> Result<Vec<String>, StoreError> {
+        let own = query::sites(self.tx)?
+            .into_iter()
+            .filter(|site| site.tenant.as_deref() == Some(tenant));
+        Ok(own.map(|site| site.host).collect())
+    }
+
+    fn names_of(&self, tenant: &str) -> Result<Vec<Name>, StoreError> {
+        let mut names = query::records::<Name>(self.tx)?;
+        names.retain(|name| name.tenant() == Some(tenant));
+        Ok(names)
+    }
+
+    fn check_empty(&self, tenant: &str) -> Result<(), CommandError> {
+        let pins = query::tenant_usage(self.tx, tenant)?.pins;
+        match (pins, self.sites_of(tenant)?.len(), self.names_of(tenant)?.len()) {
+            (0, 0, 0) => Ok(()),
+            (pins, sites, names) => Err(Rejection::RecordConflict(format!(
+                "tenant {tenant:?} still has content (pins: {pins}, sites: {sites}, names: {names}); remove it, or \
+                 delete it with \"tenant rm --purge {tenant}\""
+            )).into()),
+        }
+    }
+
+    /// Removes the tokens, then a limited part of the content, and the tenant if nothing is left.
+    fn remove_tenant(&mut self, mut tenant: Tenant) -> Result<(), StoreError> {
+        let name = tenant.name.clone();
+        for token in LimitedToken::of(self.tx, Some(&name))? {
+            self.effects.records.remove(self.tx, &token)?;
+        }
+        if self.remove_content(&name)? {
+            return self.effects.records.remove(self.tx, &tenant);
+        }
+        tenant.state = TenantState::Removing;
+        self.effects
+            .records
+            .write(self.tx, tenant, Some("with its content".to_owned()))
+    }
+
+    /// Returns whether nothing is left.
+    fn remove_content(&mut self, tenant: &str) -> Result<bool, StoreError> {
+        let pins =
+            |context: &Self| Ok::<_, StoreError>(query::tenant_usage(context.tx, tenant)?.pins);
+        let until = pins(self)?.saturating_sub(REMOVED_CLAIMS_MAX as u64);
+        let claims = |context: &Self| {
+            store::with_prefix(
+                context.tx,
+                &store::tenant_prefix(tenant),
+                REMOVED_CLAIMS_MAX,
+            )
+        };
+        for claim in claims(self)? {
+            if let Owner::Tenant(..) = claim.owner {
+                self.end_requests(tenant, &claim.spec.cid.clone(), vec![claim], None)?;
+            }
+            if until > 0 && pins(self)? <= until {
+                return Ok(false);
+            }
+        }
+        for host in self.sites_of(tenant)? {
+            self.remove_site(&host, true)?;
+            if until > 0 && pins(self)? <= until {
+                return Ok(false);
+            }
+        }
+        for name in self.names_of(tenant)? {
+            self.effects.records.remove(self.tx, &name)?;
+            self.end_owner(&Owner::Name(name.id))?;
+        }
+        for claim in claims(self)? {
+            self.change_claims(&claim.spec.cid, ClaimChange::new([claim.owner], []))?;
+        }
+        Ok(pins(self)? == 0)
+    }
+}

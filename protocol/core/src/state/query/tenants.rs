@@ -1,0 +1,352 @@
+//! Queries for tenants and their claims.
+
+use super::{PinOrder, claim, page_limit, pin_by_cid};
+use crate::{
+    claim::{Claim, Owner},
+    command::Rejection,
+    id::{Cid, PinSeq},
+    pin::Pin,
+    request::{PinRequestId, PinRequestKey},
+    state::{
+        claims::store,
+        rows,
+        tx::{StateRead, StoreError, Table},
+    },
+    tenant::{Tenant, Usage},
+};
+
+/// Maximum number of origins of tenants that a fetch uses.
+const FETCHED_ORIGINS_MAX: usize = 8;
+
+/// Returns the tenant with a name.
+pub fn tenant(read: &dyn StateRead, name: &str) -> Result<Option<Tenant>, StoreError> {
+    rows::load(read, Table::Tenant, name.as_bytes())
+}
+
+/// Returns whether the cluster has a tenant.
+pub fn has_tenants(read: &dyn StateRead) -> Result<bool, StoreError> {
+    Ok(!read.range(Table::Tenant, &[], None, 1)?.is_empty())
+}
+
+/// Returns the usage of a tenant.
+pub fn tenant_usage(read: &dyn StateRead, name: &str) -> Result<Usage, StoreError> {
+    Ok(rows::load(read, Table::Usage, name.as_bytes())?.unwrap_or_default())
+}
+
+/// Request of a tenant, with the pin that it shares with other owners.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TenantRequest {
+    /// ID of the request.
+    pub id: PinRequestId,
+    /// Claim with the options of the tenant.
+    pub claim: Claim,
+    /// Shared pin. The tenant must not see its options and its claims.
+    pub pin: Pin,
+    /// Whether this is the newest request of the tenant for the CID, which stands for the pin.
+    pub is_newest: bool,
+    /// Whether other owners have claims on the pin.
+    pub is_shared: bool,
+}
+
+fn with_pin(
+    read: &dyn StateRead,
+    tenant: &str,
+    claim: Claim,
+) -> Result<Option<TenantRequest>, StoreError> {
+    let (&Owner::Tenant(_, id), Some(pin)) = (&claim.owner, pin_by_cid(read, &claim.spec.cid)?)
+    else {
+        return Ok(None);
+    };
+    let count = pin.claims.as_ref().map_or(1, |claims| claims.count);
+    let (mut is_newest, mut is_shared) = (true, false);
+    if count > 1 {
+        let own = store::owner_prefix(&claim.owner);
+        is_newest = store::page(
+            read,
+            pin.seq,
+            &own,
+            Some(&store::owner_key(&claim.owner)),
+            1,
+        )?
+        .is_empty();
+        is_shared = (paid_claims(read, tenant, pin.seq, page_limit(usize::MAX))? as u64) < count;
+    }
+    Ok(Some(TenantRequest {
+        id,
+        claim,
+        pin,
+        is_newest,
+        is_shared,
+    }))
+}
+
+/// Returns the requests of a tenant with an ID or a CID, the oldest first.
+pub fn tenant_requests(
+    read: &dyn StateRead,
+    tenant: &str,
+    key: PinRequestKey,
+) -> Result<Vec<TenantRequest>, StoreError> {
+    let found = requests_for(read, tenant, key)?.into_iter();
+    found
+        .filter_map(|claim| with_pin(read, tenant, claim).transpose())
+        .collect()
+}
+
+/// Returns up to `limit` requests of a tenant, starting at the ID `from`.
+pub fn tenant_requests_page(
+    read: &dyn StateRead,
+    tenant: &str,
+    from: PinRequestId,
+    order: PinOrder,
+    limit: usize,
+) -> Result<Vec<TenantRequest>, StoreError> {
+    let (key, limit) = (|id| store::request_index_key(tenant, id), page_limit(limit));
+    let through = |id| [key(id), vec![0]].concat();
+    let found = match order {
+        PinOrder::NewestFirst => read.range_back(
+            Table::ClaimIndex,
+            &key(PinRequestId(0)),
+            Some(&through(from)),
+            limit,
+        )?,
+        PinOrder::OldestFirst => read.range(
+            Table::ClaimIndex,
+            &key(from),
+            Some(&through(PinRequestId(u64::MAX))),
+            limit,
+        )?,
+    };
+    let load = |row| with_pin(read, tenant, store::of_index_row(read, row)?);
+    found
+        .iter()
+        .filter_map(|row| load(row).transpose())
+        .collect()
+}
+
+/// Returns one of the claims of a tenant on a CID: a request, a version, or any other.
+pub fn tenant_claim(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+) -> Result<Option<Claim>, StoreError> {
+    match rows::seq_of_cid(read, cid)? {
+        Some(seq) => Ok(store::with_prefix(read, &store::payer_prefix(seq, tenant), 1)?.pop()),
+        None => Ok(None),
+    }
+}
+
+/// Conditions for the fetch of a pin with claims of tenants.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TenantFetch {
+    /// Tenants of a pin of unknown size. Empty if the operator wants the content, too.
+    pub tenants: Vec<String>,
+    /// Largest remaining quota of these tenants. `None` without a limit.
+    pub bytes_max: Option<u64>,
+    /// Origins from the newest claims of the tenants. They are not trusted.
+    pub origins: Vec<String>,
+}
+
+/// Returns the conditions for the fetch of a pin, or `None` if no tenant has a claim.
+pub fn tenant_fetch(read: &dyn StateRead, pin: &Pin) -> Result<Option<TenantFetch>, StoreError> {
+    let Some(counts) = pin.claims.as_ref().filter(|claims| claims.of_tenants > 0) else {
+        return Ok(None);
+    };
+    let (mut fetch, mut newest) = (TenantFetch::default(), Vec::new());
+    let is_limited = counts.of_tenants == counts.count && pin.spec.needs_size();
+    let mut bytes_max = is_limited.then_some(0);
+    for name in payers(read, pin.seq)? {
+        newest.extend(requests_on(read, &name, pin.seq)?.pop());
+        if let Some(largest) = bytes_max {
+            // The content that the pin replaces no longer counts.
+            let mut usage = tenant_usage(read, &name)?;
+            for older in predecessors(read, &name, &pin.spec.cid)? {
+                usage = usage.minus(freed_by(read, &name, &older.spec.cid, 1)?);
+            }
+            let remaining = tenant(read, &name)?.and_then(|tenant| tenant.remaining_bytes(usage));
+            bytes_max = remaining.map(|bytes| bytes.max(largest));
+        }
+        fetch.tenants.extend(is_limited.then_some(name));
+    }
+    newest.sort_by_key(|claim| std::cmp::Reverse(claim.since));
+    // The tenants take turns, so that none can crowd out the origins of another.
+    let turns = (0..FETCHED_ORIGINS_MAX).flat_map(|turn| {
+        newest
+            .iter()
+            .filter_map(move |claim| claim.spec.origins.get(turn))
+    });
+    fetch.origins = turns.take(FETCHED_ORIGINS_MAX).cloned().collect();
+    Ok(Some(TenantFetch { bytes_max, ..fetch }))
+}
+
+/// Returns the tenants with a claim on a pin.
+pub(crate) fn payers(read: &dyn StateRead, seq: PinSeq) -> Result<Vec<String>, StoreError> {
+    let (prefix, mut found) = (store::payers_prefix(seq), Vec::new());
+    let (mut from, below) = (prefix.clone(), store::above(&prefix));
+    while let Some((key, _)) = read.range(Table::ClaimIndex, &from, Some(&below), 1)?.pop() {
+        let name = key.iter().skip(prefix.len()).take_while(|byte| **byte != 0);
+        let name = String::from_iter(name.map(|byte| char::from(*byte)));
+        from = store::above(&store::payer_prefix(seq, &name)).max(store::above(&key));
+        found.push(name);
+    }
+    Ok(found)
+}
+
+/// Counts the claims of a tenant on a pin, up to `limit`.
+pub(crate) fn paid_claims(
+    read: &dyn StateRead,
+    tenant: &str,
+    seq: PinSeq,
+    limit: usize,
+) -> Result<usize, StoreError> {
+    let prefix = store::payer_prefix(seq, tenant);
+    Ok(read
+        .range(
+            Table::ClaimIndex,
+            &prefix,
+            Some(&store::above(&prefix)),
+            limit,
+        )?
+        .len())
+}
+
+/// Returns the usage that a tenant frees if this number of its claims on a CID end.
+pub(crate) fn freed_by(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+    claims: usize,
+) -> Result<Usage, StoreError> {
+    let mut freed = Usage::default();
+    if let Some((seq, row)) = rows::live_row_of_cid(read, cid)?
+        && paid_claims(read, tenant, seq, claims + 1)? <= claims
+    {
+        freed = Usage::of_content(Some(&row.spec));
+    }
+    freed.pins = claims as u64;
+    Ok(freed)
+}
+
+/// Returns the claims that keep content until the tenant's pin of a CID has its copies.
+pub(crate) fn predecessors(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+) -> Result<Vec<Claim>, StoreError> {
+    let mut claims = store::of_owner(read, &Owner::Update(*cid))?;
+    claims.retain(|claim| claim.tenant() == Some(tenant));
+    Ok(claims)
+}
+
+/// Returns the requests of a tenant for a pin, the oldest first.
+pub(crate) fn requests_on(
+    read: &dyn StateRead,
+    tenant: &str,
+    seq: PinSeq,
+) -> Result<Vec<Claim>, StoreError> {
+    store::of_pin(
+        read,
+        seq,
+        &store::owner_prefix(&Owner::Tenant(tenant.to_owned(), PinRequestId(0))),
+    )
+}
+
+pub(crate) fn requests_for(
+    read: &dyn StateRead,
+    tenant: &str,
+    key: PinRequestKey,
+) -> Result<Vec<Claim>, StoreError> {
+    match key {
+        PinRequestKey::Id(id) => Ok(Vec::from_iter(request(read, tenant, id)?)),
+        PinRequestKey::Cid(cid) => rows::seq_of_cid(read, &cid)?
+            .map_or(Ok(Vec::new()), |seq| requests_on(read, tenant, seq)),
+    }
+}
+
+pub(crate) fn request(
+    read: &dyn StateRead,
+    tenant: &str,
+    id: PinRequestId,
+) -> Result<Option<Claim>, StoreError> {
+    let key = store::request_index_key(tenant, id);
+    let row = read.get(Table::ClaimIndex, &key)?.map(|value| (key, value));
+    row.map(|row| store::of_index_row(read, &row)).transpose()
+}
+
+/// Returns whether a request of the tenant for another CID has an ID.
+pub(crate) fn is_taken(
+    read: &dyn StateRead,
+    tenant: &str,
+    id: PinRequestId,
+    cid: &Cid,
+) -> Result<bool, StoreError> {
+    Ok(request(read, tenant, id)?.is_some_and(|other| other.spec.cid != *cid))
+}
+
+pub(crate) fn last_request_id(
+    read: &dyn StateRead,
+    tenant: &str,
+) -> Result<Option<PinRequestId>, StoreError> {
+    let [from, last] = [0, u64::MAX].map(|id| store::request_index_key(tenant, PinRequestId(id)));
+    let found = read
+        .range_back(Table::ClaimIndex, &from, Some(&last), 1)?
+        .pop();
+    found
+        .map(|(key, _)| rows::request_of_key(Table::ClaimIndex, &key))
+        .transpose()
+}
+
+/// Returns whether a restore has to add this claim of a tenant.
+pub(super) fn is_missing(
+    read: &dyn StateRead,
+    tenant: &str,
+    new: &Claim,
+) -> Result<bool, StoreError> {
+    let Some(seq) = rows::seq_of_cid(read, &new.spec.cid)? else {
+        return Ok(true);
+    };
+    Ok(match new.owner {
+        Owner::Backup => {
+            let own = store::with_prefix(
+                read,
+                &store::payer_prefix(seq, tenant),
+                page_limit(usize::MAX),
+            )?;
+            let is_record = |own: &Claim| {
+                matches!(own.owner, Owner::Version(..) | Owner::Name(_))
+                    && own.spec.expire_at.is_none()
+            };
+            !own.iter()
+                .any(|own| (own.stands_in || is_record(own)) && own.spec.covers(&new.spec))
+        }
+        Owner::Tenant(_, id) if is_taken(read, tenant, id, &new.spec.cid)? => {
+            requests_on(read, tenant, seq)?
+                .iter()
+                .all(|own| own.stands_in || !own.spec.covers(&new.spec))
+        }
+        _ => claim(read, &new.spec.cid, &new.owner)?
+            .is_none_or(|own| own.spec.raised_to(&new.spec) != own.spec),
+    })
+}
+
+/// Returns the rejection of an unpin by a tenant without a request for the CID.
+pub(crate) fn unpin_refusal(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+) -> Result<Rejection, StoreError> {
+    let cause = match tenant_claim(read, tenant, cid)?.map(|claim| claim.owner) {
+        Some(Owner::Version(host, _)) => {
+            format!("a version of {host}; deploy with --keep, or run \"site rm --unpin {host}\"")
+        }
+        Some(Owner::Name(_)) => {
+            "the present or former content of a name; publish other content, or remove the key"
+                .to_owned()
+        }
+        _ => return Ok(Rejection::NotPinned),
+    };
+    Ok(Rejection::Claimed(format!(
+        "cannot unpin {cid}: it is {cause}"
+    )))
+}

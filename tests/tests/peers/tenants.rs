@@ -1,0 +1,120 @@
+//! Existing clients with the token of a tenant.
+
+use std::{fs, process::Command};
+
+use ipfs_cluster_tests::{
+    Peer, Setup, run_test,
+    tenants::{LOGIN, User, start_with_login},
+    util::repository,
+};
+
+use crate::{
+    clients::{self, url},
+    import::succeed,
+    kubo::KuboDaemon,
+};
+
+/// `ipfs-cluster-ctl` of Go IPFS Cluster 1.1.6.
+pub(crate) const GO_CTL: &str = "target/peers/go-cluster/ipfs-cluster-ctl";
+
+/// Runs a test with the operator, Alice, and Bob, who has the pin `of-bob`.
+fn with_tenants(test: impl FnOnce(&Peer, [User; 3])) {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_SWARM_ADDRFILTERS", "");
+        let (cluster, operator) = start_with_login(setup).await;
+        let peer = &cluster.peers[0];
+        let (alice, bob) = (
+            operator.tenant(peer, "alice", "--max-size 1MB"),
+            operator.tenant(peer, "bob", ""),
+        );
+        bob.add(peer, "name=of-bob", "his").await;
+        test(peer, [operator, alice, bob]);
+    });
+}
+
+pub(crate) fn compliance() {
+    with_tenants(|peer, [_, alice, bob]| {
+        let (pinning, rest) = (url(peer.pinning_port()), url(peer.rest_port()));
+        std::thread::scope(|threads| {
+            for User(token) in [&alice, &bob] {
+                threads.spawn(|| {
+                    clients::run(
+                        "node",
+                        "pinning-compliance/run.mjs",
+                        &[&pinning, &rest, LOGIN, token],
+                    )
+                });
+            }
+        });
+    });
+}
+
+pub(crate) fn pin_remote() {
+    with_tenants(|peer, [_, alice, _]| {
+        let (kubo, file) = (KuboDaemon::offline(), peer.dir.join("photo"));
+        fs::write(&file, "photo").unwrap();
+        let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
+        kubo.run(&[
+            "pin",
+            "remote",
+            "service",
+            "add",
+            "team",
+            &url(peer.pinning_port()),
+            &alice.0,
+        ]);
+        let remote =
+            |args: &[&str]| kubo.run(&[&["pin", "remote"], args, &["--service=team"]].concat());
+        assert!(remote(&["add", "--name=photo", &cid]).contains("pinned"));
+        assert_eq!(remote(&["ls"]), format!("{cid}\tpinned\tphoto"));
+        assert_eq!(alice.ctl(peer, &format!("cat {cid}")), "photo");
+        remote(&["rm", "--name=photo"]);
+        assert_eq!(alice.ctl(peer, "pin ls"), "");
+    });
+}
+
+pub(crate) fn go_ctl() {
+    with_tenants(|peer, [_, alice, _]| {
+        let ctl = |args: &[&str]| {
+            let (mut command, login) = (
+                Command::new(repository().join(GO_CTL)),
+                format!("alice:{}", alice.0),
+            );
+            succeed(
+                command
+                    .args([
+                        "--host",
+                        &peer.addresses().rest[0],
+                        "--force-http",
+                        "--basic-auth",
+                        &login,
+                    ])
+                    .args(args),
+            )
+        };
+        let file = peer.dir.join("photo");
+        fs::write(&file, "photo").unwrap();
+        let cid = ctl(&["add", "-Q", "--wait", file.to_str().unwrap()]);
+        assert!(ctl(&["pin", "add", "--wait", "--name", "hers", &cid]).contains("PINNED"));
+        for list in [ctl(&["pin", "ls"]), ctl(&["status"])] {
+            assert!(list.contains("hers") && !list.contains("of-bob"), "{list}");
+        }
+        ctl(&["pin", "rm", "--wait", &cid]);
+        assert_eq!(ctl(&["pin", "ls"]), "");
+    });
+}
+
+pub(crate) fn console() {
+    with_tenants(|peer, [operator, alice, _]| {
+        clients::run(
+            "node",
+            "browser/console.mjs",
+            &[
+                "tenants",
+                &(url(peer.rest_port()) + "console"),
+                &operator.0,
+                &alice.0,
+            ],
+        );
+    });
+}
