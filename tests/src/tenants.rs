@@ -77,7 +77,7 @@ impl User {
             .env("IPFS_CLUSTER_TOKEN", &self.0)
             .current_dir(&peer.dir);
         let output = ctl
-            .args(["--host", &peer.addresses().rest[0]])
+            .args(["--force-http", "--host", &peer.addresses().rest[0]])
             .args(command.split(' '))
             .output()
             .unwrap();

@@ -221,7 +221,16 @@ impl CommandContext {
             console: self.console.clone(),
             encoding: self.encoding,
             tenant: self.tenant.clone(),
+            is_tenant: false.into(),
         }
+    }
+
+    /// Returns whether the client acts as a tenant.
+    pub(super) async fn is_tenant(&self) -> bool {
+        *self
+            .is_tenant
+            .get_or_init(async || self.client.tenant().await.is_ok())
+            .await
     }
 
     /// Keeps only the records of the tenant in `--tenant`, if there is one.
@@ -239,6 +248,15 @@ pub(super) fn select_line(line: &[u8], tenant: &str) -> Option<Vec<u8>> {
     match serde_json::from_slice::<ExportedPin>(line) {
         Ok(pin) => serde_json::to_vec(&pin.of_tenant(tenant)?).ok(),
         Err(_) => Some(line.trim_ascii_end().to_vec()),
+    }
+}
+
+/// Removes the factors from the line of a pin. Those of the tenant apply instead.
+pub(super) fn remove_factors(line: &mut Vec<u8>) {
+    if let Ok(mut keys) = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(line)
+    {
+        keys.retain(|key, _| !key.starts_with("replication_factor_"));
+        *line = serde_json::Value::from(keys).to_string().into_bytes();
     }
 }
 

@@ -373,18 +373,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
         if route.is_like_go {
             operation["x-go-cluster"] = true.into();
         }
-        for (key, is_set) in [
-            ("x-tenants", route.is_for_tenants),
-            ("x-site-tokens", route.is_for_sites),
-        ] {
-            if is_set {
-                operation[key] = true.into();
-                for status in ["404", "409", "429"] {
-                    operation["responses"][status] =
-                        json!({"$ref": "#/components/responses/Error"});
-                }
-            }
-        }
+        mark_limits(route, &mut operation);
         let methods = paths.entry(route.path).or_default();
         methods.insert(route.method.to_lowercase(), operation);
     }
@@ -430,6 +419,21 @@ pub(crate) fn document(routes: &[Route]) -> Value {
             },
         },
     })
+}
+
+/// Marks the operations for tenants and for the tokens of one site, with their further errors.
+fn mark_limits(route: &Route, operation: &mut Value) {
+    for (key, is_set) in [
+        ("x-tenants", route.is_for_tenants),
+        ("x-site-tokens", route.is_for_sites),
+    ] {
+        if is_set {
+            operation[key] = true.into();
+            for status in ["404", "409", "429"] {
+                operation["responses"][status] = json!({"$ref": "#/components/responses/Error"});
+            }
+        }
+    }
 }
 
 #[cfg(test)]

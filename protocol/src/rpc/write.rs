@@ -190,9 +190,10 @@ pub enum WriteRequest {
 /// Write of a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "the request has it in a box")]
 pub enum TenantWrite {
     /// Pins a CID. After an upload, these peers already store the content.
-    Pin(WantedPin, Option<Vec<PeerId>>),
+    Pin(Box<WantedPin>, Option<Vec<PeerId>>),
     /// Commits an action that needs no decision of the leader.
     Action(TenantAction),
 }

@@ -33,10 +33,12 @@ fn with_tenants(test: impl FnOnce(&Peer, [User; 3])) {
 }
 
 pub(crate) fn compliance() {
-    with_tenants(|peer, [_, alice, bob]| {
+    with_tenants(|peer, [operator, alice, _]| {
+        // The suite expects an empty service.
+        let carol = operator.tenant(peer, "carol", "");
         let (pinning, rest) = (url(peer.pinning_port()), url(peer.rest_port()));
         std::thread::scope(|threads| {
-            for User(token) in [&alice, &bob] {
+            for User(token) in [&alice, &carol] {
                 threads.spawn(|| {
                     clients::run(
                         "node",

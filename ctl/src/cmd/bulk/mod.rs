@@ -31,7 +31,11 @@ pub(super) use self::{
     batch::{BulkInput, PinSource, ServicePins, open},
     report::{BulkReport, count_if_any},
 };
-use super::{CommandContext, list::Columns, tenant::select_line};
+use super::{
+    CommandContext,
+    list::Columns,
+    tenant::{remove_factors, select_line},
+};
 use crate::{
     exit::{CommandError, ExitReason},
     output::claims::describe_kept,
@@ -94,7 +98,12 @@ impl CommandContext {
         }
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
-            eprintln!("next: follow the copies with `ipfs-cluster-ctl overview`");
+            let command = if self.is_tenant().await {
+                "tenant show"
+            } else {
+                "overview"
+            };
+            eprintln!("next: follow the copies with `ipfs-cluster-ctl {command}`");
         }
         Ok(match report.failures {
             0 => ExitReason::Success,
@@ -209,6 +218,13 @@ impl CommandContext {
                 Line::Json(json) => select_line(json, tenant).map(|own| *json = own).is_some(),
                 Line::Path(..) => true,
             });
+        }
+        if job.action != BulkAction::Unpin && self.is_tenant().await {
+            for line in &mut batch.lines {
+                if let Line::Json(json) = &mut line.line {
+                    remove_factors(json);
+                }
+            }
         }
         let mode = BulkMode {
             restore: job.mode.restore || batch.is_restore,

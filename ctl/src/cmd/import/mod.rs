@@ -97,6 +97,17 @@ impl CommandContext {
         let is_export =
             |source: &&String| self.tenant.is_some() && archives::is_export(Path::new(source));
         match args.sources.iter().filter(is_export).count() {
+            0 if args
+                .sources
+                .iter()
+                .any(|source| archives::is_export(Path::new(source)))
+                && self.is_tenant().await =>
+            {
+                Err(
+                    CommandError::local("importing", "only the operator can import an export")
+                        .with_hint("import its CAR files, or ask the operator"),
+                )
+            }
             0 => {
                 self.check_tenant().await?;
                 self.import_sources(args).await

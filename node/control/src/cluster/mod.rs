@@ -21,7 +21,7 @@ pub(crate) mod pins;
 mod providers;
 mod records;
 pub mod rpc;
-mod tenants;
+pub(crate) mod tenants;
 mod tokens;
 pub mod tracker_reports;
 mod verification;

@@ -193,11 +193,16 @@ impl SizeReporter {
             pending.due = now + TURN_DELAY * turn;
             return None;
         }
-        if pending.reports >= SIZE_REPORTS_MAX {
+        // Without its size, the pin of a tenant would stay pending.
+        let is_paid = pin
+            .claims
+            .as_ref()
+            .is_some_and(|claims| claims.of_tenants > 0);
+        if pending.reports >= SIZE_REPORTS_MAX && !is_paid {
             self.pending.remove(&seq);
             return None;
         }
-        pending.reports += 1;
+        pending.reports = pending.reports.saturating_add(1);
         pending.due = now + REPEAT_DELAY;
         Some(LearnedSize {
             seq,

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     causes::Cause,
-    cluster::{Cluster, ClusterError, RequestError},
+    cluster::{Cluster, ClusterError, RequestError, tenants::leaves_root},
 };
 
 /// Time within which the IPFS node has to find a new target, and to read its `_redirects`.
@@ -158,6 +158,13 @@ impl Targets<'_> {
     /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this and
     /// denied content are errors.
     pub(super) async fn check_pin(&self, target: &str, force: bool) -> Result<bool, RequestError> {
+        if self.0.is_limited() && !self.stays_within_limits(target) {
+            return Err(refused(
+                target,
+                "the path may lead to content of others",
+                "use a CID of your pins",
+            ));
+        }
         let Some(root) = target_root(target) else {
             return Ok(false);
         };
@@ -176,6 +183,23 @@ impl Targets<'_> {
             return Err(refused(target, "the content is not pinned", &hint));
         }
         Ok(unpinned)
+    }
+
+    /// Returns whether a target starts with a CID and stays below it, or with a site or a name of the tenant.
+    fn stays_within_limits(&self, target: &str) -> bool {
+        let tenant = self.0.tenant().filter(|_| self.0.only_site().is_none());
+        let is_own = |name: &str| match name.parse::<PeerId>() {
+            Ok(id) => self
+                .0
+                .records::<Name>()
+                .borrow()
+                .get(&id)
+                .is_some_and(|name| name.tenant() == tenant),
+            Err(_) => find_site(&self.0.records::<Site>().borrow(), name)
+                .is_some_and(|site| site.tenant.as_deref() == tenant),
+        };
+        !leaves_root(target)
+            && split_name(target).is_none_or(|(name, _)| tenant.is_some() && is_own(name))
     }
 
     /// Checks that `read` finds a target that starts with a CID.

@@ -23,6 +23,8 @@ pub(super) type Rivals = Arc<AtomicUsize>;
 #[derive(Debug, Default)]
 struct Line {
     taken: usize,
+    /// Number of the taken places whose retries are still in the queue. New pins need not wait for them.
+    idle: usize,
     waiting: BTreeSet<(Ticket, PinSeq)>,
     rivals: Rivals,
 }
@@ -33,8 +35,8 @@ pub(super) struct Admission {
     /// Number of places of each tenant.
     places: usize,
     lines: BTreeMap<String, Line>,
-    /// Pins with a place, and its tenant.
-    admitted: BTreeMap<PinSeq, String>,
+    /// Pins with a place, its tenant, and whether the place is idle.
+    admitted: BTreeMap<PinSeq, (String, bool)>,
     /// Pins without a place, and the tenants in whose lines they are.
     waiting: BTreeMap<PinSeq, (Ticket, Vec<String>)>,
     /// Pins that have got a place, and have to return to the queue.
@@ -82,23 +84,26 @@ impl Admission {
         tenants: &[String],
         has_failed: bool,
     ) -> Option<Rivals> {
-        if let Some(line) = self
-            .admitted
-            .get(&seq)
-            .and_then(|tenant| self.lines.get(tenant))
+        if let Some((tenant, is_idle)) = self.admitted.get_mut(&seq)
+            && let Some(line) = self.lines.get_mut(tenant)
         {
-            return Some(line.rivals.clone());
+            line.idle -= usize::from(std::mem::take(is_idle));
+            if line.taken - line.idle <= self.places {
+                return Some(line.rivals.clone());
+            }
+            line.taken -= 1;
+            self.admitted.remove(&seq);
         }
         self.stop_waiting(seq);
         let has_place = |tenant: &&String| {
-            self.lines
-                .get(*tenant)
-                .is_none_or(|line| line.taken < self.places)
+            self.lines.get(*tenant).is_none_or(|line| {
+                line.taken - if has_failed { 0 } else { line.idle } < self.places
+            })
         };
         if let Some(tenant) = tenants.iter().find(has_place) {
             let line = self.lines.entry(tenant.clone()).or_default();
             line.taken += 1;
-            self.admitted.insert(seq, tenant.clone());
+            self.admitted.insert(seq, (tenant.clone(), false));
             return Some(line.rivals.clone());
         }
         self.last_ticket += 1;
@@ -116,15 +121,19 @@ impl Admission {
     /// Ends the wait of a pin, or passes its place on to the next pin of the tenant.
     pub(super) fn leave(&mut self, seq: PinSeq) {
         self.stop_waiting(seq);
-        let Some(tenant) = self.admitted.remove(&seq) else {
+        let Some((tenant, was_idle)) = self.admitted.remove(&seq) else {
             return;
         };
         let Some(line) = self.lines.get_mut(&tenant) else {
             return;
         };
-        if let Some(&(_, next)) = line.waiting.first() {
+        line.idle -= usize::from(was_idle);
+        if let Some(&((has_failed, _), next)) = line.waiting.first()
+            && line.taken - if has_failed { 0 } else { line.idle } <= self.places
+        {
+            line.idle += usize::from(has_failed);
             self.stop_waiting(next);
-            self.admitted.insert(next, tenant);
+            self.admitted.insert(next, (tenant, has_failed));
             self.ready.push_back(next);
         } else if line.taken > 1 {
             line.taken -= 1;
@@ -182,6 +191,19 @@ mod tests {
         assert!(enter(&mut admission, 4, &["a"], false));
         (2..=6).for_each(|seq| admission.leave(PinSeq(seq)));
         assert!(admission.lines.is_empty() && admission.pop_ready().is_none());
+    }
+
+    #[test]
+    fn new_pin_takes_the_place_of_a_queued_retry() {
+        let mut admission = Admission::new(2);
+        assert!(enter(&mut admission, 1, &["a"], true) && !enter(&mut admission, 2, &["a"], true));
+        admission.leave(PinSeq(1));
+        assert_eq!(admission.pop_ready(), Some(PinSeq(2)));
+        assert!(enter(&mut admission, 3, &["a"], false) && !enter(&mut admission, 2, &["a"], true));
+        admission.leave(PinSeq(3));
+        assert!(admission.pop_ready().is_some() && enter(&mut admission, 2, &["a"], true));
+        admission.leave(PinSeq(2));
+        assert!(admission.lines.is_empty());
     }
 
     #[test]

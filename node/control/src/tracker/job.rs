@@ -354,18 +354,19 @@ impl JobContext {
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
         let mut is_shortened = false;
+        let mut stalled = || {
+            let elapsed = Duration::from_secs(started.elapsed().as_secs());
+            is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX;
+            Err(IpfsError::Stalled(elapsed))
+        };
         let result = tokio::select! {
-                    biased;
-                    never = self.stay_connected(&spec.origins, &job.received) => match never {},
-                    result = pinned => result,
-                    denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
-                    elapsed = self.wait_for_rivals(&job) => { is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX; Err(IpfsError::Stalled(elapsed)) }
-        () = self.wait_for_preemption(job.failures, &job.received) => {
-                        let elapsed = Duration::from_secs(started.elapsed().as_secs());
-                        is_shortened = elapsed < FIRST_BLOCK_TIMEOUT_MAX;
-                        Err(IpfsError::Stalled(elapsed))
-                    }
-                };
+            biased;
+            never = self.stay_connected(&spec.origins, &job.received) => match never {},
+            result = pinned => result,
+            denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
+            _ = self.wait_for_rivals(&job) => stalled(),
+            () = self.wait_for_preemption(job.failures, &job.received) => stalled(),
+        };
         let Err(e) = result else {
             let bytes = job.received.bytes();
             if bytes > 0 && spec.needs_size() {

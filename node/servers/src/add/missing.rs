@@ -25,6 +25,9 @@ const PENDING_LINKS_MAX: usize = 64 * 1024;
 
 /// Returns whether the IPFS node finds a block, for example on another member.
 pub(super) async fn is_available(cluster: &Cluster, cid: Cid) -> bool {
+    if cluster.must_not_search() {
+        return false;
+    }
     let source = cluster.block_source();
     let found = timeout(SEARCH_TIMEOUT, source.get(&cid)).await;
     matches!(found, Ok(Ok(_)))

@@ -235,7 +235,7 @@ pub struct WantedPin {
     /// Options, with the factors of the tenant.
     #[serde(rename = "s")]
     pub spec: PinSpec,
-    /// ID of a further request. Without one, the pin replaces the tenant's requests for its CID.
+    /// ID of a further request. Without one, the pin replaces the tenant's earlier such pin of its CID.
     #[serde(rename = "d")]
     pub id: Option<PinRequestId>,
     /// Requests that end. Their content stays until the new pin has its copies.

@@ -80,7 +80,11 @@ async fn fill(user: &User, peer: &Peer, name: &str) -> (Things, Vec<String>) {
     };
     let (site, ipns) = (find("/sites", "target").await, find("/names", "name").await);
     let id = request["requestid"].as_str().unwrap().to_owned();
-    let secrets = vec![name.to_owned(), cid.clone(), id.clone(), site, ipns.clone()];
+    let texts = ["file", "value", "request"].map(|kind| format!("{name}-{kind}"));
+    let secrets = texts
+        .into_iter()
+        .chain([name.to_owned(), cid.clone(), id.clone(), site, ipns.clone()])
+        .collect();
     (things(name, cid, id, ipns), secrets)
 }
 
@@ -128,8 +132,11 @@ impl Endpoint {
     }
 }
 
-async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
-    let is_in = |list: &str, name: &str| list.split(' ').any(|open| open == name);
+fn is_in(list: &str, name: &str) -> bool {
+    list.split(' ').any(|open| open == name)
+}
+
+async fn rest_routes(peer: &Peer, operator: &User) -> Vec<Endpoint> {
     let (document, mut all) = (
         operator.get(peer, "/openapi.json").await.remove(0),
         Vec::new(),
@@ -146,6 +153,11 @@ async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
             });
         }
     }
+    all
+}
+
+async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
+    let mut all = rest_routes(peer, operator).await;
     let mut add = |port, request: String, scope: &str, is_open| {
         all.push(Endpoint {
             port,
@@ -241,6 +253,39 @@ async fn inventory(user: &User, peer: &Peer) -> Vec<Value> {
         .collect()
 }
 
+/// Sends requests, and collects the wrong responses.
+struct Examiner {
+    secrets: Vec<String>,
+    wrong: Vec<String>,
+}
+
+impl Examiner {
+    async fn check(
+        &mut self,
+        (who, user): (&str, &User),
+        endpoint: &Endpoint,
+        things: &Things,
+        is_allowed: bool,
+    ) {
+        let response = endpoint.call(user, things).await;
+        let text = format!("{:?} {}", response.headers, response.text());
+        let is_refused = [401, 403].contains(&response.status)
+            && !text.contains("domain of tenant")
+            && !text.contains("only for the site");
+        // A response may repeat what a request has named.
+        self.secrets
+            .retain(|secret| !things.values().any(|value| value.contains(secret)));
+        let leaks = !endpoint.request.contains("/console")
+            && self.secrets.iter().any(|secret| text.contains(secret));
+        if leaks || is_refused == (is_allowed || endpoint.scope.is_none()) {
+            self.wrong.push(format!(
+                "{who}: {} on {}: {} {text}",
+                endpoint.request, endpoint.port, response.status
+            ));
+        }
+    }
+}
+
 #[test]
 fn each_endpoint_with_each_token_shows_nothing_of_others() {
     run_test(async {
@@ -250,15 +295,12 @@ fn each_endpoint_with_each_token_shows_nothing_of_others() {
             ["alice", "bobby", "carol"].map(|name| operator.tenant(peer, name, ""));
         operator.ctl(peer, "tenant set carol --suspended");
         let (own, _) = fill(&alice, peer, "alice").await;
-        let (of_bob, mut secrets) = fill(&bob, peer, "bobby").await;
-        let (of_operator, more) = fill(&operator, peer, "owner").await;
-        secrets.extend(more);
-        let unknown = things(
-            "ghost",
-            random_cid(),
-            "0".repeat(own["id"].len()),
-            PEER.to_owned(),
-        );
+        let (of_bob, secrets) = fill(&bob, peer, "bobby").await;
+        let (of_operator, more) = fill(&operator, peer, "maple").await;
+        let mut examiner = Examiner {
+            secrets: [secrets, more].concat(),
+            wrong: Vec::new(),
+        };
         let (endpoints, before) = (
             endpoints(peer, &operator).await,
             inventory(&bob, peer).await,
@@ -266,87 +308,49 @@ fn each_endpoint_with_each_token_shows_nothing_of_others() {
         assert!(endpoints.len() > 200, "{}", endpoints.len());
         let sites =
             [&alice, &operator].map(|owner| owner.token(peer, "ci --scope pin --site alice.test"));
-        let tenants = SCOPES.map(|scope| {
+        let token = |owner: &User, scope| {
             (
                 scope,
-                alice.token(peer, &format!("{scope} --scope {scope}")),
+                owner.token(peer, &format!("{scope} --scope {scope}")),
             )
-        });
-        let operators = ["read", "pin"].map(|scope| {
-            (
-                scope,
-                operator.token(peer, &format!("{scope} --scope {scope}")),
-            )
-        });
-
-        let mut wrong = Vec::new();
-        let mut check = |who: &str,
-                         endpoint: &Endpoint,
-                         response: Response,
-                         (is_allowed, sent): (bool, &Things)| {
-            let is_refused = [401, 403].contains(&response.status)
-                && !response.text().contains("domain of tenant")
-                && !response.text().contains("only for the site");
-            let text = format!("{:?} {}", response.headers, response.text());
-            // A response may repeat what the request has named.
-            let is_new = |secret: &&String| !sent.values().any(|value| value.contains(*secret));
-            let leaks = !endpoint.request.contains("/console")
-                && who != "operator"
-                && secrets
-                    .iter()
-                    .filter(is_new)
-                    .any(|secret| text.contains(secret));
-            if leaks || is_refused == (is_allowed || endpoint.scope.is_none()) {
-                wrong.push(format!(
-                    "{who}: {} on {}: {} {text}",
-                    endpoint.request, endpoint.port, response.status
-                ));
-            }
         };
+        let tenants = SCOPES.map(|scope| token(&alice, scope));
+        let operators = ["read", "pin"].map(|scope| token(&operator, scope));
+        let (nobody, mut refused) = (User(String::new()), vec![("suspended", &suspended)]);
+        refused.push(("nobody", &nobody));
         for endpoint in &endpoints {
-            for (who, user) in [("nobody", &User(String::new())), ("suspended", &suspended)] {
-                check(
-                    who,
-                    endpoint,
-                    endpoint.call(user, &unknown).await,
-                    (false, &unknown),
-                );
+            let weak = operators
+                .iter()
+                .filter(|(scope, _)| !permits(scope, endpoint));
+            for user in weak
+                .map(|(scope, user)| (*scope, user))
+                .chain(refused.clone())
+            {
+                examiner.check(user, endpoint, &own, false).await;
             }
-            for (scope, user) in operators.iter().filter(|_| {
-                !endpoint.request.contains("/api/v0/") && endpoint.scope.as_deref() == Some("admin")
-            }) {
-                check(
-                    "operator",
-                    endpoint,
-                    endpoint.call(user, &unknown).await,
-                    (permits(scope, endpoint), &unknown),
-                );
-            }
-            for things in [&of_bob, &of_operator, &own] {
+        }
+        // Alice first uses only her own things, because those of others become hers when she pins them.
+        for things in [&own, &of_bob, &of_operator] {
+            for endpoint in &endpoints {
                 for user in &sites {
-                    check(
-                        "site",
-                        endpoint,
-                        endpoint.call(user, things).await,
-                        (endpoint.is_open_to_sites, things),
-                    );
+                    examiner
+                        .check(("site", user), endpoint, things, endpoint.is_open_to_sites)
+                        .await;
                 }
                 for (scope, user) in &tenants {
-                    check(
-                        scope,
-                        endpoint,
-                        endpoint.call(user, things).await,
-                        (endpoint.is_open && permits(scope, endpoint), things),
-                    );
+                    let is_allowed = endpoint.is_open && permits(scope, endpoint);
+                    examiner
+                        .check((scope, user), endpoint, things, is_allowed)
+                        .await;
                 }
             }
         }
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        assert!(examiner.wrong.is_empty(), "{}", examiner.wrong.join("\n"));
         assert_eq!(inventory(&bob, peer).await, before);
         assert!(
             operator
                 .ctl(peer, &format!("pin ls {}", of_operator["hash"]))
-                .contains("owner-")
+                .contains("maple-")
         );
     });
 }

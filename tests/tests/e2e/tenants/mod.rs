@@ -107,12 +107,15 @@ fn three_apis_show_the_same_pins_and_an_unpin_ends_only_own_claims() {
 }
 
 #[test]
-fn quotas_and_options_have_their_errors() {
+fn options_of_the_operator_are_refused() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
-        let alice = operator.tenant(peer, "alice", "--max-size 1kB --max-pending 1");
-        let (rest, pinning, dead) = (peer.rest_port(), peer.pinning_port(), random_cid());
+        let (alice, rest, dead) = (
+            operator.tenant(peer, "alice", ""),
+            peer.rest_port(),
+            random_cid(),
+        );
         for option in [
             "mode=direct",
             "expire-in=1h",
@@ -141,7 +144,16 @@ fn quotas_and_options_have_their_errors() {
                 .status,
             400
         );
+    });
+}
 
+#[test]
+fn quotas_have_their_errors() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 1kB --max-pending 1");
+        let (rest, pinning, dead) = (peer.rest_port(), peer.pinning_port(), random_cid());
         alice.ctl(peer, &format!("pin add --ns {dead}"));
         let pending = alice
             .call(rest, &format!("POST /pins/{}", random_cid()), "")
@@ -165,7 +177,7 @@ fn quotas_and_options_have_their_errors() {
             )
             .await;
         fs::write(peer.dir.join("file"), "y".repeat(2000)).unwrap();
-        alice.refused(peer, "add file", "uses 0 B of 1 kB");
+        alice.refused(peer, "add file", "uses 0 B of 1.0 kB");
         operator.ctl(peer, "tenant set alice --max-size 1MB");
         alice
             .wait_for(peer, &format!("status {large}"), "PINNED")
@@ -363,6 +375,11 @@ fn sites_and_names_belong_to_their_tenant_or_token() {
             until_shown(peer, &format!("{host}/"), "first").await;
             token.refused(peer, "site deploy site bob.test", "only for the site");
             token.refused(peer, "add site/index.html", "access denied");
+            token.refused(
+                peer,
+                &format!("site set {host} /ipns/other.test"),
+                "content of others",
+            );
             bob.refused(peer, &format!("site deploy site {host}"), "not a domain");
             bob.refused(peer, &format!("site rm {host}"), "does not exist");
         }

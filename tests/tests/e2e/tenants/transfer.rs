@@ -35,6 +35,14 @@ async fn filled() -> (Cluster, User, User, String) {
     (cluster, operator, alice, shared)
 }
 
+fn copy_names_key(from: &Cluster, to: &Cluster) {
+    fs::copy(
+        from.peers[0].dir.join("names.key"),
+        to.peers[0].dir.join("names.key"),
+    )
+    .unwrap();
+}
+
 /// Returns what a tenant sees, without times and peers.
 async fn view(user: &User, cluster: &Cluster) -> String {
     let peer = &cluster.peers[0];
@@ -81,6 +89,7 @@ fn backup_keeps_tenants_and_selects_one() {
         ] {
             let new = Cluster::start(Setup::with_peers(1)).await;
             let (peer, operator) = (&new.peers[0], User(String::new()));
+            copy_names_key(&old, &new);
             for _ in 0..2 {
                 operator.ctl(peer, &command);
                 assert_eq!(view(&alice, &new).await, expected, "{command}");
@@ -108,6 +117,7 @@ fn export_moves_one_tenant_with_its_content() {
             (format!("--tenant alice import --wait {all}"), false),
         ] {
             let new = Cluster::start(with_gateways(1)).await;
+            copy_names_key(&old, &new);
             let (peer, operator) = (&new.peers[0], User(String::new()));
             operator.ctl(peer, &command);
             assert_eq!(view(&alice, &new).await, expected, "{command}");
@@ -154,12 +164,14 @@ fn tenant_imports_archives_and_lists_beyond_its_pending_pins() {
                 .contains("5 added, 1 unchanged")
         );
         alice.wait_for(peer, "tenant show", "pending  0 of").await;
-        fs::write(
-            peer.dir.join("list"),
-            format!("{}\n{}", cids[1], random_cid()),
-        )
-        .unwrap();
-        alice.ctl(peer, "pin sync --prune --yes list");
-        assert_eq!(usage(&alice, peer).await["pins"], 2);
+        for (lines, count) in [
+            (format!("{} photo\n{}", cids[1], random_cid()), 7),
+            (cids[1].clone(), 6),
+        ] {
+            fs::write(peer.dir.join("list"), lines).unwrap();
+            operator.ctl(peer, &format!("tenant set alice --rmin 1 --rmax {count}"));
+            alice.ctl(peer, "pin sync --prune --yes list");
+            assert_eq!(usage(&alice, peer).await["pins"], count);
+        }
     });
 }

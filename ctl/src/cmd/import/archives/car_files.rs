@@ -126,7 +126,7 @@ impl CommandContext {
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
         let mut uploader = Uploader::new(&self.client, archives);
-        uploader.pins_roots = self.client.tenant().await.is_ok();
+        uploader.pins_roots = self.is_tenant().await;
         let (mut walk, mut incomplete) = (Walk::default(), 0);
         // The size limit concerns each pin, and an upload has several.
         let mut options = job.options.clone();

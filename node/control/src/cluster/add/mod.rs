@@ -386,7 +386,9 @@ impl ReplicatedUpload {
     async fn commit_pin(&self, root: UploadRoot) -> Result<(Pin, Commit), ClusterError> {
         let mut spec = self.cluster.pin_spec(root.cid, &self.params.options)?;
         spec.size = root.bytes;
-        if self.cluster.tenant().is_some() && self.params.format == AddFormat::Car {
+        if self.is_partial && self.cluster.must_not_search() {
+            spec.size = 0;
+        } else if self.cluster.is_limited() && self.params.format == AddFormat::Car {
             // An archive can contain other blocks than those of its root. If some lack, the holders measure.
             let (source, limit) = (self.cluster.block_source(), self.size.quota());
             let measured = measure(&*source, root.cid, spec.mode, limit, drop).await;
@@ -417,8 +419,8 @@ impl ReplicatedUpload {
         let is_refused = |pin: &Result<_, _>| !matches!(pin, Ok(_) | Err(ClusterError::Unknown(_)));
         let mut intact = Vec::new();
         let is_final = has_all_roots && !self.is_partial && pins.len() == roots.len();
-        // Otherwise, no pin needs the blocks.
-        if !is_final || !pins.iter().all(is_refused) {
+        // Otherwise, no pin needs the blocks. Within limits, no quota would count them.
+        if !(is_final || self.cluster.is_limited()) || !pins.iter().all(is_refused) {
             let end = |copy: StoredCopy| {
                 let mut pins = pins.iter().map(Result::as_ref);
                 let is_pinned = pins.all(|p| p.is_ok_and(|(pin, _)| is_selected(pin, &copy.peer)));

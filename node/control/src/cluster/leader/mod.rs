@@ -160,7 +160,7 @@ impl Leader {
                         session,
                         spec,
                         holders,
-                        PinWrite::Tenant(tenant, Box::new(pin)),
+                        PinWrite::Tenant(tenant, pin),
                         deadline,
                     ))
                     .await;

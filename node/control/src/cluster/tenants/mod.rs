@@ -26,6 +26,11 @@ use super::{Cluster, ClusterError};
 /// Maximum number of requests of one tenant that a peer serves at a time.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 
+/// Returns whether a path has a name with which Kubo can reach another root.
+pub(crate) fn leaves_root(path: &str) -> bool {
+    path.split('/').any(|name| name == "..")
+}
+
 /// Limits of a client. Without any, it acts as the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -147,18 +152,24 @@ impl Cluster {
         if !self.is_limited() {
             return Ok(ipfs.client_source());
         }
-        if !ipfs.has_member_source() {
+        if self.must_not_search() {
             let own = match target_root(&path.replacen("/ipld/", "/ipfs/", 1)) {
                 Some(root) => self.seen_pin(root).await?,
                 None => None,
             };
-            if own.is_none_or(|own| own.pin.spec.needs_size()) {
+            if own.is_none_or(|own| own.pin.spec.needs_size()) || leaves_root(path) {
                 let text =
                     "with Kubo, tenants read only below their own pins, after these are fetched";
                 return Err(Refusal::Denied(text.to_owned()).into());
             }
         }
         Ok(ipfs.member_source())
+    }
+
+    /// Returns whether a search for a missing block could fetch content that no quota counts.
+    #[must_use]
+    pub fn must_not_search(&self) -> bool {
+        self.is_limited() && !self.0.ipfs.has_member_source()
     }
 
     /// Returns the blocks for a check of a write: all that the node finds, or within limits those of the

@@ -131,7 +131,7 @@ impl Cluster {
                         || query::version_claim(state, pin.seq, host),
                         |claim| Ok(Some(claim)),
                     )?;
-                    claim.filter(|claim| tenant.is_none() || claim.tenant() == tenant)
+                    claim.filter(|claim| claim.tenant() == tenant)
                 }
                 (None, Some(tenant)) => {
                     match query::tenant_requests(state, tenant, PinRequestKey::Cid(cid))?.pop() {

@@ -44,7 +44,7 @@ fn pin_write(
         pin.spec.pin_update,
         pin.spec.related_cid,
     ) = (0, None, None);
-    Ok(TenantWrite::Pin(pin, holders))
+    Ok(TenantWrite::Pin(Box::new(pin), holders))
 }
 
 impl Cluster {
@@ -88,10 +88,15 @@ impl Cluster {
             (_, true) => return Err(unsupported("shards")),
             _ => {}
         }
-        let Some(tenant) = self.own_tenant()? else {
-            return Ok(None);
-        };
         check_spec(&self.pin_spec(self.0.settings.placeholder_cid, &params.options)?)?;
+        let Some(tenant) = self.own_tenant()? else {
+            // No filter applies to the origins of the operator's sites.
+            return if params.options.origins.is_empty() {
+                Ok(None)
+            } else {
+                Err(unsupported("origins"))
+            };
+        };
         if tenant.max_size.is_none() {
             return Ok(None);
         }

@@ -65,7 +65,9 @@ impl Names {
         force: bool,
     ) -> Result<Option<String>, RequestError> {
         match self.check_content(id, target).await {
-            Err(RequestError::Invalid(reason) | RequestError::Conflict(reason)) if force => {
+            Err(RequestError::Invalid(reason) | RequestError::Conflict(reason))
+                if force && !self.0.is_limited() =>
+            {
                 Ok(Some(reason.message))
             }
             checked => checked.map(|()| None),

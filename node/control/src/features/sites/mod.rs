@@ -154,9 +154,7 @@ impl Sites {
 
     /// Returns whether a website belongs to the client. The operator sees all of them.
     fn may_see(&self, site: &Site) -> bool {
-        self.0
-            .tenant()
-            .is_none_or(|tenant| site.tenant.as_deref() == Some(tenant))
+        !self.0.is_limited() || site.tenant.as_deref() == self.0.tenant()
     }
 
     /// Checks the host and the target of a website.
@@ -169,6 +167,11 @@ impl Sites {
         let target = parse_target(&request.target).map_err(RequestError::invalid)?;
         self.0.wait_for_latest_writes().await?;
         self.0.check_host(&host, true)?;
+        if find_site(&self.all(), &host).is_some_and(|site| !self.may_see(site)) {
+            return Err(RequestError::Conflict(
+                format!("site {host} belongs to another owner").into(),
+            ));
+        }
         self.check_target(host, target, request.force).await
     }
 

@@ -175,13 +175,19 @@ impl IpfsSwarm {
         addresses: &[String],
     ) -> Result<(crate::PeerId, Result<Path, DialFailure>), String> {
         let parsed = addresses.iter().map(|text| parse_peer_address(text));
-        let (peers, addresses): (Vec<_>, _) = parsed.collect::<Result<_, _>>()?;
+        let (peers, addresses): (Vec<_>, Vec<_>) = parsed.collect::<Result<_, _>>()?;
         let peer = *peers.first().ok_or("no address")?;
         let id = from_libp2p_id(&peer).ok_or("invalid peer ID")?;
+        // An exemption from the filter would also apply to other addresses of the peer, which a tenant may choose.
+        let passes = |address: &Multiaddr| {
+            has_only_hosts(&address.to_string(), |ip| {
+                self.dialable.filter.allows_ip(ip)
+            })
+        };
         let dial = Dial {
             peer,
+            is_named: !addresses.iter().all(passes),
             addresses,
-            is_named: true,
             keep_alive: NAMED_KEEP_ALIVE,
             hold: self.manager.hold(peer, Purpose::Named).await,
         };

@@ -98,6 +98,9 @@ impl CommandContext<'_> {
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
             ClaimCommand::Publish { name, record } => {
                 self.require_pin(&record.target)?;
+                if let Some(tenant) = self.name(name)?.as_ref().and_then(Name::tenant) {
+                    self.require_own(tenant, &record.target)?;
+                }
                 let change = (name.clone(), NameChange::SetRecord(*record.clone()));
                 self.change_record(&RecordChange::new::<Name>(&change))?;
             }

@@ -85,6 +85,12 @@ impl CommandContext<'_> {
                 if let Some(tenant) = &site.tenant {
                     self.ensure_tenants([tenant.as_str()])?;
                 }
+                // A tenant does not learn the users of the operator.
+                let by = if site.tenant == deployment.tenant {
+                    by
+                } else {
+                    "operator"
+                };
                 let by = by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned();
                 let (host, target) = (host.clone(), target.clone());
                 let version = Version {
@@ -168,6 +174,11 @@ impl CommandContext<'_> {
             expire_at: None,
             ..upload.shared_spec()
         };
+        if upload.tenant() != tenant {
+            spec = Claim::new(owner.clone(), spec)
+                .paid_by(tenant)
+                .shared_spec();
+        }
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }

@@ -23,6 +23,8 @@ use crate::{
 
 /// Number of claims after which a command leaves the rest of a tenant to the next one.
 const REMOVED_CLAIMS_MAX: usize = 1024;
+/// Maximum number of replaced pins of a tenant that wait for one CID. One command changes all of them.
+const PREDECESSORS_MAX: usize = 64;
 /// Member number in the request IDs that the state machine assigns. Real members have lower ones.
 const ASSIGNED_IDS: u16 = 0x8000;
 
@@ -82,7 +84,7 @@ impl CommandContext<'_> {
                 Refusal::Option("pins of tenants are recursive and do not expire".into()).into(),
             );
         }
-        let (claim, mut ended) = self.wanted_claim(tenant, pin)?;
+        let (mut claim, mut ended) = self.wanted_claim(tenant, pin)?;
         let mut replaced = pin
             .replaces
             .map(|key| self.tenant_requests(name, key))
@@ -104,27 +106,33 @@ impl CommandContext<'_> {
             );
             return Err(Rejection::LimitExceeded(text).into());
         }
+        let known = live.as_ref().map(|(_, row)| &row.spec);
+        // The other owners pay for the size, too.
+        if let Some(known) =
+            known.filter(|known| known.mode == PinMode::Recursive && known.size > 0)
+        {
+            claim.spec.size = known.size;
+        }
         let claims = vec![claim];
         let mut placement = self.check_claims(&claims, allocations, if_rev)?;
-        placement.is_submission = retries;
+        self.check_cost(
+            tenant,
+            (&claims[0].spec, known),
+            ended.is_empty(),
+            replaced.as_ref(),
+        )?;
 
-        let known = live.as_ref().map(|(_, row)| &row.spec);
-        let content =
-            match known.filter(|known| pin.spec.size == 0 && known.mode == PinMode::Recursive) {
-                Some(known) => Usage::of_content(Some(known)),
-                None => Usage::of_content(Some(&pin.spec)),
-            };
-        let mut added = content;
-        if query::tenant_claim(self.tx, name, &cid)?.is_some() {
-            added = content.minus(Usage::of_content(known));
-        }
-        added.pins = u64::from(ended.is_empty());
-        let freed = match &replaced {
-            Some((old, requests)) => query::tenants::freed_by(self.tx, name, old, requests.len())?,
-            None => Usage::default(),
-        };
-        tenant.check_quotas(query::tenant_usage(self.tx, name)?, added, freed)?;
-
+        // A mere repetition must not interrupt the holders of a shared pin.
+        let own = query::tenants::requests_for(self.tx, name, PinRequestKey::Cid(cid))?;
+        let is_known = |origin| own.iter().any(|claim| claim.spec.origins.contains(origin));
+        let has_news = !pin.spec.origins.iter().all(is_known)
+            || own.is_empty() && known.is_some_and(PinSpec::needs_size);
+        let count = live
+            .as_ref()
+            .and_then(|(_, row)| row.claims.as_ref())
+            .map_or(u64::MAX, |counts| counts.count());
+        placement.is_submission =
+            retries && (has_news || pin.spec.size > 0 || count <= own.len() as u64);
         let change = ClaimChange::new(ended.into_iter().map(|claim| claim.owner), claims);
         self.change_claims(
             &cid,
@@ -133,12 +141,49 @@ impl CommandContext<'_> {
                 ..change
             },
         )?;
-        // The holders use new origins, even if the shared pin stays the same.
-        self.effects.changed.extend(live.map(|(seq, _)| seq));
+        // The holders use new origins and a larger quota, even if the shared pin stays the same.
+        self.effects
+            .changed
+            .extend(live.filter(|_| has_news).map(|(seq, _)| seq));
         if let Some((old, requests)) = replaced {
             self.end_requests(name, &old, requests, Some(cid))?;
         }
         Ok(())
+    }
+
+    /// Checks the quotas for a claim on a pin whose present options are `known`.
+    fn check_cost(
+        &self,
+        tenant: &Tenant,
+        (wanted, known): (&PinSpec, Option<&PinSpec>),
+        is_further: bool,
+        replaced: Option<&(Cid, Vec<Claim>)>,
+    ) -> Result<(), CommandError> {
+        let (name, paid) = (tenant.name.as_str(), Usage::of_content(known));
+        let (mut usage, mut added) = (
+            query::tenant_usage(self.tx, name)?,
+            Usage::of_content(Some(wanted)),
+        );
+        match query::tenant_claim(self.tx, name, &wanted.cid)?.map(|claim| claim.owner) {
+            // Its successor has already taken its part of the quota.
+            Some(Owner::TenantUpdate(..)) => usage = usage.minus(paid.plus(Usage::CLAIM)),
+            Some(_) => added = added.minus(paid),
+            None => {}
+        }
+        added.pins = u64::from(is_further);
+        let mut freed = Usage::default();
+        if let Some((old, requests)) = replaced {
+            let waiting =
+                |cid| query::tenants::predecessors(self.tx, name, cid).map(|claims| claims.len());
+            if waiting(old)? + waiting(&wanted.cid)? >= PREDECESSORS_MAX {
+                return Err(Refusal::Pending(format!(
+                    "{PREDECESSORS_MAX} replaced pins wait for the copies of their successor"
+                ))
+                .into());
+            }
+            freed = query::tenants::freed_by(self.tx, name, old, requests.len())?;
+        }
+        Ok(tenant.check_quotas(usage, added, freed)?)
     }
 
     /// Returns the claim for a pin, and the claims of the tenant on the same CID that it replaces.
@@ -168,17 +213,25 @@ impl CommandContext<'_> {
                 );
             }
             Some(id) => (id, Vec::new()),
-            None => {
-                let own =
-                    query::tenants::requests_for(self.tx, name, PinRequestKey::Cid(spec.cid))?;
-                // Clients of the Pinning Service API keep the ID of the request.
-                match own.last().map(|newest| &newest.owner) {
-                    Some(Owner::Tenant(_, id)) => (*id, own),
-                    _ => (self.new_request_id(name)?, own),
-                }
-            }
+            None => self.plain_pin(name, spec.cid)?,
         };
         Ok((Claim::new(Owner::Tenant(name.to_owned(), id), spec), ended))
+    }
+
+    /// Returns the ID for a pin that is not a request of the Pinning Service API, and the earlier such pins
+    /// of the CID. The ID is the newest one, and never that of a request, whose client could delete the pin.
+    fn plain_pin(&self, tenant: &str, cid: Cid) -> Result<(PinRequestId, Vec<Claim>), StoreError> {
+        let assigned = |claim: &Claim| match claim.owner {
+            Owner::Tenant(_, id) if id.0 & u64::from(ASSIGNED_IDS) != 0 => Some(id),
+            _ => None,
+        };
+        let mut own = query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(cid))?;
+        let id = own
+            .last()
+            .and_then(assigned)
+            .map_or_else(|| self.new_request_id(tenant), Ok)?;
+        own.retain(|claim| assigned(claim).is_some());
+        Ok((id, own))
     }
 
     /// Returns an ID above all of the tenant's, near the log time.
@@ -246,18 +299,14 @@ impl CommandContext<'_> {
         tenant: &str,
         spec: PinSpec,
     ) -> Result<Vec<Claim>, StoreError> {
-        let newest =
-            query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(spec.cid))?.pop();
-        Ok(vec![match newest {
+        let (id, mut own) = self.plain_pin(tenant, spec.cid)?;
+        Ok(vec![match own.pop() {
             Some(own) => Claim {
                 spec: own.spec.raised_to(&spec),
                 stands_in: false,
                 ..own
             },
-            None => Claim::new(
-                Owner::Tenant(tenant.to_owned(), self.new_request_id(tenant)?),
-                spec,
-            ),
+            None => Claim::new(Owner::Tenant(tenant.to_owned(), id), spec),
         }])
     }
 
@@ -328,11 +377,13 @@ impl CommandContext<'_> {
     }
 
     /// Fails if a target starts with a CID for which a tenant does not pay.
-    fn require_own(&self, tenant: &str, target: &str) -> Result<(), CommandError> {
+    pub(super) fn require_own(&self, tenant: &str, target: &str) -> Result<(), CommandError> {
         if let Some(root) = target_root(target)
-            && query::tenant_claim(self.tx, tenant, &root)?.is_none()
+            && query::tenant_claim(self.tx, tenant, &root)?
+                .is_none_or(|claim| matches!(claim.owner, Owner::TenantUpdate(..)))
         {
-            let text = format!("cannot serve {target}: the content is not pinned");
+            let text =
+                format!("cannot serve {target}: the content is not pinned by tenant {tenant:?}");
             return Err(Rejection::RecordConflict(text).into());
         }
         Ok(())
@@ -367,9 +418,8 @@ impl CommandContext<'_> {
                     return Ok(());
                 }
             }
-            ClaimCommand::Publish { name: id, record } => {
-                self.check_name_change(name, id, &NameChange::Remove)?;
-                self.require_own(name, &record.target)?;
+            ClaimCommand::Publish { name: id, .. } => {
+                self.check_name_change(name, id, &NameChange::Remove)?
             }
             _ => return Err(Refusal::Denied("tenants cannot send this command".into()).into()),
         }

@@ -88,6 +88,19 @@ pub fn claim(read: &dyn StateRead, cid: &Cid, owner: &Owner) -> Result<Option<Cl
 }
 
 fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreError> {
+    let ((role, ending), position) = (
+        role_and_ending(read, &claim)?,
+        store::owner_key(&claim.owner),
+    );
+    Ok(DescribedClaim {
+        claim,
+        role,
+        ending,
+        position,
+    })
+}
+
+fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, String), StoreError> {
     let unpin = format!("run \"pin rm {}\"", claim.spec.cid);
     let expiry = claim
         .spec
@@ -96,7 +109,7 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
     let expiry = expiry
         .map(|at| format!("wait until {at}"))
         .unwrap_or_default();
-    let (role, ending) = match &claim.owner {
+    Ok(match &claim.owner {
         Owner::Operator => ("a pin of the operator".to_owned(), unpin),
         Owner::Tenant(tenant, _) => (
             format!("a pin of tenant {tenant}"),
@@ -110,7 +123,7 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
             format!("version {number} of {host}, a site of a tenant"),
             format!("deploy with --keep or run \"site rm --unpin {host}\""),
         ),
-        Owner::Version(host, _) if !ends_with_unpin(read, &claim)? => (
+        Owner::Version(host, _) if !ends_with_unpin(read, claim)? => (
             format!("the live version of {host}"),
             format!("deploy another version or run \"site rm {host}\""),
         ),
@@ -126,7 +139,7 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
                 ),
             }
         }
-        Owner::Root(root) if ends_with_unpin(read, &claim)? => {
+        Owner::Root(root) if ends_with_unpin(read, claim)? => {
             (format!("a part of {root}, which has no pin"), unpin)
         }
         Owner::Root(root) => (
@@ -146,20 +159,13 @@ fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreE
             format!("requested through the Pinning Service API as {id}"),
             format!("delete the request or {unpin}"),
         ),
-        Owner::Update(to) if ends_with_unpin(read, &claim)? => {
+        Owner::Update(to) if ends_with_unpin(read, claim)? => {
             (format!("the predecessor of {to}"), unpin)
         }
         Owner::Update(to) => (
             format!("the predecessor of {to}"),
             format!("wait until that has its copies or run \"pin rm {to}\""),
         ),
-    };
-    let position = store::owner_key(&claim.owner);
-    Ok(DescribedClaim {
-        claim,
-        role,
-        ending,
-        position,
     })
 }
 
@@ -389,10 +395,7 @@ pub fn pending_updates(
 
 /// Returns whether a version of a website claims a pin.
 pub fn is_version_of(read: &dyn StateRead, seq: PinSeq, host: &str) -> Result<bool, StoreError> {
-    let mut prefix = store::owned_prefix(&Owner::Version(host.to_owned(), 0));
-    prefix.extend(rows::seq_key(seq));
-    let found = read.range(Table::ClaimIndex, &prefix, Some(&store::above(&prefix)), 1)?;
-    Ok(!found.is_empty())
+    Ok(version_claim(read, seq, host)?.is_some())
 }
 
 /// Returns the claim of the oldest version of a website on a pin.

@@ -5,7 +5,7 @@ use crate::{
     claim::{Claim, Owner},
     command::Rejection,
     id::{Cid, PinSeq},
-    pin::Pin,
+    pin::{Pin, PinMode},
     request::{PinRequestId, PinRequestKey},
     state::{
         claims::store,
@@ -140,7 +140,7 @@ pub fn tenant_claim(
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TenantFetch {
-    /// Tenants of a pin of unknown size. Empty if the operator wants the content, too.
+    /// Tenants of a pin of unknown size. Empty if the operator wants all of the content, too.
     pub tenants: Vec<String>,
     /// Largest remaining quota of these tenants. `None` without a limit.
     pub bytes_max: Option<u64>,
@@ -154,8 +154,14 @@ pub fn tenant_fetch(read: &dyn StateRead, pin: &Pin) -> Result<Option<TenantFetc
         return Ok(None);
     };
     let (mut fetch, mut newest) = (TenantFetch::default(), Vec::new());
-    let is_limited = counts.of_tenants == counts.count && pin.spec.needs_size();
-    let mut bytes_max = is_limited.then_some(0);
+    // The operator may want only the root, or content up to a size.
+    let of_operator = counts.operator.as_ref().and_then(|own| match own.mode {
+        PinMode::Direct => Some(0),
+        PinMode::Recursive => own.placement().max_size,
+    });
+    let is_limited = counts.of_tenants + u64::from(of_operator.is_some()) == counts.count
+        && pin.spec.needs_size();
+    let mut bytes_max = is_limited.then_some(of_operator.unwrap_or(0));
     for name in payers(read, pin.seq)? {
         newest.extend(requests_on(read, &name, pin.seq)?.pop());
         if let Some(largest) = bytes_max {

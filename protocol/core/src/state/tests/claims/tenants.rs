@@ -239,6 +239,55 @@ fn replaced_content_stays_and_makes_room_for_its_successor() {
 }
 
 #[test]
+fn replaced_content_cannot_return_beyond_the_quota() {
+    let mut cluster = with_tenants(|s| s.max_size = Some(100));
+    cluster.apply_ok(pin("a", 1, 80));
+    cluster.apply_ok(request("a", sized(2, 80), None, Some(1)));
+    assert!(refusal(&mut cluster, pin("a", 1, 0)).contains("quota exceeded"));
+    assert!(refusal(&mut cluster, deploy("a", "a.org", 1)).contains("not pinned"));
+    cluster.apply_ok(request("a", sized(1, 0), None, Some(2)));
+    finish_updates(&mut cluster);
+    assert_eq!(usage(&cluster, "a"), (1, 80, 0));
+
+    for n in 10..=74 {
+        cluster.apply_ok(pin("b", n, 1));
+    }
+    for n in 10..74 {
+        cluster.apply_ok(request("b", sized(3, 0), None, Some(n)));
+    }
+    assert!(
+        refusal(&mut cluster, request("b", sized(3, 0), None, Some(74)))
+            .contains("64 replaced pins")
+    );
+}
+
+#[test]
+fn plain_pin_outlives_requests_and_changes_nothing_of_others() {
+    let mut cluster = with_tenants(|_| {});
+    cluster.apply_ok(pin("b", 1, 5));
+    cluster.apply_ok(request("a", sized(1, 0), Some(1), None));
+    cluster.apply_ok(pin("a", 1, 900));
+    assert_eq!(usage(&cluster, "b"), (1, 5, 0));
+    cluster.apply_ok(act(
+        "a",
+        TenantAction::Unpin(PinRequestKey::Id(PinRequestId(1))),
+    ));
+    assert_eq!(usage(&cluster, "a"), (1, 5, 0));
+    let before = cluster.get(1);
+    let pin = Box::new(sized(1, 0).into());
+    cluster.apply_ok(act(
+        "a",
+        TenantAction::Pin {
+            pin,
+            allocations: before.allocations.clone(),
+            if_rev: IfRev::Any,
+            retries: true,
+        },
+    ));
+    assert_eq!(cluster.get(1).rev, before.rev);
+}
+
+#[test]
 fn fetch_gets_the_largest_quota_and_none_with_the_operator() {
     let mut cluster = with_tenants(|s| s.max_size = Some(100));
     let limit = |cluster: &TestState| {
@@ -251,6 +300,14 @@ fn fetch_gets_the_largest_quota_and_none_with_the_operator() {
     cluster.apply_ok(pin("a", 1, 0));
     assert_eq!(limit(&cluster), Some(30));
     cluster.apply_ok(pin("b", 1, 0));
+    assert_eq!(limit(&cluster), Some(100));
+    cluster.pin(
+        PinSpec {
+            mode: crate::pin::PinMode::Direct,
+            ..spec(1, 1, 1)
+        },
+        &[1],
+    );
     assert_eq!(limit(&cluster), Some(100));
     cluster.pin(spec(1, 1, 1), &[1]);
     assert_eq!(limit(&cluster), None);
@@ -302,6 +359,17 @@ fn sites_and_names_stay_with_their_tenant() {
     assert_eq!(
         cluster.rejected(name("b", NameChange::Remove)),
         Rejection::UnknownName
+    );
+    let record = Box::new(name_record(1, &target(2), 0));
+    assert!(
+        refusal(
+            &mut cluster,
+            Command::Claim(ClaimCommand::Publish {
+                name: peer(1),
+                record
+            })
+        )
+        .contains("not pinned by tenant")
     );
     cluster.apply_ok(name(
         "a",
@@ -413,8 +481,8 @@ fn pin_of_many_tenants_has_several_lines_in_a_backup() {
 #[derive(Default)]
 struct Wishes {
     operator: BTreeSet<u8>,
-    /// Numbers of the requests of a tenant for a CID.
-    requests: BTreeMap<(&'static str, u8), u64>,
+    /// Requests of a tenant for a CID. 0 stands for its plain pin.
+    requests: BTreeMap<(&'static str, u8), BTreeSet<u64>>,
     versions: BTreeMap<&'static str, Vec<u8>>,
 }
 
@@ -434,14 +502,14 @@ impl Wishes {
         let mut run = |command| matches!(cluster.run(command), Outcome::Applied { .. });
         match kind {
             0..=3 if run(request(tenant, known.clone(), None, None)) => {
-                self.requests.insert((tenant, n), 1);
+                self.requests.entry((tenant, n)).or_default().insert(0);
             }
             4..=5 if run(request(tenant, known.clone(), Some(id), None)) => {
-                *self.requests.entry((tenant, n)).or_default() += 1
+                self.requests.entry((tenant, n)).or_default().insert(id);
             }
             6..=7 if run(request(tenant, known, Some(id), Some(other))) => {
                 assert!(self.requests.remove(&(tenant, other)).is_some());
-                *self.requests.entry((tenant, n)).or_default() += 1;
+                self.requests.entry((tenant, n)).or_default().insert(id);
             }
             8..=10 => assert_eq!(
                 run(release(tenant, n)),
@@ -482,7 +550,7 @@ impl Wishes {
             .requests
             .iter()
             .filter(|((owner, _), _)| *owner == tenant);
-        let own = own.flat_map(|((_, n), count)| (0..*count).map(|_| *n));
+        let own = own.flat_map(|((_, n), ids)| ids.iter().map(|_| *n));
         own.chain(self.versions.get(tenant).into_iter().flatten().copied())
             .collect()
     }
