@@ -160,7 +160,7 @@ impl CommandContext {
         };
         let report = self.backup_pins(pins, &args).await?;
         (records.summary.pins, records.summary.pins_sha256) = (report.pins, report.sha256);
-        self.select_records(&mut records);
+        self.select_records(&mut records)?;
         records::write_backup(&records, &args)
     }
 
@@ -302,7 +302,7 @@ impl CommandContext {
         };
         records
             .iter_mut()
-            .for_each(|records| self.select_records(records));
+            .try_for_each(|records| self.select_records(records))?;
         records
             .iter_mut()
             .for_each(records::drop_versions_without_site);

@@ -234,12 +234,19 @@ impl CommandContext {
     }
 
     /// Keeps only the records of the tenant in `--tenant`, if there is one.
-    pub(super) fn select_records(&self, backup: &mut RecordBackup) {
-        if self.tenant.is_some() {
+    pub(super) fn select_records(&self, backup: &mut RecordBackup) -> Result<(), CommandError> {
+        if let Some(name) = self.tenant.as_ref().filter(|_| !backup.records.is_empty()) {
             backup
                 .records
                 .retain(|record| record.tenant() == self.tenant);
+            if backup.records.is_empty() {
+                return Err(CommandError::local(
+                    "selecting the tenant",
+                    format!("the backup has no tenant {name:?}"),
+                ));
+            }
         }
+        Ok(())
     }
 }
 

@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
     units::{format_size, format_span},
 };
 
-use crate::monitor::Storage;
+use crate::{monitor::Storage, tracker::ABOVE_QUOTA};
 
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
@@ -88,6 +88,10 @@ pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
     if error.starts_with("content is larger than max-size") {
         let step = "pin the content with a higher --max-size, or remove the pin: ipfs-cluster-ctl \
                     pin rm CID";
+        return Some(step.to_owned());
+    }
+    if error.starts_with(ABOVE_QUOTA) {
+        let step = "raise the quota of its tenant, or let the tenant remove the pin; find the tenant: ipfs-cluster-ctl pin ls CID";
         return Some(step.to_owned());
     }
     let permit = "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl \

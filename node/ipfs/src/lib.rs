@@ -16,7 +16,6 @@ pub mod kubo;
 pub mod links;
 pub mod read;
 pub mod size;
-mod untrusted;
 
 use std::{
     collections::BTreeSet,
@@ -278,7 +277,7 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns those origins of tenants that the node may use, in the form for [`Self::use_origins`]. Kubo
     /// gets only public IP addresses.
     async fn admit_origins(&self, mut origins: Vec<String>) -> Vec<String> {
-        origins.retain(|origin| untrusted::has_only_public_hosts(origin));
+        origins.retain(|origin| embedded::has_only_public_hosts(origin));
         origins
     }
 

@@ -225,9 +225,9 @@ fn ends_for_tenant(action: TenantAction, claim: TenantAction) -> bool {
     match action {
         TenantAction::Purge => true,
         TenantAction::RemoveSite => is_site,
-        TenantAction::Unpin(file) | TenantAction::Update { from: file, .. } => {
-            !is_site && claim.claimed() == Some(file)
-        }
+        // The version may no longer be live.
+        TenantAction::Unpin(file) => claim.claimed() == Some(file),
+        TenantAction::Update { from: file, .. } => !is_site && claim.claimed() == Some(file),
         _ => false,
     }
 }

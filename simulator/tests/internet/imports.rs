@@ -140,8 +140,12 @@ async fn time_until_safe(cluster: &Cluster, count: u64) -> Duration {
 async fn failure(cluster: &Cluster, n: usize) -> String {
     loop {
         let mut explained = cluster.explain(root(n)).await.unwrap();
-        if explained.cause == PinCause::NoProvider {
-            return explained.peers.remove(0).search.unwrap().to_string();
+        // The next attempt may already search again.
+        if explained.cause == PinCause::NoProvider
+            && let Some(search) = explained.peers.remove(0).search
+            && search.is_complete()
+        {
+            return search.to_string();
         }
         sleep(Duration::from_secs(1)).await;
     }

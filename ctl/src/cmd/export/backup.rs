@@ -129,7 +129,7 @@ impl Backup {
             return Err(Error::Decode(cause).into());
         }
         records.records.retain(|_| selected.is_none());
-        context.select_records(&mut records);
+        context.select_records(&mut records)?;
         records.summary.pins = written;
         records.summary.pins_sha256 = hex::encode(hasher.finalize());
         let is_same = |old: &&Self| {

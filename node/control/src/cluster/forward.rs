@@ -313,7 +313,7 @@ async fn handle_request(leader: &Leader, request: ForwardRequest) -> ForwardResp
     spans::set_parent(&span, trace.filter(|t| t.len() <= TRACEPARENT_BYTES_MAX));
     let knows_rejections = matches!(
         request.request,
-        WriteRequest::ChangeRecord(_) | WriteRequest::Claim(_)
+        WriteRequest::ChangeRecord(_) | WriteRequest::Claim(_) | WriteRequest::Tenant(..)
     );
     let write = Box::pin(leader.execute(request.session, request.request, deadline));
     let result = tokio::time::timeout_at(deadline, write.instrument(span)).await;

@@ -61,6 +61,7 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+pub(crate) use self::swarm::untrusted::has_only_public_hosts;
 use self::{
     bitswap::Bitswap,
     members::Membership,

@@ -156,6 +156,25 @@ async fn rest_routes(peer: &Peer, operator: &User) -> Vec<Endpoint> {
     all
 }
 
+/// Returns the served commands, and some others.
+fn commands() -> Vec<String> {
+    let manual = fs::read_to_string(repository().join("docs/api.md")).unwrap();
+    let table = manual
+        .split_once("| topic | served commands |")
+        .unwrap()
+        .1
+        .split_once("\n\n")
+        .unwrap()
+        .0;
+    let listed =
+        table
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .chain(["config show", "shutdown", "pin ls/{hash}"]);
+    listed.map(|command| command.replace(' ', "/")).collect()
+}
+
 async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
     let mut all = rest_routes(peer, operator).await;
     let mut add = |port, request: String, scope: &str, is_open| {
@@ -191,22 +210,7 @@ async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
         "admin",
         false,
     );
-    let manual = fs::read_to_string(repository().join("docs/api.md")).unwrap();
-    let table = manual
-        .split_once("| topic | served commands |")
-        .unwrap()
-        .1
-        .split_once("\n\n")
-        .unwrap()
-        .0;
-    for command in
-        table
-            .split('`')
-            .skip(1)
-            .step_by(2)
-            .chain(["config show", "shutdown", "pin ls/{hash}"])
-    {
-        let command = command.replace(' ', "/");
+    for command in commands() {
         let writes = is_in("add dag/import pin/add pin/rm pin/update", &command);
         let is_open = is_in(OPEN, command.trim_end_matches("/{hash}"));
         let arguments = if command == "pin/update" {

@@ -76,6 +76,9 @@ fn three_apis_show_the_same_pins_and_an_unpin_ends_only_own_claims() {
             ""
         );
         assert!(operator.ctl(peer, "--tenant alice pin ls").contains("hers"));
+        // The ctl of Go IPFS Cluster knows only passwords.
+        let listed = User(String::new()).ctl(peer, &format!("--basic-auth any:{} pin ls", bob.0));
+        assert!(listed.contains("his") && !listed.contains(own), "{listed}");
 
         operator.refused(peer, &format!("pin rm {shared}"), "a pin of tenant");
         alice.ctl(peer, &format!("pin rm --wait {shared}"));
@@ -203,10 +206,12 @@ fn quotas_have_their_errors() {
     });
 }
 
+/// Size of the files in the race, and the number that fits into the quota.
+const FILE_BYTES: usize = 1000;
+const FITTING: usize = 100;
+
 #[test]
 fn writers_race_for_the_last_bytes_while_the_leader_dies() {
-    const FILE_BYTES: usize = 1000;
-    const FITTING: usize = 100;
     run_test(async {
         let (mut cluster, operator) = start_with_login(Setup::with_peers(3)).await;
         let alice = operator.tenant(
@@ -214,6 +219,9 @@ fn writers_race_for_the_last_bytes_while_the_leader_dies() {
             "alice",
             "--max-size 100500B --rmin 1 --rmax 2",
         );
+        let of_operator = operator
+            .add(&cluster.peers[0], "", &"x".repeat(FILE_BYTES))
+            .await;
         let overview = operator.get(&cluster.peers[0], "/overview").await.remove(0);
         let leader = cluster
             .peers
@@ -256,6 +264,10 @@ fn writers_race_for_the_last_bytes_while_the_leader_dies() {
             alice
                 .wait_for(peer, "tenant show", &format!("pins     {FITTING} of"))
                 .await;
+            let refused = alice
+                .call(peer.rest_port(), &format!("POST /pins/{of_operator}"), "")
+                .await;
+            assert_eq!(refused.status, 409, "{}", refused.text());
             let pins = alice.get(peer, "/allocations").await;
             assert!(
                 written
@@ -384,6 +396,9 @@ fn sites_and_names_belong_to_their_tenant_or_token() {
             bob.refused(peer, &format!("site rm {host}"), "does not exist");
         }
         assert_eq!(usage(&alice, peer).await["pins"], 2);
+        let newest = alice.get(peer, "/sites/alice.test/versions").await[0][0]["target"].clone();
+        alice.ctl(peer, &format!("pin rm {}", newest.as_str().unwrap()));
+        assert_eq!(usage(&alice, peer).await["pins"], 1);
         alice.ctl(peer, "token revoke ci");
         of_alice.refused(peer, "site deploy site alice.test", "401");
 

@@ -74,6 +74,11 @@ fn backup_keeps_tenants_and_selects_one() {
         operator.ctl(peer, &format!("backup {all}"));
         operator.ctl(peer, &format!("--tenant alice backup {part}"));
         alice.refused(peer, "backup own", "tenants cannot call");
+        operator.refused(
+            peer,
+            &format!("--tenant alcie restore {all}"),
+            "has no tenant",
+        );
         let written = fs::read_to_string(&part).unwrap();
         assert!(
             written.contains("alice-file")

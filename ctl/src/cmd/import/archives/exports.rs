@@ -302,7 +302,7 @@ impl CommandContext {
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
         let records = &mut export.backup.records.clone();
-        self.select_records(records);
+        self.select_records(records)?;
         if !records.summary.is_latest {
             let problem = format!("{} was written without a quorum", export.dir.display());
             let next = "the latest writes may be missing; export again if the old cluster recovers";

@@ -19,8 +19,9 @@ use super::{
     addresses::{is_relayed, parse_peer_address, relay_of},
     event_loop::Command,
     manager::{Hold, Path, Purpose},
+    untrusted::has_only_hosts,
 };
-use crate::{embedded::routing::Provider, untrusted::has_only_hosts};
+use crate::embedded::routing::Provider;
 
 /// Time for which a connection stays open without streams if a caller named its address, such as
 /// the origin of a pin.

@@ -27,6 +27,7 @@ mod reachability;
 mod tests;
 mod traffic;
 mod transport;
+pub(super) mod untrusted;
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
@@ -63,12 +64,6 @@ use self::{
     nat::AddressSource,
     traffic::TrafficCounter,
 };
-use super::{
-    PublicNetwork, RoutingType, SwarmSettings, USER_AGENT,
-    bitswap::{StreamOpener, Version},
-    is_http_address, transfer,
-};
-
 pub(super) use self::{
     dht::{Closest, DhtServer, KnownServers, LookupError, ProvideError, SERVERS_PER_KEY, position},
     dial::DialFailure,
@@ -79,6 +74,11 @@ pub use self::{
     dht::{EntryPoint, check_bootstrap, check_routers},
     peers::{ConnectedPeer, PeerIdentity},
     traffic::Traffic,
+};
+use super::{
+    PublicNetwork, RoutingType, SwarmSettings, USER_AGENT,
+    bitswap::{StreamOpener, Version},
+    is_http_address, transfer,
 };
 
 /// Timeout of a command to the event loop.

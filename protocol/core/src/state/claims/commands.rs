@@ -300,7 +300,7 @@ impl CommandContext<'_> {
 
     /// Ends claims on a CID and removes their versions. After an update, a claim with their options
     /// stays until the `successor` has its copies.
-    fn release(
+    pub(super) fn release(
         &mut self,
         cid: &Cid,
         ended: Vec<Claim>,

@@ -57,10 +57,7 @@ impl CommandContext<'_> {
                 },
                 false,
             ) => self.pin_for_tenant(&tenant, pin, (allocations, *if_rev), *retries),
-            (TenantAction::Unpin(key), false) => {
-                let (cid, requests) = self.tenant_requests(name, *key)?;
-                Ok(self.end_requests(name, &cid, requests, None)?)
-            }
+            (TenantAction::Unpin(key), false) => self.unpin_for_tenant(name, *key),
             (TenantAction::Claim(command), false) => self.run_for_tenant(&tenant, command),
             (TenantAction::Name(id, change), false) => {
                 self.check_name_change(name, id, change)?;
@@ -77,13 +74,6 @@ impl CommandContext<'_> {
         retries: bool,
     ) -> Result<(), CommandError> {
         let (name, cid) = (tenant.name.as_str(), pin.spec.cid);
-        if (pin.spec.mode, pin.spec.pin_type, pin.spec.expire_at)
-            != (PinMode::Recursive, PinType::Data, None)
-        {
-            return Err(
-                Refusal::Option("pins of tenants are recursive and do not expire".into()).into(),
-            );
-        }
         let (mut claim, mut ended) = self.wanted_claim(tenant, pin)?;
         let mut replaced = pin
             .replaces
@@ -101,10 +91,8 @@ impl CommandContext<'_> {
             && query::tenants::requests_on(self.tx, name, *seq)?.len()
                 >= TENANT_REQUESTS_PER_PIN_MAX
         {
-            let text = format!(
-                "too many requests for one CID: the limit is {TENANT_REQUESTS_PER_PIN_MAX}"
-            );
-            return Err(Rejection::LimitExceeded(text).into());
+            let text = format!("one CID has at most {TENANT_REQUESTS_PER_PIN_MAX} requests");
+            return Err(Refusal::Quota(text).into());
         }
         let known = live.as_ref().map(|(_, row)| &row.spec);
         // The other owners pay for the size, too.
@@ -113,7 +101,7 @@ impl CommandContext<'_> {
         {
             claim.spec.size = known.size;
         }
-        let claims = vec![claim];
+        let mut claims = vec![claim];
         let mut placement = self.check_claims(&claims, allocations, if_rev)?;
         self.check_cost(
             tenant,
@@ -133,14 +121,21 @@ impl CommandContext<'_> {
             .map_or(u64::MAX, |counts| counts.count());
         placement.is_submission =
             retries && (has_news || pin.spec.size > 0 || count <= own.len() as u64);
-        let change = ClaimChange::new(ended.into_iter().map(|claim| claim.owner), claims);
-        self.change_claims(
-            &cid,
-            ClaimChange {
-                placement,
-                ..change
+        // Otherwise, nothing but their deletion could lower the factors of earlier requests.
+        let replication = pin.spec.replication;
+        let outdated = own.into_iter().filter(|old| {
+            old.spec.replication != replication && !ended.contains(old) && pin.deploys_to.is_none()
+        });
+        claims.extend(outdated.map(|old| Claim {
+            spec: PinSpec {
+                replication,
+                ..old.spec
             },
-        )?;
+            ..old
+        }));
+        let mut change = ClaimChange::new(ended.into_iter().map(|claim| claim.owner), claims);
+        change.placement = placement;
+        self.change_claims(&cid, change)?;
         // The holders use new origins and a larger quota, even if the shared pin stays the same.
         self.effects
             .changed
@@ -149,6 +144,34 @@ impl CommandContext<'_> {
             self.end_requests(name, &old, requests, Some(cid))?;
         }
         Ok(())
+    }
+
+    /// Ends requests. For a CID without one, ends the versions of the tenant's websites that are not live.
+    fn unpin_for_tenant(&mut self, tenant: &str, key: PinRequestKey) -> Result<(), CommandError> {
+        let requests = self.tenant_requests(tenant, key);
+        if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key)
+            && let Some((seq, _)) = self.live_row(&cid)?
+        {
+            let mut former = Vec::new();
+            for claim in store::with_prefix(
+                self.tx,
+                &store::payer_prefix(seq, tenant),
+                REMOVED_CLAIMS_MAX,
+            )? {
+                if let Owner::Version(host, number) = &claim.owner
+                    && self
+                        .site(host)?
+                        .is_some_and(|site| site.history.live != *number)
+                {
+                    former.push(claim);
+                }
+            }
+            if !former.is_empty() {
+                return Ok(self.release(&cid, former, None)?);
+            }
+        }
+        let (cid, requests) = requests?;
+        Ok(self.end_requests(tenant, &cid, requests, None)?)
     }
 
     /// Checks the quotas for a claim on a pin whose present options are `known`.
@@ -192,6 +215,13 @@ impl CommandContext<'_> {
         tenant: &Tenant,
         pin: &WantedPin,
     ) -> Result<(Claim, Vec<Claim>), CommandError> {
+        if (pin.spec.mode, pin.spec.pin_type, pin.spec.expire_at)
+            != (PinMode::Recursive, PinType::Data, None)
+        {
+            return Err(
+                Refusal::Option("pins of tenants are recursive and do not expire".into()).into(),
+            );
+        }
         let (name, mut spec) = (tenant.name.as_str(), pin.spec.clone());
         if let Some(host) = &pin.deploys_to {
             self.check_site(tenant, host)?;
@@ -348,8 +378,10 @@ impl CommandContext<'_> {
             match query::tenant(self.tx, name)? {
                 Some(tenant) if tenant.state == TenantState::Removing => tenant.check_active()?,
                 Some(_) => {}
+                // It has no quotas until its record follows.
                 None => missing.push(Tenant {
                     is_implicit: true,
+                    state: TenantState::Suspended,
                     ..Tenant::new(name.to_owned())
                 }),
             }

@@ -343,8 +343,11 @@ pub(crate) fn unpin_refusal(
     cid: &Cid,
 ) -> Result<Rejection, StoreError> {
     let cause = match tenant_claim(read, tenant, cid)?.map(|claim| claim.owner) {
-        Some(Owner::Version(host, _)) => {
-            format!("a version of {host}; deploy with --keep, or run \"site rm --unpin {host}\"")
+        Some(Owner::Version(host, _)) => format!(
+            "the live version of {host}; deploy another version, or run \"site rm --unpin {host}\""
+        ),
+        Some(Owner::TenantUpdate(_, to)) => {
+            format!("the predecessor of {to}; wait until that has its copies, or unpin that")
         }
         Some(Owner::Name(_)) => {
             "the present or former content of a name; publish other content, or remove the key"

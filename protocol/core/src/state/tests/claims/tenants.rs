@@ -288,6 +288,21 @@ fn plain_pin_outlives_requests_and_changes_nothing_of_others() {
 }
 
 #[test]
+fn repeated_pin_lowers_the_factors_of_earlier_requests() {
+    let mut cluster = with_tenants(|_| {});
+    cluster.apply_ok(request("a", spec(1, 3, 3), Some(1), None));
+    cluster.apply_ok(pin("a", 1, 0));
+    assert_eq!(
+        (cluster.get(1).spec, usage(&cluster, "a").0),
+        (spec(1, 1, 1), 2)
+    );
+    let restored = query::tenant(&import(&cluster).model, "a")
+        .unwrap()
+        .unwrap();
+    assert_eq!(restored.state, TenantState::Suspended);
+}
+
+#[test]
 fn fetch_gets_the_largest_quota_and_none_with_the_operator() {
     let mut cluster = with_tenants(|s| s.max_size = Some(100));
     let limit = |cluster: &TestState| {
@@ -405,7 +420,8 @@ fn removal_needs_purge_and_leaves_no_row() {
         cluster.entry(commands);
     }
     assert!(
-        refusal(&mut cluster, request("a", sized(2, 1), Some(1), None)).contains("the limit is 64")
+        refusal(&mut cluster, request("a", sized(2, 1), Some(1), None))
+            .contains("at most 64 requests")
     );
     cluster.apply_ok(remove(true));
     assert_eq!(
@@ -511,10 +527,16 @@ impl Wishes {
                 assert!(self.requests.remove(&(tenant, other)).is_some());
                 self.requests.entry((tenant, n)).or_default().insert(id);
             }
-            8..=10 => assert_eq!(
-                run(release(tenant, n)),
-                self.requests.remove(&(tenant, n)).is_some()
-            ),
+            8..=10 => {
+                let mut ends = self.requests.remove(&(tenant, n)).is_some();
+                if let Some(versions) = self.versions.get_mut(tenant).filter(|_| !ends) {
+                    let (count, live) = (versions.len(), versions.pop());
+                    versions.retain(|former| *former != n);
+                    versions.extend(live);
+                    ends = versions.len() < count;
+                }
+                assert_eq!(run(release(tenant, n)), ends);
+            }
             11 if run(super::super::pin_command(spec(n, 1, 1), &[1], IfRev::Any)) => {
                 self.operator.insert(n);
             }
