@@ -60,10 +60,7 @@ def print_pages(cluster: Peers, tenants: int) -> None:
 
     start = time.monotonic()
     in_parallel(2, fill, names)
-    accepted = time.monotonic() - start
-    while pending() or cluster.load(1) > 0.2:
-        time.sleep(1)
-    print(f"{tenants:,} tenants with {PINS_PER_TENANT:,} pins: accepted after {accepted:.0f} s, pinned after {time.monotonic() - start:.0f} s")
+    print(f"{tenants:,} tenants with {PINS_PER_TENANT:,} pins after {time.monotonic() - start:.0f} s; the peer still works on {pending():,} of them")
     print("| request | median, ms | slowest, ms |\n|---|---|---|")
     for client, path in [*((rest, path) for path in PAGES), (pinning, "/pins?limit=100")]:
         times = [measure(client, path, name) for name in names[:: max(1, tenants // 50)]]

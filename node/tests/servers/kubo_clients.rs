@@ -53,6 +53,20 @@ async fn unpinned_blocks_are_counted_and_removed() {
     assert_eq!(blocks("repo/stat").await, 2);
     assert_eq!(blocks("repo/stat?size-only=true").await, 0);
 
+    // Until the node has pinned the block, its upload keeps it.
+    let status = format!("/pins/{pinned}");
+    let is_pinned = async {
+        while !peer
+            .rest
+            .call("GET", &status)
+            .await
+            .text
+            .contains(r#""status":"pinned""#)
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, is_pinned).await.unwrap();
     let remove = format!("block/rm?arg={loose}&arg={pinned}");
     let lines = peer.proxy.command(&remove).await.lines();
     assert_eq!(lines[0], json!({"Hash": loose}));
