@@ -73,6 +73,15 @@ pub(crate) enum Action {
         site: u64,
         version: u64,
     },
+    /// Uploads a preview that ends after some seconds.
+    Preview {
+        site: u64,
+        file: u64,
+        seconds: u64,
+    },
+    EndPreview {
+        site: u64,
+    },
     RemoveSite {
         site: u64,
         unpin: bool,
@@ -131,6 +140,7 @@ impl Action {
             | Self::Update { to: file, .. }
             | Self::Request { file, .. }
             | Self::Deploy { file, .. }
+            | Self::Preview { file, .. }
             | Self::Publish { file } => Some(file),
             Self::OfTenant { action, .. } => action.claimed(),
             _ => None,

@@ -1,12 +1,12 @@
 //! Lists, sets and removes websites and their versions.
 
-use std::num::NonZeroU64;
+use std::{num::NonZeroU64, time::Duration};
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
     add::AddParams,
     query::{escape, escape_component},
-    site::{SetSiteRequest, SiteInfo, VersionInfo},
+    site::{PreviewInfo, SetSiteRequest, SiteInfo, VersionInfo},
 };
 use ipfs_cluster_runtime::http::empty_body;
 
@@ -28,10 +28,48 @@ fn without_versions(error: Error) -> Error {
     }
 }
 
+fn preview_path(host: &str, name: &str) -> String {
+    format!(
+        "/sites/{}/previews/{}",
+        escape_component(host),
+        escape_component(name)
+    )
+}
+
 impl Client {
     /// Returns the websites in the order of their hosts.
     pub async fn sites(&self) -> Result<Vec<SiteInfo>, Error> {
         self.get_object(Method::GET, "/sites").await
+    }
+
+    /// Returns a website with its health and its previews.
+    pub async fn site(&self, host: &str) -> Result<SiteInfo, Error> {
+        self.get_object(Method::GET, &format!("/sites/{}", escape_component(host)))
+            .await
+    }
+
+    /// Serves content as a preview of a website, until its lifetime is over.
+    pub async fn set_preview(
+        &self,
+        host: &str,
+        name: &str,
+        request: &SetSiteRequest,
+        lifetime: Duration,
+    ) -> Result<PreviewInfo, Error> {
+        let path = format!(
+            "{}?expire-in={}s",
+            preview_path(host, name),
+            lifetime.as_secs()
+        );
+        self.post_json(&path, request).await?.json().await
+    }
+
+    /// Removes a preview, and unpins its content unless something else needs it.
+    pub async fn remove_preview(&self, host: &str, name: &str) -> Result<(), Error> {
+        self.send(Method::DELETE, &preview_path(host, name), empty_body())
+            .await?
+            .discard()
+            .await
     }
 
     /// Creates a website or changes its content. The gateways switch without waiting for more copies.

@@ -15,13 +15,14 @@ use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::pin::PinOptions,
+    site::Site,
     units::{format_count, format_size},
 };
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use self::former::{FormerFiles, Lists};
-pub(super) use self::records::{examine_pins, read_records};
+pub(super) use self::records::{drop_unrestorable, examine_pins, read_records};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
@@ -303,9 +304,16 @@ impl CommandContext {
         records
             .iter_mut()
             .try_for_each(|records| self.select_records(records))?;
-        records
-            .iter_mut()
-            .for_each(records::drop_versions_without_site);
+        if let Some(records) = &mut records {
+            if records
+                .of_kind::<Site>()
+                .iter()
+                .any(|site| site.preview.is_some())
+            {
+                eprintln!("Previews are not restored; deploy them again.");
+            }
+            drop_unrestorable(records);
+        }
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),

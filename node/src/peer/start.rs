@@ -17,6 +17,7 @@ use ipfs_cluster_control::{
     },
     config::{Config, IpfsConnector},
     denylists::Subscriptions,
+    features::sites::Sites,
     https::Https,
     monitor::{self, Monitor, Sampler},
     names::NameParts,
@@ -330,6 +331,7 @@ impl Components {
         workers.spawn("expiry", expiry::run(leader, interval));
         workers.spawn("tenants", self.cluster.clone().run_tenants());
         self.cluster.names().start(&mut workers);
+        Sites::of(&self.cluster).start(&mut workers);
         tokio::select! {
             biased;
             () = stop.cancelled() => workers.shutdown(TASKS_STOP_TIMEOUT).await,

@@ -497,6 +497,12 @@ const MISTAKES: &str = r#"
 400 POST /sites/a.test {"target":"abc"}
 409 POST /sites/a.test {"target":"/ipfs/{dir}/none"}
 404 DELETE /sites/a.test
+404 GET /sites/a.test
+404 POST /sites/a.test/previews/p {"target":"/ipfs/{dir}"}
+400 POST /sites/a.test/previews/p?expire-in=91d {"target":"/ipfs/{dir}"}
+400 DELETE /sites/a.test/previews/-
+400 GET /pins?order=size&limit=1
+400 GET /pins?cid-prefix=b
 400 POST /names/abc
 404 DELETE /names/abc
 409 DELETE /names/blog

@@ -46,6 +46,20 @@ pub struct Overview {
     pub tenants: u64,
 }
 
+/// Figures of the cluster at one time. Unknown values are `null`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct OverviewSample {
+    /// Time of the figures.
+    pub time: Time,
+    /// Size of the blocks on all peers that respond, in bytes. Each copy counts.
+    pub stored_bytes: Option<u64>,
+    /// Number of pins that peers still have to fetch.
+    pub waiting: Option<u64>,
+    /// Number of pins that have lost copies.
+    pub to_repair: Option<u64>,
+}
+
 /// Member of the cluster. Unknown values are `null`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OverviewPeer {
@@ -397,6 +411,8 @@ pub enum ProblemCode {
     VerificationOverdue,
     /// The cluster has tenants, and other machines reach an API of the contacted peer without a login.
     OpenApi,
+    /// Visitors of a website get an error, for another cause than `site_unpinned` and `certificate`.
+    Site,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -404,7 +420,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -426,6 +442,7 @@ impl ProblemCode {
         Self::StatusUnknown,
         Self::VerificationOverdue,
         Self::OpenApi,
+        Self::Site,
     ];
 
     /// Returns the name in the API.
@@ -451,6 +468,7 @@ impl ProblemCode {
             Self::Names => "names",
             Self::Denylist => "denylist",
             Self::OpenApi => "open_api",
+            Self::Site => "site",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

@@ -25,8 +25,10 @@ pub const PAGE_LIMIT_MAX: usize = 1000;
 
 /// Prefix of the parameters with metadata.
 const META_PREFIX: &str = "meta-";
-/// Parameters that select pins, except metadata.
-const CONDITIONS: [&str; 6] = [
+/// Parameters that select and order pins, except metadata.
+const CONDITIONS: [&str; 8] = [
+    "cid-prefix",
+    "order",
     "name",
     "name-prefix",
     "name-contains",

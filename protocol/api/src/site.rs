@@ -1,9 +1,14 @@
 //! Websites, and their hosts and targets as people type them.
 
+use std::time::Duration;
+
 use ipfs_cluster_content::ipns::format_name;
 use ipfs_cluster_core::{
     limits::{HOST_BYTES_MAX, HOST_LABEL_BYTES_MAX, SITE_TARGET_BYTES_MAX},
     records::version::Version,
+    site::Preview,
+    stable_hash::StableHasher,
+    time_text::parse_go_duration,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -37,6 +42,141 @@ pub struct SiteInfo {
     /// Tenant that owns the site. Absent for sites of the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// Errors that visitors get from the contacted peer.
+    #[serde(flatten)]
+    pub health: SiteHealth,
+    /// Certificate that the contacted peer has for the host, or `null`.
+    #[serde(default)]
+    pub certificate: Option<SiteCertificate>,
+    /// Previews in the order of their hosts.
+    #[serde(default)]
+    pub previews: Vec<PreviewInfo>,
+}
+
+/// Result of the checks of a website by one peer. The checks do not cover DNS.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SiteHealth {
+    /// Causes of errors for visitors.
+    pub problems: Vec<SiteProblem>,
+    /// Whether the peer has read the front page and the rules. Peers with Kubo do not.
+    pub checked: bool,
+}
+
+/// Cause of errors for the visitors of a website.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SiteProblem {
+    /// Description in one sentence, without the host.
+    pub message: String,
+    /// Next step. A command comes last, after a colon.
+    pub hint: String,
+}
+
+impl SiteProblem {
+    /// Describes a problem.
+    pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self {
+            message: message.into(),
+            hint: hint.into(),
+        }
+    }
+}
+
+/// Certificate that contains the host of a website.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SiteCertificate {
+    /// End of the validity.
+    pub expires_at: Time,
+    /// Whether the peers order and renew the certificate. Otherwise it comes from a file.
+    pub ordered: bool,
+}
+
+impl SiteCertificate {
+    /// Describes a certificate.
+    #[must_use]
+    pub fn new(expires_at: Time, ordered: bool) -> Self {
+        Self {
+            expires_at,
+            ordered,
+        }
+    }
+}
+
+/// Version of a website with its own address, which ends by itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PreviewInfo {
+    /// Name among the previews of the website.
+    pub name: String,
+    /// Host name: `NAME.preview.HOST`.
+    pub host: String,
+    /// Address for browsers, or `null` if the contacted peer has no gateway.
+    pub url: Option<String>,
+    /// Content: `/ipfs/CID` or `/ipns/NAME`, optionally followed by a path.
+    pub target: String,
+    /// Time of the last change of the target.
+    pub updated_at: Time,
+    /// Time at which the preview ends.
+    pub expires_at: Time,
+    /// Errors that visitors get from the contacted peer.
+    #[serde(flatten)]
+    pub health: SiteHealth,
+}
+
+impl PreviewInfo {
+    /// Describes a preview. `site` describes its host.
+    #[must_use]
+    pub fn new(preview: Preview, site: SiteInfo) -> Self {
+        Self {
+            name: preview.name,
+            host: site.host,
+            url: site.url,
+            target: site.target,
+            updated_at: site.updated_at,
+            expires_at: preview.until.into(),
+            health: site.health,
+        }
+    }
+}
+
+/// Default time after which a preview ends.
+pub const PREVIEW_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Maximum time after which a preview ends.
+const PREVIEW_LIFETIME_MAX: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// Parses the time after which a preview ends, such as `48h` or `30d`.
+pub fn parse_preview_lifetime(text: &str) -> Result<Duration, String> {
+    let is_allowed =
+        |time: &Duration| (Duration::from_secs(1)..=PREVIEW_LIFETIME_MAX).contains(time);
+    let time = parse_go_duration(text).ok().filter(is_allowed);
+    time.ok_or_else(|| "invalid lifetime of a preview: use 1s to 90d, such as 48h".to_owned())
+}
+
+/// Converts a text such as the name of a branch to the name of a preview, which is part of a host name.
+pub fn parse_preview_name(text: &str) -> Result<String, String> {
+    let text = text.to_ascii_lowercase();
+    let words = text
+        .split(|c: char| !c.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty());
+    let mut name = Vec::from_iter(words).join("-");
+    if name.is_empty() {
+        return Err("invalid name of a preview: use letters or digits, such as pr-42".to_owned());
+    }
+    // Names that differ only in a lost part must not replace each other.
+    if name.len() > HOST_LABEL_BYTES_MAX || !text.is_ascii() {
+        let mut hasher = StableHasher::new(0);
+        hasher.write(text.as_bytes());
+        name.truncate(HOST_LABEL_BYTES_MAX - 9);
+        name = format!(
+            "{}-{:08x}",
+            name.trim_end_matches('-'),
+            hasher.finish() >> 32
+        );
+    }
+    Ok(name)
 }
 
 /// Maximum number of versions in a page of a history.
@@ -161,6 +301,23 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn names_of_branches_become_distinct_labels() {
+        assert_eq!(
+            parse_preview_name(" Fix/the__Menu!").unwrap(),
+            "fix-the-menu"
+        );
+        assert!(parse_preview_name("../").is_err());
+        let long = "dependabot/".repeat(9);
+        let names = [long.clone() + "a", long + "b", "a/日".into(), "a/本".into()]
+            .map(|text| parse_preview_name(&text).unwrap());
+        assert!(names[0] != names[1] && names[2] != names[3], "{names:?}");
+        for name in names {
+            assert!(is_domain(&format!("{name}.test")));
+            assert_eq!(parse_preview_name(&name).unwrap(), name);
+        }
+    }
 
     #[test]
     fn typed_hosts_are_cleaned_or_rejected() {

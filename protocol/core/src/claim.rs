@@ -13,12 +13,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{IfRev, LEVEL_CLAIMS, LEVEL_TENANTS},
+    command::{IfRev, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS},
     id::{Cid, PeerId, Rev},
     name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestId,
+    site::{Preview, Site},
     time::Timestamp,
 };
 
@@ -348,6 +349,15 @@ pub enum ClaimCommand {
         #[serde(rename = "r")]
         record: Box<NameRecord>,
     },
+    /// Removes a preview with its claim. Has no effect on other websites.
+    EndPreview {
+        /// Host name of the preview.
+        #[serde(rename = "h")]
+        host: String,
+        /// Whether the preview stays unless its time is over. A deployment may have extended it.
+        #[serde(rename = "e")]
+        if_ended: bool,
+    },
 }
 
 impl ClaimCommand {
@@ -356,6 +366,10 @@ impl ClaimCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
+            Self::Deploy(Deployment {
+                preview: Some(_), ..
+            })
+            | Self::EndPreview { .. } => LEVEL_PREVIEWS,
             Self::Deploy(deployment) if deployment.tenant.is_some() => LEVEL_TENANTS,
             _ => LEVEL_CLAIMS,
         }
@@ -407,6 +421,9 @@ pub struct Deployment {
     /// Tenant to which the website belongs. Without one, a new website belongs to the operator.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// Set if the host is that of a preview. Its upload has the host of the website.
+    #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
 }
 
 impl Deployment {
@@ -421,6 +438,21 @@ impl Deployment {
             needs_pin: false,
             number: None,
             tenant: None,
+            preview: None,
         }
+    }
+
+    /// Returns whether the owner of a website permits this deployment. Only the operator can change the
+    /// website of another owner, and not through a restore.
+    pub(crate) fn may_change(&self, site: &Site) -> bool {
+        site.tenant == self.tenant || self.tenant.is_none() && self.number.is_none()
+    }
+
+    /// Returns the host of the website: the own one, or that of which the host is a preview.
+    #[must_use]
+    pub fn site(&self) -> &str {
+        self.preview
+            .as_ref()
+            .map_or(&self.host, |preview| &preview.of)
     }
 }

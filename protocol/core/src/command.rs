@@ -49,6 +49,8 @@ pub const LEVEL_RECORDS: u32 = 10;
 pub const LEVEL_CLAIMS: u32 = 11;
 /// Feature level from which the cluster has tenants, and tokens for one website.
 pub const LEVEL_TENANTS: u32 = 12;
+/// Feature level from which websites have previews.
+pub const LEVEL_PREVIEWS: u32 = 13;
 /// Highest feature level that this version supports. A new kind of records raises it.
 pub const FEATURE_LEVEL_MAX: u32 = Kind::LEVEL_MAX;
 
@@ -497,7 +499,7 @@ impl Command {
             Self::ChangeName { .. } | Self::SetDenied { .. } => LEVEL_NAMES,
             Self::ChangeRecord(change) => change.feature_level(),
             Self::Claim(command) => command.feature_level(),
-            Self::Tenant(..) => LEVEL_TENANTS,
+            Self::Tenant(_, action) => action.feature_level(),
         }
     }
 

@@ -42,6 +42,8 @@ pub const TENANT_NAMES_MAX: usize = 100;
 pub const TENANT_REQUESTS_PER_PIN_MAX: usize = 64;
 /// Maximum number of websites.
 pub const SITES_MAX: usize = 10_000;
+/// Maximum number of previews of one website. Each counts as a website, too.
+pub const PREVIEWS_PER_SITE_MAX: usize = 100;
 /// Maximum number of versions of a website. One command removes all of them with the website.
 pub const VERSIONS_PER_SITE_MAX: u64 = 100_000;
 /// Maximum number of versions of all websites.

@@ -268,7 +268,10 @@ impl WriteRequest {
             Self::ChangeName { .. } | Self::SetDenied { .. } => LEVEL_NAMES,
             Self::ChangeRecord(change) => change.feature_level(),
             Self::Claim(request) => request.feature_level(),
-            Self::Tenant(..) => LEVEL_TENANTS,
+            Self::Tenant(_, write) => match &**write {
+                TenantWrite::Pin(..) => LEVEL_TENANTS,
+                TenantWrite::Action(action) => action.feature_level(),
+            },
             Self::SetMaintenance { .. }
             | Self::PauseRepair { .. }
             | Self::ResumeRepair { .. }

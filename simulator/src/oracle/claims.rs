@@ -62,6 +62,9 @@ impl<'a> Round<'a> {
             Action::Pin {
                 expires_at: Some(_),
                 ..
+            }
+            | Action::Preview {
+                seconds: ..3600, ..
             } => None,
             Action::Pin { factors, .. }
             | Action::Deploy {
@@ -123,6 +126,12 @@ impl<'a> Round<'a> {
             ) => tenant == other && ends_for_tenant(later, action),
             (Action::Pin { .. } | Action::Update { .. }, _) => return as_operator(),
             (Action::Request { .. }, action) => is_unpin || withdraws(action, number),
+            (
+                Action::Preview { site, .. },
+                Action::Preview { site: own, .. }
+                | Action::EndPreview { site: own }
+                | Action::RemoveSite { site: own, .. },
+            ) => own == site,
             (Action::Publish { .. }, Action::Publish { file: other }) => Some(other) != file,
             (Action::Publish { .. }, action) => action == Action::RemoveKey,
             (Action::Deploy { site, .. }, action) => {
@@ -202,6 +211,7 @@ _ if matches!(claim.action, Action::OfTenant { .. }) => false,
             Action::Pin {
                 is_upload: true, ..
             }
+            | Action::Preview { .. }
             | Action::Deploy {
                 upload: Some(_), ..
             }

@@ -14,6 +14,10 @@ use ipfs_cluster_tests::{
     Peer, Response, binary, http,
     util::{tcp_port, tls_fixture},
 };
+use tokio_rustls::rustls::{
+    self,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 
 use crate::{add, doctor::doctor, run_test, single_peer};
 
@@ -164,5 +168,73 @@ fn wrong_name_and_wrong_key_are_named() {
             peer.log()
                 .contains("key.pem: the key belongs to another certificate")
         );
+    });
+}
+
+#[test]
+fn requested_name_selects_certificate_of_directory() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let mut peer = secured_peer(temp.path(), SystemTime::now() + 30 * DAY);
+        let dir = temp.path().join("certificates");
+        fs::create_dir_all(dir.join("a")).unwrap();
+        let mut chains = Vec::new();
+        for (name, chain_file, key_file) in [
+            ("a.test", "a/fullchain.pem", "a/privkey.pem"),
+            ("*.b.test", "b.crt", "b.key"),
+            ("c.test", "c.pem", "c.pem"),
+        ] {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+            fs::write(dir.join(chain_file), &chain).unwrap();
+            fs::write(
+                dir.join(key_file),
+                if key_file == chain_file {
+                    key + &chain
+                } else {
+                    key
+                },
+            )
+            .unwrap();
+            chains.push((name.replace('*', "www"), chain));
+        }
+        peer.set_env("CLUSTER_TLS_CERTDIR", "certificates");
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        let port = tcp_port(&peer.addresses().gateway[1]);
+        for (name, chain) in chains {
+            let mut roots = rustls::RootCertStore::empty();
+            roots
+                .add(CertificateDer::from_pem_slice(chain.as_bytes()).unwrap())
+                .unwrap();
+            let builder = rustls::ClientConfig::builder_with_provider(
+                rustls::crypto::ring::default_provider().into(),
+            );
+            let config = builder
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+            let stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
+                .await
+                .unwrap();
+            let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+            connector
+                .connect(name.try_into().unwrap(), stream)
+                .await
+                .unwrap();
+        }
+
+        peer.wait_for_ctl(&["overview"], "leader").await;
+        for (host, is_covered) in [("www.b.test", true), ("b.test", false)] {
+            let (code, _, notes) = peer.ctl(&["site", "set", "--force", host, "bafkqaaa"]);
+            assert_eq!(
+                (code, notes.contains("no certificate")),
+                (0, !is_covered),
+                "{notes}"
+            );
+        }
+        peer.wait_for_ctl(&["overview"], "b.test: no certificate")
+            .await;
     });
 }

@@ -77,3 +77,52 @@ fn ctl_selects_pins_page_by_page() {
         wait_for_list(peer, &unavailable, &[&cids[0]]).await;
     });
 }
+
+#[test]
+fn pages_follow_order_and_start_of_cid() {
+    run_test(async {
+        let cluster = Cluster::start(crate::sites::with_gateways(1)).await;
+        let (peer, mut cids) = (&cluster.peers[0], Vec::new());
+        for name in ["b", "c", "a"] {
+            cids.push(random_cid());
+            crate::sites::ctl(
+                peer,
+                &[
+                    "pin",
+                    "add",
+                    "--no-status",
+                    "--name",
+                    name,
+                    &cids[cids.len() - 1],
+                ],
+            );
+        }
+        let by_cid = format!("cid-prefix={}", &cids[1][..20]);
+        for (query, expected) in [
+            ("order=newest", "acb"),
+            ("order=oldest", "bca"),
+            ("order=name", "abc"),
+            (&by_cid, "c"),
+            ("cid-prefix=ü", ""),
+        ] {
+            let (mut names, mut cursor) = (String::new(), String::new());
+            loop {
+                let path = format!(
+                    "/pins?limit=1&{}&cursor={cursor}",
+                    query.replace('ü', "%C3%BC")
+                );
+                let page = peer.request("GET", &path).await.unwrap();
+                for line in page.text().lines() {
+                    names += serde_json::from_str::<serde_json::Value>(line).unwrap()["name"]
+                        .as_str()
+                        .unwrap();
+                }
+                cursor = page.header("x-cluster-cursor").unwrap().to_owned();
+                if cursor.is_empty() {
+                    break;
+                }
+            }
+            assert_eq!(names, expected, "{query}");
+        }
+    });
+}

@@ -178,7 +178,7 @@ fn mistakes_leave_site_unchanged_or_are_reported() {
                 "dist, which has an index.html",
             ),
             (
-                &[("index.html", ""), ("_redirects", "\n/a /b 200!")],
+                &[("index.html", ""), ("_redirects", "\n/a /b 299")],
                 "_redirects, line 2",
             ),
         ] {

@@ -61,7 +61,10 @@ async fn site_targets(client: &Client) -> Result<Targets, Error> {
 
 impl Lists {
     pub(super) fn of(backup: &RecordBackup) -> Self {
-        let sites = backup.of_kind::<Site>().into_iter();
+        let sites = backup
+            .of_kind::<Site>()
+            .into_iter()
+            .filter(|site| site.preview.is_none());
         let mut rules = backup.of_kind::<DenyRule>();
         rules.sort_by_key(|rule| rule.added_at);
         Self {

@@ -151,8 +151,14 @@ pub(super) fn read_backup(
     })
 }
 
-/// Omits the versions of the websites that the user has deleted from the file, or reads from another.
-pub(super) fn drop_versions_without_site(backup: &mut RecordBackup) {
+/// Omits previews, and the versions of the websites that the user has deleted or reads from another file.
+pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
+    backup.records.retain(|record| {
+        record
+            .decode::<Site>()
+            .is_none_or(|site| site.preview.is_none())
+    });
+
     let hosts = BTreeSet::from_iter(backup.of_kind::<Site>().into_iter().map(|site| site.host));
     backup.records.retain(|record| {
         let version = record.decode::<Version>();

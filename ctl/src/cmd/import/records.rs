@@ -7,7 +7,10 @@ use ipfs_cluster_protocol::api::backup::{RecordBackup, RestoreOptions};
 
 use super::account::Account;
 use crate::{
-    cmd::{backup::read_records, partial_file::with_suffix},
+    cmd::{
+        backup::{drop_unrestorable, read_records},
+        partial_file::with_suffix,
+    },
     exit::CommandError,
     output::units::counted,
 };
@@ -32,7 +35,9 @@ pub(super) async fn compare_records(
 ) -> Result<(), CommandError> {
     let mut options = RestoreOptions::default();
     (options.dry_run, options.overwrite) = (true, true);
-    let result = client.restore_records(backup, options).await?;
+    let mut backup = backup.clone();
+    drop_unrestorable(&mut backup);
+    let result = client.restore_records(&backup, options).await?;
     let kinds = result.restored.iter().filter(|(_, count)| **count > 0);
     let mut kinds = Vec::from_iter(kinds.map(|(kind, count)| counted(*count, kind)));
     kinds.extend(result.errors.into_iter().take(1));

@@ -311,10 +311,7 @@ async fn handle_request(leader: &Leader, request: ForwardRequest) -> ForwardResp
     );
     let trace = request.trace.as_deref();
     spans::set_parent(&span, trace.filter(|t| t.len() <= TRACEPARENT_BYTES_MAX));
-    let knows_rejections = matches!(
-        request.request,
-        WriteRequest::ChangeRecord(_) | WriteRequest::Claim(_) | WriteRequest::Tenant(..)
-    );
+    let knows_rejections = request.request.feature_level() >= LEVEL_RECORDS;
     let write = Box::pin(leader.execute(request.session, request.request, deadline));
     let result = tokio::time::timeout_at(deadline, write.instrument(span)).await;
     let result = match result {

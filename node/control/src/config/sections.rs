@@ -249,6 +249,8 @@ section! {
         cert_file: Option<PathBuf> = "",
         /// File with the private key of the certificate in PEM format.
         key_file: Option<PathBuf> = "",
+        /// Directory with your own certificates and keys for any domains, such as /etc/letsencrypt/live.
+        cert_dir: Option<PathBuf> = "",
         /// Whether to order certificates for `domain` and all sites. This accepts the terms of the
         /// certificate authority.
         acme: bool = false,

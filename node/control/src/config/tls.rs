@@ -9,7 +9,7 @@ impl Tls {
     /// Returns whether the section provides certificates.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.acme || self.cert_file.is_some()
+        self.acme || self.cert_file.is_some() || self.cert_dir.is_some()
     }
 }
 

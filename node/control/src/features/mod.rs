@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{env::wall_clock, http::url::HttpUrl, metrics::Metric};
 
+pub use self::restore::restore;
 use self::{
     denylists::Subscriptions,
     https::Https,
@@ -26,8 +27,6 @@ use self::{
     targets::ExaminedRoots,
 };
 use crate::cluster::{Cluster, ClusterError, extension::Extension};
-
-pub use self::restore::restore;
 
 /// Data of the features on this peer.
 #[derive(Debug)]
@@ -77,6 +76,8 @@ impl Extension for Features {
         cluster.problems().set(ProblemCode::Denylist, lists);
         let sites = Sites::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::SiteUnpinned, sites);
+        let sites = Sites::of(cluster).health_problem().await;
+        cluster.problems().set(ProblemCode::Site, sites);
         let names = Names::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::Names, names);
     }

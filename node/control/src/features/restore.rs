@@ -142,6 +142,12 @@ async fn restore_one(
     }) = record.decode()
     {
         check_site(&host, &target)?;
+        // The preview to which the version belongs has not returned.
+        if host.split('.').nth(1) == Some("preview")
+            && find_site(&Sites::of(cluster).all(), &host).is_none()
+        {
+            return Ok(false);
+        }
         // Without the tenant, the cluster may have members that cannot decode the version.
         if let Some(tenant) =
             tenant.filter(|tenant| !dry_run && cluster.find_tenant(tenant).is_none())
@@ -151,6 +157,10 @@ async fn restore_one(
     }
     if let Some(site) = record.decode::<Site>() {
         check_site(&site.host, &site.target)?;
+        // The content of a preview does not return either.
+        if site.preview.is_some() {
+            return Ok(false);
+        }
         if site.tenant.is_some() || !site.history.is_empty() && cluster.has_claims().await? {
             return Box::pin(restore_live_version(cluster, site, request)).await;
         }

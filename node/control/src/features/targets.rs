@@ -6,11 +6,12 @@ use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::{
         hint::Reason,
+        overview::ReplicaClass,
         site::{parse_target, split_name},
     },
     claim::Owner,
     command::LEVEL_CLAIMS,
-    id::{Cid, PeerId, Rev},
+    id::{Cid, PeerId, PinSeq, Rev},
     name::Name,
     pin::{Pin, PinMode},
     site::{Site, target_root},
@@ -32,10 +33,12 @@ use crate::{
 pub(super) const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Causes for which the gateways cannot serve a target.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Faults {
     pub(super) unpinned: bool,
     pub(super) denied: bool,
+    /// Whether no peer that responds has a copy.
+    pub(super) unavailable: bool,
 }
 
 /// Pin of the root of a target.
@@ -47,18 +50,21 @@ enum RootPin {
     Kept,
 }
 
-fn examine(state: &dyn StateRead, roots: &[Cid]) -> Result<Vec<(Cid, RootPin)>, StoreError> {
+/// Pin of a root, with its number.
+type Examined = (RootPin, Option<PinSeq>);
+
+fn examine(state: &dyn StateRead, roots: &[Cid]) -> Result<Vec<(Cid, Examined)>, StoreError> {
     let has_claims = StateHeader::load(state)?.feature_level >= LEVEL_CLAIMS;
     let examine = |root: &Cid| {
         let Some(pin) = recursive_pin(state, root)? else {
-            return Ok((*root, RootPin::Missing));
+            return Ok((*root, (RootPin::Missing, None)));
         };
         // These owners come first.
         let first = pin.claims.as_ref().and_then(|claims| claims.owners.first());
         Ok(
             match matches!(first, Some(Owner::Version(..) | Owner::Name(_))) || !has_claims {
-                true => (*root, RootPin::Kept),
-                false => (*root, RootPin::Unclaimed),
+                true => (*root, (RootPin::Kept, Some(pin.seq))),
+                false => (*root, (RootPin::Unclaimed, Some(pin.seq))),
             },
         )
     };
@@ -67,7 +73,7 @@ fn examine(state: &dyn StateRead, roots: &[Cid]) -> Result<Vec<(Cid, RootPin)>, 
 
 /// Roots of websites and names, and their pins, with the examined revision of the state.
 #[derive(Debug, Default)]
-pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, RootPin>)>);
+pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, Examined>)>);
 
 /// Returns the pin of a root if it keeps all content below the root.
 pub(super) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
@@ -89,7 +95,9 @@ impl Targets<'_> {
     /// Returns the faults of targets in their order, also without a quorum.
     pub(super) async fn faults(&self, targets: &[&str]) -> Result<Vec<Faults>, ClusterError> {
         let pins = targets.iter().zip(self.root_pins(targets).await?);
-        let faults = pins.map(|(target, pin)| Faults {
+        let faults = pins.map(|(target, (pin, seq))| Faults {
+            unavailable: seq.and_then(|seq| self.0.replicas().class_of(seq))
+                == Some(ReplicaClass::Unavailable),
             unpinned: pin == RootPin::Missing,
             denied: self.is_denied(target),
         });
@@ -97,7 +105,7 @@ impl Targets<'_> {
     }
 
     /// Returns the pins of targets in their order. Reads the state only after a change.
-    async fn root_pins(&self, targets: &[&str]) -> Result<Vec<RootPin>, ClusterError> {
+    async fn root_pins(&self, targets: &[&str]) -> Result<Vec<Examined>, ClusterError> {
         let (store, examined) = (self.0.consensus().state(), &Features::of(self.0).roots.0);
         let rev = store.position().rev;
         let mut known = match &*examined.lock() {
@@ -115,7 +123,7 @@ impl Targets<'_> {
         let pin = |root: Option<Cid>| known.get(&root?).copied();
         Ok(roots
             .into_iter()
-            .map(|root| pin(root).unwrap_or(RootPin::Kept))
+            .map(|root| pin(root).unwrap_or((RootPin::Kept, None)))
             .collect())
     }
 
@@ -126,7 +134,7 @@ impl Targets<'_> {
         // `None` stands for denied content.
         let pins = Vec::from_iter(
             pins.zip(&targets)
-                .map(|(pin, target)| (!self.is_denied(target)).then_some(pin)),
+                .map(|((pin, _), target)| (!self.is_denied(target)).then_some(pin)),
         );
         let subject = |fault: Option<RootPin>| {
             let mut found = owners.iter().zip(&pins).filter(|(_, pin)| **pin == fault);

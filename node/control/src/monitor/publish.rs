@@ -234,6 +234,8 @@ pub struct Sampler {
     /// Capacity of the IPFS repository in bytes, or 0 if unknown.
     storage_max: AtomicU64,
     storage_limit_key: Mutex<Option<&'static str>>,
+    /// Size of the IPFS repository in bytes.
+    stored_bytes: Mutex<Option<u64>>,
     certificate_problem: Box<dyn Fn() -> Option<CertificateProblem> + Send + Sync>,
     verified: watch::Receiver<Option<LastVerified>>,
 }
@@ -263,6 +265,7 @@ impl Sampler {
             last_number: AtomicU64::new(0),
             storage_max: AtomicU64::new(0),
             storage_limit_key: Mutex::default(),
+            stored_bytes: Mutex::default(),
             certificate_problem: Box::new(|| None),
             verified: watch::channel(None).1,
         }
@@ -324,6 +327,7 @@ impl Sampler {
                 .announcement_totals()
                 .and_then(|totals| totals.reach),
             verified: *self.verified.borrow(),
+            stored_bytes: *self.stored_bytes.lock(),
             reachability: self.ipfs.reachability(),
             ..Ping::default()
         };
@@ -382,6 +386,7 @@ impl Sampler {
         };
         if measured.is_ok() {
             self.read_capacity().await;
+            *self.stored_bytes.lock() = self.ipfs.repo_stat().await.ok().map(|stat| stat.repo_size);
         }
         let (value, weight, valid) = match measured {
             Ok((bytes, weight, valid)) => (bytes.to_string(), weight, valid),
@@ -467,6 +472,9 @@ pub struct Ping {
     /// Way in which other IPFS nodes reach the embedded node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reachability: Option<Reachability>,
+    /// Size of the IPFS repository in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
 }
 
 /// Problem with a certificate of a peer.

@@ -19,6 +19,7 @@ use tokio_rustls::rustls::{
 };
 use yasna::{ASN1Result, BERReader, Tag, tags::TAG_UTCTIME};
 
+use super::certificate_directory::CertificateDirectory;
 use crate::env::{Disk, Env, SerialExecutor, wall_clock};
 
 /// Chain of certificates with the key of the first one. Cheap to clone.
@@ -81,6 +82,18 @@ impl Certificate {
             (Ok(parsed), Ok(name)) => verify_server_name(&parsed, &name).is_ok(),
             _ => false,
         }
+    }
+
+    /// Returns the host names in lower case. A wildcard starts with `*.`.
+    pub(super) fn names(&self) -> Vec<String> {
+        let parsed = self.key.cert.first().map(webpki::EndEntityCert::try_from);
+        let Some(Ok(parsed)) = parsed else {
+            return Vec::new();
+        };
+        parsed
+            .valid_dns_names()
+            .map(str::to_ascii_lowercase)
+            .collect()
     }
 
     /// Returns whether the validity has ended.
@@ -196,23 +209,36 @@ async fn read_files(
     paths: &[PathBuf; 2],
 ) -> Result<Certificate, TlsError> {
     let [chain, key] = paths.clone();
-    let read = executor.run(move || {
-        let read = |path: &Path| match disk.read(path, limits::CONFIG_BYTES_MAX) {
-            Ok(bytes) => Ok(decode_file(&bytes).into_owned()),
-            Err(error) => Err(TlsError::new(path, error)),
-        };
-        Certificate::from_pem(&read(&chain)?, &read(&key)?).map_err(|error| match error {
-            PemError::Chain(reason) => TlsError::new(&chain, reason),
-            PemError::Key(reason) => TlsError::new(&key, reason),
-        })
-    });
+    let read = executor.run(move || read_pair(&*disk, &chain, &key));
     read.await.map_err(|e| TlsError::new(&paths[0], e))?
+}
+
+pub(super) fn read_pem(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
+    match disk.read(path, limits::CONFIG_BYTES_MAX) {
+        Ok(bytes) => Ok(decode_file(&bytes).into_owned()),
+        Err(error) => Err(TlsError::new(path, error)),
+    }
+}
+
+pub(super) fn read_pair(
+    disk: &dyn Disk,
+    chain: &Path,
+    key: &Path,
+) -> Result<Certificate, TlsError> {
+    Certificate::from_pem(&read_pem(disk, chain)?, &read_pem(disk, key)?).map_err(|error| {
+        match error {
+            PemError::Chain(reason) => TlsError::new(chain, reason),
+            PemError::Key(reason) => TlsError::new(key, reason),
+        }
+    })
 }
 
 /// Certificates of a server, selected by the host name that a client requests.
 #[derive(Debug, Default)]
 pub struct Certificates {
     by_name: RwLock<BTreeMap<String, Certificate>>,
+    /// Certificates of the operator, which take precedence.
+    directory: Option<Arc<CertificateDirectory>>,
     /// Certificate for all other names.
     files: Option<Arc<CertificateFiles>>,
     /// Name whose certificate replaces missing files.
@@ -224,9 +250,16 @@ impl Certificates {
     pub fn new(files: Option<Arc<CertificateFiles>>, default_name: Option<String>) -> Self {
         Self {
             by_name: RwLock::default(),
+            directory: None,
             files,
             default_name,
         }
+    }
+
+    /// Prefers the certificates in a directory.
+    #[must_use]
+    pub fn with_directory(self, directory: Option<Arc<CertificateDirectory>>) -> Self {
+        Self { directory, ..self }
     }
 
     /// Sets the certificate of a name in lower case. Open connections continue.
@@ -250,11 +283,28 @@ impl Certificates {
             .is_some_and(|found| !found.is_expired() && found.contains(name))
     }
 
-    fn select(&self, name: &str) -> Option<Certificate> {
-        match (self.get(name), &self.files) {
-            (Some(own), _) if !own.is_expired() => Some(own),
-            (_, Some(files)) => Some(files.current()),
-            (expired, None) => expired.or_else(|| self.get(self.default_name.as_ref()?)),
+    /// Returns the certificate that clients receive for a name, even if it is unsuitable.
+    pub fn select(&self, name: &str) -> Option<Certificate> {
+        let own = self
+            .directory
+            .as_ref()
+            .and_then(|directory| directory.find(name));
+        let mut expired = None;
+        for found in own.into_iter().chain(self.get(name)) {
+            if !found.is_expired() {
+                return Some(found);
+            }
+            expired = Some(found);
+        }
+        match self.files.as_ref().map(|files| files.current()) {
+            Some(general) if expired.is_none() || general.contains(name) => Some(general),
+            _ => expired.or_else(|| {
+                let name = self.default_name.as_ref()?;
+                self.directory
+                    .as_ref()
+                    .and_then(|directory| directory.find(name))
+                    .or_else(|| self.get(name))
+            }),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! HTTP server and client over any byte stream, without knowledge of endpoints.
 
 pub mod access_log;
+pub mod certificate_directory;
 pub mod certificates;
 pub mod client;
 mod connection;

@@ -10,6 +10,7 @@ use ipfs_cluster_protocol::{
         query::escape_component,
     },
     id::Cid,
+    units::format_size,
 };
 
 use super::{generated::Place, request::GatewayRequest};
@@ -49,7 +50,10 @@ pub(super) async fn listing(
 }
 
 fn render(place: &Place, entries: &[ContentEntry], mut more: bool) -> String {
-    let (mut page, href) = ("<table>\n".to_owned(), &place.href);
+    let (mut page, href) = (
+        "<table class=\"files\">\n<tr><th>Name</th><th>CID</th><th>Size</th></tr>\n".to_owned(),
+        &place.href,
+    );
     if place.has_parent {
         let _ = writeln!(
             page,
@@ -63,7 +67,7 @@ fn render(place: &Place, entries: &[ContentEntry], mut more: bool) -> String {
             break;
         }
         let (slash, size) = match entry.kind {
-            ContentKind::File => ("", entry.size.to_string()),
+            ContentKind::File => ("", format_size(entry.size)),
             ContentKind::Directory => ("/", String::new()),
             ContentKind::Symlink => ("", String::new()),
         };

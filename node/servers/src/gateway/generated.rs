@@ -13,10 +13,13 @@ use super::{
 use crate::response::{Response, escape_html};
 
 /// Version of the layout, as part of the ETag.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// `Cache-Control` of the pages, whose appearance depends on the version of this program.
 const CACHE: HeaderValue =
     HeaderValue::from_static("public, max-age=604800, stale-while-revalidate=2678400");
+
+/// Style of the pages, with the colors of the console.
+const STYLE: &str = include_str!("generated.css");
 
 /// Address under which a client finds the base of a website.
 #[derive(Debug, Clone, Copy)]
@@ -87,8 +90,10 @@ impl Place {
     pub(super) fn page(&self, words: &str, body: &str, etag: String) -> Response {
         let Self { title, heading, .. } = self;
         let page = format!(
-            "<!DOCTYPE html>\n<html><head><meta charset=\"utf-8\"><title>{title}</title></head><body>\n\
-             <h1>{words} {heading}</h1>\n{body}</body></html>\n"
+            "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
+             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
+             <title>{title}</title><style>{STYLE}</style></head><body><main>\n\
+             <h1>{words} {heading}</h1>\n{body}</main></body></html>\n"
         );
         let len = Some(page.len() as u64);
         let mut response = ContentResponse::new("text/html; charset=utf-8", etag, len);

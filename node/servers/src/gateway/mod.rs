@@ -9,20 +9,25 @@
 //! [`generated`] pages.
 //!
 //! [`service`] routes a request by its host. The host contains a root ([`subdomain`]), or [`names`]
-//! finds the root of a website, a DNSLink or an IPNS key. On such hosts, [`website`] applies
-//! [`redirects`]. [`pages`] keeps small responses in memory.
+//! finds the root of a website, a DNSLink or an IPNS key. [`site`] serves the websites of the
+//! cluster, with [`compression`] and [`hashed_names`], and [`website`] all other hosts. [`pages`] keeps
+//! small responses in a [`cache`].
 
+mod cache;
 mod codec;
+mod compression;
 mod content_response;
 mod content_type;
 mod dag_page;
 mod directory;
 mod generated;
+mod hashed_names;
 mod names;
 mod pages;
 mod ranges;
 mod request;
 mod service;
+mod site;
 mod subdomain;
 #[cfg(test)]
 mod tests;
@@ -36,7 +41,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, head
 use ipfs_cluster_control::{
     cluster::Cluster,
     config::EmbeddedIpfs,
-    features::{names::SearchScope, sites::redirects},
+    features::{names::SearchScope, sites::Sites},
 };
 use ipfs_cluster_ipfs::{
     BlockSource, IpfsError, IpfsNode, denylist::Subject, embedded::Embedded, export, read,
@@ -103,16 +108,19 @@ async fn handle<B>(
     }
 }
 
-/// Adds the CORS headers, and removes the body from a response to `HEAD`.
-fn complete(method: &Method, mut response: Response) -> Response {
-    for (name, value) in CORS_HEADERS {
-        let entry = response.headers_mut().entry(name);
-        entry.or_insert(HeaderValue::from_static(value));
-    }
+fn without_body_for_head(method: &Method, mut response: Response) -> Response {
     if method == Method::HEAD {
         *response.body_mut() = empty_body();
     }
     response
+}
+
+fn add_cors(headers: &mut HeaderMap) {
+    for (name, value) in CORS_HEADERS {
+        headers
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
+    }
 }
 
 async fn get<B>(
@@ -426,8 +434,10 @@ pub async fn serve_gateway(
             scope,
         },
         pages: pages::PageCache::default(),
-        rules: redirects::RuleCache::default(),
+        rules: cache::Cache::new(service::RULES_BYTES_MAX),
+        compressor: compression::Compressor::new(&*env.executors),
     });
+    Sites::of(cluster).set_gateway_settings(config.gateway_hosts.clone(), scope);
     let filter = request()
         .and(endpoint)
         .then(move |request: Request<_>, endpoint| {
@@ -437,9 +447,11 @@ pub async fn serve_gateway(
                 let response = timeout(service.timeout, service.respond(request, endpoint)).await;
                 let response = response.unwrap_or_else(|_| {
                     let text = format!("failed to find the content within {:?}", service.timeout);
-                    ApiError::new(StatusCode::GATEWAY_TIMEOUT, text).gateway()
+                    let mut response = ApiError::new(StatusCode::GATEWAY_TIMEOUT, text).gateway();
+                    add_cors(response.headers_mut());
+                    response
                 });
-                complete(&method, response)
+                without_body_for_head(&method, response)
             }
         });
     let listen = &config.gateway_listen_multiaddress;

@@ -6,13 +6,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use hashlink::LruCache;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
-use parking_lot::Mutex;
+use ipfs_cluster_runtime::http::Body;
 use tokio::time::Instant;
 
-use super::{CORS_HEADERS, request::matches_etag};
+use super::{CORS_HEADERS, cache::Cache, request::matches_etag};
 use crate::{
     error::ApiError,
     response::{self, Response, empty_body, full_body},
@@ -48,8 +47,6 @@ pub(super) fn page_key<B>(request: &Request<B>) -> Option<Vec<u8>> {
 pub(super) struct Page {
     headers: HeaderMap,
     body: Bytes,
-    /// Estimated memory in bytes.
-    bytes: usize,
     expires: Instant,
     /// Number of blocks that the node had removed before the read. Content disappears with the
     /// garbage collection.
@@ -64,6 +61,7 @@ impl Page {
         let mut response = if etag.is_some_and(|etag| matches_etag(request, etag)) {
             headers.remove(header::CONTENT_LENGTH);
             headers.remove(header::CONTENT_TYPE);
+            headers.remove(header::CONTENT_ENCODING);
             response::new(StatusCode::NOT_MODIFIED, empty_body())
         } else {
             response::new(StatusCode::OK, full_body(self.body.clone()))
@@ -74,68 +72,70 @@ impl Page {
 }
 
 /// Recently requested pages.
-pub(super) struct PageCache(Mutex<Pages>);
-
-struct Pages {
-    by_key: LruCache<Vec<u8>, Arc<Page>>,
-    bytes: usize,
-}
+pub(super) struct PageCache(Cache<Arc<Page>>);
 
 impl Default for PageCache {
     fn default() -> Self {
-        // The size in bytes is the limit.
-        let by_key = LruCache::new(usize::MAX);
-        Self(Mutex::new(Pages { by_key, bytes: 0 }))
+        Self(Cache::new(CACHE_BYTES_MAX))
+    }
+}
+
+/// Returns the value of `Content-Length`.
+pub(super) fn declared_len(headers: &HeaderMap) -> Option<usize> {
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+}
+
+/// Reads a body that has a declared size.
+pub(super) async fn read_whole(body: Body, len: usize) -> Result<Bytes, ApiError> {
+    // The copy releases each block, which can be much larger than its part of the file.
+    let (mut frames, mut body) = (Limited::new(body, len), Vec::with_capacity(len));
+    while let Some(frame) = frames.frame().await {
+        body.extend_from_slice(
+            &frame
+                .map_err(ApiError::internal)?
+                .into_data()
+                .unwrap_or_default(),
+        );
+    }
+    match body.len() < len {
+        true => Err(ApiError::internal("file is shorter than its declared size")),
+        false => Ok(body.into()),
     }
 }
 
 impl PageCache {
     pub(super) fn get(&self, key: &[u8], removals: u64) -> Option<Arc<Page>> {
-        let page = self.0.lock().by_key.get(key).cloned();
+        let page = self.0.get(key);
         page.filter(|page| page.removals == removals && Instant::now() < page.expires)
     }
 
     /// Stores a response if it is small, and returns it.
     pub(super) async fn keep(&self, key: Vec<u8>, removals: u64, response: Response) -> Response {
-        let len = response.headers().get(header::CONTENT_LENGTH);
-        let len = len.and_then(|len| len.to_str().ok()?.parse().ok());
-        let Some(len) = len.filter(|len| *len <= PAGE_BYTES_MAX) else {
+        let Some(len) = declared_len(response.headers()).filter(|len| *len <= PAGE_BYTES_MAX)
+        else {
             return response;
         };
         let (mut head, body) = response.into_parts();
-        // The copy releases each block, which can be much larger than its part of the file.
-        let (mut frames, mut body) = (Limited::new(body, len), Vec::with_capacity(len));
-        while let Some(frame) = frames.frame().await {
-            match frame {
-                Ok(frame) => body.extend_from_slice(&frame.into_data().unwrap_or_default()),
-                Err(error) => return ApiError::internal(error).gateway(),
-            }
-        }
-        if body.len() < len {
-            return ApiError::internal("file is shorter than its declared size").gateway();
-        }
+        let body = match read_whole(body, len).await {
+            Ok(body) => body,
+            Err(error) => return error.gateway(),
+        };
         head.headers.reserve(CORS_HEADERS.len());
         let header_bytes: usize = head.headers.values().map(|value| value.len()).sum();
         let page = Arc::new(Page {
             headers: head.headers,
-            body: body.into(),
-            bytes: ENTRY_BYTES + key.len() + header_bytes + len,
+            body,
             expires: Instant::now() + PAGE_LIFETIME,
             removals,
         });
-        self.insert(key, page.clone());
+        self.0
+            .insert(key, page.clone(), ENTRY_BYTES + header_bytes + len);
         page.response(&HeaderMap::new())
-    }
-
-    fn insert(&self, key: Vec<u8>, page: Arc<Page>) {
-        let pages = &mut *self.0.lock();
-        pages.bytes += page.bytes;
-        pages.bytes -= pages.by_key.insert(key, page).map_or(0, |old| old.bytes);
-        while pages.bytes > CACHE_BYTES_MAX
-            && let Some((_, oldest)) = pages.by_key.remove_lru()
-        {
-            pages.bytes -= oldest.bytes;
-        }
     }
 }
 
@@ -158,7 +158,6 @@ mod tests {
                 .keep(vec![n], 0, page(PAGE_BYTES_MAX, PAGE_BYTES_MAX))
                 .await;
             assert!(cache.get(&[0], 0).is_some());
-            assert!(cache.0.lock().by_key.len() * PAGE_BYTES_MAX <= CACHE_BYTES_MAX);
         }
         assert!(cache.get(&[1], 0).is_none());
         assert!(cache.get(&[0], 1).is_none());

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Request, StatusCode};
-use ipfs_cluster_control::features::{names::Resolver, sites::redirects::RuleCache};
+use ipfs_cluster_control::features::{names::Resolver, sites::files::Rules};
 use ipfs_cluster_ipfs::{BlockSource, IpfsNode, embedded::Embedded};
 use ipfs_cluster_protocol::{
     api::{
@@ -15,7 +15,9 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
-    Endpoint,
+    Endpoint, add_cors,
+    cache::Cache,
+    compression::Compressor,
     content_response::Disposition,
     generated::{Generated, Mount},
     handle,
@@ -32,6 +34,9 @@ use crate::{
     routing::records::record_response,
 };
 
+/// Maximum estimated size of the parsed rules of all websites in bytes.
+pub(super) const RULES_BYTES_MAX: usize = 32 * 1024 * 1024;
+
 pub(super) struct GatewayService {
     pub(super) node: Arc<Embedded>,
     /// Whether the gateway serves only content of the cluster.
@@ -42,7 +47,8 @@ pub(super) struct GatewayService {
     pub(super) timeout: Duration,
     pub(super) names: Names,
     pub(super) pages: PageCache,
-    pub(super) rules: RuleCache,
+    pub(super) rules: Cache<Arc<Rules>>,
+    pub(super) compressor: Compressor,
 }
 
 impl GatewayService {
@@ -53,14 +59,34 @@ impl GatewayService {
     ) -> Response {
         self.node.client_seen();
         let site = match subdomain::route_by_host(&request, &self.hosts) {
-            HostRoute::Response(response) => return response,
+            HostRoute::Response(mut response) => {
+                add_cors(response.headers_mut());
+                return response;
+            }
             HostRoute::Root(root) => Ok(Some(Website::of_root(&root))),
             HostRoute::Name(name) => self.names.require(&name).await.map(Some),
             HostRoute::Path => {
                 let endpoint = endpoint.as_ref().ok().map(|found| &found.endpoint);
-                self.site_of_host(&request, endpoint).await
+                match self.site_of_host(&request, endpoint).await {
+                    // Only a website can remove the CORS headers.
+                    Ok(Some((site, host))) if self.names.resolver.is_site(&host) => {
+                        return self.site(request.map(drop), &site, &host).await;
+                    }
+                    found => found.map(|found| found.map(|(site, _)| site)),
+                }
             }
         };
+        let mut response = self.by_specification(request, site, endpoint).await;
+        add_cors(response.headers_mut());
+        response
+    }
+
+    async fn by_specification(
+        &self,
+        request: Request<RequestBody>,
+        site: Result<Option<Website>, ApiError>,
+        endpoint: Result<Matched<Endpoint>, Response>,
+    ) -> Response {
         let found = match (site, endpoint) {
             (Ok(Some(site)), _) => return self.website(request.map(drop), &site).await,
             (Ok(None), Ok(found)) => found,
@@ -81,7 +107,7 @@ impl GatewayService {
         }
     }
 
-    /// Returns the website of the host, or `None` if the path determines the response.
+    /// Returns the content and the name of the host, or `None` if the path determines the response.
     ///
     /// A website hides `/ipfs/CID`, because foreign pages would run in its origin. Blocks, archives
     /// and the routing API stay available, because IPFS nodes may know the peer by the same name.
@@ -89,7 +115,7 @@ impl GatewayService {
         &self,
         request: &Request<B>,
         endpoint: Option<&Endpoint>,
-    ) -> Result<Option<Website>, ApiError> {
+    ) -> Result<Option<(Website, String)>, ApiError> {
         let host = subdomain::host_name(request.headers());
         let Some(host) = host.filter(|host| is_domain(host) && !self.hosts.contains(host)) else {
             return Ok(None);
@@ -103,10 +129,14 @@ impl GatewayService {
             }
             Some(Endpoint::Names) if request::wants_record(request) => Ok(None),
             // Links with a CID must not depend on DNS.
-            Some(_) if !self.names.resolver.is_site(&host) => {
-                Ok(self.names.resolve(&host).await.ok().flatten())
-            }
-            _ => self.names.require(&host).await.map(Some),
+            Some(_) if !self.names.resolver.is_site(&host) => Ok(self
+                .names
+                .resolve(&host)
+                .await
+                .ok()
+                .flatten()
+                .zip(Some(host))),
+            _ => Ok(Some((self.names.require(&host).await?, host))),
         }
     }
 

@@ -94,7 +94,8 @@ async fn site() -> Site {
             scope: SearchScope::Cluster,
         },
         pages: pages::PageCache::default(),
-        rules: redirects::RuleCache::default(),
+        rules: cache::Cache::new(service::RULES_BYTES_MAX),
+        compressor: compression::Compressor::new(&*real::env().executors),
     };
     Site {
         service,
@@ -130,8 +131,9 @@ impl Site {
             request = request.header(*name, *value);
         }
         let request = request.body(()).unwrap();
-        let response = self.service.content(&request, None).await;
-        let (head, body) = complete(request.method(), response).into_parts();
+        let mut response = self.service.content(&request, None).await;
+        add_cors(response.headers_mut());
+        let (head, body) = without_body_for_head(request.method(), response).into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (head.status.as_u16(), head.headers, body)
     }
@@ -530,7 +532,7 @@ async fn directory_serves_index_page_or_listing() {
     );
     let (status, headers, body) = site.get("/many/", &[]).await;
     let page = String::from_utf8(body.to_vec()).unwrap();
-    assert_eq!((status, page.matches("<tr>").count()), (200, 41));
+    assert_eq!((status, page.matches("<tr><td>").count()), (200, 41));
     assert!(page.contains("/many/7%20%26\">7 &amp;</a>"), "{page}");
     let etag = headers["etag"].to_str().unwrap().to_owned();
     assert_eq!(site.get("/many/", &[("if-none-match", &etag)]).await.0, 304);

@@ -1,29 +1,26 @@
-//! Serves a directory under its own host name.
+//! Serves a CID, a DNSLink or an IPNS key under its own host name, as the specifications describe.
 //!
-//! For a path that the directory lacks, the gateway tries the recent versions of the website, the
-//! rules in `_redirects`, and an error page, in this order.
+//! For a path that the directory lacks, the gateway tries the rules in `_redirects`, then an error page.
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
-use ipfs_cluster_control::features::sites::redirects::{self, on_same_host};
+use http::{HeaderValue, Request, StatusCode, Uri, header};
+use ipfs_cluster_control::features::sites::{
+    files::ERROR_PAGES,
+    pattern::{Visit, normalize},
+    redirects::{self, Dialect, on_same_host},
+};
 use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{api::query::unescape_bytes, id::Cid};
-use tokio::time::timeout;
 
 use super::{
-    IPFS_PATH, content_response::set, generated::Mount, handle, request::GatewayRequest,
-    service::GatewayService,
+    IPFS_PATH, content_response::set, generated::Mount, request::GatewayRequest,
+    service::GatewayService, site::is_part_of_page,
 };
 use crate::{
     error::ApiError,
     response::{self, Response},
 };
-
-/// Pages for missing paths: the name that Kubo uses, and the name that site generators use.
-const ERROR_PAGES: [&str; 2] = ["/ipfs-404.html", "/404.html"];
-/// Maximum time for the search of a file in all former versions.
-const FORMER_VERSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Content of a host.
 #[derive(Debug)]
@@ -37,7 +34,7 @@ pub(super) struct Website {
     pub(super) aliases: Vec<String>,
 }
 
-fn join(base: &str, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
+pub(super) fn join(base: &str, path: &str, query: Option<&str>) -> Result<Uri, ApiError> {
     let target = match query {
         Some(query) => [base, path, "?", query].concat(),
         None => [base, path].concat(),
@@ -102,14 +99,6 @@ impl Website {
     }
 }
 
-/// Returns whether a page requests one of its scripts, styles or images.
-fn is_part_of_page(headers: &HeaderMap) -> bool {
-    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
-    let is_from_browser =
-        headers.contains_key(header::REFERER) || headers.contains_key("sec-fetch-dest");
-    is_from_browser && !accept.is_some_and(|accept| accept.contains("text/html"))
-}
-
 impl GatewayService {
     /// Returns the address of a path in the path gateway, unless a rule denies the path below the name.
     pub(super) fn allowed_uri(
@@ -158,16 +147,16 @@ impl GatewayService {
         site: &Website,
     ) -> Result<Option<Response>, ApiError> {
         // Pages that were loaded before a deployment refer to files with the hashes of their version.
-        if is_part_of_page(request.headers()) {
-            let former = self.former_file(&mut request, uri, site);
-            if let Ok(Some(file)) = timeout(FORMER_VERSIONS_TIMEOUT, former).await {
-                return Ok(Some(file));
-            }
+        let path = normalize(uri.path());
+        if is_part_of_page(request.headers())
+            && let Some(file) = self.former_file(&request, site, &path).await
+        {
+            return Ok(Some(file));
         }
         let rule = self
-            .rules
-            .find(&self.source(), &site.base, uri.path())
-            .await;
+            .rules(&site.base, Dialect::Specification)
+            .await?
+            .for_missing(Visit::new("", &path));
         let invalid = |e| ApiError::internal(format_args!("could not parse _redirects: {e}"));
         let Some((status, to)) = rule.map_err(invalid)? else {
             for path in ERROR_PAGES {
@@ -187,30 +176,6 @@ impl GatewayService {
         }
         *request.uri_mut() = self.allowed_uri(site, &to, None)?;
         Ok(Some(self.content(&request, Some(site.mount(""))).await))
-    }
-
-    /// Returns a file of the latest former version that has it.
-    async fn former_file(
-        &self,
-        request: &mut Request<()>,
-        uri: &Uri,
-        site: &Website,
-    ) -> Option<Response> {
-        for base in self.names.former_bases(site).await {
-            *request.uri_mut() = join(&base, uri.path(), uri.query()).ok()?;
-            // A search in the network for a version without a pin would delay the response.
-            let old = handle(
-                &self.node,
-                &self.node.cluster_blocks(),
-                &*request,
-                Some(site.mount("")),
-            )
-            .await;
-            if old.status().is_success() || old.status() == StatusCode::NOT_MODIFIED {
-                return Some(old);
-            }
-        }
-        None
     }
 
     /// Returns a whole file with the status of an error, or `None` if the file is missing.

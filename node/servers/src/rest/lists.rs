@@ -45,12 +45,22 @@ impl ListRequest {
             }
         }
         let page = PageRequest::from_query(query).map_err(ApiError::bad_request)?;
-        let conditions = PinConditions::from_query(query).map_err(ApiError::bad_request)?;
+        let mut conditions = PinConditions::from_query(query).map_err(ApiError::bad_request)?;
         let checked = request.cluster.check_conditions(&conditions);
         checked.map_err(|e| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, e.to_string()))?;
-        let order = match page {
-            Some(_) => PinOrder::NewestFirst,
-            None => PinOrder::OldestFirst,
+        let order = match (&page, query.get("order"), query.get("cid-prefix")) {
+            (None, "", "") | (Some(_), "oldest", _) => PinOrder::OldestFirst,
+            (None, ..) => return Err(ApiError::bad_request("order and cid-prefix require limit")),
+            (Some(_), "" | "newest", _) => PinOrder::NewestFirst,
+            (Some(_), "name", _) => {
+                conditions.name_prefix.get_or_insert_default();
+                PinOrder::NewestFirst
+            }
+            _ => {
+                return Err(ApiError::bad_request(
+                    "invalid order: use newest, oldest or name",
+                ));
+            }
         };
         let list = PinList {
             conditions,
@@ -77,6 +87,12 @@ pub(super) async fn statuses(
         let pins = cluster.selected_statuses(list, details);
         return Ok(with_cursor(response::json_lines(pins).await, ""));
     };
+    let prefix = request.query.get("cid-prefix");
+    if !prefix.is_empty() {
+        let found =
+            cluster.status_page_by_cid((&list, prefix), details, page.position.clone(), page.limit);
+        return Ok(page_response(found.await?, &page).await);
+    }
     let from = list.position(page.position.as_deref());
     let from = from.map_err(ApiError::bad_request)?;
     let found = cluster.status_list_page(&list, details, from, page.limit);
@@ -88,6 +104,9 @@ pub(super) async fn allocations(
     request: &ApiRequest,
     types: PinTypeFilter,
 ) -> Result<Response, ApiError> {
+    if !request.query.get("cid-prefix").is_empty() {
+        return Err(ApiError::bad_request("only /pins supports cid-prefix"));
+    }
     let ListRequest { list, page } = ListRequest::new(request, types, StatusFilter::ALL)?;
     let cluster = &request.cluster;
     let Some(page) = page else {

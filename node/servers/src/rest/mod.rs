@@ -22,6 +22,7 @@ mod tokens;
 mod verify;
 
 use http::{HeaderValue, StatusCode};
+use ipfs_cluster_control::features::sites::Sites;
 use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
@@ -40,11 +41,11 @@ use ipfs_cluster_protocol::{
         name::{
             ExportedName, NameInfo, PrivateKey, PublishRequest, RenameKeyRequest, ResolvedName,
         },
-        overview::{ClusterHealth, Overview, OverviewPeer, PeerHealth},
+        overview::{ClusterHealth, Overview, OverviewPeer, OverviewSample, PeerHealth},
         peers::{AddPeerRequest, Bandwidth, ConnectGraph, PeerInfo, RepoGc, Version},
         pin::Pin,
         selection::ListedPin,
-        site::{SetSiteRequest, SiteInfo, VersionInfo},
+        site::{PreviewInfo, SetSiteRequest, SiteInfo, VersionInfo},
         status::GlobalPinInfo,
         tenant::{TenantInfo, TenantSettings},
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
@@ -60,8 +61,8 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL,
-    PAGE, PAUSE, PIN, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS,
-    TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
+    ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL,
+    STATUS, TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -133,6 +134,8 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[VERIFY]), json::<Verification>(), errors(&[400, 500, 503]);
     GET "/sites" Read, tenants => sites::list(r).await;
         "sites", "List the websites", json::<Vec<SiteInfo>>(), errors(&[500]);
+    GET "/sites/{host}" Read, tenants, sites => ok(&Sites::of(&r.cluster).get(r.path_parameter()).await?);
+        "site", "Return a website with its health and its previews", json::<SiteInfo>(), errors(&[400, 404, 500]);
     POST "/sites/{host}" Pin, tenants, sites => sites::set(r).await;
         "siteSet", "Create a website or change its content", parameters(&[KEEP]),
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
@@ -145,6 +148,11 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/sites/{host}/rollback" Pin, tenants, sites => sites::roll_back(r).await;
         "siteRollback", "Serve another version of a website",
         parameters(&[ROLLBACK]), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/sites/{host}/previews/{name}" Pin, tenants, sites => sites::set_preview(r).await;
+        "previewSet", "Serve content as a preview of a website", parameters(&[PREVIEW]),
+        body::<SetSiteRequest>(), json::<PreviewInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
+    DELETE "/sites/{host}/previews/{name}" Pin, tenants, sites => sites::remove_preview(r).await;
+        "previewRemove", "Remove a preview with its content", errors(&[400, 404, 409, 500, 503]);
     GET "/names" Read, tenants => ok(&r.cluster.names().list_with_pins().await?);
         "names", "List the IPNS names", json::<Vec<NameInfo>>(), errors(&[500]);
     POST "/names/{name}" Admin => names::keep(r).await;
@@ -205,7 +213,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/pins" Read, like_go, tenants => pins::list(r).await;
         "statusAll", "Return the status of all pins on all peers",
-        parameters(&[STATUS, DETAILS, SELECTION, LOCAL, READ]),
+        parameters(&[STATUS, DETAILS, SELECTION, ORDER, LOCAL, READ]),
         lines::<ListedPin>(), position(), errors(&[400, 409, 500, 503]);
     POST "/pins" Pin, tenants => bulk::change_pins(r).await;
         "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, PIN]),
@@ -263,6 +271,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/overview" Read => health::overview(r).await;
         "overview", "Return the state of the cluster and its problems",
         json::<Overview>(), errors(&[500, 503]);
+    GET "/overview/history" Read => ok(&r.cluster.overview_history());
+        "overviewHistory", "Return figures of the last hour since the start of the peer, the oldest first",
+        json::<Vec<OverviewSample>>();
     GET "/health/live" Read => Ok(health::live(&r.cluster));
         "healthLive", "Check whether the peer needs a restart",
         json::<PeerHealth>(), reports_failure();

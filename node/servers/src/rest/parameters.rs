@@ -126,6 +126,17 @@ parameters! {
         "deploy", Text, "Host of a website. The upload stays for one hour, unless it becomes a \
             version of this website.";
     }
+    PREVIEW {
+        "expire-in", Text, "Time after which the preview ends, at most 90d. Default: 7d.";
+    }
+
+    /// Order of a page of pins.
+    ORDER {
+        "order", Choice(&["newest", "oldest", "name"]), "Order of the pages. Requires limit. \
+            Tenants have no order by name. Default: newest.";
+        "cid-prefix", Text, "First characters of the CIDs. Requires limit. The list has the order of the CIDs.";
+    }
+
     KEEP {
         "keep", Integer, "Number of the versions that stay, including the new one. Default: all.";
     }

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use http::StatusCode;
 use ipfs_cluster_control::features::sites::Sites;
 use ipfs_cluster_protocol::{
-    api::site::{SetSiteRequest, VERSION_PAGE_MAX},
+    api::site::{PREVIEW_LIFETIME, SetSiteRequest, VERSION_PAGE_MAX, parse_preview_lifetime},
     token::TokenScope,
 };
 
@@ -94,4 +94,45 @@ pub(super) async fn roll_back(request: ApiRequest) -> Result<Response, ApiError>
     let (host, path) = (&site.host, &site.target);
     tracing::info!(host, path, user = request.user, "site rolled back");
     ok(&site)
+}
+
+/// Returns the host and the name in the path of a preview.
+fn preview_path(request: &ApiRequest) -> (&str, &str) {
+    (
+        request.path.first().map_or("", String::as_str),
+        request.path.get(1).map_or("", String::as_str),
+    )
+}
+
+pub(super) async fn set_preview(mut request: ApiRequest) -> Result<Response, ApiError> {
+    let body: SetSiteRequest = request.read_json().await?;
+    let lifetime = request
+        .query
+        .get_all("expire-in")
+        .next()
+        .map_or(Ok(PREVIEW_LIFETIME), parse_preview_lifetime);
+    let (sites, lifetime) = (
+        Sites::of(&request.cluster),
+        lifetime.map_err(ApiError::bad_request)?,
+    );
+    let preview = sites
+        .set_preview(
+            preview_path(&request),
+            &body,
+            lifetime,
+            request.user.as_deref(),
+        )
+        .await?;
+    let (host, path) = (&preview.host, &preview.target);
+    tracing::info!(host, path, user = request.user, "preview set");
+    ok(&preview)
+}
+
+pub(super) async fn remove_preview(request: ApiRequest) -> Result<Response, ApiError> {
+    let (host, name) = preview_path(&request);
+    Sites::of(&request.cluster)
+        .remove_preview(host, name)
+        .await?;
+    tracing::info!(host, name, user = request.user, "preview removed");
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }

@@ -6,7 +6,10 @@ use ipfs_cluster_control::{
     config::{Config, init::CONFIG_FILE, values::parse_address},
     https::{CertificateProblem, Https, describe_expiry},
 };
-use ipfs_cluster_runtime::{env::Env, http::certificates::CertificateFiles};
+use ipfs_cluster_runtime::{
+    env::Env,
+    http::{certificate_directory::CertificateDirectory, certificates::CertificateFiles},
+};
 
 use super::{Finding, Outcome, PeerProcess, files::certificates};
 use crate::cli::{addresses::Addresses, fetch};
@@ -56,7 +59,11 @@ async fn check_files(config: &Config, env: &Env) -> Vec<Finding> {
         let (keys, domain) = match section {
             "tls" => (
                 "cert_file and key_file",
-                config.tls.domain.as_deref().filter(|_| !config.tls.acme),
+                config
+                    .tls
+                    .domain
+                    .as_deref()
+                    .filter(|_| !config.tls.acme && config.tls.cert_dir.is_none()),
             ),
             _ => ("ssl_cert_file and ssl_key_file", None),
         };
@@ -68,6 +75,25 @@ async fn check_files(config: &Config, env: &Env) -> Vec<Finding> {
                 format!("correct {keys} in {CONFIG_FILE}"),
             ),
         });
+    }
+    if let Some(path) = &config.tls.cert_dir {
+        let loaded = CertificateDirectory::load(env, path).await;
+        findings.push(
+            match loaded.and_then(|all| all.error().map_or(Ok(all.count()), Err)) {
+                Ok(0) => Finding::warning(
+                    "tls",
+                    format!("{} has no certificate with a key", path.display()),
+                    "add files such as NAME.crt and NAME.key",
+                ),
+                Ok(count) => Finding::ok(
+                    "tls",
+                    format!("certificates in {}: {count}", path.display()),
+                ),
+                Err(e) => {
+                    Finding::failure("tls", e.to_string(), "correct the file, or tls.cert_dir")
+                }
+            },
+        );
     }
     findings
 }

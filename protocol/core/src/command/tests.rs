@@ -13,6 +13,7 @@ use crate::{
     pin::{PinMode, PinType},
     records::RecordChange,
     request::{PinRequest, PinRequestId, PinRequestKey},
+    site::Preview,
     state::tests::{cid, name_key, name_record, peer, peers, spec},
     tenant::{Tenant, TenantAction, TenantChange, TenantSettings, WantedPin},
     time::Timestamp,
@@ -29,6 +30,7 @@ fn all() -> Vec<Command> {
         on_operations(),
         claims,
         on_tenants(),
+        on_previews(),
     ]
     .concat()
 }
@@ -309,6 +311,19 @@ fn on_tenants() -> Vec<Command> {
     actions.chain(records.map(Command::from)).collect()
 }
 
+fn on_previews() -> Vec<Command> {
+    let preview = Some(Preview::new("p".into(), "n".into(), Timestamp(5)));
+    let deploy = ClaimCommand::Deploy(Deployment {
+        preview,
+        ..Deployment::new("n".into(), "v".into())
+    });
+    let end = ClaimCommand::EndPreview {
+        host: "n".into(),
+        if_ended: true,
+    };
+    vec![Command::Claim(deploy), Command::Claim(end)]
+}
+
 fn change_name(change: NameChange) -> Command {
     let id = peer(1);
     Command::ChangeName { id, change }
@@ -437,6 +452,8 @@ const FORMS: &[&str] = &[
     "02a16d6368616e67655f7265636f7264a26174126163582c02a16172a8616e6174617af661701a000f424061771903e861668200006164806173666163746976656169f4",
     "02a16d6368616e67655f7265636f7264a26174136163584102a16163a3616ba4616e616e61736370696e61630161689820<1>617461746168616e",
     "02a16d6368616e67655f7265636f7264a261741361634802a1617282f6616e",
+    "02a165636c61696da1666465706c6f79a76168616e61746176616260616bf66170f4616ef66177a3616e61706168616e617505",
+    "02a165636c61696da16b656e645f70726576696577a26168616e6165f5",
 ];
 
 #[test]

@@ -39,6 +39,40 @@ pub struct Site {
     /// Tenant that owns the website and pays for its versions. `None` stands for the operator.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// Set if this website is a preview of another one.
+    #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
+}
+
+/// Marks a website that shows one version for another website, and ends by itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Preview {
+    /// Name among the previews of the website: one label of a host name.
+    #[serde(rename = "n")]
+    pub name: String,
+    /// Host of the website.
+    #[serde(rename = "h")]
+    pub of: String,
+    /// Time at which the preview ends.
+    #[serde(rename = "u")]
+    pub until: Timestamp,
+}
+
+impl Preview {
+    /// Describes a preview.
+    #[must_use]
+    pub fn new(name: String, of: String, until: Timestamp) -> Self {
+        Self { name, of, until }
+    }
+
+    /// Returns the host of the preview. Its label `preview` keeps the token of a website away from hosts
+    /// such as `www`, and lets one wildcard cover all previews.
+    #[must_use]
+    pub fn host(&self) -> String {
+        format!("{}.preview.{}", self.name, self.of)
+    }
 }
 
 /// Summary of the versions of a website.
@@ -86,6 +120,22 @@ pub struct FormerVersion {
 }
 
 impl Site {
+    /// Returns whether this is a preview of the website with a host.
+    #[must_use]
+    pub fn is_preview_of(&self, host: &str) -> bool {
+        self.preview
+            .as_ref()
+            .is_some_and(|preview| preview.of == host)
+    }
+
+    /// Returns whether this is a preview whose time is over.
+    #[must_use]
+    pub fn has_ended(&self, now: Timestamp) -> bool {
+        self.preview
+            .as_ref()
+            .is_some_and(|preview| preview.until <= now)
+    }
+
     /// Makes a version the live one.
     pub(crate) fn switch_to(&mut self, version: &Version, now: Timestamp) {
         let history = &mut self.history;
@@ -178,6 +228,7 @@ impl Record for Site {
                 updated_at: rows.now(),
                 history: History::default(),
                 tenant: None,
+                preview: None,
             }),
         }
         Ok(())

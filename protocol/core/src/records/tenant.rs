@@ -217,6 +217,15 @@ pub enum TenantAction {
 }
 
 impl TenantAction {
+    /// Returns the feature level that this action requires.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            Self::Claim(command) => command.feature_level().max(LEVEL_TENANTS),
+            _ => LEVEL_TENANTS,
+        }
+    }
+
     /// Returns the CID that the action pins.
     #[must_use]
     pub fn pinned_cid(&self) -> Option<&Cid> {

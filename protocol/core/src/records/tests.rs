@@ -88,6 +88,7 @@ fn site_remembers_its_previous_target() {
     state.apply_ok(command(Some("1")));
     state.apply_ok(command(Some("2")));
     let expected = Site {
+        preview: None,
         tenant: None,
         host: "a.test".to_owned(),
         target: "2".to_owned(),

@@ -22,6 +22,8 @@ enum Kind {
     Withdraw,
     Deploy,
     SetSite,
+    Preview,
+    EndPreview,
     RollBack,
     RemoveSite,
     Publish,
@@ -29,7 +31,7 @@ enum Kind {
     CollectGarbage,
 }
 
-const WEIGHTS: [(u64, Kind); 14] = [
+const WEIGHTS: [(u64, Kind); 16] = [
     (9, Kind::Pin),
     (4, Kind::Upload),
     (11, Kind::Shards),
@@ -39,6 +41,8 @@ const WEIGHTS: [(u64, Kind); 14] = [
     (5, Kind::Withdraw),
     (12, Kind::Deploy),
     (4, Kind::SetSite),
+    (6, Kind::Preview),
+    (2, Kind::EndPreview),
     (3, Kind::RollBack),
     (5, Kind::RemoveSite),
     (6, Kind::Publish),
@@ -92,6 +96,16 @@ impl Draw<'_> {
                 self.deploy(file, Some(factors))
             }
             Kind::SetSite => self.claimed().map(|file| self.deploy(file, None))?,
+            Kind::Preview => Action::Preview {
+                site: self.site()?,
+                file: self.file(Shared::Plain),
+                seconds: if self.one_in(2) {
+                    3600
+                } else {
+                    self.rng.in_range(1, 8)
+                },
+            },
+            Kind::EndPreview => Action::EndPreview { site: self.site()? },
             Kind::RollBack => Action::RollBack {
                 site: self.site()?,
                 version: self.rng.in_range(1, 2),

@@ -50,6 +50,10 @@ fn cid(file: u64) -> String {
     content::cid(file).map_or_else(String::new, |cid| cid.to_string())
 }
 
+fn target(file: u64) -> Value {
+    json!({"target": cid(file)})
+}
+
 impl ClaimClient {
     pub(super) async fn run(self, action: Action) {
         let result = tokio::time::timeout(TIMEOUT, self.execute(action)).await;
@@ -97,6 +101,15 @@ impl ClaimClient {
                 upload,
                 keep,
             } => return self.deploy(&self.host(site), file, upload, keep).await,
+            Action::Preview {
+                site,
+                file,
+                seconds,
+            } => return self.preview(&self.host(site), file, seconds).await,
+            Action::EndPreview { site } => (
+                REST_PORT,
+                format!("DELETE /sites/{}/previews/p", self.host(site)),
+            ),
             Action::RollBack { site, version } => {
                 let path = format!("/sites/{}/rollback?version={version}", self.host(site));
                 (REST_PORT, format!("POST {path}"))
@@ -163,8 +176,20 @@ impl ClaimClient {
             uploaded.map_err(|(_, cause)| (Outcome::Rejected, cause))?;
         }
         let query = keep.map_or_else(String::new, |keep| format!("?keep={keep}"));
-        let target = json!({"target": cid(file)});
-        self.post(&format!("/sites/{host}{query}"), &target).await
+        self.post(&format!("/sites/{host}{query}"), &target(file))
+            .await
+    }
+
+    async fn preview(&self, host: &str, file: u64, seconds: u64) -> Result<(), Failed> {
+        let query = format!("{}&deploy={host}", self.query(file, (0, 0), None));
+        self.upload(file, &query)
+            .await
+            .map_err(|(_, cause)| (Outcome::Rejected, cause))?;
+        self.post(
+            &format!("/sites/{host}/previews/p?expire-in={seconds}s"),
+            &target(file),
+        )
+        .await
     }
 
     /// Returns the path of the request that an operation has created, or that of all requests.

@@ -17,11 +17,13 @@ use crate::run_test;
 
 /// Operations of the REST API and commands that tenants may call.
 const OPEN: &str = "add allocation allocations contentList contentRead contentStat copies keyAdd keyExport keyRemove \
-    keyRename namePublish nameResolve names pin pinBulk pinPath siteHistory siteRemove siteRollback siteSet \
+    keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
+    siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
     cat dag/export dag/get dag/import get ls pin/add pin/ls pin/rm pin/update";
 /// Operations that the token for one site may call.
-const OPEN_TO_SITES: &str = "add allocation copies siteHistory siteRollback siteSet version";
+const OPEN_TO_SITES: &str =
+    "add allocation copies previewRemove previewSet site siteHistory siteRollback siteSet version";
 const SCOPES: [&str; 3] = ["read", "pin", "admin"];
 const PEER: &str = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA";
 

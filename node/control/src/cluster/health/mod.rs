@@ -2,6 +2,7 @@
 
 mod explain;
 pub(crate) mod hints;
+mod history;
 mod metrics;
 pub(super) mod overview;
 mod problems;

@@ -36,7 +36,10 @@ use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::problems::{MemberSituation, ProblemLog, Situation};
+use super::{
+    history::History,
+    problems::{MemberSituation, ProblemLog, Situation},
+};
 use crate::{
     cluster::{Cluster, ClusterError, entries_left},
     status::replicas::{MemberPins, ReplicaCounts},
@@ -79,6 +82,7 @@ pub(crate) struct Observer {
     state: tokio::sync::Mutex<ObserverState>,
     /// Whether the first metrics of the members have arrived.
     has_metrics: AtomicBool,
+    pub(super) history: History,
 }
 
 #[derive(Debug)]
@@ -93,6 +97,7 @@ impl Default for Observer {
         Self {
             latest: Mutex::default(),
             has_metrics: AtomicBool::new(false),
+            history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
                 quorum_at: Instant::now(),
@@ -137,7 +142,8 @@ impl Cluster {
     pub async fn run_observer(self) {
         loop {
             sleep(OBSERVE_INTERVAL).await;
-            self.observe(OBSERVATION_AGE_MAX).await;
+            let now = self.observe(OBSERVATION_AGE_MAX).await;
+            self.record_sample(&now.peers, now.pins);
         }
     }
 

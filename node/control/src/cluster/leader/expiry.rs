@@ -1,4 +1,4 @@
-//! Removes expired pins while this peer leads.
+//! Removes expired pins and previews while this peer leads.
 //!
 //! One command removes many pins. Clusters with an older member need a command for each pin.
 
@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
+    claim::ClaimCommand,
     command::{Command, LEVEL_OPERATIONS},
     id::{PinSeq, Rev},
     limits::EXPIRED_PINS_MAX,
     mutation::{Mutation, is_injected},
     rpc::WriteError,
+    site::Site,
     state::{StateHeader, StateRead, query},
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -35,6 +37,7 @@ pub async fn run(leader: Leader, interval: Duration) {
     loop {
         ticks.tick().await;
         leader.remove_expired(&mut unconfirmed_rounds).await;
+        leader.remove_ended_previews().await;
     }
 }
 
@@ -86,6 +89,25 @@ impl Leader {
             }
             tracing::info!(pins = expired.len(), "removed expired pins");
             last_batch = expired;
+        }
+    }
+
+    async fn remove_ended_previews(&self) {
+        let (sites, now) = (
+            self.0.consensus.records::<Site>().borrow().clone(),
+            wall_clock(),
+        );
+        for site in sites.iter().filter(|site| site.has_ended(now)) {
+            if !self.is_leader() || !self.0.monitor.clock_is_confirmed() {
+                return;
+            }
+            let command = ClaimCommand::EndPreview {
+                host: site.host.clone(),
+                if_ended: true,
+            };
+            if let Err(error) = self.propose_internal(Command::Claim(command)).await {
+                return tracing::debug!(host = site.host, %error, "failed to remove preview");
+            }
         }
     }
 

@@ -59,7 +59,7 @@ pub struct PinList {
 pub enum ListPosition {
     /// Number of the next pin.
     Pin(PinSeq),
-    /// Key in the index of the names. `None` at the start.
+    /// Key in the index of the names or of the CIDs. `None` at the start.
     Name(Option<Vec<u8>>),
 }
 
@@ -123,6 +123,8 @@ impl PinList {
 /// Search for the pins of a page.
 struct Search {
     list: Arc<PinList>,
+    /// Start of the CIDs. If it is not empty, the list has their order.
+    cid_prefix: String,
     tables: StatusTables,
     replicas: ReplicaIndex,
     /// Peers whose status counts.
@@ -161,6 +163,11 @@ impl Search {
         limit: usize,
     ) -> Result<Candidates, StoreError> {
         let (pins, next) = match from {
+            ListPosition::Name(key) if !self.cid_prefix.is_empty() => {
+                let (pins, next) =
+                    query::pins_by_cid_prefix(state, &self.cid_prefix, key.as_deref(), limit)?;
+                (pins, next.map(|key| ListPosition::Name(Some(key))))
+            }
             ListPosition::Name(key) => {
                 let prefix = self.list.conditions.name_prefix.as_deref();
                 let (prefix, key) = (prefix.unwrap_or_default(), key.as_deref());
@@ -309,7 +316,7 @@ impl Cluster {
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
         let status_view = Arc::new(self.status_view(false).await?);
-        self.list_page(list, status_view, from, limit, |seen| Some(seen.pin))
+        self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin))
             .await
     }
 
@@ -318,6 +325,34 @@ impl Cluster {
     pub async fn status_list_page(
         &self,
         list: &Arc<PinList>,
+        details: bool,
+        from: ListPosition,
+        limit: usize,
+    ) -> Result<ListPage<ListedPin>, ClusterError> {
+        self.listed_page((list, ""), details, from, limit).await
+    }
+
+    /// Like [`Self::status_list_page`], for the pins whose CIDs start with a text. `cursor` is the position of
+    /// the previous page as bytes.
+    pub async fn status_page_by_cid(
+        &self,
+        (list, cid_prefix): (&Arc<PinList>, &str),
+        details: bool,
+        cursor: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<ListPage<ListedPin>, ClusterError> {
+        self.listed_page(
+            (list, cid_prefix),
+            details,
+            ListPosition::Name(cursor),
+            limit,
+        )
+        .await
+    }
+
+    async fn listed_page(
+        &self,
+        (list, cid_prefix): (&Arc<PinList>, &str),
         details: bool,
         from: ListPosition,
         limit: usize,
@@ -342,50 +377,31 @@ impl Cluster {
             });
             Some(ListedPin { info, details })
         };
-        self.list_page(list, status_view, from, limit, show).await
+        self.list_page((list, cid_prefix), status_view, from, limit, show)
+            .await
     }
 
     /// Returns a page of a list. `show` converts a pin to an item, or excludes it.
     async fn list_page<T>(
         &self,
-        list: &Arc<PinList>,
+        (list, cid_prefix): (&Arc<PinList>, &str),
         status_view: Arc<StatusView>,
         from: ListPosition,
         limit: usize,
         show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
         if let Some(tenant) = self.tenant() {
+            let is_wanted = |seen: &SeenPin| {
+                cid_prefix.is_empty() || seen.pin.spec.cid.to_string().starts_with(cid_prefix)
+            };
+            let show = |seen| Some(seen).filter(is_wanted).and_then(&show);
             return self
                 .tenant_list_page(tenant, (list, &status_view), (from, limit), show)
                 .await;
         }
         let mut items = Vec::new();
-        let holder = match &list.conditions.peer {
-            None => None,
-            Some(peer) => {
-                let peer = peer.clone();
-                let member = self.read_state(move |state| query::member(state, &peer));
-                let Some(member) = member.await? else {
-                    return Ok(ListPage { items, next: None });
-                };
-                Some(member.number)
-            }
-        };
-        let terms = match &list.conditions.name_contains {
-            Some(part) if self.update_search_index().await? => {
-                Some(WantedTerms::new(part, &BTreeMap::new()))
-            }
-            _ => None,
-        };
-        let mut search = Search {
-            list: list.clone(),
-            tables: self.0.tables.clone(),
-            replicas: self.0.replicas.clone(),
-            status_view,
-            holder,
-            by_status: PinSelection::for_filter(list.statuses),
-            terms,
-            selected: RefCell::default(),
+        let Some(mut search) = self.search((list, cid_prefix), status_view).await? else {
+            return Ok(ListPage { items, next: None });
         };
         let mut next = Some(from);
         let mut positions = Vec::new();
@@ -401,7 +417,12 @@ impl Cluster {
             let (returned, found) = read.await?;
             search = returned;
             for pin in found.pins {
-                let after = list.position_after(&pin);
+                let after = match cid_prefix {
+                    "" => list.position_after(&pin),
+                    _ => Some(ListPosition::Name(Some(
+                        [pin.spec.cid.to_bytes(), vec![0]].concat(),
+                    ))),
+                };
                 if let Some(item) = show(SeenPin {
                     pin,
                     is_shared: false,
@@ -419,6 +440,42 @@ impl Cluster {
             next = positions.into_iter().nth(limit.saturating_sub(1)).flatten();
         }
         Ok(ListPage { items, next })
+    }
+
+    /// Prepares the search for a page. Returns `None` if no pin can match.
+    async fn search(
+        &self,
+        (list, cid_prefix): (&Arc<PinList>, &str),
+        status_view: Arc<StatusView>,
+    ) -> Result<Option<Search>, ClusterError> {
+        let holder = match &list.conditions.peer {
+            None => None,
+            Some(peer) => {
+                let peer = peer.clone();
+                let member = self.read_state(move |state| query::member(state, &peer));
+                let Some(member) = member.await? else {
+                    return Ok(None);
+                };
+                Some(member.number)
+            }
+        };
+        let terms = match &list.conditions.name_contains {
+            Some(part) if self.update_search_index().await? => {
+                Some(WantedTerms::new(part, &BTreeMap::new()))
+            }
+            _ => None,
+        };
+        Ok(Some(Search {
+            list: list.clone(),
+            cid_prefix: cid_prefix.to_owned(),
+            tables: self.0.tables.clone(),
+            replicas: self.0.replicas.clone(),
+            status_view,
+            holder,
+            by_status: PinSelection::for_filter(list.statuses),
+            terms,
+            selected: RefCell::default(),
+        }))
     }
 
     /// Returns all pins of a list, as they are in the state.

@@ -13,6 +13,7 @@ mod authority;
 mod challenges;
 mod renewal;
 mod schedule;
+mod sites;
 mod store;
 mod transport;
 
@@ -29,12 +30,14 @@ use ipfs_cluster_ipfs::embedded::{Embedded, server_url};
 use ipfs_cluster_protocol::{
     api::time::Time,
     rpc::{AcmeRequest, RpcResponse},
+    site::Site,
     time::Timestamp,
 };
 use ipfs_cluster_runtime::{
     env::{Addr, Connect, Env, wall_clock},
     http::{
         Body,
+        certificate_directory::CertificateDirectory,
         certificates::{Certificate, CertificateFiles, Certificates, TlsError},
         client::HttpClient,
         empty_body, read_body,
@@ -46,19 +49,18 @@ use ipfs_cluster_runtime::{
 use multiaddr::{Multiaddr, Protocol};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, OnceCell},
+    sync::{Notify, OnceCell, watch},
     time::timeout,
 };
 
+pub use self::challenges::CHALLENGE_PATH;
 use self::{challenges::Challenges, renewal::Renewals};
+pub use crate::monitor::CertificateProblem;
 use crate::{
     cluster::Cluster,
     config::{Config, IpfsConnector},
     monitor::gateway_url,
 };
-
-pub use self::challenges::CHALLENGE_PATH;
-pub use crate::monitor::CertificateProblem;
 
 /// Interval between two checks whether the files of a certificate have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -97,9 +99,7 @@ impl CertificateProblem {
                 "correct tls.domain, or replace the certificate",
             ));
         }
-        // The usual renewal of a certificate with a short lifetime is later than the warning.
-        let warning_ms = EXPIRY_WARNING_MS.min(certificate.lifetime_ms() / 4);
-        (certificate.not_after.ms_since(wall_clock()) <= warning_ms).then(|| {
+        expires_soon(&certificate).then(|| {
             let message = format!(
                 "the certificate in {path} {}",
                 describe_expiry(&certificate)
@@ -110,6 +110,12 @@ impl CertificateProblem {
             )
         })
     }
+}
+
+fn expires_soon(certificate: &Certificate) -> bool {
+    // The usual renewal of a certificate with a short lifetime is later than the warning.
+    let warning_ms = EXPIRY_WARNING_MS.min(certificate.lifetime_ms() / 4);
+    certificate.not_after.ms_since(wall_clock()) <= warning_ms
 }
 
 /// Returns `expires at TIME` or `expired at TIME`.
@@ -134,6 +140,9 @@ struct Inner {
     certificates: Option<Arc<Certificates>>,
     /// All certificates in files, each with the name that it must contain.
     files: Mutex<Vec<(Arc<CertificateFiles>, Option<String>)>>,
+    directory: Option<Arc<CertificateDirectory>>,
+    /// Websites, from the start of the tasks on.
+    sites: OnceLock<watch::Receiver<Arc<[Site]>>>,
     renewals: Option<Arc<Renewals>>,
     challenges: Challenges,
     /// Notified when the authority has issued a certificate for the domain.
@@ -159,6 +168,8 @@ impl Inner {
             domain: None,
             certificates: None,
             files: Mutex::default(),
+            directory: None,
+            sites: OnceLock::new(),
             renewals: None,
             challenges: Challenges::default(),
             domain_changed: Notify::new(),
@@ -190,14 +201,26 @@ impl Https {
                      user of the peer can read"
                 )
             })?;
-            let name = tls.domain.clone().filter(|_| !tls.acme);
+            let name = tls
+                .domain
+                .clone()
+                .filter(|_| !tls.acme && tls.cert_dir.is_none());
             inner.files.get_mut().push((loaded.clone(), name));
             files = Some(loaded);
         }
-        let certificates = Arc::new(Certificates::new(files, tls.domain.clone()));
+        if let Some(path) = &tls.cert_dir {
+            let loaded = CertificateDirectory::load(env, path).await;
+            let invalid = |e| {
+                format!("tls: {e}; set cert_dir to a directory that the user of the peer can read")
+            };
+            inner.directory = Some(loaded.map_err(invalid)?);
+        }
+        let certificates = Arc::new(
+            Certificates::new(files, tls.domain.clone()).with_directory(inner.directory.clone()),
+        );
         if tls.acme {
             inner.renewals = Some(Arc::new(
-                Renewals::open(config, env, certificates.clone()).await?,
+                Renewals::open(config, env, certificates.clone(), inner.directory.clone()).await?,
             ));
         }
         inner.certificates = tls.is_enabled().then_some(certificates);
@@ -276,7 +299,8 @@ impl Https {
         if let Some(renewals) = &self.0.renewals {
             workers.spawn("certificate orders", renewals.clone().run(cluster.clone()));
         }
-        if self.0.renewals.is_some() || !self.0.files.lock().is_empty() {
+        self.0.sites.get_or_init(|| cluster.records::<Site>());
+        if self.0.certificates.is_some() || !self.0.files.lock().is_empty() {
             workers.spawn("certificates", self.clone().watch(node));
         }
     }
@@ -301,6 +325,13 @@ impl Https {
             for (files, _) in all {
                 files.reload().await;
             }
+            if let Some(directory) = &self.0.directory {
+                directory.reload().await;
+                self.0
+                    .renewals
+                    .iter()
+                    .for_each(|renewals| renewals.review_names());
+            }
         }
     }
 
@@ -310,16 +341,25 @@ impl Https {
         let found = all
             .iter()
             .find_map(|(files, name)| CertificateProblem::of_files(files, name.as_deref()));
-        found.or_else(|| self.0.renewals.as_ref()?.problem())
+        found
+            .or_else(|| self.directory_problem())
+            .or_else(|| self.0.renewals.as_ref()?.problem())
+            .or_else(|| self.sites_problem())
     }
 
     /// Returns the earliest expiry of the certificates in use.
     pub(crate) fn first_expiry(&self) -> Option<Timestamp> {
         let ordered = self.0.renewals.as_ref().and_then(|all| all.first_expiry());
+        let own = self
+            .served_names()
+            .into_iter()
+            .filter_map(|name| Some(self.own_certificate(&name)?.not_after))
+            .min();
         let all = self.0.files.lock();
         all.iter()
             .map(|(files, _)| files.current().not_after)
             .chain(ordered)
+            .chain(own)
             .min()
     }
 

@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::{
     env::{Connect, Env, wall_clock},
-    http::certificates::Certificates,
+    http::{certificate_directory::CertificateDirectory, certificates::Certificates},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -60,6 +60,10 @@ pub(super) struct Renewals {
     started: Instant,
     store: Store,
     certificates: Arc<Certificates>,
+    /// Certificates of the operator. Their names need no order.
+    directory: Option<Arc<CertificateDirectory>>,
+    /// Notified after each reading of the directory.
+    reloaded: Notify,
     names: Mutex<BTreeMap<String, Name>>,
     reported: Notify,
 }
@@ -70,6 +74,7 @@ impl Renewals {
         config: &Config,
         env: &Env,
         certificates: Arc<Certificates>,
+        directory: Option<Arc<CertificateDirectory>>,
     ) -> Result<Self, String> {
         let store = Store::new(&config.dir, &config.tls.acme_directory, env);
         let stored = store.load().await;
@@ -83,6 +88,8 @@ impl Renewals {
             started: Instant::now(),
             store,
             certificates,
+            directory,
+            reloaded: Notify::new(),
             names: Mutex::default(),
             reported: Notify::new(),
         };
@@ -111,6 +118,7 @@ impl Renewals {
             tokio::select! {
                 biased;
                 Ok(()) = sites.changed() => self.set_sites(&cluster.sites()),
+                () = self.reloaded.notified() => self.set_sites(&cluster.sites()),
                 Some(()) = running.next() => {}
                 () = self.reported.notified() => {}
                 () = sleep(delay) => {}
@@ -130,9 +138,34 @@ impl Renewals {
         }
         let domain = self.tls.domain.iter().map(|domain| (domain, false));
         for (host, is_site) in domain.chain(sites.iter().map(|site| (&site.host, true))) {
-            let name = names.entry(host.clone()).or_default();
-            (name.is_wanted, name.is_site) = (true, is_site);
+            let own = self
+                .directory
+                .as_ref()
+                .and_then(|directory| directory.find(host));
+            if own.is_none_or(|own| super::expires_soon(&own)) {
+                let name = names.entry(host.clone()).or_default();
+                (name.is_wanted, name.is_site) = (true, is_site);
+            }
         }
+    }
+
+    /// Decides again which names need an order.
+    pub(super) fn review_names(&self) {
+        self.reloaded.notify_one();
+    }
+
+    /// Returns the next step if the last attempt for a name has failed.
+    pub(super) fn hint(&self, host: &str) -> Option<String> {
+        Some(
+            self.names
+                .lock()
+                .get(host)?
+                .attempts
+                .error
+                .as_ref()?
+                .1
+                .clone(),
+        )
     }
 
     /// Marks at most `max` due names as running. Returns them, and the time until another one is due.

@@ -149,6 +149,12 @@ impl Resolver {
         find_site(&self.sites.borrow(), host).is_some()
     }
 
+    /// Returns whether a host is a preview of a website.
+    #[must_use]
+    pub fn is_preview(&self, host: &str) -> bool {
+        find_site(&self.sites.borrow(), host).is_some_and(|site| site.preview.is_some())
+    }
+
     /// Returns the error for a name without content.
     #[must_use]
     pub fn unknown_name(name: &str) -> RequestError {
@@ -270,11 +276,15 @@ impl Resolver {
     }
 
     async fn follow_domain(&self, domain: &str) -> Result<Option<Resolved>, RequestError> {
-        let site = find_site(&self.sites.borrow(), domain).map(|site| Resolved {
-            path: site.target.clone(),
-            max_age: SITE_MAX_AGE,
-            previous: recent_targets(site).next().map(str::to_owned),
-        });
+        // Without a quorum, the row of a preview can outlast its time.
+        let is_current = |site: &&Site| site.preview.is_none() || !site.has_ended(wall_clock());
+        let site = find_site(&self.sites.borrow(), domain)
+            .filter(is_current)
+            .map(|site| Resolved {
+                path: site.target.clone(),
+                max_age: SITE_MAX_AGE,
+                previous: recent_targets(site).next().map(str::to_owned),
+            });
         let (None, Some(dns)) = (&site, &self.dns) else {
             return Ok(site);
         };

@@ -1,30 +1,42 @@
 //! Websites of the cluster.
 //!
 //! Gateways read the table from memory, so websites need neither a quorum nor a read of the state.
+//! [`files`] decides the response to a visitor, with the rules of [`redirects`] and [`headers`].
 
+pub mod files;
+pub mod headers;
+mod health;
 mod history;
+pub mod pattern;
+mod previews;
 pub mod redirects;
+mod rule_file;
 
 use std::{
+    collections::BTreeMap,
     num::NonZeroU64,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
-use ipfs_cluster_ipfs::read;
+use ipfs_cluster_ipfs::{IpfsError, read};
 use ipfs_cluster_protocol::{
     api::{
         hint::Reason,
-        site::{SetSiteRequest, SiteInfo, parse_host, parse_target},
+        site::{PreviewInfo, SetSiteRequest, SiteInfo, SiteProblem, parse_host, parse_target},
     },
     claim::{ClaimCommand, Deployment, Owner},
-    site::{Site, SiteTarget, target_root},
+    id::Cid,
+    site::{Preview, Site, SiteTarget, target_root},
     state::query,
 };
-use ipfs_cluster_runtime::env::wall_clock;
+use ipfs_cluster_runtime::{env::wall_clock, worker::Tasks};
 use tokio::{sync::watch, time::timeout};
 
+use self::{files::Files, redirects::Dialect};
 use super::{
     Features,
+    names::SearchScope,
     targets::{Faults, TARGET_TIMEOUT, Targets},
 };
 use crate::{
@@ -34,6 +46,8 @@ use crate::{
 
 /// Maximum number of names that lead to the content of a website.
 pub const NAME_CHAIN_MAX: usize = 32;
+/// Time for which the response to a change waits for the health of the website.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Result of [`Sites::check`].
 #[derive(Debug)]
@@ -43,15 +57,22 @@ pub struct SiteChange {
     pub target: String,
     /// Whether no website has the host yet.
     pub is_new: bool,
-    unpinned: bool,
     force: bool,
     by: String,
     keep: Option<NonZeroU64>,
     /// Number of the existing version that becomes live.
     rollback: Option<u64>,
+    preview: Option<Preview>,
 }
 
 impl SiteChange {
+    /// Returns the host of the upload, which a preview shares with its website.
+    fn site(&self) -> &str {
+        self.preview
+            .as_ref()
+            .map_or(&self.host, |preview| &preview.of)
+    }
+
     /// Names the token or user that the history shows.
     #[must_use]
     pub fn by(self, user: Option<&str>) -> Self {
@@ -97,6 +118,16 @@ impl GatewayPort {
 #[derive(Debug, Default)]
 pub(super) struct SiteStatus {
     listeners: OnceLock<Vec<GatewayPort>>,
+    gateway: OnceLock<GatewaySettings>,
+    checks: health::Checks,
+}
+
+/// Settings of the gateway that decide whether it can serve a website.
+#[derive(Debug)]
+struct GatewaySettings {
+    /// Host names whose subdomains contain CIDs.
+    hosts: Vec<String>,
+    scope: SearchScope,
 }
 
 /// Finds a website in the result of [`Sites::all`].
@@ -138,18 +169,35 @@ impl Sites {
         self.status().listeners.get_or_init(|| listeners);
     }
 
+    /// Records the own host names of the gateway, and where it finds content.
+    pub fn set_gateway_settings(&self, hosts: Vec<String>, scope: SearchScope) {
+        self.status()
+            .gateway
+            .get_or_init(|| GatewaySettings { hosts, scope });
+    }
+
+    /// Starts the checks of the websites.
+    pub fn start(&self, workers: &mut Tasks) {
+        workers.spawn("site checks", self.clone().run_checks());
+    }
+
     fn targets(&self) -> Targets<'_> {
         Targets(&self.0)
     }
 
-    /// Describes all websites.
+    /// Describes all websites with their previews.
     pub async fn list(&self) -> Result<Vec<SiteInfo>, ClusterError> {
         let all = self.all();
-        let sites = Vec::from_iter(all.iter().filter(|site| self.may_see(site)));
-        let targets = Vec::from_iter(sites.iter().map(|site| site.target.as_str()));
-        let faults = self.targets().faults(&targets).await?;
-        let describe = |(site, faults): (&Site, Faults)| self.describe(site.clone(), faults);
-        Ok(sites.into_iter().zip(faults).map(describe).collect())
+        self.describe(&Vec::from_iter(
+            all.iter().filter(|site| self.may_see(site)),
+        ))
+        .await
+    }
+
+    /// Describes one website with its previews, also without a quorum.
+    pub async fn get(&self, host: &str) -> Result<SiteInfo, RequestError> {
+        let site = self.find(host)?;
+        Ok(self.describe_one(site).await?)
     }
 
     /// Returns whether a website belongs to the client. The operator sees all of them.
@@ -183,8 +231,7 @@ impl Sites {
     ) -> Result<SiteChange, RequestError> {
         self.targets().follow(&target, &host)?;
         // Within limits, a website serves only own content, also with `force`.
-        let unpinned = self
-            .targets()
+        self.targets()
             .check_pin(&target, force && !self.0.is_limited())
             .await?;
         if !force {
@@ -195,18 +242,19 @@ impl Sites {
             is_new: find_site(&self.all(), &host).is_none(),
             host,
             target,
-            unpinned,
             force,
             by: String::new(),
             keep: None,
             rollback: None,
+            preview: None,
         })
     }
 
-    /// Creates a website or changes its target. Without `force`, an invalid `_redirects` is an error.
+    /// Creates a website or changes its target. Without `force`, invalid rules are an error, and so is an upload
+    /// without a front page.
     pub async fn set(&self, change: SiteChange) -> Result<SiteInfo, RequestError> {
         if !change.force && target_root(&change.target).is_some() {
-            self.check_redirects(&change).await?;
+            Box::pin(self.check_files(&change)).await?;
         }
         if let Err(error) = self.commit(&change).await {
             // After an error of the cluster, the client can repeat the request.
@@ -216,10 +264,6 @@ impl Sites {
             return Err(error);
         }
         let SiteChange { host, target, .. } = change;
-        let faults = Faults {
-            unpinned: change.unpinned,
-            denied: self.targets().is_denied(&target),
-        };
         let applied = find_site(&self.all(), &host).cloned();
         // This peer can be slow, or another client has already changed the site again.
         let site = applied.filter(|site| site.target == target);
@@ -229,7 +273,10 @@ impl Sites {
             updated_at: wall_clock(),
             ..Site::default()
         });
-        Ok(self.describe(site, faults))
+        // The change is committed, so the client must not get an error.
+        let _ = timeout(FIRST_CHECK_TIMEOUT, self.check_health(&site)).await;
+        let described = Box::pin(self.describe_one(site.clone())).await;
+        Ok(described.unwrap_or_else(|_| self.describe_row(&site, Faults::default())))
     }
 
     async fn commit(&self, change: &SiteChange) -> Result<(), RequestError> {
@@ -238,7 +285,7 @@ impl Sites {
             let command = ClaimCommand::RollBack { host, version };
             return self.0.change_owner(command).await;
         }
-        if change.keep.is_some() {
+        if change.keep.is_some() || change.preview.is_some() {
             self.require_versions().await?;
         } else if !self.0.has_claims().await? {
             let set = SiteTarget::new(host, Some(target));
@@ -246,6 +293,7 @@ impl Sites {
         }
         let mut deployment = Deployment::new(host, target);
         deployment.by.clone_from(&change.by);
+        deployment.preview.clone_from(&change.preview);
         (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
         self.0.change_owner(ClaimCommand::Deploy(deployment)).await
     }
@@ -253,19 +301,24 @@ impl Sites {
     /// Releases the upload of a deployment that does not become a version. After an error, the
     /// claim of the upload expires later.
     pub async fn refuse(&self, change: &SiteChange) {
-        let Some(root) = target_root(&change.target) else {
-            return;
-        };
-        let owner = Owner::Deployment(change.host.clone());
-        let upload = self
-            .0
-            .read_state(move |state| query::claim(state, &root, &owner));
-        if let Ok(Some(_)) = upload.await {
-            let command = ClaimCommand::RefuseDeployment(change.host.clone(), root);
+        if let Some(root) = self.upload_of(change).await {
+            let command = ClaimCommand::RefuseDeployment(change.site().to_owned(), root);
             if let Err(error) = self.0.change_owner(command).await {
                 tracing::debug!(%error, "failed to end claim of deployment");
             }
         }
+    }
+
+    /// Returns the root of the target if a client has uploaded it for this website.
+    async fn upload_of(&self, change: &SiteChange) -> Option<Cid> {
+        let (root, owner) = (
+            target_root(&change.target)?,
+            Owner::Deployment(change.site().to_owned()),
+        );
+        let upload = self
+            .0
+            .read_state(move |state| query::claim(state, &root, &owner));
+        upload.await.ok()?.map(|_| root)
     }
 
     /// Finds a website, after the writes through other peers.
@@ -315,26 +368,78 @@ impl Sites {
         self.targets().problem("site", &owners).await
     }
 
-    async fn check_redirects(&self, change: &SiteChange) -> Result<(), RequestError> {
-        let (source, target) = (self.0.block_source(), &change.target);
-        let reason = match timeout(TARGET_TIMEOUT, redirects::check(&source, target)).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(cause)) => {
-                self.refuse(change).await;
-                Reason::new(
-                    cause,
-                    "correct the file and deploy again; the site is unchanged",
-                )
+    async fn check_files(&self, change: &SiteChange) -> Result<(), RequestError> {
+        let source = self.0.block_source();
+        let files = Files::new(&source, &change.target);
+        let check = async {
+            let rules = files.rules(Dialect::Site).await?;
+            if !rules.errors.is_empty() {
+                return Ok(Some(SiteProblem::new(
+                    rules.errors.to_string(),
+                    "correct the file and deploy again",
+                )));
             }
-            Err(_) => Reason::new(
-                "no peer has _redirects yet",
-                "try again; the site is unchanged",
-            ),
+            if self.upload_of(change).await.is_none() {
+                return Ok(None);
+            }
+            Ok(health::front_page_problem(
+                &files.front_page(&rules, &change.host).await?,
+            ))
         };
-        Err(RequestError::Conflict(reason))
+        let problem = match timeout(TARGET_TIMEOUT, check).await {
+            Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(Some(problem))) => {
+                self.refuse(change).await;
+                problem
+            }
+            Ok(Err(denied @ IpfsError::Denied { .. })) => {
+                self.refuse(change).await;
+                return Err(denied.into());
+            }
+            Ok(Err(_)) | Err(_) => {
+                SiteProblem::new("no peer has the rules and the front page yet", "try again")
+            }
+        };
+        Err(RequestError::Conflict(Reason::new(
+            problem.message,
+            format!("{}; the site is unchanged", problem.hint),
+        )))
     }
 
-    fn describe(&self, site: Site, faults: Faults) -> SiteInfo {
+    /// Describes a website with its previews. A preview appears as a website.
+    async fn describe_one(&self, mut site: Site) -> Result<SiteInfo, ClusterError> {
+        let all = self.all();
+        site.preview = None;
+        let previews = all.iter().filter(|other| other.is_preview_of(&site.host));
+        let mut described = self
+            .describe(&Vec::from_iter(previews.chain([&site])))
+            .await?;
+        Ok(described
+            .pop()
+            .unwrap_or_else(|| self.describe_row(&site, Faults::default())))
+    }
+
+    /// Describes websites. The previews among them become part of their websites.
+    async fn describe(&self, sites: &[&Site]) -> Result<Vec<SiteInfo>, ClusterError> {
+        let (mut described, mut previews) = (Vec::new(), BTreeMap::<&str, Vec<PreviewInfo>>::new());
+        for (site, faults) in sites.iter().zip(self.content_faults(sites).await?) {
+            let info = self.describe_row(site, faults);
+            match &site.preview {
+                None => described.push(info),
+                Some(_) if site.has_ended(wall_clock()) => {}
+                Some(preview) => previews
+                    .entry(&preview.of)
+                    .or_default()
+                    .push(PreviewInfo::new(preview.clone(), info)),
+            }
+        }
+        for site in &mut described {
+            site.previews = previews.remove(site.host.as_str()).unwrap_or_default();
+        }
+        Ok(described)
+    }
+
+    fn describe_row(&self, site: &Site, faults: Faults) -> SiteInfo {
         // Behind a reverse proxy, only the configured URL has the public port.
         let public = self.0.settings().gateway.as_deref();
         let public = public.and_then(GatewayPort::of_url);
@@ -342,15 +447,18 @@ impl Sites {
         let best = public.iter().chain(listeners).min_by_key(|at| !at.is_https);
         SiteInfo {
             url: best.map(|at| at.url(&site.host)),
-            host: site.host,
-            target: site.target,
-            previous: site.previous.filter(|_| site.history.count != 1),
+            host: site.host.clone(),
+            target: site.target.clone(),
+            previous: site.previous.clone().filter(|_| site.history.count != 1),
             updated_at: site.updated_at.into(),
-            unpinned: faults.unpinned,
-            denied: faults.denied,
+            unpinned: faults.unpinned && target_root(&site.target).is_some(),
+            denied: self.targets().is_denied(&site.target),
             version: (!site.history.is_empty()).then_some(site.history.live),
             versions: site.history.count,
-            tenant: site.tenant,
+            tenant: site.tenant.clone(),
+            health: self.health(site, faults),
+            certificate: Features::of(&self.0).https.site_certificate(&site.host),
+            previews: Vec::new(),
         }
     }
 }

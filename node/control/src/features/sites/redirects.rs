@@ -1,97 +1,210 @@
-//! Rules in the file `_redirects` of a website, for paths that the website does not contain.
+//! Rules in the file `_redirects`.
 //!
-//! The rules only apply to websites with their own host name, see `web-redirects-file` on
-//! `specs.ipfs.tech`.
+//! Websites of the cluster have the rules of Netlify, as far as a static server can follow them. All other
+//! hosts follow `web-redirects-file` on `specs.ipfs.tech`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use futures::TryStreamExt;
-use hashlink::LruCache;
 use http::StatusCode;
-use ipfs_cluster_ipfs::{BlockSource, read};
-use ipfs_cluster_protocol::api::{
-    content::ContentKind,
-    input::decode_file,
-    query::{escape_component, unescape},
-};
-use parking_lot::Mutex;
+use ipfs_cluster_protocol::api::{error::truncate_for_error, query::escape_component};
 
-/// Number of files in memory.
-const CACHED_FILES_MAX: usize = 256;
-/// Maximum size of the file in bytes.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+use super::{
+    pattern::{Pattern, Visit, normalize, split_url},
+    rule_file::{Errors, check_encoding},
+};
+
+pub(super) const FILE: &str = "_redirects";
 const STATUSES: [u16; 9] = [200, 301, 302, 303, 307, 308, 404, 410, 451];
 
+/// Set of the permitted rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Dialect {
+    /// Rules of the specification, for CIDs, DNSLinks and IPNS names.
+    Specification,
+    /// Rules of the websites of the cluster, which can be forced and can have a host.
+    Site,
+}
+
 /// Line of the file.
-#[derive(Debug, Clone, Copy)]
-struct Rule<'a> {
-    from: &'a str,
-    to: &'a str,
+#[derive(Debug, Clone)]
+struct Rule {
+    from: Pattern,
+    to: String,
     status: StatusCode,
+    /// Whether the rule also applies to paths with a file.
+    is_forced: bool,
 }
 
-/// Recently used files by the paths of their websites.
-#[derive(Debug)]
-pub struct RuleCache(Mutex<LruCache<String, Arc<str>>>);
+/// Valid rules of a file.
+#[derive(Debug, Clone)]
+pub(super) struct Redirects {
+    rules: Vec<Rule>,
+    dialect: Dialect,
+}
 
-impl Default for RuleCache {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(CACHED_FILES_MAX)))
+/// Result of a rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) status: StatusCode,
+    /// Path or URL, with escapes.
+    pub(super) to: String,
+}
+
+impl Redirects {
+    pub(super) fn parse(text: &str, dialect: Dialect, errors: &mut Errors) -> Self {
+        let mut rules = Vec::new();
+        errors.parse_lines(FILE, text, |line| {
+            Rule::parse(line, dialect).map(|rule| rules.extend(rule))
+        });
+        Self { rules, dialect }
+    }
+
+    /// Applies the first rule that matches. For a path with a file, only forced rules count.
+    pub(super) fn find(&self, visit: Visit<'_>, has_file: bool) -> Option<Target> {
+        // On Netlify, `/news/*` also matches `/news`.
+        let with_slash = (self.dialect == Dialect::Site && !visit.path.ends_with('/'))
+            .then(|| format!("{}/", visit.path));
+        let mut rules = self.rules.iter().filter(|rule| rule.is_forced || !has_file);
+        rules.find_map(|rule| {
+            let as_directory = || {
+                rule.from.matches(Visit::new(
+                    visit.host,
+                    with_slash.as_deref().filter(|_| rule.from.has_splat())?,
+                ))
+            };
+            let to = rule
+                .from
+                .matches(visit)
+                .or_else(as_directory)?
+                .fill(&rule.to)?;
+            let is_local = rule.to.starts_with('/') && !rule.to.starts_with("//");
+            let to = escape_unicode(&if is_local { on_same_host(&to) } else { to });
+            // Rules for the scheme or for a final slash match their own target, too.
+            let is_loop = self.dialect == Dialect::Site
+                && rule.status.is_redirection()
+                && local_path(&to, visit.host).is_some_and(|path| path == visit.path);
+            (!is_loop).then_some(Target {
+                status: rule.status,
+                to,
+            })
+        })
+    }
+
+    /// Returns the paths without placeholders that rules show in place of other ones.
+    pub(super) fn shown_paths(&self) -> BTreeSet<&str> {
+        let shown = self
+            .rules
+            .iter()
+            .filter(|rule| !rule.status.is_redirection() && !rule.to.contains(':'));
+        shown.map(|rule| rule.to.as_str()).collect()
     }
 }
 
-impl RuleCache {
-    /// Returns the target for a path and its status, or `None` without a matching rule. `base` and
-    /// `path` contain escapes.
-    pub async fn find(
-        &self,
-        source: &Arc<dyn BlockSource>,
-        base: &str,
-        path: &str,
-    ) -> Result<Option<(StatusCode, String)>, String> {
-        let cached = self.0.lock().get(base).cloned();
-        if let Some(rules) = cached {
-            return target(&rules, path);
-        }
-        // A missing file is not cached, because the peers that store it can be down.
-        let Some(rules) = read_rules(source, &unescape(base).unwrap_or_default()).await? else {
-            return Ok(None);
+/// Returns the normalized path of a target without its query, unless the target is on another host.
+pub(super) fn local_path(to: &str, host: &str) -> Option<String> {
+    let path = match split_url(to) {
+        Some((other, path)) => other.eq_ignore_ascii_case(host).then_some(path)?,
+        None => Some(to).filter(|to| to.starts_with('/') && !to.starts_with("//"))?,
+    };
+    Some(normalize(&format!("/{}", path.split(['?', '#']).next()?)))
+}
+
+impl Rule {
+    /// Returns `None` for a rule that the specification permits, and that never has an effect.
+    fn parse(line: &str, dialect: Dialect) -> Result<Option<Self>, String> {
+        let fields = Vec::from_iter(
+            line.split_whitespace()
+                .take_while(|field| !field.starts_with('#')),
+        );
+        let [from, to, options @ ..] = &fields[..] else {
+            return Err("the target is missing; use FROM TO [STATUS]".into());
         };
-        self.0.lock().insert(base.to_owned(), rules.clone());
-        target(&rules, path)
+        let is_url = |text: &str| {
+            text.split_once("://").is_some_and(|(scheme, _)| {
+                ["http", "https", "ipfs", "ipns"].contains(&&*scheme.to_ascii_lowercase())
+            })
+        };
+        if !to.starts_with('/') && !is_url(to) {
+            return Err(match to.contains('=') {
+                true => format!(
+                    "conditions on the query, such as {}, are not supported; use FROM TO [STATUS]",
+                    truncate_for_error(to)
+                ),
+                false => {
+                    "TO must start with a slash or with https://; write a space in a path as %20"
+                        .into()
+                }
+            });
+        }
+        let (status, is_forced) = parse_options(options)?;
+        if from.find('*').is_some_and(|at| at + 1 != from.len()) {
+            return Err("an asterisk must be at the end of FROM".into());
+        }
+        let is_proxy = !status.is_redirection() && (is_url(to) || to.starts_with("//"));
+        match dialect {
+            Dialect::Specification if is_forced => {
+                return Err("forced rules with \"!\" are only supported on sites".into());
+            }
+            Dialect::Specification if !from.starts_with('/') => {
+                return Err("FROM must start with a slash".into());
+            }
+            Dialect::Specification if is_proxy || from.ends_with('*') && !from.ends_with("/*") => {
+                return Ok(None);
+            }
+            Dialect::Specification => {}
+            Dialect::Site if is_proxy => {
+                return Err(format!(
+                    "a proxy to another host, with status {}, is not supported; redirect with status 302",
+                    status.as_u16()
+                ));
+            }
+            Dialect::Site if from.contains('?') => return Err("FROM cannot have a query".into()),
+            Dialect::Site if to.starts_with("/.netlify/") => {
+                return Err("functions of Netlify are not supported".into());
+            }
+            Dialect::Site => fields.iter().try_for_each(|field| check_encoding(field))?,
+        }
+        Ok(Some(Self {
+            from: Pattern::parse(from)?,
+            to: (*to).to_owned(),
+            status,
+            is_forced,
+        }))
     }
 }
 
-/// Returns an error if a directory has an invalid file.
-pub(super) async fn check(source: &Arc<dyn BlockSource>, directory: &str) -> Result<(), String> {
-    let rules = read_rules(source, directory).await?;
-    target(&rules.unwrap_or_default(), "/").map(drop)
-}
-
-async fn read_rules(
-    source: &Arc<dyn BlockSource>,
-    directory: &str,
-) -> Result<Option<Arc<str>>, String> {
-    let Ok(file) = read::stat(source, &format!("{directory}/_redirects")).await else {
-        return Ok(None);
-    };
-    let (ContentKind::File, Some(cid)) = (file.kind, file.cid) else {
-        return Ok(None);
-    };
-    if file.size > FILE_BYTES_MAX {
+/// Parses the fields after the target: the status, and whether the rule is forced.
+fn parse_options(options: &[&str]) -> Result<(StatusCode, bool), String> {
+    if let Some(condition) = options.iter().find(|option| option.contains('=')) {
         return Err(format!(
-            "_redirects file size cannot exceed {FILE_BYTES_MAX} bytes"
+            "conditions such as {} are not supported",
+            truncate_for_error(condition)
         ));
     }
-    let content = read::read_file(source, cid, (0, FILE_BYTES_MAX)).await;
-    let content = content.map_err(|e| format!("failed to read _redirects: {e}"))?;
-    let content: Vec<_> = content
-        .try_collect()
-        .await
-        .map_err(|e| format!("failed to read _redirects: {e}"))?;
-    Ok(Some(
-        String::from_utf8_lossy(&decode_file(&content.concat())).into(),
-    ))
+    let text = match options {
+        [] => "301",
+        [status] if !status.starts_with('/') => status,
+        _ => {
+            return Err(
+                "too many fields; use FROM TO [STATUS], and write a space in a path as %20".into(),
+            );
+        }
+    };
+    let number = text.strip_suffix('!');
+    let status = number
+        .unwrap_or(text)
+        .parse()
+        .ok()
+        .filter(|status| STATUSES.contains(status));
+    let status = status.and_then(|status| StatusCode::from_u16(status).ok());
+    let unsupported = || {
+        format!(
+            "unsupported status {}; use 200, 301, 302, 303, 307, 308, 404, 410 or 451",
+            truncate_for_error(text)
+        )
+    };
+    Ok((status.ok_or_else(unsupported)?, number.is_some()))
 }
 
 /// Adds the query of a request to the target of a redirect. Parameters of the request replace those
@@ -129,146 +242,98 @@ fn escape_unicode(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Applies the first matching rule. The whole file must be valid.
-fn target(rules: &str, path: &str) -> Result<Option<(StatusCode, String)>, String> {
-    let mut found = None;
-    for (number, line) in (1..).zip(rules.lines()) {
-        if line.trim().is_empty() || line.trim().starts_with('#') {
-            continue;
-        }
-        let rule = Rule::parse(line).map_err(|e| format!("_redirects, line {number}: {e}"))?;
-        if found.is_none() {
-            found = rule.apply(path).map(|to| (rule.status, to));
-        }
-    }
-    Ok(found)
-}
-
-impl<'a> Rule<'a> {
-    fn parse(line: &'a str) -> Result<Self, &'static str> {
-        let mut fields = line
-            .split_whitespace()
-            .take_while(|field| !field.starts_with('#'));
-        let (Some(from), Some(to)) = (fields.next(), fields.next()) else {
-            return Err("use FROM TO [STATUS]");
-        };
-        let status = match fields.next() {
-            None => Some(StatusCode::MOVED_PERMANENTLY),
-            Some(status) => status
-                .parse()
-                .ok()
-                .filter(|status| STATUSES.contains(status))
-                .and_then(|status| StatusCode::from_u16(status).ok()),
-        };
-        let status = status
-            .ok_or("unsupported status; use 200, 301, 302, 303, 307, 308, 404, 410 or 451")?;
-        if fields.next().is_some() {
-            return Err("use FROM TO [STATUS]");
-        }
-        let is_url = to.starts_with("https://") || to.starts_with("http://");
-        if !from.starts_with('/') || !(to.starts_with('/') || is_url && status.is_redirection()) {
-            return Err("paths must start with a slash");
-        }
-        if from.find('*').is_some_and(|at| at + 1 != from.len()) {
-            return Err("an asterisk must be at the end");
-        }
-        Ok(Self { from, to, status })
-    }
-
-    /// Returns the target for a path that matches.
-    fn apply(&self, path: &str) -> Option<String> {
-        let mut values = Vec::new();
-        let from = match self.from.strip_suffix('*') {
-            Some(start) => {
-                let names = start.matches('/').count();
-                let at = path.match_indices('/').nth(names.checked_sub(1)?)?.0 + 1;
-                let (path, rest) = path.split_at(at);
-                values.push(("splat", rest));
-                (start, path)
-            }
-            None => (self.from.trim_end_matches('/'), path.trim_end_matches('/')),
-        };
-        let (mut names, mut parts) = (from.0.split('/'), from.1.split('/'));
-        loop {
-            match (names.next(), parts.next()) {
-                (None, None) => break,
-                (Some(name), Some(part)) => match name.strip_prefix(':') {
-                    Some(name) if !part.is_empty() => values.push((name, part)),
-                    None if name == part => {}
-                    None if part.contains('%')
-                        && unescape(part).is_some_and(|part| part == name) => {}
-                    _ => return None,
-                },
-                _ => return None,
-            }
-        }
-        let mut to = String::new();
-        for (n, piece) in self.to.split(':').enumerate() {
-            let end = piece
-                .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-                .unwrap_or(piece.len());
-            let (name, rest) = piece.split_at(end);
-            match values.iter().find(|(known, _)| n > 0 && *known == name) {
-                Some((_, value)) => to.extend([value, rest]),
-                None if n == 0 => to.push_str(piece),
-                None => to.extend([":", piece]),
-            }
-            // Repeated placeholders multiply the length of the path.
-            if to.len() as u64 > FILE_BYTES_MAX {
-                return None;
-            }
-        }
-        let is_local = self.to.starts_with('/') && !self.to.starts_with("//");
-        Some(escape_unicode(&if is_local {
-            on_same_host(&to)
-        } else {
-            to
-        }))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
+    fn parse(text: &str, dialect: Dialect) -> (Redirects, String) {
+        let mut errors = Errors::default();
+        (
+            Redirects::parse(text, dialect, &mut errors),
+            errors.to_string(),
+        )
+    }
+
+    fn find(rules: &Redirects, path: &str, has_file: bool) -> Option<(u16, String)> {
+        let found = rules.find(Visit::new("www.a.test", &normalize(path)), has_file)?;
+        Some((found.status.as_u16(), found.to))
+    }
+
     #[test]
     fn first_matching_rule_determines_target() {
-        let rules = "# comment\r\n\
+        let text = "# comment\r\n\
             /redirect-one /one.html\r\n\
-            /302-redirect-two /two.html 302\n\
+            /302-redirect-two\t/two.html 302\n\
             \n\
             /posts/:year/:month/:title /articles/:month/:year/:title 301\n\
             /splat/* /redirected-splat/:splat 301\n\
             /outside/* https://example.org:8443/:splat 307\n\
+            /new ipns://example.org/ 302\n\
             /gone/* /410.html 410\n\
-            /app* /one.html 200\n\
+            /über/ /grün # moved\n\
+            /old/* /:splat\n\
             /* /index.html 200\n";
-        for (path, status, to) in [
-            ("/redirect-one", 301, "/one.html"),
-            ("/redirect-one/", 301, "/one.html"),
-            ("/302-redirect-two", 302, "/two.html"),
-            ("/posts/2022/06/hello", 301, "/articles/06/2022/hello"),
-            ("/posts/2022/06", 200, "/index.html"),
-            ("/splat/a/b%20c", 301, "/redirected-splat/a/b%20c"),
-            ("/outside/x", 307, "https://example.org:8443/x"),
-            ("/gone/", 410, "/410.html"),
-            ("/", 200, "/index.html"),
-        ] {
-            let found = target(rules, path).unwrap();
-            let found = found.map(|(status, to)| (status.as_u16(), to));
-            assert_eq!(found, Some((status, to.to_owned())), "{path}");
+        for dialect in [Dialect::Specification, Dialect::Site] {
+            let (rules, errors) = parse(text, dialect);
+            assert_eq!(errors, "");
+            for (path, status, to) in [
+                ("/redirect-one", 301, "/one.html"),
+                ("/redirect-one/", 301, "/one.html"),
+                ("/302-redirect-two", 302, "/two.html"),
+                ("/posts/2022/06/hello", 301, "/articles/06/2022/hello"),
+                ("/posts/2022/06", 200, "/index.html"),
+                ("/splat/a/b%20c", 301, "/redirected-splat/a/b%20c"),
+                ("/outside/x", 307, "https://example.org:8443/x"),
+                ("/new", 302, "ipns://example.org/"),
+                ("/gone/", 410, "/410.html"),
+                ("/%C3%BCber", 301, "/gr%C3%BCn"),
+                ("/old//other.test", 301, "/other.test"),
+                ("/", 200, "/index.html"),
+            ] {
+                assert_eq!(
+                    find(&rules, path, false),
+                    Some((status, to.to_owned())),
+                    "{path}"
+                );
+                assert_eq!(find(&rules, path, true), None);
+            }
         }
-        assert_eq!(target("/a /b", "/c"), Ok(None));
     }
 
     #[test]
-    fn handwritten_rules_match_escaped_paths() {
-        let rules = "/über/ /grün # moved\n/old/* /:splat";
-        let to = |path| target(rules, path).unwrap().unwrap().1;
-        assert_eq!(to("/%C3%BCber"), "/gr%C3%BCn");
-        assert_eq!(to("/old//other.test"), "/other.test");
+    fn only_sites_have_the_rules_of_netlify() {
+        let text = "http://www.a.test/* https://www.a.test/:splat 301!\r/a /a/ 301!\r/news/* /blog/:splat\r\
+            /app* /app.html 200\rhttps://www.a.test/shop/* https://a.test/:splat 308!";
+        let (rules, errors) = parse(text, Dialect::Site);
+        assert_eq!(errors, "");
+        for (path, has_file, target) in [
+            ("/a", true, Some((301, "/a/"))),
+            ("/a/", true, None),
+            ("/news", false, Some((301, "/blog/"))),
+            ("/apple", false, Some((200, "/app.html"))),
+            ("/shop/x", true, Some((308, "https://a.test/x"))),
+        ] {
+            assert_eq!(
+                find(&rules, path, has_file),
+                target.map(|(status, to)| (status, to.to_owned())),
+                "{path}"
+            );
+        }
+        let (rules, errors) = parse(text, Dialect::Specification);
+        assert!(
+            errors.starts_with("_redirects, line 1: forced rules"),
+            "{errors}"
+        );
+        assert_eq!(
+            [find(&rules, "/news", false), find(&rules, "/apple", false)],
+            [None, None]
+        );
+        assert_eq!(
+            parse("/api/* https://b.test/:splat 200", Dialect::Specification).1,
+            ""
+        );
     }
 
     #[test]
@@ -279,30 +344,41 @@ mod tests {
     }
 
     #[test]
-    fn invalid_rules_are_rejected() {
-        for rules in [
-            "/a",
-            "/a /b 301 x",
-            "/a /b 418",
-            "/a /b 0x1",
-            "a /b",
-            "/a b",
-            "/a https://example.org 200",
-            "/*/a /b",
+    fn errors_name_line_and_cause() {
+        for (rule, cause) in [
+            ("/a", "target is missing"),
+            ("/a /b 301 x", "too many fields"),
+            ("/a /b /c", "%20"),
+            ("/a /b 418", "unsupported status 418"),
+            ("/a /b 0x1", "unsupported status"),
+            ("a /b", "start with a slash"),
+            ("/a b", "TO must start"),
+            ("/a https://example.org 200", "proxy"),
+            ("/*/a /b", "asterisk"),
+            ("/store id=:id /blog/:id 301", "query, such as id=:id"),
+            ("/a?b=1 /b", "query"),
+            ("/ /de 302! Language=de", "Language=de"),
+            ("/api/* /.netlify/functions/:splat 200", "functions"),
+            ("/\u{fffd}ber /b", "not UTF-8"),
         ] {
-            let file = format!("/ok /ok\n{rules}");
-            let error = target(&file, "/ok").unwrap_err();
+            let (rules, errors) = parse(&format!("/ok /b\n{rule}"), Dialect::Site);
             assert!(
-                error.starts_with("_redirects, line 2: "),
-                "{rules}: {error}"
+                errors.starts_with("_redirects, line 2: ") && errors.contains(cause),
+                "{rule}: {errors}"
             );
+            assert!(find(&rules, "/ok", false).is_some());
         }
+        assert!(
+            parse(&"x\n".repeat(9), Dialect::Site)
+                .1
+                .ends_with("; and 4 more")
+        );
     }
 
     proptest! {
         #[test]
-        fn garbage_never_panics(rules in "[/:*a-b 0-3\n]{0,40}", path in "/[a-b/:*]{0,9}") {
-            let _ = target(&rules, &path);
+        fn garbage_never_panics(rules in "[/:*a-b 0-3!\n]{0,40}", path in "/[a-b/:*]{0,9}") {
+            find(&parse(&rules, Dialect::Site).0, &path, false);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     id::{Cid, PeerId, PinSeq},
     limited_token::LimitedToken,
     limits::{CLAIMED_FACTORS_MAX, HOST_BYTES_MAX},
-    name::{Name, NameChange},
+    name::{Name, NameChange, NameRecord},
     pin::{Holders, PinSpec, PinType},
     records::RecordChange,
     request::{PinRequestId, PinRequestKey},
@@ -96,16 +96,19 @@ impl CommandContext<'_> {
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
-            ClaimCommand::Publish { name, record } => {
-                self.require_pin(&record.target)?;
-                if let Some(tenant) = self.name(name)?.as_ref().and_then(Name::tenant) {
-                    self.require_own(tenant, &record.target)?;
-                }
-                let change = (name.clone(), NameChange::SetRecord(*record.clone()));
-                self.change_record(&RecordChange::new::<Name>(&change))?;
-            }
+            ClaimCommand::EndPreview { host, if_ended } => self.end_preview(host, *if_ended)?,
+            ClaimCommand::Publish { name, record } => self.publish(name, record)?,
         }
         Ok(())
+    }
+
+    fn publish(&mut self, name: &PeerId, record: &NameRecord) -> Result<(), CommandError> {
+        self.require_pin(&record.target)?;
+        if let Some(tenant) = self.name(name)?.as_ref().and_then(Name::tenant) {
+            self.require_own(tenant, &record.target)?;
+        }
+        let change = (name.clone(), NameChange::SetRecord(record.clone()));
+        self.change_record(&RecordChange::new::<Name>(&change))
     }
 
     /// Changes records, and the claims of the websites, versions and names among them.

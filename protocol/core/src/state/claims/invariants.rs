@@ -13,7 +13,7 @@ use crate::{
     pin::PinSpec,
     records::version::Version,
     request::PinRequestKey,
-    site::target_root,
+    site::{Site, target_root},
     state::{
         StateHeader, StateViolation,
         invariants::each_row,
@@ -135,6 +135,13 @@ fn check_versions(read: &dyn StateRead) -> Result<(), StateViolation> {
     })?;
     for site in query::sites(read)? {
         let (count, last) = counted.remove(&site.host).unwrap_or_default();
+        if let Some(preview) = &site.preview {
+            let parent: Option<Site> = rows::load(read, Table::Site, preview.of.as_bytes())?;
+            if count != 1 || parent.is_none_or(|parent| parent.tenant != site.tenant) {
+                let text = format!("the preview {} does not match its site", site.host);
+                return Err(StateViolation::System(text));
+            }
+        }
         let live = query::version(read, &site.host, site.history.live)?;
         if count != site.history.count
             || last > site.history.last

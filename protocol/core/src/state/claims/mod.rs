@@ -9,6 +9,7 @@ mod change;
 mod commands;
 pub(super) mod invariants;
 mod names;
+mod previews;
 mod shards;
 mod sites;
 pub(crate) mod store;

@@ -71,8 +71,22 @@ impl CommandContext<'_> {
         name: Option<&str>,
         tenant: Option<&str>,
     ) -> Result<(), StoreError> {
+        match self.claim_like_pin(owner, cid, name, tenant)? {
+            Some(change) => self.change_claims(cid, change),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the change for [`Self::claim_pinned`]. It ends the claims that stand in for the owner.
+    pub(super) fn claim_like_pin(
+        &self,
+        owner: Owner,
+        cid: &Cid,
+        name: Option<&str>,
+        tenant: Option<&str>,
+    ) -> Result<Option<ClaimChange>, StoreError> {
         let Some((seq, mut row)) = self.live_row(cid)? else {
-            return Ok(());
+            return Ok(None);
         };
         let mut stand_ins = vec![Owner::Backup];
         if let Some(tenant) = tenant {
@@ -94,7 +108,7 @@ impl CommandContext<'_> {
         }
         let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.covers(&row.spec);
         if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {
-            return Ok(());
+            return Ok(None);
         }
         let mut spec = PinSpec::new(*cid, row.spec.replication);
         spec.mode = row.spec.mode;
@@ -104,9 +118,9 @@ impl CommandContext<'_> {
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }
-        self.change_claims(
-            cid,
-            ClaimChange::new(stand_ins, [Claim::new(owner, spec).paid_by(tenant)]),
-        )
+        Ok(Some(ClaimChange::new(
+            stand_ins,
+            [Claim::new(owner, spec).paid_by(tenant)],
+        )))
     }
 }

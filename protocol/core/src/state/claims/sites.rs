@@ -34,7 +34,7 @@ impl CommandContext<'_> {
         rows::load(self.tx, Table::Site, host.as_bytes())
     }
 
-    fn existing_site(&self, host: &str) -> Result<Site, CommandError> {
+    pub(super) fn existing_site(&self, host: &str) -> Result<Site, CommandError> {
         let unknown = || Rejection::UnknownRecord(format!("site {host} does not exist"));
         Ok(self.site(host)?.ok_or_else(unknown)?)
     }
@@ -62,24 +62,26 @@ impl CommandContext<'_> {
         }
         let old = self.site(host)?;
         Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?;
-        let tenant = deployment.tenant.clone();
-        // Only a deployment of the operator can change the website of another owner.
-        if old.as_ref().is_some_and(|site| site.tenant != tenant)
-            && (tenant.is_some() || deployment.number.is_some())
+        if old
+            .as_ref()
+            .is_some_and(|site| !deployment.may_change(site))
         {
             return Err(of_another_owner(host).into());
         }
+        let tenant = self.check_preview(deployment, old.as_ref())?;
         let mut site = old.unwrap_or_else(|| Site {
             host: host.clone(),
             tenant,
             ..Site::default()
         });
+        site.preview.clone_from(&deployment.preview);
+        let keep = site.preview.as_ref().map_or(deployment.keep, |_| Some(1));
         let (number, existing) = self.version_for(&site, deployment)?;
         let version = match existing {
             Some(version) => version,
             None => {
                 // Otherwise a full history could never become shorter.
-                if deployment.keep.is_none_or(|keep| keep > site.history.count) {
+                if keep.is_none_or(|keep| keep > site.history.count) {
                     self.check_version_room(&site)?;
                 }
                 if let Some(tenant) = &site.tenant {
@@ -105,10 +107,10 @@ impl CommandContext<'_> {
                 version
             }
         };
-        self.claim_version(&version)?;
+        self.claim_version(&version, deployment.site())?;
         let note = (site.history.live != number).then(|| format!("version {number}"));
         site.switch_to(&version, self.log_time);
-        if let Some(keep) = deployment.keep {
+        if let Some(keep) = keep {
             self.keep_versions(&mut site, keep)?;
         }
         Ok(self.effects.records.write(self.tx, site, note)?)
@@ -159,15 +161,23 @@ impl CommandContext<'_> {
             .put(Table::Version, &key, &rows::ROW_FORMAT.encode(version))
     }
 
-    /// Gives a version the claim of its deployment, or else one with the present factors of the pin.
-    fn claim_version(&mut self, version: &Version) -> Result<(), StoreError> {
+    /// Gives a version the claim of its upload to `site`, or else one with the present factors of the pin.
+    fn claim_version(&mut self, version: &Version, site: &str) -> Result<(), StoreError> {
         let Some(cid) = target_root(&version.target) else {
             return Ok(());
         };
         let owner = Owner::Version(version.host.clone(), version.number);
         let tenant = version.tenant.as_deref();
-        let Some(upload) = self.claim(&cid, &Owner::Deployment(version.host.clone()))? else {
-            return self.claim_pinned(owner, &cid, Some(&version.host), tenant);
+        let Some(upload) = self.claim(&cid, &Owner::Deployment(site.to_owned()))? else {
+            let Some(mut change) = self.claim_like_pin(owner, &cid, Some(&version.host), tenant)?
+            else {
+                return Ok(());
+            };
+            // A preview ends, so it cannot take the place of the claims of a backup.
+            if site != version.host {
+                change.ended.clear();
+            }
+            return self.change_claims(&cid, change);
         };
         let mut spec = PinSpec {
             name: version.host.clone(),
@@ -257,6 +267,14 @@ impl CommandContext<'_> {
         let Some(site) = self.site(host)? else {
             return Ok(());
         };
+        for preview in self.previews_of(host)? {
+            self.delete_site(&preview, true)?;
+        }
+        self.delete_site(&site, unpin || site.preview.is_some())
+    }
+
+    pub(super) fn delete_site(&mut self, site: &Site, unpin: bool) -> Result<(), StoreError> {
+        let host = site.host.as_str();
         for claim in store::of_owner(self.tx, &Owner::Version(host.to_owned(), 0))? {
             let cid = claim.spec.cid;
             let own = match (unpin, &site.tenant) {
@@ -270,7 +288,7 @@ impl CommandContext<'_> {
             self.tx
                 .delete(Table::Version, &version_key(host, version.number))?;
         }
-        self.effects.records.remove(self.tx, &site)
+        self.effects.records.remove(self.tx, site)
     }
 
     /// Returns the claim of the operator that keeps the content of a version as it is, and those of
@@ -297,6 +315,10 @@ impl CommandContext<'_> {
         let mut site = self.existing_site(host)?;
         if site.tenant != version.tenant {
             return Err(of_another_owner(host).into());
+        }
+        // A preview has only its live version.
+        if site.preview.is_some() {
+            return Ok(());
         }
         let current = query::version(self.tx, host, *number)?;
         if current
@@ -347,7 +369,7 @@ impl CommandContext<'_> {
                     tenant: None,
                 };
                 self.add_version(&mut site.history, &version)?;
-                self.claim_version(&version)?;
+                self.claim_version(&version, &old.host)?;
                 site.switch_to(&version, old.updated_at);
             }
             self.effects.records.write(self.tx, site, None)?;

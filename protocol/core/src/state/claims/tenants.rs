@@ -149,23 +149,8 @@ impl CommandContext<'_> {
     /// Ends requests. For a CID without one, ends the versions of the tenant's websites that are not live.
     fn unpin_for_tenant(&mut self, tenant: &str, key: PinRequestKey) -> Result<(), CommandError> {
         let requests = self.tenant_requests(tenant, key);
-        if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key)
-            && let Some((seq, _)) = self.live_row(&cid)?
-        {
-            let mut former = Vec::new();
-            for claim in store::with_prefix(
-                self.tx,
-                &store::payer_prefix(seq, tenant),
-                REMOVED_CLAIMS_MAX,
-            )? {
-                if let Owner::Version(host, number) = &claim.owner
-                    && self
-                        .site(host)?
-                        .is_some_and(|site| site.history.live != *number)
-                {
-                    former.push(claim);
-                }
-            }
+        if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key) {
+            let former = query::tenants::former_versions(self.tx, tenant, &cid)?;
             if !former.is_empty() {
                 return Ok(self.release(&cid, former, None)?);
             }
@@ -397,14 +382,14 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// Fails unless a tenant can deploy to a host. Returns whether the website exists.
-    fn check_site(&self, tenant: &Tenant, host: &str) -> Result<bool, CommandError> {
+    /// Fails unless a tenant can deploy to a host.
+    fn check_site(&self, tenant: &Tenant, host: &str) -> Result<(), CommandError> {
         tenant.check_domain(host)?;
         match self.site(host)? {
             Some(site) if site.tenant.as_ref() != Some(&tenant.name) => {
                 Err(of_another_owner(host).into())
             }
-            site => Ok(site.is_some()),
+            _ => Ok(()),
         }
     }
 
@@ -429,7 +414,9 @@ impl CommandContext<'_> {
         let name = tenant.name.as_str();
         match command {
             ClaimCommand::Deploy(deployment) => return self.deploy_for_tenant(tenant, deployment),
-            ClaimCommand::RollBack { host, .. } | ClaimCommand::RemoveSite { host, .. } => {
+            ClaimCommand::RollBack { host, .. }
+            | ClaimCommand::RemoveSite { host, .. }
+            | ClaimCommand::EndPreview { host, .. } => {
                 if self
                     .site(host)?
                     .is_none_or(|site| site.tenant.as_deref() != Some(name))
@@ -464,18 +451,20 @@ impl CommandContext<'_> {
         deployment: &Deployment,
     ) -> Result<(), CommandError> {
         let (name, host) = (tenant.name.as_str(), &deployment.host);
-        if !self.check_site(tenant, host)? && self.sites_of(name)?.len() >= TENANT_SITES_MAX {
-            let text = format!("too many sites: the limit is {TENANT_SITES_MAX} for each tenant");
+        self.check_site(tenant, deployment.site())?;
+        let site = self.site(host)?;
+        if site.is_none() && self.sites_of(name)?.len() >= TENANT_SITES_MAX {
+            let text = format!(
+                "too many sites and previews: the limit is {TENANT_SITES_MAX} for each tenant"
+            );
             return Err(Rejection::LimitExceeded(text).into());
         }
         self.require_own(name, &deployment.target)?;
         if let Some(root) = target_root(&deployment.target) {
-            let (site, upload) = (
-                self.site(host)?,
-                self.claim(&root, &Owner::Deployment(host.clone()))?,
-            );
+            let upload = self.claim(&root, &Owner::Deployment(deployment.site().to_owned()))?;
             let replaces = site.is_some_and(|site| {
                 site.target == deployment.target
+                    || site.preview.is_some()
                     || deployment
                         .keep
                         .is_some_and(|keep| keep <= site.history.count)

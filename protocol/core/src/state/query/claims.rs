@@ -340,7 +340,7 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
 ///
 /// Websites and names claim the pin again when they are restored. Until then, one claim of
 /// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later. Each
-/// tenant has its own such claim.
+/// tenant has its own such claim. Previews do not return, so their claims are saved as those of uploads.
 pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
         return Ok(Vec::new());
@@ -352,6 +352,21 @@ pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>
         if let Owner::Root(root) = &claim.owner {
             let root = rows::live_row_of_cid(read, root)?;
             claim.spec.expire_at = root.and_then(|(_, row)| row.spec.expire_at);
+        }
+        if let Owner::Version(host, _) = &claim.owner
+            && let Some(Site {
+                preview: Some(preview),
+                ..
+            }) = rows::load(read, Table::Site, host.as_bytes())?
+        {
+            (claim.owner, claim.spec.expire_at) =
+                (Owner::Deployment(preview.of), Some(preview.until));
+        }
+        if claim.owner.is_temporary()
+            && let Some(same) = saved.iter_mut().find(|other| other.owner == claim.owner)
+        {
+            same.spec = same.spec.raised_to(&claim.spec);
+            continue;
         }
         let needs_stand_in = match claim.owner {
             Owner::Name(_) => claim.spec.expire_at.is_none(),

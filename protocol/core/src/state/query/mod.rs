@@ -22,8 +22,8 @@ pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
 pub use members::{RemovedMember, member, members, removed_members};
 pub use ordered::{
-    PinIndex, PinOrder, SegmentSelection, live_pins, pins_by_name_prefix, pins_in_index,
-    position_after_name, seqs_in_segments,
+    PinIndex, PinOrder, SegmentSelection, live_pins, pins_by_cid_prefix, pins_by_name_prefix,
+    pins_in_index, position_after_name, seqs_in_segments,
 };
 pub use pins::{
     StoredPin, desired_state, expired, pin_by_cid, pin_or_tombstone_by_cid, pin_or_tombstone_page,
@@ -34,7 +34,7 @@ pub use requests::{exported_pins, request, request_ids, requests, requests_of_pi
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 pub use tenants::{
     TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_requests,
-    tenant_requests_page, tenant_usage,
+    tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 
 pub use super::sessions::applied_rev;

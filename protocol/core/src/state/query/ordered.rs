@@ -3,6 +3,7 @@
 //! A position is the number of the next pin to examine. Pins that change between two pages keep
 //! their numbers, so a list contains each of them once.
 
+use cid::multibase::Base;
 use roaring::RoaringBitmap;
 
 use super::{
@@ -237,12 +238,64 @@ pub fn position_after_name(name: &str, seq: PinSeq) -> Vec<u8> {
     key
 }
 
+/// Returns a page of the live pins whose CIDs start with a text, in the order of the binary CIDs. Starts at
+/// the binary CID `from`, or with the first one.
+///
+/// Also returns the key at which the next page starts. The limit includes removed pins.
+pub fn pins_by_cid_prefix(
+    read: &dyn StateRead,
+    prefix: &str,
+    from: Option<&[u8]>,
+    limit: usize,
+) -> Result<(Vec<Pin>, Option<Vec<u8>>), StoreError> {
+    let limit = page_limit(limit);
+    let Some((first, below)) = binary_range(prefix) else {
+        return Ok((Vec::new(), None));
+    };
+    let from = from
+        .unwrap_or_default()
+        .clamp(first.as_slice(), below.as_slice());
+    let rows = read.range(Table::Cid, from, Some(&below), limit)?;
+    let seqs = rows
+        .iter()
+        .map(|(_, value)| rows::seq_of_key(Table::Cid, value));
+    let mut pins = live_pins(read, &seqs.collect::<Result<Vec<_>, _>>()?)?;
+    pins.retain(|pin| pin.spec.cid.to_string().starts_with(prefix));
+    let last = rows.last().filter(|_| rows.len() == limit);
+    Ok((pins, last.map(|(key, _)| [key.as_slice(), &[0]].concat())))
+}
+
+/// Returns a range that contains the binary forms of all CIDs that start with a text.
+fn binary_range(prefix: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    // Version 0 has 46 characters. In version 1, 8 characters stand for 5 bytes.
+    let (base, text, digits, len) = match prefix.strip_prefix('b') {
+        Some(text) => (
+            Base::Base32Lower,
+            text,
+            ["a", "7"],
+            text.len().max(1).next_multiple_of(8),
+        ),
+        None => (Base::Base58Btc, prefix, ["1", "z"], 46),
+    };
+    let missing = len.checked_sub(text.len())?;
+    let [first, last] =
+        digits.map(|digit| base.decode(text.to_owned() + &digit.repeat(missing)).ok());
+    let (mut first, last) = (first?, last?);
+    // The CID can be shorter than the filled text.
+    while first.pop_if(|byte| *byte == 0).is_some() {}
+    let below = store::above(&last);
+    (first < below).then_some((first, below))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::{MemoryState, StateTx};
+    use crate::{
+        id::{Cid, WideCid},
+        state::{MemoryState, StateTx},
+    };
 
     /// Returns a state with index rows for these names.
     fn state(seqs: &[u64]) -> MemoryState {
@@ -282,6 +335,22 @@ mod tests {
                 expected.reverse();
             }
             prop_assert_eq!(found, expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn range_contains_cid_of_each_prefix(digest: [u8; 32], is_old: bool, len in 2..60usize) {
+            let hash = multihash::Multihash::wrap(0x12, &digest).unwrap();
+            let cid = Cid(if is_old { WideCid::new_v0(hash).unwrap() } else { WideCid::new_v1(0x55, hash) });
+            let text = cid.to_string();
+            let (first, below) = binary_range(&text[..len.min(text.len())]).unwrap();
+            prop_assert!((first..below).contains(&cid.to_bytes()));
+        }
+
+        #[test]
+        fn garbage_never_panics(text in "[bQ1]?[a1z7ü ]{0,50}") {
+            binary_range(&text);
         }
     }
 }

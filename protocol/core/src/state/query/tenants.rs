@@ -7,6 +7,7 @@ use crate::{
     id::{Cid, PinSeq},
     pin::{Pin, PinMode},
     request::{PinRequestId, PinRequestKey},
+    site::Site,
     state::{
         claims::store,
         rows,
@@ -17,6 +18,8 @@ use crate::{
 
 /// Maximum number of origins of tenants that a fetch uses.
 const FETCHED_ORIGINS_MAX: usize = 8;
+/// Maximum number of versions that one unpin ends.
+const ENDED_VERSIONS_MAX: usize = 1024;
 
 /// Returns the tenant with a name.
 pub fn tenant(read: &dyn StateRead, name: &str) -> Result<Option<Tenant>, StoreError> {
@@ -358,4 +361,38 @@ pub(crate) fn unpin_refusal(
     Ok(Rejection::Claimed(format!(
         "cannot unpin {cid}: it is {cause}"
     )))
+}
+
+/// Returns the claims of a tenant on a CID whose versions of websites are not live.
+pub(crate) fn former_versions(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+) -> Result<Vec<Claim>, StoreError> {
+    let Some(seq) = rows::seq_of_cid(read, cid)? else {
+        return Ok(Vec::new());
+    };
+    let mut former = Vec::new();
+    for claim in store::with_prefix(read, &store::payer_prefix(seq, tenant), ENDED_VERSIONS_MAX)? {
+        if let Owner::Version(host, number) = &claim.owner
+            && rows::load(read, Table::Site, host.as_bytes())?
+                .is_some_and(|site: Site| site.history.live != *number)
+        {
+            former.push(claim);
+        }
+    }
+    Ok(former)
+}
+
+/// Returns the rejection that an unpin by a tenant would get.
+pub fn tenant_unpin_refusal(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+) -> Result<Option<Rejection>, StoreError> {
+    let is_refused = requests_for(read, tenant, PinRequestKey::Cid(*cid))?.is_empty()
+        && former_versions(read, tenant, cid)?.is_empty();
+    is_refused
+        .then(|| unpin_refusal(read, tenant, cid))
+        .transpose()
 }

@@ -311,6 +311,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         ProblemCode::Names
         | ProblemCode::Denylist
         | ProblemCode::SiteUnpinned
+        | ProblemCode::Site
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
             s.reported = vec![(code, Cause::new("", hint))];

@@ -335,6 +335,14 @@ impl BulkRun {
     }
 
     async fn planned_unpin(&self, cid: Cid) -> Result<ChangeEffect, ClusterError> {
+        if let Some(tenant) = self.cluster.tenant().map(str::to_owned)
+            && let Some(refusal) = self
+                .cluster
+                .read_state(move |state| query::tenant_unpin_refusal(state, &tenant, &cid))
+                .await?
+        {
+            return Err(WriteError::from(refusal).into());
+        }
         match self.cluster.unpin_plan(cid).await? {
             UnpinPlan::Refused(keeper) => Err(WriteError::Rejected(keeper.refusal()).into()),
             UnpinPlan::Kept(_) => Ok(ChangeEffect::Kept),

@@ -3,6 +3,7 @@
 mod costs;
 mod model;
 mod owners;
+mod previews;
 pub(super) mod random;
 mod steps;
 mod tenants;

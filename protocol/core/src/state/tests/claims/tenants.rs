@@ -30,7 +30,7 @@ use crate::{
 
 const TENANTS: [&str; 3] = ["a", "b", "c"];
 
-fn set(name: &str, edit: impl FnOnce(&mut TenantSettings)) -> Command {
+pub(super) fn set(name: &str, edit: impl FnOnce(&mut TenantSettings)) -> Command {
     let mut settings = TenantSettings {
         add_domains: vec![format!("{name}.org")],
         ..TenantSettings::default()
@@ -47,7 +47,7 @@ fn with_tenants(edit: fn(&mut TenantSettings)) -> TestState {
     cluster
 }
 
-fn act(tenant: &str, action: TenantAction) -> Command {
+pub(super) fn act(tenant: &str, action: TenantAction) -> Command {
     Command::Tenant(tenant.to_owned(), action)
 }
 

@@ -1,5 +1,7 @@
 //! `site`: publishes, lists, rolls back and removes websites.
 
+mod text;
+
 use std::{
     num::NonZeroU64,
     path::{Path, PathBuf},
@@ -14,15 +16,19 @@ use ipfs_cluster_protocol::{
         add::AddParams,
         copies::CopiesGoal,
         pin::PinOptions,
-        site::{SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host, parse_target},
+        site::{
+            PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
+            parse_preview_lifetime, parse_preview_name, parse_target,
+        },
     },
     id::Cid,
     limits::VERSIONS_PER_SITE_MAX,
     site::target_root,
     units::format_size,
 };
-use serde::Serialize;
 
+pub(super) use self::text::marked_target;
+use self::text::{SiteTable, VersionTable, print_problems};
 use super::{
     CommandContext,
     add::print_warning,
@@ -34,14 +40,16 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{
-        Text, format_time,
-        table::{Align, Table, printable},
-    },
+    output::{format_time, table::printable},
 };
 
 /// Directories into which site generators write.
 const OUTPUT_DIRECTORIES: [&str; 5] = ["dist", "build", "_site", "out", "public"];
+
+const NO_INDEX_HINT: &str = "build the site first, or ask for a list of the files with \"Directory-Listing: on\" in _headers";
+
+/// Files with the rules of a site.
+const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SiteArgs {
@@ -59,7 +67,7 @@ pub(crate) enum SiteArgs {
         #[command(flatten)]
         switch: SwitchFlags,
     },
-    /// List the sites with their current and previous content
+    /// List the sites with their content, their health and their previews
     Ls,
     /// List the versions of a site, the newest first
     History {
@@ -84,6 +92,9 @@ pub(crate) enum SiteArgs {
         /// Unpin the versions that nothing else needs
         #[arg(long)]
         unpin: bool,
+        /// Remove only the preview with this name, and its content
+        #[arg(long, value_name = "NAME", value_parser = parse_preview_name, conflicts_with = "unpin")]
+        preview: Option<String>,
     },
 }
 
@@ -106,6 +117,12 @@ pub(crate) struct DeployArgs {
     /// Upload the files that symbolic links point to
     #[arg(long)]
     dereference_symlinks: bool,
+    /// Serve the directory at NAME.preview.HOST, and leave the site unchanged
+    #[arg(long, value_name = "NAME", value_parser = parse_preview_name, conflicts_with = "keep")]
+    preview: Option<String>,
+    /// Remove the preview after this time, at most 90d [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_preview_lifetime, requires = "preview")]
+    expire_in: Option<Duration>,
     #[command(flatten)]
     switch: SwitchFlags,
 }
@@ -143,6 +160,39 @@ fn unreadable(path: &Path, cause: impl std::fmt::Display) -> CommandError {
     CommandError::local("reading site", format!("{}: {cause}", path.display()))
 }
 
+/// Warns of rules that their author expects to apply.
+fn warn_of_ignored_rules(directory: &Path) {
+    for name in RULE_FILES
+        .into_iter()
+        .filter(|name| !directory.join(name).is_file())
+    {
+        let mistaken = [
+            directory.join(format!("{name}.txt")),
+            directory.join("..").join(name),
+        ];
+        if let Some(path) = mistaken.iter().find(|path| path.is_file()) {
+            eprintln!(
+                "warning: {} has no effect; the file must be {}",
+                path.display(),
+                directory.join(name).display()
+            );
+        }
+    }
+    for path in [
+        directory.join("netlify.toml"),
+        directory.join("../netlify.toml"),
+    ] {
+        if std::fs::read_to_string(&path)
+            .is_ok_and(|text| text.contains("[[headers]]") || text.contains("[[redirects]]"))
+        {
+            eprintln!(
+                "warning: the rules in {} have no effect; move them to _headers and _redirects",
+                path.display()
+            );
+        }
+    }
+}
+
 impl DeployArgs {
     fn read_files(&self) -> Result<UploadTree, CommandError> {
         let directory = &self.directory;
@@ -151,14 +201,18 @@ impl DeployArgs {
             return Err(unreadable(directory, "no such directory").with_hint(hint));
         }
         let has_index = |directory: &Path| directory.join("index.html").is_file();
-        if !self.switch.force && !has_index(directory) {
-            let below = OUTPUT_DIRECTORIES.map(|name| directory.join(name));
-            let hint = match below.iter().find(|below| has_index(below)) {
+        let below = OUTPUT_DIRECTORIES.map(|name| directory.join(name));
+        let built = below.iter().find(|below| has_index(below));
+        // The peer checks whether the rules lead to a front page.
+        let has_rules = RULE_FILES.iter().any(|name| directory.join(name).is_file());
+        if !self.switch.force && !has_index(directory) && (built.is_some() || !has_rules) {
+            let hint = match built {
                 Some(below) => format!("deploy {}, which has an index.html", below.display()),
-                None => "build the site first, or publish a list of the files with --force".into(),
+                None => NO_INDEX_HINT.into(),
             };
             return Err(unreadable(directory, "index.html is missing").with_hint(hint));
         }
+        warn_of_ignored_rules(directory);
         let ignored = IgnoreRules::read(None, &self.ignore, |text| eprintln!("{text}"));
         let walk = WalkOptions {
             recursive: true,
@@ -218,7 +272,16 @@ impl CommandContext {
                 let site = self.client.roll_back_site(&host, version.as_deref(), force);
                 self.print_switch(&site.await?)?;
             }
-            Some(SiteArgs::Rm { host, unpin }) => {
+            Some(SiteArgs::Rm {
+                host,
+                preview: Some(name),
+                ..
+            }) => {
+                self.client
+                    .remove_preview(&host_argument(&host)?, &name)
+                    .await?
+            }
+            Some(SiteArgs::Rm { host, unpin, .. }) => {
                 let host = host_argument(&host)?;
                 match unpin {
                     true => {
@@ -255,6 +318,9 @@ impl CommandContext {
         if args.switch.keep.is_some() {
             self.client.require_site_versions(&host).await?;
         }
+        if args.preview.is_some() {
+            self.require_site(&host).await?;
+        }
         let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
         bar.set_length(tree.bytes);
         let params = AddParams {
@@ -287,8 +353,43 @@ impl CommandContext {
         let root = last.and_then(|line| line.cid);
         let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
-        self.switch_site(&host, format!("/ipfs/{root}"), &args.switch)
-            .await
+        let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
+        let Some(name) = &args.preview else {
+            return self.switch_site(&host, target, &args.switch).await;
+        };
+        if !force {
+            self.wait_for_content(root, args.switch.timeout()?).await?;
+        }
+        let (request, lifetime) = (
+            SetSiteRequest { target, force },
+            args.expire_in.unwrap_or(PREVIEW_LIFETIME),
+        );
+        let preview = self
+            .client
+            .set_preview(&host, name, &request, lifetime)
+            .await?;
+        eprintln!(
+            "the preview ends at {}; {host} is unchanged",
+            format_time(preview.expires_at.whole_seconds())
+        );
+        print_problems(&preview.host, &preview.health);
+        self.encoding.print(&preview)
+    }
+
+    /// Fails before the upload of a preview that the peer would refuse.
+    async fn require_site(&self, host: &str) -> Result<(), CommandError> {
+        let (cause, hint) = match self.client.site(host).await {
+            Err(error) if error.is_unsupported() => (
+                "the peer is too old for previews".to_owned(),
+                "upgrade the peers",
+            ),
+            Err(error) if error.status() == 404 => (
+                format!("site {host} does not exist"),
+                "deploy once without --preview",
+            ),
+            found => return Ok(found.map(drop)?),
+        };
+        Err(CommandError::local("deploying the preview", cause).with_hint(hint))
     }
 
     async fn switch_site(
@@ -329,6 +430,7 @@ impl CommandContext {
                  ipfs_connector.embedded.gateway_listen_multiaddress on the peers that serve {host}"
             );
         }
+        print_problems(&site.host, &site.health);
         self.encoding.print(site)
     }
 
@@ -356,68 +458,5 @@ impl CommandContext {
             copies => eprintln!("stored on {copies} peers"),
         }
         Ok(())
-    }
-}
-
-impl Text for SiteInfo {
-    fn text(&self) -> String {
-        format!("{}\n", printable(self.url.as_ref().unwrap_or(&self.host)))
-    }
-}
-
-/// Websites of the cluster.
-#[derive(Serialize)]
-#[serde(transparent)]
-struct SiteTable(Vec<SiteInfo>);
-
-impl Text for SiteTable {
-    fn text(&self) -> String {
-        let columns = ["HOST", "TARGET", "UPDATED", "PREVIOUS"].map(|name| (name, Align::Left));
-        let mut table = Table::new(&columns);
-        for site in &self.0 {
-            table.row([
-                printable(&site.host),
-                printable(&marked_target(&site.target, site.unpinned, site.denied)),
-                format_time(site.updated_at.whole_seconds()),
-                printable(site.previous.as_deref().unwrap_or("-")),
-            ]);
-        }
-        table.render()
-    }
-}
-
-/// Versions of a website.
-#[derive(Serialize)]
-#[serde(transparent)]
-struct VersionTable(Vec<VersionInfo>);
-
-impl Text for VersionTable {
-    fn text(&self) -> String {
-        let columns = ["VERSION", "DEPLOYED", "TARGET", "SIZE", "BY"];
-        let mut table = Table::new(&columns.map(|name| (name, Align::Left)));
-        for version in &self.0 {
-            let live = if version.live { " (live)" } else { "" };
-            table.row([
-                format!("{}{live}", version.number),
-                format_time(version.deployed_at.whole_seconds()),
-                printable(&marked_target(
-                    &version.target,
-                    version.unpinned,
-                    version.denied,
-                )),
-                version.size.map_or_else(|| "-".to_owned(), format_size),
-                printable(version.by.as_deref().unwrap_or("-")),
-            ]);
-        }
-        table.render()
-    }
-}
-
-/// Returns a target with the cause for which the gateways cannot serve it.
-pub(super) fn marked_target(target: &str, unpinned: bool, denied: bool) -> String {
-    match (denied, unpinned) {
-        (true, _) => format!("{target} (denied)"),
-        (false, true) => format!("{target} (not pinned)"),
-        (false, false) => target.to_owned(),
     }
 }

@@ -1,0 +1,247 @@
+//! Patterns for the URLs of requests, as `_redirects` and `_headers` contain them.
+//!
+//! A match takes linear time, because the owners of websites choose the patterns and visitors the paths.
+
+use std::fmt::Write;
+
+use ipfs_cluster_protocol::api::{query::unescape, site::parse_host};
+
+/// Maximum length of a text after its placeholders are replaced. Repeated ones multiply the length of a path.
+const FILLED_BYTES_MAX: usize = 64 * 1024;
+
+/// Returns the same form for all spellings of a path, so that no spelling evades a rule.
+#[must_use]
+pub fn normalize(path: &str) -> String {
+    let (mut normal, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    while let [first, after @ ..] = rest {
+        let mut decoded = [0];
+        let escape = after
+            .get(..2)
+            .filter(|digits| *first == b'%' && hex::decode_to_slice(digits, &mut decoded).is_ok());
+        let byte = escape.map_or(*first, |_| decoded[0]);
+        rest = &after[escape.map_or(0, <[u8]>::len)..];
+        let is_plain = byte.is_ascii_alphanumeric()
+            || b"-._~/".contains(&byte)
+            || escape.is_none() && byte.is_ascii_graphic() && byte != b'%';
+        if !is_plain {
+            let _ = write!(normal, "%{byte:02X}");
+        } else if byte != b'/' || !normal.ends_with('/') {
+            normal.push(byte.into());
+        }
+    }
+    normal
+}
+
+/// Host and path of a request. The path is [normalized](normalize).
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Visit<'a> {
+    /// Host in lower case, without a port.
+    pub host: &'a str,
+    /// Path with escapes, without the query.
+    pub path: &'a str,
+}
+
+impl<'a> Visit<'a> {
+    /// Describes a request.
+    #[must_use]
+    pub fn new(host: &'a str, path: &'a str) -> Self {
+        Self { host, path }
+    }
+}
+
+/// Splits an HTTP URL into its host with the port, and the rest.
+pub(super) fn split_url(url: &str) -> Option<(&str, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let is_http = ["http", "https"]
+        .iter()
+        .any(|http| scheme.eq_ignore_ascii_case(http));
+    is_http.then(|| rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len())))
+}
+
+/// Path with `*` for any text and `:NAME` for one name, optionally with a host.
+#[derive(Debug, Clone)]
+pub(super) struct Pattern {
+    host: Option<String>,
+    /// Path up to the first asterisk.
+    start: String,
+    /// Texts after each asterisk.
+    after: Vec<String>,
+}
+
+/// Names and values of the placeholders of a pattern.
+#[derive(Debug, Default)]
+pub(super) struct Values<'a>(Vec<(&'a str, &'a str)>);
+
+impl Pattern {
+    /// Parses a path or a URL. The scheme has no effect, because a reverse proxy can hide it.
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let (host, path) = match split_url(text) {
+            Some((host, path)) => (Some(host), if path.is_empty() { "/" } else { path }),
+            None => (None, text),
+        };
+        if !path.starts_with('/') {
+            return Err("the path must start with a slash");
+        }
+        let host = host.map(|host| match host.rsplit_once(':') {
+            Some((name, port)) if port.parse::<u16>().is_ok() => name,
+            _ => host,
+        });
+        let host = host.map(|host| parse_host(host).unwrap_or_else(|_| host.to_owned()));
+        let path = normalize(path);
+        let mut pieces = path.split('*').map(str::to_owned);
+        let (start, after) = (pieces.next().unwrap_or_default(), Vec::from_iter(pieces));
+        match after.iter().any(|piece| piece.contains("/:")) {
+            true => Err("a placeholder must come before the asterisk"),
+            false => Ok(Self { host, start, after }),
+        }
+    }
+
+    /// Returns the values of the placeholders if a request matches. A final slash makes no difference.
+    pub(super) fn matches<'a>(&'a self, visit: Visit<'a>) -> Option<Values<'a>> {
+        let mut values = Values::default();
+        if let Some(host) = &self.host {
+            values.take_all(host.split('.'), visit.host.split('.'))?;
+        }
+        let Some((end, between)) = self.after.split_last() else {
+            let names = |path: &'a str| path.trim_end_matches('/').split('/');
+            return values
+                .take_all(names(&self.start), names(visit.path))
+                .map(|()| values);
+        };
+        let (directory, begin) = self.start.rsplit_once('/')?;
+        let mut rest = visit.path;
+        for wanted in directory.split('/') {
+            let name;
+            (name, rest) = rest.split_once('/')?;
+            values.take(wanted, name)?;
+        }
+        let splat = rest.strip_prefix(begin)?.strip_suffix(end.as_str())?;
+        between
+            .iter()
+            .try_fold(splat, |rest, text| Some(rest.split_once(text.as_str())?.1))?;
+        values.0.push(("splat", splat));
+        Some(values)
+    }
+
+    /// Returns whether the pattern has an asterisk.
+    pub(super) fn has_splat(&self) -> bool {
+        !self.after.is_empty()
+    }
+}
+
+impl<'a> Values<'a> {
+    fn take(&mut self, wanted: &'a str, name: &'a str) -> Option<()> {
+        let is_same = || {
+            name.len() <= 3 * wanted.len()
+                && (wanted.contains('%') || name.contains('%'))
+                && unescape(name).is_some_and(|name| Some(name) == unescape(wanted))
+        };
+        match wanted.strip_prefix(':').filter(|key| !key.is_empty()) {
+            Some(key) => (!name.is_empty()).then(|| self.0.push((key, name))),
+            None => (wanted == name || wanted == "*" || is_same()).then_some(()),
+        }
+    }
+
+    fn take_all(
+        &mut self,
+        wanted: impl Iterator<Item = &'a str>,
+        mut names: impl Iterator<Item = &'a str>,
+    ) -> Option<()> {
+        for wanted in wanted {
+            self.take(wanted, names.next()?)?;
+        }
+        names.next().is_none().then_some(())
+    }
+
+    /// Replaces the placeholders in a text. Without an asterisk in the pattern, `:splat` is empty.
+    pub(super) fn fill(&self, text: &str) -> Option<String> {
+        let mut pieces = text.split(':');
+        let mut filled = pieces.next()?.to_owned();
+        for piece in pieces {
+            let known = [("splat", "")].into_iter().chain(self.0.iter().copied());
+            match known
+                .filter(|(key, _)| piece.starts_with(key))
+                .max_by_key(|(key, _)| key.len())
+            {
+                Some((key, value)) => filled.extend([value, &piece[key.len()..]]),
+                None => filled.extend([":", piece]),
+            }
+            if filled.len() > FILLED_BYTES_MAX {
+                return None;
+            }
+        }
+        Some(filled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn fill(pattern: &str, url: &str, text: &str) -> Option<String> {
+        let (host, path) = url.split_at(url.find('/')?);
+        Pattern::parse(pattern)
+            .ok()?
+            .matches(Visit::new(host, &normalize(path)))?
+            .fill(text)
+    }
+
+    #[test]
+    fn patterns_match_as_on_other_hosts() {
+        for (pattern, url, text, filled) in [
+            ("/a/", "h/a", "x", Some("x")),
+            ("/a", "h/ab", "x", None),
+            ("/*.jpg", "h/a/b.jpg", ":splat", Some("a/b")),
+            ("/*.jpg", "h/b.jpg.txt", "x", None),
+            ("/**/*.js", "h/a/b.js", "x", Some("x")),
+            ("/app*", "h/apple", ":splat", Some("le")),
+            (
+                "/u/:user-id/:user",
+                "h/u/1/2",
+                ":user-id-:user.html:splat",
+                Some("1-2.html"),
+            ),
+            ("/m/:title", "h/m/", "x", None),
+            (
+                "https://:project.pages.dev/*",
+                "a.pages.dev/x",
+                "https://b:8/:project",
+                Some("https://b:8/a"),
+            ),
+            ("http://WWW.a.test:80", "www.a.test/", "x", Some("x")),
+            ("https://www.a.test/*", "a.test/", "x", None),
+        ] {
+            assert_eq!(
+                fill(pattern, url, text).as_deref(),
+                filled,
+                "{pattern} {url}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_spelling_of_a_path_evades_a_rule() {
+        for path in [
+            "/%61dmin/ü@x/1",
+            "//admin//%c3%bc%40x/1",
+            "/admin%2f%C3%BC@x/1",
+        ] {
+            assert_eq!(
+                fill("/admin/ü@x/*", &format!("h{path}"), ":splat").as_deref(),
+                Some("1"),
+                "{path}"
+            );
+        }
+        assert_eq!(normalize("/a%20b%3f%0d%25%%32%46"), "/a%20b%3F%0D%25%252F");
+    }
+
+    proptest! {
+        #[test]
+        fn garbage_never_panics(pattern in "(http://)?[/:*%a0ü]{0,12}", url in "h/[a/:*%0ü]{0,9}") {
+            fill(&pattern, &url, &pattern);
+        }
+    }
+}

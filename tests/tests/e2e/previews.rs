@@ -1,0 +1,96 @@
+//! Previews of websites.
+
+use ipfs_cluster_tests::{Cluster, wait_until};
+
+use crate::{
+    run_test,
+    sites::{
+        LIMIT, assert_pages, assert_refused, ctl, deploy, directory, until_shown, visit,
+        with_gateways,
+    },
+};
+
+#[test]
+fn preview_has_own_host_survives_crash_and_ends() {
+    run_test(async {
+        let mut cluster = Cluster::start(with_gateways(3)).await;
+        let dir = directory(&[("index.html", "draft")]);
+        let preview = |name| {
+            [
+                "site",
+                "deploy",
+                dir.path().to_str().unwrap(),
+                "example.test",
+                "--preview",
+                name,
+            ]
+        };
+        let (url, peer) = ("fix-menu.preview.example.test/", &cluster.peers[0]);
+        assert_refused(peer, &preview("a"), "deploy once without --preview");
+        deploy(peer, &[("index.html", "live")]).await;
+        let printed = ctl(peer, &preview("Fix/Menu"));
+        assert!(
+            printed.starts_with("http://fix-menu.preview.example.test:"),
+            "{printed}"
+        );
+        assert_eq!(
+            visit(peer, url, "").await.header("x-robots-tag"),
+            Some("noindex")
+        );
+        assert_pages(peer, &[("example.test/", 200, "live")]).await;
+
+        cluster.peers[1].kill();
+        cluster.restart(1).await;
+        until_shown(&cluster.peers[1], url, "draft").await;
+
+        let peer = &cluster.peers[0];
+        ctl(
+            peer,
+            &[&preview("fix-menu")[..], &["--expire-in", "1s"]].concat(),
+        );
+        until_shown(peer, url, "not a site").await;
+        wait_until("only the site is pinned", LIMIT, || async {
+            let pins = ctl(peer, &["pin", "ls"]);
+            (pins.matches("bafy").count() == 1)
+                .then_some(())
+                .ok_or(pins)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn previews_leave_with_their_site_and_stay_out_of_restore() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, dir) = (&cluster.peers[0], directory(&[("index.html", "draft")]));
+        deploy(peer, &[("index.html", "live")]).await;
+        for name in ["a", "b"] {
+            ctl(
+                peer,
+                &[
+                    "site",
+                    "deploy",
+                    dir.path().to_str().unwrap(),
+                    "example.test",
+                    "--preview",
+                    name,
+                ],
+            );
+        }
+        ctl(peer, &["site", "rm", "example.test", "--preview", "a"]);
+        let [a, b] = ["a.preview.example.test/", "b.preview.example.test/"];
+        assert_pages(peer, &[(a, 404, ""), (b, 200, "draft")]).await;
+
+        let file = peer.dir.join("pins.ndjson");
+        ctl(peer, &["backup", file.to_str().unwrap()]);
+        ctl(peer, &["site", "rm", "example.test"]);
+        assert_pages(peer, &[(b, 404, "")]).await;
+        let (code, _, notes) = peer.ctl(&["restore", file.to_str().unwrap()]);
+        assert!(
+            code == 0 && notes.contains("Previews are not restored"),
+            "{notes}"
+        );
+        assert_pages(peer, &[("example.test/", 200, "live"), (b, 404, "")]).await;
+    });
+}

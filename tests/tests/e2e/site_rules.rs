@@ -1,0 +1,173 @@
+//! Headers, clean URLs, compression and health of websites.
+
+use ipfs_cluster_tests::{Cluster, Peer, wait_until};
+
+use crate::{
+    run_test,
+    sites::{assert_pages, assert_refused, ctl, deploy, directory, visit, with_gateways},
+};
+
+const HEADERS: &str = "\u{feff}/*\r\n  X-Frame-Options: DENY\r\n  ! Access-Control-Allow-Origin\r\n\
+    /files/*\r\n  Directory-Listing: on\r\n/app*\r\n  Cache-Control: no-store\r\n";
+const REDIRECTS: &str = "https://www.example.test/* https://example.test/:splat 301!\n\
+    /secret/* /404.html 404!\n/about /never 302\n/app/* /index.html 200\n";
+
+async fn deploy_example(peer: &Peer) -> String {
+    let long = "<p>text</p>".repeat(1000);
+    let files = [
+        ("index.html", &*long),
+        ("about.html", "about us"),
+        ("404.html", "sorry"),
+        ("app.css", ""),
+        ("assets/index-BqK3x_9a.js", "code"),
+        ("secret/a.txt", "hidden"),
+        ("files/a.txt", ""),
+        ("_headers", HEADERS),
+        ("_redirects", REDIRECTS),
+    ];
+    deploy(peer, &files).await
+}
+
+#[test]
+fn site_behaves_like_static_host_and_cid_does_not() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let target = deploy_example(peer).await;
+        ctl(
+            peer,
+            &["site", "set", "www.example.test", "/ipns/example.test"],
+        );
+        let pages = [
+            ("example.test/about", 200, "about us"),
+            ("example.test/about/?a", 301, "/about?a"),
+            ("example.test/assets/", 404, "sorry"),
+            ("example.test/files/", 200, "a.txt"),
+            ("example.test/_headers", 404, "sorry"),
+            ("example.test/secret%%32%46a.txt", 404, "sorry"),
+            ("example.test/app/x?format=raw", 200, "text"),
+            ("example.test//%73ecret/a.txt", 404, "sorry"),
+            ("example.test/secret/a.txt?format=raw", 404, "sorry"),
+            (
+                "www.example.test/about?a",
+                301,
+                "https://example.test/about?a",
+            ),
+            (&*format!("127.0.0.1{target}/about"), 404, ""),
+            (
+                &*format!("127.0.0.1{target}/assets/"),
+                200,
+                "index-BqK3x_9a.js",
+            ),
+        ];
+        assert_pages(peer, &pages).await;
+
+        ctl(peer, &["deny", "add", "/ipns/example.test/about.html"]);
+        assert_pages(peer, &[("example.test/about", 410, "")]).await;
+    });
+}
+
+#[test]
+fn site_has_own_headers_and_compression() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let target = deploy_example(peer).await;
+        // The second response comes from memory.
+        for (path, cache) in [
+            ("/", Some("public, max-age=60")),
+            ("/app.css", Some("no-store")),
+            ("/app/page", Some("no-store")),
+            ("/app/missing.js", Some("public, max-age=60")),
+            (
+                "/assets/index-BqK3x_9a.js",
+                Some("public, max-age=31536000, immutable"),
+            ),
+            ("/assets/index-CqK3x_9a.js", Some("no-cache")),
+        ]
+        .repeat(2)
+        {
+            let page = visit(peer, &format!("example.test{path}"), "").await;
+            let names = [
+                "cache-control",
+                "x-frame-options",
+                "access-control-allow-origin",
+            ];
+            assert_eq!(
+                names.map(|name| page.header(name)),
+                [cache, Some("DENY"), None],
+                "{path}"
+            );
+        }
+
+        for (url, headers, encoding) in [
+            ("example.test/", "Accept-Encoding: gzip, br\r\n", Some("br")),
+            ("example.test/", "Accept-Encoding: gzip\r\n", Some("gzip")),
+            (
+                "example.test/",
+                "Accept-Encoding: gzip\r\nRange: bytes=1-\r\n",
+                None,
+            ),
+            ("example.test/", "", None),
+            (
+                &*format!("127.0.0.1{target}/"),
+                "Accept-Encoding: gzip\r\n",
+                None,
+            ),
+        ] {
+            wait_until("the encoding fits", crate::sites::LIMIT, || async {
+                let page = visit(peer, url, headers).await;
+                let is_short = page.body.len() < 1000;
+                let found = (page.header("content-encoding"), is_short);
+                (found == (encoding, encoding.is_some()))
+                    .then_some(())
+                    .ok_or(format!("{headers}: {found:?}"))
+            })
+            .await;
+        }
+    });
+}
+
+#[test]
+fn errors_of_visitors_are_problems() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        deploy(peer, &[("_redirects", "/* https://other.test/:splat")]).await;
+        peer.wait_for_ctl(&["site", "ls"], " ok").await;
+        for (file, content, cause) in [
+            ("_headers", "X-A: b", "_headers, line 1: a path"),
+            ("_redirects", "/a /b", "the front page has status 404"),
+            ("_redirects", "/ /a\n/a /", "loop"),
+        ] {
+            let dir = directory(&[(file, content)]);
+            assert_refused(
+                peer,
+                &[
+                    "site",
+                    "deploy",
+                    dir.path().to_str().unwrap(),
+                    "example.test",
+                ],
+                cause,
+            );
+        }
+
+        let (code, _, warning) = peer.ctl(&["site", "set", "www.test", "/ipns/exampel.test"]);
+        assert!(
+            code == 0 && warning.contains("site set www.test"),
+            "{warning}"
+        );
+        peer.wait_for_ctl(&["overview"], "site www.test").await;
+        ctl(peer, &["site", "set", "www.test", "/ipns/example.test"]);
+        peer.wait_for_ctl(&["overview"], "no problems").await;
+
+        deploy(
+            peer,
+            &[("index.html", ""), ("_redirects", "/* /200.html 200")],
+        )
+        .await;
+        peer.wait_for_ctl(&["site", "ls"], "/200.html, which does not exist")
+            .await;
+    });
+}
