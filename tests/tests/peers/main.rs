@@ -12,6 +12,7 @@ mod clients;
 mod console;
 mod export;
 mod foreign;
+mod generators;
 mod https;
 mod import;
 mod js_ipfs;
@@ -65,7 +66,8 @@ const PYTHON: &str = "target/peers/py/bin/python";
 /// Current version of Kubo. Its installation requires micromamba or conda.
 const KUBO: &str = "target/peers/kubo/bin/ipfs";
 /// Files that some machines cannot have.
-const OPTIONAL: [&str; 6] = [
+const OPTIONAL: [&str; 7] = [
+    generators::HUGO,
     tenants::GO_CTL,
     import::GO_CLUSTER,
     KUBO,
@@ -113,6 +115,13 @@ const TESTS: &[(&str, &str, fn())] = &[
         BROWSER,
         website::survive_deployment_and_failures,
     ),
+    ("site_from_vite_works", generators::VITE, generators::vite),
+    (
+        "site_from_mkdocs_works",
+        generators::MKDOCS,
+        generators::mkdocs,
+    ),
+    ("site_from_hugo_works", generators::HUGO, generators::hugo),
     (
         "js_ipfs_exchanges_blocks_with_embedded_node",
         JS_IPFS,

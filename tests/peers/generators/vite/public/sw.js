@@ -1,0 +1,1 @@
+globalThis.addEventListener('install', () => globalThis.skipWaiting())
