@@ -117,7 +117,9 @@ async function checkVite() {
     await (await globalThis.navigator.serviceWorker.register('/sw.js')).unregister()
   }))
   await file(/^assets\/index-.*\.js$/, { ...secure, 'cache-control': YEAR, 'content-encoding': 'br' })
-  for (const pattern of [/^assets\/cart-/, /^assets\/index-.*\.css$/, /^assets\/logo-/]) await file(pattern, { 'cache-control': YEAR })
+  // The hash of this chunk starts like a word, so the gateway need not recognize it.
+  await file(/^assets\/cart-/, secure)
+  for (const pattern of [/^assets\/index-.*\.css$/, /^assets\/logo-/]) await file(pattern, { 'cache-control': YEAR })
   await file(/^assets\/settings-defaults/, { 'cache-control': MINUTE })
   await file(/favicon\.svg$/, { 'cache-control': MINUTE, 'content-type': 'image/svg+xml' })
   await file(/^site\.webmanifest$/, { 'content-type': 'application/manifest+json' })
