@@ -28,49 +28,25 @@ const REFERRER_POLICY: HeaderValue = HeaderValue::from_static("same-origin");
 /// File that `/console` returns.
 const INDEX: &str = "index.html";
 
+/// Includes the files of the directory `console`, which are listed by content type.
+macro_rules! files {
+    ($($content_type:literal: $($name:literal)+;)+) => {
+        &[$($(($name, $content_type, include_str!(concat!("console/", $name))),)+)+]
+    };
+}
+
 /// Names, content types and contents.
-const FILES: [(&str, &str, &[u8]); 8] = [
-    (
-        INDEX,
-        "text/html; charset=utf-8",
-        include_bytes!("console/index.html"),
-    ),
-    (
-        "app.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("console/app.js"),
-    ),
-    (
-        "api.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("console/api.js"),
-    ),
-    (
-        "sites.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("console/sites.js"),
-    ),
-    (
-        "tenants.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("console/tenants.js"),
-    ),
-    (
-        "verify.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("console/verify.js"),
-    ),
-    (
-        "style.css",
-        "text/css; charset=utf-8",
-        include_bytes!("console/style.css"),
-    ),
-    (
-        "icon.svg",
-        "image/svg+xml",
-        include_bytes!("console/icon.svg"),
-    ),
-];
+const FILES: &[(&str, &str, &str)] = files! {
+    "text/html; charset=utf-8": "index.html";
+    "text/css; charset=utf-8": "style.css";
+    "image/svg+xml": "icon.svg";
+    "text/javascript; charset=utf-8":
+        "add.js" "api.js" "app.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
+        "errors.js" "events.js" "files.js" "format.js" "html.js" "http.js" "input.js"
+        "names.js" "overview.js" "parts.js" "peer.js" "picker.js" "pin-actions.js" "pin.js"
+        "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "uploads.js"
+        "verify.js" "viewer.js";
+};
 
 /// Entity tag of all files.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
@@ -92,8 +68,7 @@ pub(super) fn asset(request: &ApiRequest) -> Result<Response, ApiError> {
 }
 
 fn file(name: &str, request: &HeaderMap) -> Result<Response, ApiError> {
-    let Some((_, content_type, content)) = FILES.into_iter().find(|(known, ..)| *known == name)
-    else {
+    let Some(&(_, content_type, content)) = FILES.iter().find(|(known, ..)| *known == name) else {
         let message = "not found".to_owned();
         return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };
@@ -102,7 +77,7 @@ fn file(name: &str, request: &HeaderMap) -> Result<Response, ApiError> {
         false => response::typed(
             StatusCode::OK,
             HeaderValue::from_static(content_type),
-            full_body(content),
+            full_body(content.as_bytes()),
         ),
     };
     let headers = response.headers_mut();
@@ -144,19 +119,21 @@ pub fn console_url(listen: &[Addr], has_tls: bool) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
-    fn page_links_only_known_files() {
-        let page = std::str::from_utf8(FILES[0].2).unwrap();
-        let attributes = page.split(['"', '\'']);
-        let linked: Vec<&str> = attributes
-            .filter_map(|value| value.strip_prefix("/console/"))
-            .collect();
-        assert_eq!(linked.len(), FILES.len() - 1, "{linked:?}");
-        for name in linked {
-            assert!(file(name, &HeaderMap::new()).is_ok(), "{name}");
+    fn page_and_scripts_link_exactly_known_files() {
+        let mut linked = BTreeSet::from([INDEX]);
+        for (_, _, content) in FILES {
+            for (before, after) in [("=\"/console/", '"'), (" from './", '\'')] {
+                let links = content.split(before).skip(1);
+                linked.extend(links.filter_map(|rest| rest.split(after).next()));
+            }
         }
+        let known: BTreeSet<&str> = FILES.iter().map(|(name, ..)| *name).collect();
+        assert_eq!(linked, known);
     }
 
     #[test]

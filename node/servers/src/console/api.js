@@ -1,205 +1,288 @@
-// Requests of the console: the only file that knows paths and parameters of the API.
-'use strict';
-{
-  /** An error of the API: HTTP status (0 without a response), message and next step. */
-  const failure = (status, message, hint = '') => Object.assign(new Error(message), { status, hint });
+// Paths and parameters of the REST API. The pages know none of them.
+import { Failure, asFailure, except, lines, open, request, written } from './http.js';
+import { state } from './state.js';
 
-  const authorization = () => (sessionStorage.token ? { authorization: `Bearer ${sessionStorage.token}` } : {});
+/** @type {(strings: TemplateStringsArray, ...values: string[]) => string} Builds a path with escaped segments. */
+const at = (strings, ...values) => String.raw(strings, ...values.map(encodeURIComponent));
+/** @type {(method: string, path: string, options?: import('./http.js').Options) => Promise<any>} */
+const object = async (method, path, options) => (await request(method, path, options)).values[0];
+/** @type {(path: string, query?: Record<string, unknown>) => Promise<any>} */
+const get = (path, query) => object('GET', path, { query });
+/** @type {(path: string, body?: object, query?: Record<string, unknown>) => Promise<any>} */
+const post = (path, body, query) => object('POST', path, { query, body: JSON.stringify(body) });
+/** @type {(path: string, query?: Record<string, unknown>) => Promise<any>} */
+const remove = (path, query) => object('DELETE', path, { query });
 
-  /** Position in the log after the latest write. Reads with it include the write, also on a peer that is not the leader. */
-  let written = {};
-  const remember = (header) => {
-    if (header('x-cluster-index')) written = { 'min-index': header('x-cluster-index'), epoch: header('x-cluster-epoch') };
-  };
-
-  /** Returns the text in the frames of a streamed response. Fails unless the last frame is `end`. Browsers cannot read trailers. */
-  function unframe(bytes) {
-    const decoder = new TextDecoder();
-    let text = '';
-    for (let at = 0, end; (end = bytes.indexOf(10, at)) >= 0;) {
-      const line = new TextDecoder().decode(bytes.subarray(at, end));
-      if (line === 'end') return text;
-      if (line.startsWith('error ')) throw failure(500, line.slice('error '.length));
-      if (!/^data \d+$/.test(line)) break;
-      at = end + 1 + Number(line.slice('data '.length));
-      text += decoder.decode(bytes.subarray(end + 1, at), { stream: true });
-    }
-    throw failure(0, 'the response is incomplete');
-  }
-
-  /** Sends a request. Returns the JSON values of the response and the cursor of the next page. */
-  async function request(method, path, query = {}, body = undefined, headers = authorization()) {
-    const given = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
-    // Without a limit, reads from a machine that lost its power would wait for minutes.
-    const signal = method === 'GET' ? AbortSignal.timeout(10000) : undefined;
-    // With credentials the browser opens its own password window on a 401.
-    const response = await fetch(`${path}${given.size ? `?${given}` : ''}`, { method, headers: { ...headers, 'x-cluster-stream': 'frames' }, body, signal, credentials: 'omit' })
-      .catch((error) => { throw failure(0, error.message); });
-    const bytes = new Uint8Array(await response.arrayBuffer().catch((error) => { throw failure(0, error.message); }));
-    const text = response.headers.get('x-cluster-stream') === 'frames' ? unframe(bytes) : new TextDecoder().decode(bytes);
-    if (!response.ok) {
-      let message = `${response.status} ${response.statusText}`;
-      try { ({ message } = JSON.parse(text)); } catch { /* A proxy in front of the API has no JSON body. */ }
-      if (response.status === 409 && method === 'GET') written = {}; // the cluster was recovered, so the position is of an earlier epoch
-      throw failure(response.status, message, decodeURIComponent(response.headers.get('x-cluster-hint') ?? ''));
-    }
-    if (method !== 'GET') remember((name) => response.headers.get(name));
-    const values = text.split('\n').filter(Boolean).map((line) => JSON.parse(line));
-    return { values, cursor: response.headers.get('x-cluster-cursor') ?? '' };
-  }
-  const object = async (...options) => (await request(...options)).values[0];
-
-  /** Calls `send` for every item, 8 at a time. Returns the results, and the first error. Only an item that is gone or refused lets the others continue. */
-  async function each(items, send) {
-    const done = [], queue = [...items];
-    let error;
-    await Promise.all(Array.from({ length: 8 }, async () => {
-      while (queue.length) {
-        try { done.push(await send(queue.pop())); } catch (problem) {
-          error ??= problem;
-          if (![404, 409].includes(problem.status)) queue.length = 0;
-        }
+/**
+ * Calls `send` for each CID, 8 at a time. Returns the results and the first error. Only a pin that is gone or refused lets the others continue.
+ * @template T
+ * @param {string[]} cids
+ * @param {(cid: string) => Promise<T>} send
+ */
+async function each(cids, send) {
+  const queue = [...cids], result = { done: /** @type {T[]} */ ([]), error: /** @type {Failure | null} */ (null) };
+  await Promise.all(Array.from({ length: 8 }, async () => {
+    for (let cid; (cid = queue.pop());) {
+      try { result.done.push(await send(cid)); } catch (error) {
+        result.error ??= asFailure(error);
+        if (![404, 409].includes(asFailure(error).status)) queue.length = 0;
       }
-    }));
-    return { done, error };
-  }
-
-  const CID = /^(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{50,})$/;
-  /** Parameters for the text of the search field: `key=value`, or a part of the names. */
-  function search(text) {
-    const [key, ...value] = text.split('=');
-    return key && value.length ? { [`meta-${key}`]: value.join('=') } : { 'name-contains': text };
-  }
-
-  const explain = (cid) => object('GET', `/pins/${encodeURIComponent(cid)}/explain`, written);
-  /** Statuses of `explain`, and what the list of pins calls them. */
-  const LISTED = { fetching: 'pinning', waiting: 'pin_error', queued: 'pin_queued', ipfs_unreachable: 'cluster_error', down: 'cluster_error' };
-  /** Returns the pin with a CID as the list has it, or nothing. A list cannot select CIDs. */
-  async function pinsWithCid(cid) {
-    const { pin, size, class: replicas, peers } = await explain(cid);
-    const reports = peers.map((p) => [p.id, { peername: p.name, status: LISTED[p.status] ?? p.status }]);
-    return pin ? [{ cid, name: pin.name, created: pin.timestamp, size, class: replicas, peer_map: Object.fromEntries(reports) }] : [];
-  }
-
-  /** Sends lines of pins. The result counts the lines, and names those that failed and the pins that other owners keep. */
-  async function change(pins, query) {
-    const sum = { applied: 0, unchanged: 0, failed: [], kept: [] }, size = 5000; // a request has at most 10,000 lines and 16 MiB
-    for (let from = 0; from < pins.length; from += size) {
-      const body = pins.slice(from, from + size).map((pin) => `${pin ? JSON.stringify(pin) : ''}\n`).join('');
-      const { applied, unchanged, failed, kept = [] } = await object('POST', '/pins', query, body);
-      sum.applied += applied;
-      sum.unchanged += unchanged;
-      sum.kept.push(...kept);
-      for (const f of failed) sum.failed.push({ ...f, line: f.line + from });
     }
-    return sum;
-  }
-
-  const claims = (cid, cursor, limit = 20) => request('GET', `/pins/${encodeURIComponent(cid)}/claims`, { ...written, limit, cursor });
-
-  /** Whether the token is that of a tenant, who sees neither the peers nor other owners. */
-  let isTenant = false;
-  /** Returns the state of the cluster. For a tenant, it has no peers, and the member `tenant`. */
-  async function overview(headers = authorization()) {
-    if (!isTenant) {
-      try { return await object('GET', '/overview', {}, undefined, headers); } catch (error) { if (error.status !== 403) throw error; }
-    }
-    isTenant = false;
-    const tenant = await object('GET', '/tenant', {}, undefined, headers);
-    isTenant = true;
-    return { tenant, scope: tenant.scope, peers: [], problems: [], quorum: true };
-  }
-  /** Returns a pin of a tenant with the statuses of its copies, or nothing. */
-  async function tenantPin(cid) {
-    const path = encodeURIComponent(cid), get = (route) => object('GET', `/${route}/${path}`, written);
-    try {
-      const [pin, { peer_map }] = await Promise.all([get('allocations'), get('pins')]);
-      const isStored = Object.values(peer_map).some(({ status }) => status === 'pinned');
-      const stat = isStored && await object('GET', '/ipfs/stat', { arg: cid }).catch(() => null); // only files and directories have a size
-      return { ...pin, created: pin.timestamp, size: stat?.size, peer_map };
-    } catch (error) { if (error.status !== 404) throw error; }
-  }
-
-  globalThis.api = {
-    overview,
-    tenantPin,
-    tenants: () => object('GET', '/tenants'),
-
-    /** Returns one page of pins. A response can be short or empty before the end of the list. */
-    async pins({ q = '', show, peer, cursor }, limit = 50) {
-      if (CID.test(q.trim())) return { pins: isTenant ? [await tenantPin(q.trim())].filter(Boolean) : await pinsWithCid(q.trim()), cursor: '' };
-      const query = { ...written, details: true, peer, ...search(q.trim()), ...show && (show === 'failing' ? { failing: true } : { replicas: show }) };
-      const pins = [];
-      for (let requests = 0; requests < 5 && pins.length < limit; requests++) {
-        const page = await request('GET', '/pins', { ...query, limit: limit - pins.length, cursor });
-        pins.push(...page.values);
-        ({ cursor } = page);
-        if (!cursor) break;
-      }
-      return { pins, cursor };
-    },
-    explain,
-    /** Returns the copies of a pin when they suffice, or after 5 seconds. */
-    waitForCopies: (cids) => object('GET', '/copies', { ...written, cids, wait: '5s' }),
-    /** Returns one page of the claims on a CID. */
-    claims,
-    /** Returns the pins that the operator has on these CIDs, without the options of other owners. */
-    async ownPins(cids) {
-      const { done } = await each(cids, async (cid) => ({ cid, ...(await claims(cid, '', 1)).values[0] }));
-      return done.filter(({ owner }) => owner?.kind === 'operator').map(({ owner, role, ending, since, ...pin }) => pin);
-    },
-    /** Pins CIDs, or with `restore` pins that `unpin` returned. */
-    add: (pins, options = {}) => change(pins, { ...options, 'if-absent': true }),
-    /** Returns what `unpin` would do. */
-    planUnpin: (cids) => change(cids.map((cid) => ({ cid, unpin: true })), { 'dry-run': true }),
-    /** Returns the former pins. A pin with `claims` stays. */
-    unpin: (cids) => each(cids, (cid) => object('DELETE', `/pins/${cid}`)),
-    retry: (cids) => each(cids, (cid) => object('POST', `/pins/${cid}/recover`)),
-    /** Returns, starts (`POST`) or ends (`DELETE`) the verification of a pin, or of all pins. */
-    verification: (cids, method = 'GET') => object(method, '/verify', { cids }),
-
-    sites: () => object('GET', '/sites'),
-    setSite: (host, target, force = false) => object('POST', `/sites/${encodeURIComponent(host)}`, {}, JSON.stringify({ target, force })),
-    /** Returns the newest 100 versions of a site, the newest first. */
-    versions: (host) => object('GET', `/sites/${encodeURIComponent(host)}/versions`),
-    rollBack: (host, version) => object('POST', `/sites/${encodeURIComponent(host)}/rollback`, { version }),
-    removeSite: (host) => object('DELETE', `/sites/${encodeURIComponent(host)}`),
-
-    impact: (id) => object('GET', `/peers/${id}/impact`),
-    cordon: (id, duration) => object('POST', `/peers/${id}/cordon`, { for: duration }),
-    uncordon: (id) => object('POST', `/peers/${id}/uncordon`),
-    drain: (id) => object('POST', `/peers/${id}/drain`),
-    remove: (id) => object('DELETE', `/peers/${id}`),
-
-    /** Returns the newest events, the newest first. */
-    events: async ({ type = 'peer,repair,record,problem', ...query }) =>
-      (await request('GET', '/events', { ...written, last: 100, type, ...query })).values.reverse(),
-
-    /** Uploads the files of one pin. `fetch` reports no progress of an upload, so this is an XMLHttpRequest. */
-    upload: ({ files, options }, onProgress) => new Promise((resolve, reject) => {
-      const form = new FormData(), xhr = new XMLHttpRequest();
-      for (const { file, path } of files) form.append('file', file, encodeURIComponent(path));
-      xhr.open('POST', `/add?${new URLSearchParams({ 'stream-channels': false, 'cid-version': 1, ...options })}`);
-      for (const [name, value] of Object.entries(authorization())) xhr.setRequestHeader(name, value);
-      xhr.upload.onprogress = ({ loaded }) => onProgress(loaded);
-      xhr.onerror = () => reject(failure(0, 'the connection was lost'));
-      xhr.onload = () => {
-        let result;
-        try { result = JSON.parse(xhr.responseText); } catch { /* A proxy in front of the API has no JSON body. */ }
-        if (xhr.status !== 200 || !result) return reject(failure(xhr.status, result?.message ?? `${xhr.status} ${xhr.statusText}`));
-        remember((name) => xhr.getResponseHeader(name));
-        resolve(result.at(-1)); // the last entry is the root
-      };
-      xhr.send(form);
-    }),
-
-    /** Exchanges a password for a token, or checks a token. The token lasts as long as the browser tab. */
-    async signIn({ user, password, token }) {
-      const basic = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
-      isTenant = false;
-      if (token) await overview({ authorization: `Bearer ${token}` });
-      sessionStorage.token = token || (await object('POST', '/token', {}, undefined, { authorization: `Basic ${basic}` })).token;
-    },
-    signOut() { isTenant = false; sessionStorage.removeItem('token'); },
-  };
+  }));
+  return result;
 }
+
+// Cluster
+
+let isTenant = false;
+/** @type {(headers?: Record<string, string>) => Promise<Overview>} */
+export async function overview(headers) {
+  const cluster = !isTenant && await object('GET', '/overview', { headers }).catch(except(403));
+  if (cluster) return cluster;
+  isTenant = false;
+  const tenant = await object('GET', '/tenant', { headers });
+  isTenant = true;
+  return { tenant, scope: tenant.scope, peer: '', gateway: null, quorum: true, voters: 0, voters_up: 0, peers: [], pins: null, repair: null, problems: [] };
+}
+/** @type {() => Promise<Sample[]>} */
+export const history = () => get('/overview/history');
+/** @type {(query: Query) => Promise<ClusterEvent[]>} Returns the newest events, the newest first. */
+export const events = async ({ type = 'peer,repair,record,problem', peer, cid, before }) =>
+  (await request('GET', '/events', { query: { ...written, last: 100, type, peer, cid, before } })).values.reverse();
+
+/** @type {(id: string) => Promise<Impact>} */
+export const impact = (id) => get(at`/peers/${id}/impact`);
+/** @type {(id: string, duration?: string) => Promise<unknown>} */
+export const cordon = (id, duration) => post(at`/peers/${id}/cordon`, undefined, { for: duration });
+/** @param {string} id */
+export const uncordon = (id) => post(at`/peers/${id}/uncordon`);
+/** @param {string} id */
+export const drain = (id) => post(at`/peers/${id}/drain`);
+/** @param {string} id */
+export const removePeer = (id) => remove(at`/peers/${id}`);
+
+/**
+ * Exchanges a password for a token, or checks a token. The token lasts as long as the browser tab.
+ * @param {Record<string, string>} form
+ */
+export async function signIn({ user, password, token }) {
+  const basic = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
+  isTenant = false;
+  if (token) await overview({ authorization: `Bearer ${token.trim()}` });
+  sessionStorage.token = token.trim() || (await object('POST', '/token', { headers: { authorization: `Basic ${basic}` } })).token;
+}
+
+// Pins
+
+/** @typedef {{pins: ListedPin[], cursor: string}} PinPage */
+
+/** @type {(cid: string) => Promise<Explanation>} */
+export const explain = (cid) => get(at`/pins/${cid}/explain`, written);
+/** @type {(cid: string, cursor?: string, limit?: number) => Promise<{values: Claim[], cursor: string}>} */
+export const claims = (cid, cursor, limit = 20) => request('GET', at`/pins/${cid}/claims`, { query: { ...written, limit, cursor } });
+/** @type {(cid: string) => Promise<Pin | null>} */
+const allocation = (cid) => get(at`/allocations/${cid}`, written).catch(except(404));
+
+/** @type {(cid: string) => Promise<Pin & ListedPin | null>} Returns a pin of a tenant with the statuses of its copies. */
+export async function tenantPin(cid) {
+  const [pin, status] = await Promise.all([allocation(cid), get(at`/pins/${cid}`, written).catch(except(404))]);
+  if (!pin || !status) return null;
+  const isStored = Object.values(status.peer_map).some((copy) => copy.status === 'pinned');
+  // Only files have a size.
+  const entry = isStored ? await get('/ipfs/stat', { arg: cid }).catch(() => null) : null;
+  return { ...pin, created: pin.timestamp, size: entry?.size, peer_map: status.peer_map };
+}
+
+/** @type {Record<string, string>} Statuses of `explain`, and their names in the list of pins. */
+const LISTED = { fetching: 'pinning', waiting: 'pin_error', queued: 'pin_queued', ipfs_unreachable: 'cluster_error', down: 'cluster_error' };
+/** @type {(cid: string) => Promise<ListedPin | null>} */
+async function listedPin(cid) {
+  if (state.cluster.tenant) return tenantPin(cid);
+  const { pin, size, class: replicas, peers } = await explain(cid);
+  const reports = peers.map((p) => [p.id, { peername: p.name, status: LISTED[p.status] ?? p.status }]);
+  return pin && { cid, name: pin.name, created: pin.timestamp, size, class: replicas, peer_map: Object.fromEntries(reports) };
+}
+
+/**
+ * Fills a page with at most 5 requests, because a response can be short or empty before the end of the list.
+ * @type {(query: Record<string, unknown>, cursor: string, limit: number) => Promise<PinPage>}
+ */
+async function pinPage(query, cursor, limit) {
+  const found = [];
+  for (let requests = 0; requests < 5 && found.length < limit; requests++) {
+    const page = await request('GET', '/pins', { query: { ...written, ...query, details: true, limit: Math.min(limit - found.length, 1000), cursor } });
+    found.push(...page.values);
+    ({ cursor } = page);
+    if (!cursor) break;
+  }
+  return { pins: found, cursor };
+}
+
+/** Returns the CID in `CID`, `ipfs://CID` or the link of a gateway, if the link has no path. */
+export const cidOfLink = (/** @type {string} */ text) =>
+  text.match(/(?:^|\/)(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58,})(?:\.ipfs\.[^/?#]+)?\/?(?:[?#].*)?$/)?.[1];
+const CID_START = /^(Qm[1-9A-HJ-NP-Za-km-z]*|ba[fg][a-z2-7]*)(?:….*)?$/;
+/** Marks the cursors of a search by CID. The cursors of the API contain no dots. */
+const BY_CID = 'cid.';
+
+/**
+ * Returns one page of pins. `q` is a CID, the start of a CID, `key=value`, or a part of a name.
+ * @type {(query: Query, limit?: number) => Promise<PinPage>}
+ */
+export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 50) {
+  const text = q.trim(), cid = cidOfLink(text), start = text.match(CID_START)?.[1];
+  const filter = { peer, ...show === 'failing' ? { failing: true } : { replicas: show } };
+  // A long start of a CID looks like a whole one.
+  const exact = cid && await listedPin(cid).catch(except(400));
+  if (exact) return { pins: [exact], cursor: '' };
+  if (start && (!cursor || cursor.startsWith(BY_CID))) {
+    const page = await pinPage({ ...filter, 'cid-prefix': start }, cursor.slice(BY_CID.length), limit);
+    // A name such as "bagel" starts like a CID.
+    if (cursor || page.cursor || page.pins.length) return { pins: page.pins, cursor: page.cursor && BY_CID + page.cursor };
+  }
+  const [key, ...value] = text.split('=');
+  return pinPage({ ...filter, order, ...key && value.length ? { [`meta-${key}`]: value.join('=') } : { 'name-contains': text } }, cursor, limit);
+}
+
+/**
+ * Returns the options that the caller has on a CID, without those of other owners, as a line for `setPin` and `addPins`.
+ * @type {(cid: string) => Promise<PinOptions & {cid: string} | null>}
+ */
+export async function ownPin(cid) {
+  const own = state.cluster.tenant ? await allocation(cid) : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
+  if (!own) return null;
+  const { name, mode, expire_at, metadata, origins, replication_factor_min, replication_factor_max } = own;
+  // The operator sets the copies of a tenant.
+  const factors = state.cluster.tenant ? { replication_factor_min: 0, replication_factor_max: 0 } : { replication_factor_min, replication_factor_max };
+  return { cid, name, mode, expire_at, metadata, origins, ...factors, ...mode === 'direct' && { max_depth: 0 } };
+}
+/** @param {string[]} cids */
+export const ownPins = async (cids) => (await each(cids, ownPin)).done.filter((pin) => pin !== null);
+
+/** A request has at most 10,000 lines and 16 MiB. */
+const BULK_LINES = 5000;
+/** @type {(changes: object[], query?: Record<string, unknown>) => Promise<BulkResult>} */
+async function change(changes, query) {
+  /** @type {BulkResult} */
+  const sum = { applied: 0, unchanged: 0, failed: [], kept: [] };
+  for (let from = 0; from < changes.length; from += BULK_LINES) {
+    const body = changes.slice(from, from + BULK_LINES).map((line) => `${JSON.stringify(line)}\n`).join('');
+    const { applied, unchanged, failed, kept = [] } = await object('POST', '/pins', { query, body });
+    sum.applied += applied;
+    sum.unchanged += unchanged;
+    sum.kept.push(...kept);
+    for (const line of failed) sum.failed.push({ ...line, line: line.line + from });
+  }
+  return sum;
+}
+/** @type {(added: object[], options?: Record<string, unknown>) => Promise<BulkResult>} Pins CIDs, or with `restore` pins that `unpin` returned. */
+export const addPins = (added, options) => change(added, { ...options, 'if-absent': true });
+/** @type {(pin: PinOptions) => Promise<void>} Replaces all options of the caller's claim. */
+export async function setPin(pin) {
+  const [failed] = (await change([pin])).failed;
+  if (failed) throw new Failure(failed.code, failed.message, failed.hint);
+}
+/** @type {(cids: string[]) => Promise<BulkResult>} Returns the effects that `unpin` would have. */
+export const planUnpin = (cids) => change(cids.map((cid) => ({ cid, unpin: true })), { 'dry-run': true });
+/** @type {(cids: string[]) => Promise<{done: Pin[], error: Failure | null}>} Returns the former pins. A pin with `claims` stays. */
+export const unpin = (cids) => each(cids, (cid) => remove(at`/pins/${cid}`));
+/** @param {string[]} cids */
+export const retry = (cids) => each(cids, (cid) => post(at`/pins/${cid}/recover`));
+/** @type {(cid: string) => Promise<{state: string}>} Returns when the copies of a pin suffice, or after 5 seconds. */
+export const waitForCopies = (cid) => get('/copies', { ...written, cids: cid, wait: '5s' });
+/** @type {(cid: string, method?: string) => Promise<{peers: VerifyingPeer[]}>} Returns, starts (`POST`) or ends (`DELETE`) a verification. */
+export const verification = (cid, method = 'GET') => object(method, '/verify', { query: { cids: cid } });
+
+// Content
+
+/** @type {(path: string, signal: AbortSignal) => Promise<Entry>} */
+export const stat = (path, signal) => object('GET', '/ipfs/stat', { query: { arg: path }, signal });
+
+/** @type {(path: string, skip: number, limit: number, signal: AbortSignal) => Promise<Entry[]>} Ends the download after `limit` entries. */
+export async function list(path, skip, limit, signal) {
+  const entries = [];
+  for await (const line of lines((await open('GET', '/ipfs/ls', { query: { arg: path }, signal })).body)) {
+    if (skip-- <= 0 && entries.push(JSON.parse(line)) >= limit) break;
+  }
+  return entries;
+}
+
+/**
+ * Returns the first `size` bytes of a file. Fails if fewer arrive.
+ * @type {(path: string, size: number, signal: AbortSignal) => Promise<Blob>}
+ */
+export async function read(path, size, signal) {
+  const parts = [];
+  let received = 0;
+  for await (const piece of (await open('GET', '/ipfs/cat', { query: { arg: path }, signal })).body) {
+    // Browsers can move blobs to the disk.
+    parts.push(new Blob([piece.subarray(0, size - received)]));
+    received += piece.length;
+    if (received >= size) break;
+  }
+  if (received < size) throw new Failure(0, `the file is incomplete: ${received} of ${size} bytes arrived`);
+  // With another type, a blob could run as a page of this origin.
+  return new Blob(parts, { type: 'application/octet-stream' });
+}
+
+// Sites
+
+/** @type {() => Promise<Site[]>} */
+export const sites = () => get('/sites');
+/** @type {(host: string) => Promise<Site>} */
+export const site = (host) => get(at`/sites/${host}`);
+/** @type {(host: string, target: string, force?: boolean) => Promise<Site>} */
+export const setSite = (host, target, force = false) => post(at`/sites/${host}`, { target, force });
+/** @param {string} host */
+export const removeSite = (host) => remove(at`/sites/${host}`);
+/** @type {(host: string, before: string | undefined, limit: number) => Promise<Version[]>} Returns the newest first. */
+export const versions = (host, before, limit) => get(at`/sites/${host}/versions`, { before, limit });
+/** @type {(host: string, version: string) => Promise<Site>} */
+export const rollBack = (host, version) => post(at`/sites/${host}/rollback`, undefined, { version });
+/** @type {(host: string, name: string, target: string, lifetime: string) => Promise<Preview>} */
+export const setPreview = (host, name, target, lifetime) => post(at`/sites/${host}/previews/${name}`, { target }, { 'expire-in': lifetime });
+/** @type {(host: string, name: string) => Promise<unknown>} */
+export const removePreview = (host, name) => remove(at`/sites/${host}/previews/${name}`);
+
+// Names
+
+/** @type {() => Promise<Name[]>} */
+export const names = () => get('/names');
+/** @param {string} label */
+export const addKey = (label) => post(at`/keys/${label}`, {});
+/** @param {string} label */
+export const removeKey = (label) => remove(at`/keys/${label}`);
+/** @type {(label: string, target: string) => Promise<Name>} */
+export const publish = (label, target) => post(at`/names/${label}/publish`, { target });
+/** @param {string} name */
+export const keepName = (name) => post(at`/names/${name}`);
+/** @param {string} name */
+export const forgetName = (name) => remove(at`/names/${name}`);
+
+// Access
+
+/** @type {(tenant: string) => import('./http.js').Options} Lets the operator act as a tenant. */
+const asTenant = (tenant) => tenant ? { headers: { 'x-cluster-tenant': tenant } } : {};
+/** @type {(tenant: string) => Promise<Token[]>} */
+export const tokens = (tenant) => object('GET', '/tokens', asTenant(tenant));
+/** @type {(tenant: string, host: string, token: object) => Promise<Token & {token: string}>} */
+export const createToken = (tenant, host, token) =>
+  object('POST', host ? at`/sites/${host}/tokens` : '/tokens', { ...asTenant(tenant), body: JSON.stringify(token) });
+/** @type {(tenant: string, name: string) => Promise<unknown>} */
+export const revokeToken = (tenant, name) => object('DELETE', at`/tokens/${name}`, asTenant(tenant));
+
+/** @type {() => Promise<Tenant[]>} */
+export const tenants = () => get('/tenants');
+/** @type {(name: string, settings: object) => Promise<Tenant>} */
+export const setTenant = (name, settings) => post(at`/tenants/${name}`, settings);
+/** @type {(name: string, purge: boolean) => Promise<unknown>} */
+export const removeTenant = (name, purge) => remove(at`/tenants/${name}`, { purge });
+
+/** @type {() => Promise<Denylist>} */
+export const denylist = () => get('/denylist');
+/** @type {(content: string) => Promise<{path: string, denied_by: string | null}>} */
+export const checkDenied = (content) => get('/denylist/check', { arg: content });
+/** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number}>} */
+export const deny = (rules, note, unpin) => post('/denylist/add', { rules, note }, { unpin });
+/** @param {string} rule */
+export const allow = (rule) => post('/denylist/remove', { rules: [rule] });

@@ -1,87 +1,121 @@
-// The operator's view "Tenants", and the views that a tenant gets in place of the operator's. They use the parts of app.js.
-// @ts-check
-/* global api, html, table, facts, act, link, copyable, copies, time, short, wrapping, bytes, number, count, pins */
-/* exported tenantsView, tenantHome, tenantPinView */
-'use strict';
+// Page "Tenants", the operator's page of a tenant, and the overview that a tenant sees.
+import * as api from './api.js';
+import { ask, notify } from './dialog.js';
+import { UNITS, bytes, count, number, sentence, wrapping } from './format.js';
+import { html } from './html.js';
+import { Failure } from './http.js';
+import { firstSteps } from './overview.js';
+import { act, buttons, empty, facts, go, heading, searchable, table } from './parts.js';
+import { siteSummary } from './sites.js';
+import { link, may, state } from './state.js';
+import { tokenTable } from './tokens.js';
 
-/**
- * Response of `GET /tenant`.
- * @typedef {object} Tenant
- * @property {string} name
- * @property {'active' | 'suspended' | 'removing'} state
- * @property {{pins: number, bytes: number, pending: number}} usage
- * @property {number | null} max_size
- * @property {number} max_pins
- * @property {number} max_pending
- * @property {string[]} domains
- * @property {number} tokens
- */
-/** @typedef {{peername: string, status: string, error: string}} Copy */
-/** @typedef {[title: string, content: Html]} View */
+/** @type {(used: number, max: number | null, format: (n: number) => string) => Html} */
+const quota = (used, max, format) => max === null ? html`${format(used)}`
+  : html`<span class="${used >= max ? 'bad' : used > 0.9 * max && 'warn'}">${format(used)} <small>of ${format(max)}</small></span>`;
+/** @param {Tenant} tenant */
+const quotas = ({ usage, max_size: size, max_pins: pins, max_pending: pending }) =>
+  [['Size', quota(usage.bytes, size, bytes)], ['Pins', quota(usage.pins, pins, number)], ['Not fetched yet', quota(usage.pending, pending, number)]];
+/** @param {Tenant} tenant */
+const domainsSection = ({ domains }) => domains.length > 0
+  && html`<section><h2>Domains for sites</h2><ul class="names">${domains.map((domain) => html`<li>${domain}</li>`)}</ul></section>`;
 
-/** @type {Record<string, string>} */
-const COPY_STATUS = { pinned: 'Stored', pinning: 'Fetching', pin_queued: 'Waiting', pin_error: 'Failed, will be retried', cluster_error: 'Peer does not respond' };
+/** @param {Tenant} tenant */
+const row = (tenant) => [html`<b><a href="${link(`tenant/${tenant.name}`)}">${wrapping(tenant.name)}</a></b>${tenant.state !== 'active' && html` <b class="warn">${tenant.state}</b>`}`,
+  ...quotas(tenant).map(([, value]) => value), tenant.tokens];
 
-/**
- * The used part of a quota.
- * @param {number} used
- * @param {number | null} max
- * @param {(n: number) => string} format
- * @returns {Html}
- */
-function quota(used, max, format) {
-  if (max === null) return html`${format(used)}`;
-  return html`<span class="${used >= max ? 'bad' : used > 0.9 * max ? 'warn' : ''}">${format(used)} <small>of ${format(max)}</small></span>`;
-}
-
-/**
- * @param {Tenant} tenant
- * @returns {[name: string, value: Html][]}
- */
-const quotas = ({ usage, max_size: size, max_pins: all, max_pending: pending }) =>
-  [['Size', quota(usage.bytes, size, bytes)], ['Pins', quota(usage.pins, all, number)], ['Not fetched yet', quota(usage.pending, pending, number)]];
-
-/** @returns {Promise<View>} */
-async function tenantsView() {
-  /** @type {Tenant[]} */
+/** @type {View} */
+export async function view(_, query) {
   const tenants = await api.tenants();
-  const rows = tenants.map((tenant) => [html`<b>${wrapping(tenant.name)}</b>${tenant.state !== 'active' && html` <b class="warn">${tenant.state}</b>`}`,
-    ...quotas(tenant).map(([, value]) => value), tenant.tokens]);
-  return ['Tenants', html`<section class="verdict"><h1>${count(tenants.length, 'tenant')}</h1>
-      <p>Create and change tenants with <code>ipfs-cluster-ctl tenant</code>.</p></section>
-    ${rows.length > 0 && html`<section>${table('tenants', ['Tenant', 'Size', 'Pins', 'Not fetched yet', 'Tokens'], rows)}</section>`}`];
+  return ['Tenants', html`${heading('Tenants', 'A tenant has its own pins, sites, names, tokens and quotas, and sees nothing of other users.', act('editTenant', 'New tenant', '', 'admin'))}
+    ${tenants.length ? html`<section>${searchable('tenants', query, tenants, ({ name, domains }) => `${name} ${domains.join(' ')}`,
+      (some) => table('cards', ['Tenant', 'Size', 'Pins', 'Not fetched yet', 'Tokens'], some.map(row)))}</section>` : empty('No tenants yet')}`];
 }
 
-/**
- * @param {Tenant} tenant
- * @returns {View}
- */
-function tenantHome(tenant) {
-  const { name, usage, max_size: size, max_pins: max, domains } = tenant;
+/** @param {string} name */
+async function tenantOf(name) {
+  const tenant = (await api.tenants()).find((other) => other.name === name);
+  if (!tenant) throw new Failure(404, 'the cluster has no tenant with this name');
+  return tenant;
+}
+
+/** @type {View} */
+export async function detailView(name) {
+  const tenant = await tenantOf(name), isActive = tenant.state === 'active';
+  // The peer can refuse to act as a tenant that is not active.
+  const tokens = await api.tokens(name).catch((error) => { if (isActive) throw error; return null; });
+  const status = { active: 'Active', suspended: html`<b class="warn">Suspended.</b> The peers refuse its tokens, and keep its content.`, removing: html`<b class="warn">Being removed</b>` };
+  return [name, html`<section class="verdict"><a href="#/tenants">Tenants</a><h1><span>${wrapping(name)}</span></h1><p>${status[tenant.state]}</p>
+      ${tenant.state !== 'removing' && buttons(act('editTenant', 'Edit…', name, 'admin'), tokens && act('createToken', 'New token…', '', 'admin'),
+        isActive ? act('suspend', 'Suspend…', name, 'admin') : act('activate', 'Activate', name, 'admin'), act('removeTenant', 'Remove…', name, 'admin'))}</section>
+    <section class="figures">${facts(quotas(tenant))}</section>${domainsSection(tenant)}
+    ${tokens && html`<section><h2>Tokens</h2>${tokens.length ? tokenTable(tokens) : html`<p class="quiet">None. The tenant needs a token to sign in.</p>`}</section>`}`];
+}
+
+/** @type {View} */
+export async function homeView() {
+  const tenant = /** @type {Tenant} */ (state.cluster.tenant), { name, usage, max_size: size, max_pins: max, domains } = tenant;
   const isFull = usage.pins >= max || (size !== null && usage.bytes >= size);
-  return ['Overview', html`<section class="verdict"><h1>${wrapping(name)}</h1>
-      <p>${isFull ? html`<b class="bad">Your quota is used up.</b> Unpin content, or ask the operator.` : 'Drop files on this page, or add the CIDs of content that is on IPFS.'}</p>
-      <div class="actions"><a class="button" href="#/pins">Show pins</a>${usage.pending > 0
-        && html`<a class="button" href="${link('pins', { show: 'failing' })}">Show failing pins</a>`}</div></section>
-    <section class="figures">${facts(quotas(tenant))}</section>
-    ${domains.length > 0 && html`<section><h2>Domains for your sites</h2><ul class="names">${domains.map((domain) => html`<li>${domain}</li>`)}</ul></section>`}`];
+  return ['Overview', html`<section class="verdict"><h1><span>${wrapping(name)}</span></h1>
+      <p>${isFull ? html`<b class="bad">Your quota is used up.</b> Unpin content, or ask the operator.`
+        : may('pin') ? 'Drop files on this page, or add the CIDs of content that is on IPFS.' : 'Your token can only read.'}</p>
+      ${usage.pins > 0 && buttons(go('#/pins', 'Show pins'), usage.pending > 0 && go(link('pins', { show: 'failing' }), 'Show failing pins'))}</section>
+    <div class="columns"><div class="first"><section class="figures">${facts(quotas(tenant))}</section>${!usage.pins && firstSteps(domains.length > 0)}</div>
+      <div class="side">${siteSummary(await api.sites().catch(() => []))}${domainsSection(tenant)}</div></div>`];
 }
 
-/**
- * @param {string} cid
- * @returns {Promise<View>}
- */
-async function tenantPinView(cid) {
-  const pin = await api.tenantPin(cid);
-  if (!pin) throw Object.assign(new Error('You have no pin with this CID.'), { status: 404 });
-  pins.set(cid, pin);
-  /** @type {Copy[]} */
-  const holders = Object.values(pin.peer_map).filter(({ status }) => status !== 'remote');
-  const rows = holders.map(({ peername, status, error }) => [peername, COPY_STATUS[status] ?? status, error]);
-  const name = pin.name || short(cid);
-  return [name, html`<section class="verdict"><a href="#/pins">Pins</a><h1>${wrapping(name)}</h1>
-      <p>${copies({ peer_map: { ...holders } })}</p><div class="actions">${act('unpin', 'Unpin…', cid)}</div></section>
-    <div class="columns"><section class="first"><h2>Copies</h2>${table('holders', ['Peer', 'State', 'Last error'], rows)}</section>
-      <section class="side"><h2>Pin</h2>${facts([['CID', copyable(cid)], ...pin.size ? [['Size', bytes(pin.size)]] : [],
-    ['Pinned', time(pin.timestamp)], ...Object.entries(pin.metadata ?? {})])}</section></div>`];
+/** @param {string} text A size such as `500 MB`. */
+function parseSize(text) {
+  const [, amount, unit] = text.trim().match(/^(\d+(?:\.\d+)?) *([a-z]+)$/i) ?? [], power = UNITS.findIndex((known) => known.toLowerCase() === unit?.toLowerCase());
+  if (power < 0) throw new Failure(400, 'invalid size', 'use a number and a unit, such as 500 MB or 2 TB');
+  return Math.round(Number(amount) * 1000 ** power);
 }
+
+/** @type {(size: number) => string} Formats a size without rounding, so that a dialog does not change it. */
+function exactSize(size) {
+  const power = size && UNITS.findLastIndex((_, i) => size % 1000 ** i === 0);
+  return `${size / 1000 ** power} ${UNITS[power]}`;
+}
+
+/** @type {Actions} */
+export const actions = {
+  /** Changes a tenant. Without a name, the dialog creates one. */
+  async editTenant(known) {
+    const old = known ? await tenantOf(known) : null, former = old?.domains ?? [];
+    await ask({
+      title: old ? `Edit ${known}` : 'New tenant', label: old ? 'Save' : 'Create',
+      content: html`${!old && html`<label>Name<input name="name" required autocomplete="off" autocapitalize="none" spellcheck="false"></label>`}
+        <div class="row even"><label>Maximum size<input name="size" placeholder="Unlimited" value="${typeof old?.max_size === 'number' && exactSize(old.max_size)}"></label>
+          <label>Maximum pins<input name="pins" type="number" min="0" placeholder="Default" value="${old?.max_pins}"></label>
+          <label>Not fetched yet<input name="pending" type="number" min="0" placeholder="Default" value="${old?.max_pending}"></label></div>
+        <label>Domains for sites<textarea name="domains" rows="2" placeholder="example.org or *.example.org, one per line" spellcheck="false">${former.join('\n')}</textarea></label>`,
+      async send({ name = known, size, pins, pending, domains }) {
+        const typed = domains.split(/[\s,]+/).filter(Boolean);
+        const saved = await api.setTenant(name.trim(), {
+          exists: Boolean(old), ...size.trim() ? { max_size: parseSize(size) } : { unlimited_size: true },
+          ...pins && { max_pins: Number(pins) }, ...pending && { max_pending: Number(pending) },
+          add_domains: typed.filter((domain) => !former.includes(domain)), remove_domains: former.filter((domain) => !typed.includes(domain)),
+        });
+        notify(['Saved.', ...saved.warnings?.map(sentence) ?? []].join(' '));
+        location.hash = link(`tenant/${saved.name}`);
+      },
+    });
+  },
+  suspend: (name) => ask({
+    title: `Suspend ${name}?`, label: 'Suspend', danger: true, send: () => api.setTenant(name, { exists: true, suspended: true }),
+    content: html`<p>The peers refuse its tokens until you activate the tenant. Its content and its sites stay.</p>`,
+  }),
+  activate: (name) => api.setTenant(name, { exists: true, suspended: false }),
+  async removeTenant(name) {
+    const { usage } = await tenantOf(name);
+    await ask({
+      title: `Remove ${name}?`, label: 'Remove', danger: true,
+      content: html`<p>The tenant and its tokens end. This cannot be undone.</p>
+        <label class="check"><input type="checkbox" name="purge"${usage.pins > 0 && html` required`}>Also delete its ${count(usage.pins, 'pin')} (${bytes(usage.bytes)}), its sites and its names</label>`,
+      async send({ purge }) {
+        await api.removeTenant(name, Boolean(purge));
+        location.hash = '#/tenants';
+      },
+    });
+  },
+};

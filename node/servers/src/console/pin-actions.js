@@ -1,0 +1,96 @@
+// Changes of existing pins: edit, retry and unpin.
+import * as api from './api.js';
+import { ask, notify } from './dialog.js';
+import { count, number, sentence, short } from './format.js';
+import { $, html } from './html.js';
+import { Failure } from './http.js';
+import { selected } from './pins.js';
+import { may, state } from './state.js';
+
+/** @type {(texts: string[]) => Html} */
+const firstOf = (texts) => html`<ul class="names">${texts.slice(0, 5).map((text) => html`<li>${text}</li>`)}${
+  texts.length > 5 && html`<li>and ${number(texts.length - 5)} more</li>`}</ul>`;
+
+/** @type {(names: Map<string, string>, plan: BulkResult) => Html} Tells which pins an unpin removes, and why the others stay. */
+function unpinEffects(names, { kept, failed }) {
+  const name = (/** @type {string} */ cid) => names.get(cid) || short(cid), { tenant } = state.cluster;
+  const staying = new Set([...kept, ...failed].map(({ cid }) => cid)), removed = [...names.keys()].filter((cid) => !staying.has(cid));
+  return html`${removed.length > 0 && html`${firstOf(removed.map(name))}
+      <p>The peers then delete the content${tenant && ', unless others pin it'}. If no other IPFS node has it, it is lost.</p>`}
+    ${kept.length > 0 && html`<p>Other owners keep ${count(kept.length, 'pin')}:</p>${firstOf(kept.map(({ cid, claim }) => `${name(cid)} is ${claim.role}`))}`}
+    ${failed.length > 0 && html`<p>${count(failed.length, 'pin')} cannot be unpinned:</p>${firstOf(failed.map(({ message }) => sentence(message)))}`}
+    ${!tenant && failed.length < names.size
+      && html`<p class="quiet">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo does not restore those.</p>`}`;
+}
+
+/** @type {(cids: string[], plan: BulkResult) => Promise<number>} Unpins, and offers to undo that. Returns the number of removed pins. */
+async function unpin(cids, plan) {
+  // For a pin that stays, the response has the options of the other owners.
+  const own = await api.ownPins(plan.kept.map(({ cid }) => cid));
+  const { done, error } = await api.unpin(cids);
+  if (!done.length) throw error;
+  for (const { cid } of done) selected.delete(cid);
+  const removed = done.filter((pin) => !pin.claims), kept = new Set(done.filter((pin) => pin.claims).map(({ cid }) => cid));
+  const ended = [...removed, ...own.filter(({ cid }) => kept.has(cid))], { tenant } = state.cluster;
+  // The parts of a sharded upload are gone with its pin.
+  const undo = ended.length > 0 && done.every((pin) => pin.type === 'pin') && (async () => {
+    const lines = tenant ? ended.map(({ cid, name, metadata, origins }) => ({ cid, name, metadata, origins })) : ended;
+    const { failed } = await api.addPins(lines, { restore: may('admin') && !tenant });
+    if (failed.length) notify(`${count(failed.length, 'pin')} could not be pinned again: ${failed[0].message}.`);
+  });
+  notify(`${count(removed.length, 'pin')} unpinned${kept.size ? `, ${number(kept.size)} kept by other owners` : ''}${
+    error ? `, ${number(cids.length - done.length)} failed: ${error.message}` : ''}.`, undo);
+  return removed.length;
+}
+
+/** @param {string} cid */
+async function ownPin(cid) {
+  const pin = await api.ownPin(cid);
+  if (!pin) throw new Failure(404, 'you have no claim on this pin any more');
+  return pin;
+}
+
+/** @param {PinOptions} pin */
+function copiesFields({ replication_factor_min: min, replication_factor_max: max }) {
+  const peers = state.cluster.peers.length;
+  return html`<label class="check"><input type="checkbox" name="everywhere"${max < 0 && html` checked`}>Keep a copy on every peer</label>
+    <fieldset class="row even"${max < 0 && html` disabled`}>
+      <label>Minimum copies<input name="min" type="number" min="1" required value="${min < 0 ? peers : min}"></label>
+      <label>Maximum copies<input name="max" type="number" min="1" required value="${max < 0 ? peers : max}"></label></fieldset>
+    <p class="quiet">If a site or another owner needs more copies, the pin keeps those.</p>`;
+}
+
+/** @type {Actions} */
+export const actions = {
+  async edit(cid) {
+    const pin = await ownPin(cid), { tenant } = state.cluster;
+    await ask({
+      title: tenant ? 'Rename pin' : 'Edit pin', label: 'Save',
+      content: html`<label>Name<input name="name" maxlength="255" value="${pin.name}"></label>${!tenant && copiesFields(pin)}`,
+      setUp(form) {
+        form.onchange = () => form.querySelector('fieldset')?.toggleAttribute('disabled', $('[name=everywhere]', form).matches(':checked'));
+      },
+      async send({ name, everywhere, min, max }) {
+        if (Number(min) > Number(max)) throw new Failure(400, 'the minimum of copies exceeds the maximum');
+        const factors = !tenant && { replication_factor_min: everywhere ? -1 : Number(min), replication_factor_max: everywhere ? -1 : Number(max) };
+        // A pin request replaces all options, and those can have changed while the dialog was open.
+        await api.setPin({ ...await ownPin(cid), name, ...factors });
+        notify('Saved.');
+      },
+    });
+  },
+  async retry(cid) {
+    const { done, error } = await api.retry(cid ? [cid] : [...selected.keys()]);
+    if (!done.length) throw error;
+    notify(`Retrying ${count(done.length, 'pin')}.`);
+  },
+  async unpin(cid) {
+    const names = new Map(cid ? [[cid, $('main h1').textContent]] : selected), cids = [...names.keys()], plan = await api.planUnpin(cids);
+    const content = unpinEffects(names, plan);
+    if (plan.failed.length === cids.length) return ask({ title: 'Nothing can be unpinned', content });
+    return ask({
+      title: `Unpin ${count(cids.length, 'pin')}?`, content, label: 'Unpin', danger: true,
+      async send() { if (await unpin(cids, plan) && cid) location.hash = '#/pins'; },
+    });
+  },
+};
