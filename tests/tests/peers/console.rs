@@ -35,6 +35,22 @@ pub(crate) fn sites() {
     run_with_peers("sites", "2");
 }
 
+pub(crate) fn files() {
+    run_with_peers("files", "1");
+}
+
+pub(crate) fn uploads() {
+    run_with_peers("uploads", "1");
+}
+
+pub(crate) fn list() {
+    run_with_peers("list", "2");
+}
+
+pub(crate) fn names() {
+    run_with_peers("names", "1");
+}
+
 pub(crate) fn login() {
     run_test(async {
         let setup = Setup::with_peers(1).with_closed_api();

@@ -108,6 +108,10 @@ const TESTS: &[(&str, &str, fn())] = &[
         BROWSER,
         console::peers,
     ),
+    ("console_browses_files", BROWSER, console::files),
+    ("console_uploads_only_on_purpose", BROWSER, console::uploads),
+    ("console_sorts_and_edits_pins", BROWSER, console::list),
+    ("console_manages_names_and_rules", BROWSER, console::names),
     ("console_requires_login", BROWSER, console::login),
     ("console_deploys_sites", BROWSER, console::sites),
     (

@@ -149,12 +149,14 @@ export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 5
  * @type {(cid: string) => Promise<PinOptions & {cid: string} | null>}
  */
 export async function ownPin(cid) {
-  const own = state.cluster.tenant ? await allocation(cid) : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
+  const pin = await allocation(cid);
+  // With several owners, the pin has the strongest of their options.
+  const own = state.cluster.tenant || !pin?.claims ? pin : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
   if (!own) return null;
   const { name, mode, expire_at, metadata, origins, replication_factor_min, replication_factor_max } = own;
   // The operator sets the copies of a tenant.
   const factors = state.cluster.tenant ? { replication_factor_min: 0, replication_factor_max: 0 } : { replication_factor_min, replication_factor_max };
-  return { cid, name, mode, expire_at, metadata, origins, ...factors, ...mode === 'direct' && { max_depth: 0 } };
+  return { cid, name, mode, expire_at, metadata, origins, shard_size: pin?.shard_size, ...factors, ...mode === 'direct' && { max_depth: 0 } };
 }
 /** @param {string[]} cids */
 export const ownPins = async (cids) => (await each(cids, ownPin)).done.filter((pin) => pin !== null);
