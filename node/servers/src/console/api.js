@@ -210,17 +210,18 @@ export async function list(path, skip, limit, signal) {
 }
 
 /**
- * Returns the first `size` bytes of a file. Fails if fewer arrive.
- * @type {(path: string, size: number, signal: AbortSignal) => Promise<Blob>}
+ * Returns the first `size` bytes of a file. Fails if fewer arrive, or with `isWhole` if more arrive.
+ * @type {(path: string, size: number, isWhole: boolean, signal: AbortSignal) => Promise<Blob>}
  */
-export async function read(path, size, signal) {
+export async function read(path, size, isWhole, signal) {
   const parts = [];
   let received = 0;
   for await (const piece of (await open('GET', '/ipfs/cat', { query: { arg: path }, signal })).body) {
     // Browsers can move blobs to the disk.
     parts.push(new Blob([piece.subarray(0, size - received)]));
     received += piece.length;
-    if (received >= size) break;
+    if (isWhole && received > size) throw new Failure(500, `the file is larger than its stated size of ${size} bytes`);
+    if (!isWhole && received >= size) break;
   }
   if (received < size) throw new Failure(0, `the file is incomplete: ${received} of ${size} bytes arrived`);
   // With another type, a blob could run as a page of this origin.
@@ -283,7 +284,7 @@ export const removeTenant = (name, purge) => remove(at`/tenants/${name}`, { purg
 /** @type {() => Promise<Denylist>} */
 export const denylist = () => get('/denylist');
 /** @type {(content: string) => Promise<{path: string, denied_by: string | null}>} */
-export const checkDenied = (content) => get('/denylist/check', { arg: content });
+export const checkDenied = (content) => object('GET', '/denylist/check', { query: { arg: content }, signal: new AbortController().signal });
 /** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number}>} */
 export const deny = (rules, note, unpin) => post('/denylist/add', { rules, note }, { unpin });
 /** @param {string} rule */

@@ -14,7 +14,7 @@ import { refresh } from './state.js';
  * @property {(values: Record<string, string>) => unknown} [send] Performs the action. After an error, the dialog stays open with its values.
  */
 
-export const isDialogOpen = () => Boolean(document.querySelector('dialog'));
+export const isDialogOpen = () => Boolean(document.querySelector('dialog[open]'));
 
 /** @param {unknown} error */
 export function errorText(error) {

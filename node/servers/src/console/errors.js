@@ -25,12 +25,15 @@ export function errorPage(error, page) {
   return [title, html`<div class="empty"><h1>${title}</h1>${more}</div>`];
 }
 
-/** @type {Actions} */
+/** @type {Actions} A reload keeps the selection, the uploads and the files of one user from the next. */
 export const actions = {
-  signIn: (_, form) => api.signIn(valuesOf(form)).then(() => notify(''), (error) => notify(errorText(error))),
+  async signIn(_, form) {
+    const followsOther = Boolean(sessionStorage.token);
+    try { await api.signIn(valuesOf(form)); } catch (error) { return notify(errorText(error)); }
+    if (followsOther) location.reload(); else notify('');
+  },
   signOut() {
     sessionStorage.removeItem('token');
-    // The next user must not find the selection, the uploads or the files of this one.
     location.reload();
   },
 };

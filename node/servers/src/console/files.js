@@ -7,7 +7,7 @@ import { bytes, number, short, wrapping } from './format.js';
 import { html, valuesOf } from './html.js';
 import { asFailure } from './http.js';
 import { buttons, copyLink, copyable, gatewayUrl, go, outside, pages, table } from './parts.js';
-import { link, refresh, state } from './state.js';
+import { link, refresh, route } from './state.js';
 import { drawImage, forgetImage, showFile } from './viewer.js';
 
 /** Numbers of entries on a page of a directory, and on the page of a pin. */
@@ -80,6 +80,8 @@ const downloadButton = (entry) => entry?.type === 'file' && html`<button data-do
 
 /** @type {(cid: string, name: string) => Html} Shows the root of a pin. */
 export function contentSection(cid, name) {
+  // A slow view must not end the reads of the page that the user has opened since.
+  if (route().name !== 'pin' || route().id !== cid) return html``;
   const { entry, content } = contentAt({ cid, name, path: '', skip: 0, rows: PIN_ROWS });
   return html`<section class="content"><div class="bar"><h2>Content</h2>${downloadButton(entry)}</div>${content}</section>`;
 }
@@ -108,13 +110,13 @@ export const actions = {
       await ask({
         title: 'This file is too large for the console',
         content: html`<p>The console downloads at most ${bytes(DOWNLOAD_BYTES_MAX)}. Use ${gateway && html`${gateway} or `}this command:</p>
-          <p>${copyable(`ipfs-cluster-ctl get ${cid ?? state.shown.id}`)}</p>`,
+          <p>${copyable(`ipfs-cluster-ctl get ${cid ?? place.cid}`)}</p>`,
       });
       return;
     }
     notify(`Downloading ${name}…`);
     // The download continues on other pages.
-    const href = URL.createObjectURL(await api.read(contentPath(place), size, new AbortController().signal));
+    const href = URL.createObjectURL(await api.read(contentPath(place), size, true, new AbortController().signal));
     Object.assign(document.createElement('a'), { href, download: name }).click();
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
     notify(`${name} downloaded.`);

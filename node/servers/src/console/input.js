@@ -17,7 +17,7 @@ const common = {
     if (!navigator.clipboard) return void prompt('Copy this:', value);
     await navigator.clipboard.writeText(value);
     // A dialog covers the messages.
-    if (isDialogOpen()) button.textContent = 'Copied'; else notify('Copied.');
+    if (isDialogOpen()) button.textContent = button.ariaLabel = 'Copied'; else notify('Copied.');
   },
 };
 

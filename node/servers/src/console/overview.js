@@ -95,7 +95,7 @@ export async function view() {
   const moving = (quorum && repair?.peers.filter((p) => p.state !== 'grace' && p.pins > 0)) || [];
   const free = peers.reduce((sum, p) => sum + (p.free_bytes ?? 0), 0);
   return ['Overview', html`<section class="verdict"><h1>${mark(level)}${conclusion}</h1><p>${meaning}</p></section>
-    <div class="columns">
+    <div class="${n?.total || sites.length ? 'columns' : ''}">
       <div class="first">${problems.length > 0 && html`<section><h2>Needs attention</h2><ul class="alerts">${problems.map(problemItem)}</ul></section>`}
         ${n?.total === 0 && quorum && firstSteps()}</div>
       <div class="side">${n !== null && n.total > 0 && html`<section><h2>Pins <small>${number(n.total)}</small></h2><ul class="counts">

@@ -21,7 +21,7 @@ export function acceptFiles(form, take) {
 }
 
 /** Returns the receiver of the open dialog, if it accepts files. */
-export const dialogReceiver = () => receivers.get(document.querySelector('dialog form') ?? document.body);
+export const dialogReceiver = () => receivers.get(document.querySelector('dialog[open] form') ?? document.body);
 
 /** @type {(entry: FileSystemEntry, path: string) => Promise<Picked[]>} */
 async function filesOf(entry, path) {

@@ -21,7 +21,7 @@ const statusText = (status) => html`<span class="${STATUS[status]?.[1]}">${STATU
 /** @type {(heads: string[], rows: unknown[][]) => Html} Omits the columns about troubles if there are none. */
 function copiesSection(heads, rows) {
   const columns = rows.some((row) => row.slice(2).some(Boolean)) ? heads.length : 2;
-  return html`<section><h2>Copies</h2>${table('replicas cards', heads.slice(0, columns), rows.map((row) => row.slice(0, columns)))}</section>`;
+  return html`<section><h2>Copies</h2>${table(columns > 2 ? 'replicas cards' : 'replicas', heads.slice(0, columns), rows.map((row) => row.slice(0, columns)))}</section>`;
 }
 
 /** @type {(pin: Pin, size: number | undefined, more: unknown[][]) => Html} */
@@ -36,7 +36,8 @@ const factsSection = (pin, size, more) => html`<section class="side"><h2>Pin</h2
 const content = (pin, isStored) => isStored && pin.mode !== 'direct' && ['pin', 'meta-pin'].includes(pin.type) && contentSection(pin.cid, pin.name);
 
 /** @param {Claim} claim */
-const claimItem = ({ owner, role, ending }) => html`<li><b>${sentence(role)}</b> To end this claim, ${ending}.${
+const claimItem = ({ owner, role, ending }) => html`<li><b>${sentence(role)}</b> To end this claim, ${
+  ending.split('"').map((part, i) => i % 2 ? html`<code>${part}</code>` : part)}.${
   owner.kind === 'site' && html` <a href="${link(`site/${owner.id}`)}">Show ${owner.id}</a>`}</li>`;
 
 /** @type {View} */

@@ -52,7 +52,7 @@ export async function view(_, query) {
       : html`<h2>Nothing is pinned yet</h2>${may('pin') && html`<p>Drop files here, or add the CIDs of content that is on IPFS.</p>`}${act('add', 'Add files…')}`;
   return ['Pins', html`<h1 class="unseen">Pins</h1>
     <form class="filters" role="search">
-      <input type="search" name="q" value="${q}" placeholder="Part of a name, start of a CID, or key=value" aria-label="Search" aria-keyshortcuts="Control+K">
+      <input type="search" name="q" value="${q}" placeholder="Name, start of a CID, or key=value" aria-label="Search" aria-keyshortcuts="Control+K">
       <select name="show" aria-label="Status">${options(show, [['', 'All pins'], ...Object.entries(CLASS), ['failing', 'Failing']])}</select>
       ${!tenant && html`<select name="peer" aria-label="Peer">${peerOptions(peer)}</select>`}
       <select name="order" aria-label="Order">${options(order, ORDERS)}</select>

@@ -30,8 +30,10 @@ export function drawImage() {
   const canvas = document.querySelector('canvas');
   if (!canvas || !image || drawn.get(canvas) === image) return;
   const context = canvas.getContext('2d');
-  context?.reset();
-  context?.drawImage(image, 0, 0, canvas.width, canvas.height);
+  if (!context) return;
+  context.reset();
+  context.imageSmoothingQuality = 'high';
+  context.drawImage(image, 0, 0, canvas.width, canvas.height);
   drawn.set(canvas, image);
 }
 
@@ -58,13 +60,14 @@ function textOf(start, isWhole) {
  */
 export async function showFile(path, name, size, signal) {
   if (!size) return note('This file is empty.');
-  const head = await api.read(path, Math.min(size, TEXT_BYTES_MAX), signal), start = new Uint8Array(await head.arrayBuffer()), isWhole = head.size === size;
+  const isWhole = size <= TEXT_BYTES_MAX;
+  const head = await api.read(path, Math.min(size, TEXT_BYTES_MAX), isWhole, signal), start = new Uint8Array(await head.arrayBuffer());
   const format = String.fromCharCode(...start.subarray(0, 12)).match(IMAGE_START)?.[0];
   if (format) {
     // A small PNG can expand to gigabytes. Its header has the width and the height.
     const header = new DataView(start.buffer), pixels = format.endsWith('PNG') && size >= 24 ? header.getUint32(16) * header.getUint32(20) : 0;
     if (size > IMAGE_BYTES_MAX || pixels > IMAGE_PIXELS_MAX) return note('This image is too large for a preview.');
-    return showImage(isWhole ? head : await api.read(path, size, signal), name, signal);
+    return showImage(isWhole ? head : await api.read(path, size, true, signal), name, signal);
   }
   const text = textOf(start, isWhole);
   if (text === null) return note('This type of file has no preview.');

@@ -87,8 +87,13 @@ export async function sites(page, dir) {
   await see(page, 'Visitors get errors.')
   await check(page, 'site with a problem')
 
+  // This response stands for a peer with Kubo and a certificate.
+  const certificate = { expires_at: '2099-06-15T12:00:00Z', ordered: true }
+  await page.route('**/sites/blog.localhost', async (route) => route.request().method() === 'GET'
+    ? route.fulfill({ json: { ...await call('GET /sites/blog.localhost').catch(() => null), checked: false, certificate } }) : route.continue())
   await page.goto(`${url}#/site/blog.localhost`)
-  await see(page, 'Version 2')
+  await see(page, '15 Jun 2099')
+  await see(page, 'Not checked')
   await click(page, 'Remove…')
   await confirm(page, 'Remove')
   await heading(page, 'Sites')

@@ -53,6 +53,8 @@ export async function copied(page, button) {
 /** Clicks a link that opens a new tab, and returns the tab. */
 export async function openTab(page, link) {
   const [tab] = await Promise.all([page.context().waitForEvent('page'), link.click()])
+  // Chromium reads no directories for a tab in the background.
+  await page.bringToFront()
   return tab
 }
 
