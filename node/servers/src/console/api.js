@@ -158,6 +158,11 @@ export async function ownPin(cid) {
   const factors = state.cluster.tenant ? { replication_factor_min: 0, replication_factor_max: 0 } : { replication_factor_min, replication_factor_max };
   return { cid, name, mode, expire_at, metadata, origins, shard_size: pin?.shard_size, ...factors, ...mode === 'direct' && { max_depth: 0 } };
 }
+/** @type {(cid: string, name: string) => Promise<boolean>} A tenant can look up the content of its sites and names, but its list has only its own pins. */
+export async function isUnlisted(cid, name) {
+  const page = await pinPage({ name }, '', 1000);
+  return !page.cursor && !page.pins.some((pin) => pin.cid === cid);
+}
 /** @param {string[]} cids */
 export const ownPins = async (cids) => (await each(cids, ownPin)).done.filter((pin) => pin !== null);
 

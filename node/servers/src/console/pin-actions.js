@@ -64,6 +64,8 @@ function copiesFields({ replication_factor_min: min, replication_factor_max: max
 export const actions = {
   async edit(cid) {
     const pin = await ownPin(cid), { tenant } = state.cluster;
+    // A new name would create a pin, which would outlast the version of the site.
+    if (tenant && pin.name && await api.isUnlisted(cid, pin.name)) throw new Failure(409, 'this content has the name of the site or key that keeps it');
     await ask({
       title: tenant ? 'Rename pin' : 'Edit pin', label: 'Save',
       content: html`<label>Name<input name="name" maxlength="255" value="${pin.name}"></label>${!tenant && copiesFields(pin)}`,

@@ -57,7 +57,7 @@ export async function view(_, query) {
       ${!tenant && html`<select name="peer" aria-label="Peer">${peerOptions(peer)}</select>`}
       <select name="order" aria-label="Order">${options(order, ORDERS)}</select>
       <span class="quiet" role="status">${isUnsorted ? `Newest first: this order needs a search with at most ${number(SORTED_MAX)} pins.`
-        : typeof total === 'number' && count(total, 'pin')}</span></form>
+        : order === 'name' && !tenant && !q ? 'This order omits pins without a name.' : typeof total === 'number' && count(total, 'pin')}</span></form>
     ${rows.length ? table('pins', [all, 'Name', 'CID', 'Copies', 'Size', 'Pinned'], rows) : html`<div class="empty">${none}</div>`}
     ${pages(query.cursor && to(previous.get(query.cursor), 'Back'), rows.length > 0 && cursor && to(cursor, 'More'))}
     ${selected.size > 0 && html`<div class="selected" role="region" aria-label="Selected pins"><b>${count(selected.size, 'pin')} selected</b>

@@ -125,13 +125,21 @@ export async function tenants(page, dir, operator, alice) {
     assert.deepEqual([name, metadata.owner], expected)
   }
 
+  await view(page, 'Pins')
+  await page.getByRole('searchbox').fill(cid.slice(0, 14))
+  await row(page, 'holiday').waitFor({ state: 'hidden' })
+  await row(page, MARKUP).waitFor()
+
   await view(page, 'Sites')
-  await drop(page, [site])
+  await drop(page, [await writeFiles(site, { 'index.html': '<h1>Site</h1>' })])
   await confirm(page, 'Deploy', { Domain: 'alice.test' })
   await click(page, 'Close')
   await page.getByRole('link', { name: /^alice\./ }).click()
   await see(page, 'Version 1')
   await check(page, 'site of a tenant')
+  await row(page, 'Version 1').getByRole('link').click()
+  await click(page, 'Rename…')
+  await see(page, 'has the name of the site')
   await view(page, 'Names')
   await view(page, 'Tokens')
   await row(page, 'alice-admin').waitFor()
