@@ -82,6 +82,21 @@ fn previews_leave_with_their_site_and_stay_out_of_restore() {
         let [a, b] = ["a.preview.example.test/", "b.preview.example.test/"];
         assert_pages(peer, &[(a, 404, ""), (b, 200, "draft")]).await;
 
+        let (export, other) = (
+            peer.dir.join("export"),
+            Cluster::start(with_gateways(1)).await,
+        );
+        ctl(peer, &["export", export.to_str().unwrap()]);
+        ctl(
+            &other.peers[0],
+            &["import", "--wait", export.to_str().unwrap()],
+        );
+        assert_pages(
+            &other.peers[0],
+            &[("example.test/", 200, "live"), (b, 404, "")],
+        )
+        .await;
+
         let file = peer.dir.join("pins.ndjson");
         ctl(peer, &["backup", file.to_str().unwrap()]);
         ctl(peer, &["site", "rm", "example.test"]);

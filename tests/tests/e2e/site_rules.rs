@@ -64,6 +64,19 @@ fn site_behaves_like_static_host_and_cid_does_not() {
 
         ctl(peer, &["deny", "add", "/ipns/example.test/about.html"]);
         assert_pages(peer, &[("example.test/about", 410, "")]).await;
+        assert_refused(
+            peer,
+            &["deny", "check", "/ipns/example.test/about"],
+            "denied",
+        );
+        ctl(peer, &["deny", "rm", "/ipns/example.test/about.html"]);
+        ctl(peer, &["deny", "add", "/ipns/example.test/about"]);
+        assert_pages(peer, &[("example.test/about.html", 410, "")]).await;
+        assert_refused(
+            peer,
+            &["deny", "check", "/ipns/example.test/about.html"],
+            "denied",
+        );
     });
 }
 
@@ -168,6 +181,17 @@ fn errors_of_visitors_are_problems() {
         )
         .await;
         peer.wait_for_ctl(&["site", "ls"], "/200.html, which does not exist")
+            .await;
+        deploy(
+            peer,
+            &[
+                ("index.html", ""),
+                ("a.html", ""),
+                ("_redirects", "/a /a/ 301!"),
+            ],
+        )
+        .await;
+        peer.wait_for_ctl(&["site", "ls"], "/a redirects in a loop")
             .await;
     });
 }

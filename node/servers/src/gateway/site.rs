@@ -235,6 +235,8 @@ impl GatewayService {
         }
         Ok(match decision {
             Decision::File(status, file) => {
+                // Complaints name a page by its address without the extension.
+                self.allowed_uri(site, file.strip_suffix(".html").unwrap_or(&file), None)?;
                 let inner = self.allowed_uri(site, &file, download_query(uri).as_deref())?;
                 let inner = file_request(request, inner, status == StatusCode::OK);
                 let mut response = handle(&self.node, &source, &inner, Some(site.mount(""))).await;

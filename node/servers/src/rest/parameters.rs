@@ -133,7 +133,7 @@ parameters! {
     /// Order of a page of pins.
     ORDER {
         "order", Choice(&["newest", "oldest", "name"]), "Order of the pages. Requires limit. \
-            Tenants have no order by name. Default: newest.";
+            `name` omits pins without a name, and has no effect for tenants. Default: newest.";
         "cid-prefix", Text, "First characters of the CIDs. Requires limit. The list has the order of the CIDs.";
     }
 

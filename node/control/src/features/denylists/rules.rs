@@ -8,9 +8,12 @@ use ipfs_cluster_ipfs::{
     denylist::{ENTRY_BY_POSITION, Subject, former_rules, is_page, parse_rule},
 };
 use ipfs_cluster_protocol::{
-    api::deny::{
-        DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
-        denied_cids,
+    api::{
+        deny::{
+            DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
+            denied_cids,
+        },
+        site::split_name,
     },
     deny::{DenyChange, DenyRule, RuleHash},
     limits::DENY_NOTE_BYTES_MAX,
@@ -63,7 +66,23 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
         {
             return denied;
         }
-        check_read(cluster, &subject.to_path()).await
+        let path = subject.to_path();
+        // A website serves a page with and without its extension.
+        if split_name(&path).is_some_and(|(host, below)| {
+            below.len() > 1 && Features::of(cluster).names.resolver.is_site(host)
+        }) {
+            match path.strip_suffix(".html") {
+                Some(clean) => cluster.ipfs().denylist().check_path(clean)?,
+                None => {
+                    if let denied @ Err(ClusterError::Ipfs(IpfsError::Denied { .. })) =
+                        check_read(cluster, &format!("{path}.html")).await
+                    {
+                        return denied;
+                    }
+                }
+            }
+        }
+        check_read(cluster, &path).await
     };
     let checked = timeout(RESOLUTION_TIMEOUT, checked).await;
     let denied_by = match checked.unwrap_or(Err(IpfsError::Stalled(RESOLUTION_TIMEOUT).into())) {

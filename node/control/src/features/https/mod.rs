@@ -335,16 +335,26 @@ impl Https {
         }
     }
 
-    /// Returns the first problem with a certificate.
+    /// Describes the problems with certificates. The hint belongs to the first one.
     pub(crate) fn problem(&self) -> Option<CertificateProblem> {
         let all = self.0.files.lock().clone();
         let found = all
             .iter()
             .find_map(|(files, name)| CertificateProblem::of_files(files, name.as_deref()));
-        found
-            .or_else(|| self.directory_problem())
-            .or_else(|| self.0.renewals.as_ref()?.problem())
-            .or_else(|| self.sites_problem())
+        let ordered = self
+            .0
+            .renewals
+            .as_ref()
+            .and_then(|renewals| renewals.problem());
+        let causes = [
+            found,
+            self.directory_problem(),
+            ordered,
+            self.sites_problem(),
+        ];
+        causes.into_iter().flatten().reduce(|first, next| {
+            CertificateProblem::new(format!("{}; {}", first.message, next.message), first.hint)
+        })
     }
 
     /// Returns the earliest expiry of the certificates in use.

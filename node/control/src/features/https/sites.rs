@@ -58,7 +58,7 @@ impl Https {
         }
     }
 
-    /// Returns the domain of this peer and the hosts of the websites, without previews.
+    /// Returns the hosts of the websites, without previews, and the domain if `tls.cert_dir` may contain it.
     pub(super) fn served_names(&self) -> Vec<String> {
         let sites = self
             .0
@@ -70,7 +70,8 @@ impl Https {
             .iter()
             .filter(|site| site.preview.is_none())
             .map(|site| &site.host);
-        self.0.domain.iter().chain(hosts).cloned().collect()
+        let domain = self.0.domain.iter().filter(|_| self.0.directory.is_some());
+        domain.chain(hosts).cloned().collect()
     }
 
     /// Describes the first invalid file in `tls.cert_dir`.

@@ -307,13 +307,31 @@ impl<'a> Files<'a> {
         Ok(None)
     }
 
-    /// Follows the redirects of the front page within the website, and returns the last response.
-    pub(super) async fn front_page(
+    /// Returns the first path of a rule whose redirects never end.
+    pub(super) async fn first_loop(
         &self,
         rules: &Rules,
         host: &str,
+        limit: usize,
+    ) -> Result<Option<String>, IpfsError> {
+        for path in Vec::from_iter(rules.redirects.redirected_paths().take(limit)) {
+            match self.follow(rules, host, &path).await {
+                Ok(Decision::Error(StatusCode::LOOP_DETECTED)) => return Ok(Some(path)),
+                Ok(_) | Err(IpfsError::Denied { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Follows the redirects of a path within the website, and returns the last response.
+    pub(super) async fn follow(
+        &self,
+        rules: &Rules,
+        host: &str,
+        path: &str,
     ) -> Result<Decision, IpfsError> {
-        let mut path = "/".to_owned();
+        let mut path = path.to_owned();
         // Browsers give up after this number of redirects.
         for _ in 0..20 {
             let (decision, _) = self.decide(rules, Visit::new(host, &path)).await?;

@@ -41,8 +41,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of websites that are checked concurrently.
 const CONCURRENT_CHECKS_MAX: usize = 16;
-/// Maximum number of targets of rules that a check looks for.
-const CHECKED_TARGETS_MAX: usize = 100;
+/// Maximum number of rules that a check follows.
+const CHECKED_RULES_MAX: usize = 100;
 
 /// Latest results by host.
 #[derive(Debug, Default)]
@@ -235,13 +235,13 @@ impl Sites {
             };
             let files = Files::new(&source, &resolved.path);
             let rules = files.rules(Dialect::Site).await?;
-            let front = files.front_page(&rules, &site.host).await?;
+            let front = files.follow(&rules, &site.host, "/").await?;
             if let Decision::File(_, file) = &front {
                 denylist.check_below(&aliases, file)?;
             }
             let problems = front_page_problem(&front)
                 .into_iter()
-                .chain(rule_problem(&files, &rules).await?);
+                .chain(rule_problem(&files, &rules, &site.host).await?);
             check.conclude(read, problems.collect());
         }
         Ok(())
@@ -319,20 +319,25 @@ impl Sites {
     }
 }
 
-async fn rule_problem(files: &Files<'_>, rules: &Rules) -> Result<Option<SiteProblem>, IpfsError> {
-    let message = match rules.errors.is_empty() {
-        false => Some(format!("rules are ignored: {}", rules.errors)),
-        true => files
-            .first_missing(rules, CHECKED_TARGETS_MAX)
-            .await?
-            .map(|to| {
-                format!(
-                    "a rule of _redirects shows {}, which does not exist",
-                    truncate_for_error(&to)
-                )
-            }),
+async fn rule_problem(
+    files: &Files<'_>,
+    rules: &Rules,
+    host: &str,
+) -> Result<Option<SiteProblem>, IpfsError> {
+    let message = if !rules.errors.is_empty() {
+        format!("rules are ignored: {}", rules.errors)
+    } else if let Some(to) = files.first_missing(rules, CHECKED_RULES_MAX).await? {
+        let to = truncate_for_error(&to);
+        format!("a rule of _redirects shows {to}, which does not exist")
+    } else if let Some(path) = files.first_loop(rules, host, CHECKED_RULES_MAX).await? {
+        format!("{} redirects in a loop", truncate_for_error(&path))
+    } else {
+        return Ok(None);
     };
-    Ok(message.map(|message| SiteProblem::new(message, "correct the file, and deploy again")))
+    Ok(Some(SiteProblem::new(
+        message,
+        "correct the rule, and deploy again",
+    )))
 }
 
 impl Check {

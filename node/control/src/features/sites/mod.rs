@@ -383,7 +383,7 @@ impl Sites {
                 return Ok(None);
             }
             Ok(health::front_page_problem(
-                &files.front_page(&rules, &change.host).await?,
+                &files.follow(&rules, &change.host, "/").await?,
             ))
         };
         let problem = match timeout(TARGET_TIMEOUT, check).await {

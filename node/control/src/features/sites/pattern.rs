@@ -124,6 +124,14 @@ impl Pattern {
         Some(values)
     }
 
+    /// Returns a path that matches, unless the pattern has a host.
+    pub(super) fn example(&self) -> Option<String> {
+        let rest = self.after.iter().flat_map(|text| ["page", text.as_str()]);
+        self.host
+            .is_none()
+            .then(|| self.start.clone() + &String::from_iter(rest))
+    }
+
     /// Returns whether the pattern has an asterisk.
     pub(super) fn has_splat(&self) -> bool {
         !self.after.is_empty()

@@ -91,6 +91,14 @@ impl Redirects {
         })
     }
 
+    /// Returns a path for each rule that redirects.
+    pub(super) fn redirected_paths(&self) -> impl Iterator<Item = String> {
+        self.rules
+            .iter()
+            .filter(|rule| rule.status.is_redirection())
+            .filter_map(|rule| rule.from.example())
+    }
+
     /// Returns the paths without placeholders that rules show in place of other ones.
     pub(super) fn shown_paths(&self) -> BTreeSet<&str> {
         let shown = self
