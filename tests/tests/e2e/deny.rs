@@ -192,6 +192,13 @@ fn positions_and_listings_avoid_no_rule() {
         fs::rename(dir.path().join(".new"), dir.path().join("b.deny")).unwrap();
         until_shown(peer, "example.test/d/e/index.html", "denied by b.deny").await;
         assert_verdict(peer, &format!("{root}/index.html"), false).await;
+
+        let site = "/ipns/example.test";
+        let list = format!("{site}/*\n!{site}\n!{site}/index.html");
+        fs::write(dir.path().join(".new"), list).unwrap();
+        fs::rename(dir.path().join(".new"), dir.path().join("c.deny")).unwrap();
+        until_shown(peer, "example.test/other", "denied by c.deny").await;
+        assert_verdict(peer, &format!("{site}/index.html"), false).await;
     });
 }
 

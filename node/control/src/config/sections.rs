@@ -525,7 +525,7 @@ section! {
 section! {
     /// Web console.
     pub struct Console {
-        /// Public URL of a gateway for links to content. Without it, there are no links.
+        /// Public URL of a gateway for links to content. Without it, the console copies `ipfs://` links.
         gateway: String = "" => gateway_url,
     }
 }

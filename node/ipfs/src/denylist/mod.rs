@@ -38,6 +38,10 @@ const CLUSTER_LIST: &str = "the denylist of the cluster";
 pub const ENTRY_BY_POSITION: &str = "denylists cannot check a path through Links/N/Hash of a \
                                      directory; use the name or the CID of the entry";
 
+/// Turns a path into that of a sibling. A rule that denies both is a wildcard or names their directory,
+/// and the list may have an exception for the real name of the file.
+pub const SIBLING_SUFFIX: &str = "~";
+
 /// All rules of a peer. Cheap to clone. The default has no rules.
 #[derive(Debug, Clone)]
 pub struct Denylist {

@@ -11,7 +11,7 @@ use ipfs_cluster_control::features::sites::{
     pattern::{Visit, normalize},
     redirects::{Dialect, with_query},
 };
-use ipfs_cluster_ipfs::IpfsNode;
+use ipfs_cluster_ipfs::{IpfsNode, denylist::SIBLING_SUFFIX};
 use ipfs_cluster_protocol::api::query::{Query, unescape};
 use tokio::time::timeout;
 
@@ -236,7 +236,12 @@ impl GatewayService {
         Ok(match decision {
             Decision::File(status, file) => {
                 // Complaints name a page by its address without the extension.
-                self.allowed_uri(site, file.strip_suffix(".html").unwrap_or(&file), None)?;
+                if let Some(clean) = file.strip_suffix(".html")
+                    && let Err(denied) = self.allowed_uri(site, clean, None)
+                    && (self.allowed_uri(site, &format!("{clean}{SIBLING_SUFFIX}"), None)).is_ok()
+                {
+                    return Err(denied);
+                }
                 let inner = self.allowed_uri(site, &file, download_query(uri).as_deref())?;
                 let inner = file_request(request, inner, status == StatusCode::OK);
                 let mut response = handle(&self.node, &source, &inner, Some(site.mount(""))).await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::future::join_all;
 use ipfs_cluster_ipfs::{
     IpfsError,
-    denylist::{ENTRY_BY_POSITION, Subject, former_rules, is_page, parse_rule},
+    denylist::{ENTRY_BY_POSITION, SIBLING_SUFFIX, Subject, former_rules, is_page, parse_rule},
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -67,20 +67,9 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
             return denied;
         }
         let path = subject.to_path();
-        // A website serves a page with and without its extension.
-        if split_name(&path).is_some_and(|(host, below)| {
-            below.len() > 1 && Features::of(cluster).names.resolver.is_site(host)
-        }) {
-            match path.strip_suffix(".html") {
-                Some(clean) => cluster.ipfs().denylist().check_path(clean)?,
-                None => {
-                    if let denied @ Err(ClusterError::Ipfs(IpfsError::Denied { .. })) =
-                        check_read(cluster, &format!("{path}.html")).await
-                    {
-                        return denied;
-                    }
-                }
-            }
+        let is_site = |host| Features::of(cluster).names.resolver.is_site(host);
+        if split_name(&path).is_some_and(|(host, below)| below.len() > 1 && is_site(host)) {
+            check_other_address(cluster, &path).await?;
         }
         check_read(cluster, &path).await
     };
@@ -96,6 +85,25 @@ pub async fn check_resolved(cluster: &Cluster, content: &str) -> Result<DenyChec
     };
     let path = format!("{subject}{}", if is_page { "/" } else { "" });
     Ok(DenyCheck { path, denied_by })
+}
+
+/// Fails if a rule names the other address of a page, which a website serves with and without `.html`.
+async fn check_other_address(cluster: &Cluster, path: &str) -> Result<(), ClusterError> {
+    let denial = async |suffix: &str| {
+        let checked = match path.strip_suffix(".html") {
+            Some(clean) => {
+                let resolver = &Features::of(cluster).names.resolver;
+                let resolved = resolver.content_path(format!("{clean}{suffix}"));
+                resolved.await.map(drop)
+            }
+            None => check_read(cluster, &format!("{path}.html{suffix}")).await,
+        };
+        (checked.err()).filter(|e| matches!(e, ClusterError::Ipfs(IpfsError::Denied { .. })))
+    };
+    match denial("").await {
+        Some(denied) if denial(SIBLING_SUFFIX).await.is_none() => Err(denied),
+        _ => Ok(()),
+    }
 }
 
 /// Applies the rules to the arguments of a read that an external IPFS node executes. Returns only
