@@ -21,3 +21,5 @@
 //! `examples/pin_and_wait.rs` for a complete program.
 
 pub mod client;
+#[doc(hidden)]
+pub mod files;

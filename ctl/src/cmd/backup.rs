@@ -4,6 +4,7 @@ mod companion;
 mod former;
 mod records;
 
+use ipfs_cluster_ctl::files::partial_file::{PartialFile, with_suffix};
 use std::{
     fs::File,
     io::{self, BufWriter, Write},
@@ -27,7 +28,6 @@ use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
     export::export_of_backup,
-    partial_file::{PartialFile, with_suffix},
     tenant::select_line,
 };
 use crate::{

@@ -48,10 +48,7 @@ impl ConditionFlags {
     pub(super) async fn conditions(&self, client: &Client) -> Result<PinConditions, CommandError> {
         let error = |text: String| CommandError::local("selecting pins", text);
         let named = self.name.as_deref().map(name_conditions).transpose()?;
-        let pairs = self.meta.iter().map(|pair| match pair.split_once('=') {
-            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(error(format!("invalid metadata {pair:?}; use KEY=VALUE"))),
-        });
+        let pairs = self.meta.iter().map(|pair| parse_pair(pair).map_err(error));
         let class = self.replicas.as_deref().map(str::parse).transpose();
         Ok(PinConditions {
             metadata: pairs.collect::<Result<_, _>>()?,
@@ -63,6 +60,14 @@ impl ConditionFlags {
             failing: self.failing,
             ..named.unwrap_or_default()
         })
+    }
+}
+
+/// Parses the value of `--meta`.
+pub(super) fn parse_pair(pair: &str) -> Result<(String, String), String> {
+    match pair.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(format!("invalid metadata {pair:?}; use KEY=VALUE")),
     }
 }
 

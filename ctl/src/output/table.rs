@@ -1,6 +1,7 @@
 //! Tables with aligned columns.
 
 use console::measure_text_width;
+pub(crate) use ipfs_cluster_protocol::api::input::printable;
 use ipfs_cluster_protocol::id::PeerId;
 
 /// Alignment of a column.
@@ -65,12 +66,6 @@ pub(crate) fn peer_label(id: &PeerId, name: &str) -> String {
         "" => id.to_string(),
         name => printable(name),
     }
-}
-
-/// Replaces control characters, which other machines could use to change the terminal.
-pub(crate) fn printable(text: &str) -> String {
-    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-    printable.collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! makes the IPFS node hold the pins of this peer, [`status`] tells the other peers about it,
 //! [`monitor`] watches them, and [`repair`] moves the pins of lost peers. [`config`] contains the
 //! settings of a peer. [`verify`] hashes the copies of this peer. [`features`] adds websites, IPNS
-//! names, denylists and certificates.
+//! names, catalogs, denylists and certificates.
 
 pub mod causes;
 pub mod cluster;

@@ -10,6 +10,7 @@ mod expected;
 mod pin_list;
 mod transfer;
 
+use ipfs_cluster_protocol::api::input::printable;
 use std::{
     fmt, fs, io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown},
@@ -44,11 +45,6 @@ fn kubo_failed(error: impl fmt::Display) -> CommandError {
     failed(format_args!(
         "failed to read from Kubo: {error}; Kubo must run until this command has finished"
     ))
-}
-
-/// Replaces the characters with which a text of others could control a terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 impl CommandContext {

@@ -3,6 +3,7 @@
 //! [`Components::act`] starts the components that act on the state. They start after the recovery.
 //! Before, the state may be older than at the last stop.
 
+use ipfs_cluster_control::features::catalogs::Catalogs;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::{Consensus, ConsensusConfig, RaftStatus, storage::DataDir};
@@ -29,7 +30,7 @@ use ipfs_cluster_control::{
 use ipfs_cluster_ipfs::{
     SharedIpfs,
     denylist::Denylist,
-    embedded::{self, Embedded, EmbeddedConfig},
+    embedded::{self, Embedded},
     kubo::{Kubo, KuboTimeouts, RequestDurations},
 };
 use ipfs_cluster_protocol::{api::health::RepairReport, status::TableId};
@@ -332,6 +333,7 @@ impl Components {
         workers.spawn("tenants", self.cluster.clone().run_tenants());
         self.cluster.names().start(&mut workers);
         Sites::of(&self.cluster).start(&mut workers);
+        Catalogs::of(&self.cluster).start(&mut workers);
         tokio::select! {
             biased;
             () = stop.cancelled() => workers.shutdown(TASKS_STOP_TIMEOUT).await,
@@ -502,17 +504,7 @@ impl LocalIpfs {
     ) -> Result<Self, StartError> {
         match config {
             IpfsConnector::Embedded(e) => {
-                let listen = e.swarm_listen_multiaddress.iter();
-                let config = EmbeddedConfig {
-                    directory: e.repo_folder.clone(),
-                    listen: listen.map(ToString::to_string).collect(),
-                    storage_max: match e.storage_max_bytes {
-                        0 => u64::MAX,
-                        limit => limit,
-                    },
-                    pin_timeout: e.pin_timeout,
-                    public: e.public_network(),
-                };
+                let config = e.node_config();
                 let (swarm, wanted) = (e.swarm_settings(), Some(Arc::new(wanted) as _));
                 let embedded = embedded::start_with(config, &swarm, wanted, denylist, env).await?;
                 // The peer verifies the pins of the cluster. Only clients of the RPC add other pins.

@@ -485,6 +485,13 @@ const MISTAKES: &str = r#"
 404 POST /tenants/a {"exists":true}
 404 DELETE /tenants/none
 400 DELETE /tenants/none?purge=x
+400 POST /catalogs/A%20b {"all":true}
+400 POST /catalogs/a {}
+400 POST /catalogs/a {"all":true,"name_prefix":"a"}
+400 POST /catalogs/a {"all":true,"metadata":{"a":"b"}}
+400 POST /catalogs/a {"all":true,"gateways":["https://me:secret@a.test"]}
+400 POST /catalogs/a?dry-run=x {"all":true}
+404 DELETE /catalogs/none
 404 GET /tenant
 400 POST /sites/a.test/tokens {"name":"a","scope":"admin"}
 400 POST /verify?cids=abc

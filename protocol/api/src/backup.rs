@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
+    catalog::Catalog,
     codec::DecodeError,
     limited_token::LimitedToken,
     limits::ROW_BYTES_MAX,
@@ -29,7 +30,7 @@ pub const RECORDS_PER_REQUEST_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SavedRecord {
-    /// Kind of the record: `token`, `site`, `name`, `rule`, `version`, `tenant` or `limited token`.
+    /// Kind of the record: `token`, `site`, `name`, `rule`, `version`, `tenant`, `limited token` or `catalog`.
     pub kind: String,
     /// Description for readers. A restore ignores it.
     #[serde(default)]
@@ -71,13 +72,13 @@ impl SavedRecord {
     }
 
     /// Returns the place of the kind in a restore. Records need those of lower ranks: versions their website,
-    /// and tokens, websites and names their tenant.
+    /// catalogs their name, and tokens, websites and names their tenant.
     #[must_use]
     pub fn restore_rank(&self) -> u8 {
         match self.kind.as_str() {
             AccessToken::NOUN => 0,
             Tenant::NOUN => 1,
-            Version::NOUN => 3,
+            Version::NOUN | Catalog::NOUN => 3,
             LimitedToken::NOUN => 4,
             _ => 2,
         }
@@ -144,6 +145,13 @@ pub struct RecordBackup {
 }
 
 impl RecordBackup {
+    /// Creates a backup that has only pins.
+    #[must_use]
+    pub fn without_records(summary: BackupSummary) -> Self {
+        let records = Vec::new();
+        Self { records, summary }
+    }
+
     /// Parses and checks the lines. An operator may have deleted some of the records.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let (mut records, mut summary) = (Vec::new(), None);

@@ -9,6 +9,7 @@ pub mod backup;
 pub mod balance;
 pub mod blocks;
 pub mod bulk;
+pub mod catalog;
 pub mod claim;
 pub mod content;
 pub mod copies;

@@ -413,6 +413,10 @@ pub enum ProblemCode {
     OpenApi,
     /// Visitors of a website get an error, for another cause than `site_unpinned` and `certificate`.
     Site,
+    /// The leader has failed to publish a catalog for 10 minutes.
+    CatalogStale,
+    /// A catalog selects more pins than it can list.
+    CatalogTooLarge,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -420,7 +424,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 24] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -443,6 +447,8 @@ impl ProblemCode {
         Self::VerificationOverdue,
         Self::OpenApi,
         Self::Site,
+        Self::CatalogStale,
+        Self::CatalogTooLarge,
     ];
 
     /// Returns the name in the API.
@@ -469,6 +475,8 @@ impl ProblemCode {
             Self::Denylist => "denylist",
             Self::OpenApi => "open_api",
             Self::Site => "site",
+            Self::CatalogStale => "catalog_stale",
+            Self::CatalogTooLarge => "catalog_too_large",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

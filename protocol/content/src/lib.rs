@@ -6,12 +6,13 @@
 //! - Reading: [`links`] returns the children of any block, [`read`] the bytes of a file, and
 //!   [`list`] the entries of a directory. [`path`] finds names in directories, and [`resolver`]
 //!   follows whole paths.
-//! - Archives: [`car`]. Records of names: [`ipns`].
+//! - Archives: [`car`]. Records of names: [`ipns`]. Lists of pins for followers: [`catalog`].
 //!
 //! **Invariant:** blocks come from untrusted peers. No function here panics on any bytes, recurses
 //! by their depth, or allocates memory by a length that they claim.
 
 pub mod car;
+pub mod catalog;
 pub mod chunker;
 pub mod dag_pb;
 pub mod directory;

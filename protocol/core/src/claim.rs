@@ -13,7 +13,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{IfRev, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS},
+    catalog::Catalog,
+    command::{IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS},
     id::{Cid, PeerId, Rev},
     name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
@@ -358,6 +359,15 @@ pub enum ClaimCommand {
         #[serde(rename = "e")]
         if_ended: bool,
     },
+    /// Replaces the record of a catalog, and ends the claims of its upload.
+    PublishCatalog {
+        /// Settings from which the leader has built the list. The command fails if they have changed.
+        #[serde(rename = "c")]
+        catalog: Box<Catalog>,
+        /// Signed record.
+        #[serde(rename = "r")]
+        record: Box<NameRecord>,
+    },
 }
 
 impl ClaimCommand {
@@ -370,6 +380,7 @@ impl ClaimCommand {
                 preview: Some(_), ..
             })
             | Self::EndPreview { .. } => LEVEL_PREVIEWS,
+            Self::PublishCatalog { .. } => LEVEL_CATALOGS,
             Self::Deploy(deployment) if deployment.tenant.is_some() => LEVEL_TENANTS,
             _ => LEVEL_CLAIMS,
         }

@@ -51,6 +51,8 @@ pub const LEVEL_CLAIMS: u32 = 11;
 pub const LEVEL_TENANTS: u32 = 12;
 /// Feature level from which websites have previews.
 pub const LEVEL_PREVIEWS: u32 = 13;
+/// Feature level from which the cluster publishes catalogs for followers.
+pub const LEVEL_CATALOGS: u32 = 14;
 /// Highest feature level that this version supports. A new kind of records raises it.
 pub const FEATURE_LEVEL_MAX: u32 = Kind::LEVEL_MAX;
 

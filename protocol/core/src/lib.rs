@@ -30,4 +30,4 @@ pub mod time;
 pub mod time_text;
 pub mod units;
 
-pub use records::{deny, limited_token, name, site, tenant, token, version};
+pub use records::{catalog, deny, limited_token, name, site, tenant, token, version};

@@ -54,6 +54,14 @@ pub const CLAIMED_FACTORS_MAX: usize = 1024;
 pub const ADOPTED_PARTS_MAX: usize = 1024;
 /// Maximum number of IPNS names.
 pub const NAMES_MAX: usize = 10_000;
+/// Maximum number of catalogs.
+pub const CATALOGS_MAX: usize = 16;
+/// Maximum number of pins in a catalog.
+pub const CATALOG_PINS_MAX: u64 = 1_000_000;
+/// Number of consecutive pin numbers that share a page of a catalog.
+pub const CATALOG_PAGE_PINS: u64 = 1024;
+/// Maximum number of gateways of a catalog.
+pub const CATALOG_GATEWAYS_MAX: usize = 16;
 /// Maximum size of an IPNS record in bytes, as in the specification.
 pub const IPNS_RECORD_BYTES_MAX: usize = 10 * 1024;
 /// Maximum length of the label of a key in bytes.

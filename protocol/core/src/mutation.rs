@@ -56,6 +56,8 @@ pub enum Mutation {
     BackupWithoutBarrier,
     /// The end of one claim removes the pin with all its claims.
     UnpinIgnoresClaims,
+    /// A follower of a catalog unpins without waiting for `--keep-removed`.
+    FollowerUnpinsAtOnce,
 }
 
 thread_local! {

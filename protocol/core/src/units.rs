@@ -16,6 +16,16 @@ pub fn format_count(n: u64) -> String {
     text
 }
 
+/// Formats a number with a regular noun: `1 copy`, `1,200 copies`.
+#[must_use]
+pub fn counted(count: u64, noun: &str) -> String {
+    match (count, noun.strip_suffix('y').filter(|s| !s.ends_with('e'))) {
+        (1, _) => format!("1 {noun}"),
+        (_, Some(stem)) => format!("{} {stem}ies", format_count(count)),
+        (_, None) => format!("{} {noun}s", format_count(count)),
+    }
+}
+
 /// Formats a duration with its two largest units, such as `4m12s`, `2h14m` or `30m`.
 #[must_use]
 pub fn format_span(duration: Duration) -> String {

@@ -1,5 +1,6 @@
 //! Simulated hosts and the programs that run on them.
 
+pub(crate) mod follower;
 pub(crate) mod gateway;
 pub mod host;
 pub mod kubo;

@@ -31,6 +31,8 @@ pub const SWARM_PORT: u16 = 9096;
 pub const REST_PORT: u16 = 9094;
 /// Port of the IPFS proxy.
 pub(crate) const PROXY_PORT: u16 = 9095;
+/// Port of the gateway, in a scenario with followers.
+pub(crate) const GATEWAY_PORT: u16 = 8080;
 /// Port of the Pinning Service API.
 pub(crate) const PINNING_PORT: u16 = 9097;
 

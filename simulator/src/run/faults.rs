@@ -343,10 +343,15 @@ impl Run {
         peers
     }
 
-    /// Returns the hosts of a peer and of its Kubo node.
+    /// Returns the hosts of a peer, of its Kubo node, and of the followers on its side of a partition.
     fn hosts_of(&self, peer: HostId) -> impl Iterator<Item = HostId> {
         let kubo = self.kubos.get(&peer).map(|kubo| kubo.host);
-        [peer].into_iter().chain(kubo)
+        let followers = self
+            .followers
+            .hosts()
+            .skip(peer - 1)
+            .step_by(self.observer.peers().len());
+        [peer].into_iter().chain(kubo).chain(followers)
     }
 
     /// Blocks messages in one direction.

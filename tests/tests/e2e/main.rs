@@ -5,6 +5,7 @@
 mod archives;
 mod bulk;
 mod capacity;
+mod catalogs;
 mod claims;
 mod client;
 mod conformance;
@@ -21,6 +22,7 @@ mod documentation;
 mod events;
 mod explain;
 mod export;
+mod followers;
 mod full_disk;
 mod handwritten;
 mod hints;

@@ -11,6 +11,7 @@ mod announcements;
 mod clients;
 mod console;
 mod export;
+mod followers;
 mod foreign;
 mod generators;
 mod https;
@@ -99,6 +100,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         "tenant_pins_with_ipfs_pin_remote",
         KUBO,
         tenants::pin_remote,
+    ),
+    (
+        "follower_shares_kubo_with_its_user",
+        KUBO,
+        followers::share_kubo,
+    ),
+    (
+        "catalog_measures_pins_of_kubo",
+        KUBO,
+        followers::measure_migrated_pins,
     ),
     ("tenant_uses_go_ctl", tenants::GO_CTL, tenants::go_ctl),
     ("tenant_signs_in_to_console", BROWSER, tenants::console),

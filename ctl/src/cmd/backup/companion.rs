@@ -1,5 +1,6 @@
 //! Files next to a backup. They are separate, because Go IPFS Cluster reads the file of the pins.
 
+use ipfs_cluster_ctl::files::partial_file::{replace_file, with_suffix};
 use std::{
     fs,
     io::{self, Write},
@@ -11,13 +12,7 @@ use ipfs_cluster_protocol::api::input::decode_file;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::is_stream;
-use crate::{
-    cmd::{
-        partial_file::{replace_file, with_suffix},
-        read_input,
-    },
-    exit::CommandError,
-};
+use crate::{cmd::read_input, exit::CommandError};
 
 /// Maximum size of a file in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;

@@ -1,5 +1,9 @@
 //! Backup in an export: the files that `backup` writes, for all pins or for selected ones.
 
+use ipfs_cluster_ctl::files::{
+    export::{BACKUPS, Manifest, PINS, RECORDS, store_backup},
+    partial_file::PartialFile,
+};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -10,26 +14,22 @@ use std::{
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{backup::RecordBackup, time::Time},
+    api::backup::RecordBackup,
     export::ExportedPin,
     limits::JSON_BODY_BYTES_MAX,
     pin::{PinMode, PinType},
 };
 use sha2::{Digest, Sha256};
 
-use super::directory::{BACKUPS, Manifest, read_error, write_error, write_file};
+use super::directory::{read_error, write_error};
 use crate::{
     cmd::{
         CommandContext,
         backup::{examine_pins, read_records},
-        partial_file::{PartialFile, sync_parent},
     },
     exit::CommandError,
-    output::units::now,
 };
 
-pub(in crate::cmd) const PINS: &str = "pins.ndjson";
-const RECORDS: &str = "pins.ndjson.records";
 const DAMAGE_HINT: &str =
     "use another copy of the export or another directory in backups, or import only its CAR files";
 
@@ -100,7 +100,7 @@ impl Backup {
         let (mut records, mut chunks) = context.client.full_backup().await?;
         accept(&records)?;
         let path = export.join(BACKUPS).join(PINS);
-        let mut file = PartialFile::create(&path).map_err(|e| write_error(&path, &e))?;
+        let mut file = PartialFile::create(&path).map_err(|e| write_error(&path, e))?;
         let (mut hasher, mut rest, mut received, mut written) = (Sha256::new(), Vec::new(), 0, 0);
         while let Some(chunk) = chunks.try_next().await? {
             rest.extend_from_slice(&chunk);
@@ -118,7 +118,7 @@ impl Backup {
                 return Err(Error::Decode("pin too large".to_owned()).into());
             }
             hasher.update(&kept);
-            file.write_all(&kept).map_err(|e| write_error(&path, &e))?;
+            file.write_all(&kept).map_err(|e| write_error(&path, e))?;
         }
         // A pin with many tenants has several lines.
         if received < records.summary.pins {
@@ -138,7 +138,7 @@ impl Backup {
         };
         let dir = match previous.filter(is_same) {
             Some(previous) => previous.dir.clone(),
-            None => store(export, file, &records)?,
+            None => store_backup(export, file, &records)?,
         };
         Ok((Self::open(&dir)?, selected))
     }
@@ -154,28 +154,6 @@ pub(in crate::cmd) fn export_of_backup(dir: &Path) -> Option<(PathBuf, PathBuf)>
     let dir = dir.filter(|dir| dir.join(PINS).is_file())?;
     let export = dir.parent().filter(|up| up.ends_with(BACKUPS))?.parent()?;
     Some((dir.clone(), export.to_owned()))
-}
-
-pub(super) fn time_text() -> String {
-    Time::from(now()).whole_seconds().to_string()
-}
-
-/// Writes the files into a new directory, whose name starts with the time.
-fn store(
-    export: &Path,
-    pins: PartialFile,
-    records: &RecordBackup,
-) -> Result<PathBuf, CommandError> {
-    let text = records.to_lines();
-    let hash = hex::encode(&Sha256::digest(&text)[..4]);
-    let name = format!("{}-{hash}", time_text().replace(':', ""));
-    let dir = export.join(BACKUPS).join(name);
-    let failed = |e| write_error(&dir, &e);
-    fs::create_dir_all(&dir).map_err(failed)?;
-    pins.finish(&dir.join(PINS)).map_err(failed)?;
-    write_file(&dir.join(RECORDS), text.as_bytes())?;
-    sync_parent(&dir).map_err(failed)?;
-    Ok(dir)
 }
 
 /// Appends the line of a pin if it is selected, and removes its CID from the selection. A selected

@@ -1,5 +1,12 @@
 //! `export --check`: verifies an export without a cluster.
 
+use ipfs_cluster_ctl::files::{
+    archives::{
+        Archives,
+        walk::{Subtree, Walk},
+    },
+    export::{CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives},
+};
 use std::path::Path;
 
 use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
@@ -8,21 +15,10 @@ use serde::Serialize;
 use super::{
     IncompletePins,
     backup::Backup,
-    directory::{
-        CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives,
-        read_error,
-    },
+    directory::{read_error, read_manifest},
 };
 use crate::{
-    cmd::{
-        CommandContext,
-        archives::{
-            Archives,
-            walk::{Subtree, Walk},
-        },
-        backup::examine_pins,
-        status::progress_bar,
-    },
+    cmd::{CommandContext, backup::examine_pins, status::progress_bar},
     exit::{CommandError, ExitReason},
     output::{Text, report_failure, table::printable, units::counted},
 };
@@ -113,7 +109,7 @@ pub(in crate::cmd) async fn scan_content(
 
 impl CommandContext {
     pub(super) async fn check_export(&self, dir: &Path) -> Result<ExitReason, CommandError> {
-        let Some(manifest) = Manifest::read(dir)? else {
+        let Some(manifest) = read_manifest(dir)? else {
             let cause = format_args!("no finished export, because {MANIFEST} is missing");
             let hint = "check the path, or run `ipfs-cluster-ctl export DIR` to its end";
             return Err(read_error(dir, cause).with_hint(hint));

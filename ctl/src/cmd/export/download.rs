@@ -1,5 +1,9 @@
 //! Downloads the blocks that the archives of an export lack.
 
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use std::{collections::BTreeMap, path::PathBuf};
 
 use futures::{
@@ -20,15 +24,8 @@ use ipfs_cluster_protocol::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::writer::ArchiveWriter;
-use crate::{
-    cmd::archives::{
-        Archives,
-        walk::{Subtree, Walk},
-    },
-    exit::CommandError,
-    output::table::printable,
-};
+use crate::{exit::CommandError, output::table::printable};
+use ipfs_cluster_ctl::files::archive_writer::ArchiveWriter;
 
 const CONCURRENT_REQUESTS: usize = 3;
 const BLOCKS_PER_REQUEST: usize = 256;

@@ -1,19 +1,28 @@
 //! `export`: writes the pins of the cluster and their content to a directory.
 //!
 //! A run writes the [`backup`], lets [`download`] add the blocks that the archives lack, and ends
-//! with the manifest. [`directory`] describes the files. The archives are the only state, so a repeated
+//! with the manifest. [`files::export`](ipfs_cluster_ctl::files::export) describes the files. The archives are the only state, so a repeated
 //! command continues an interrupted one.
 
 mod backup;
 mod check;
 mod directory;
 mod download;
-mod writer;
 
+use ipfs_cluster_ctl::files::{
+    archive_writer::{ArchiveWriter, Written},
+    archives::{
+        Archives, NOT_FOUND,
+        walk::{Subtree, Walk},
+    },
+    export::{
+        BACKUPS, CONTENT, FORMAT, IncompletePin, LISTED_PINS_MAX, MANIFEST, Manifest,
+        archive_number, describe_content, list_archives, lock, time_text, write_roots,
+    },
+};
 use std::{
     collections::BTreeSet,
     fmt::Display,
-    fs,
     path::{Path, PathBuf},
     time::Instant,
 };
@@ -22,36 +31,22 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, pin::Pin, query::Query},
-    content::car::{CAR_ROOTS_MAX, block_key, encode_header},
+    content::car::block_key,
     id::Cid,
     units::{format_count, format_size, format_span, parse_size},
 };
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use self::{
     backup::Selected,
-    directory::{
-        CONTENT, FORMAT, IncompletePin, ROOTS, archive_name, describe_content, list_archives,
-        write_error, write_file,
-    },
     download::{Download, Failures, skim_all},
-    writer::{ArchiveWriter, Written},
 };
 pub(super) use self::{
-    backup::{Backup, PINS, export_of_backup},
+    backup::{Backup, export_of_backup},
     check::scan_content,
-    directory::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
+    directory::read_manifest,
 };
-use super::{
-    CommandContext,
-    archives::{
-        Archives, NOT_FOUND,
-        walk::{Subtree, Walk},
-    },
-    selection::ConditionFlags,
-    status::progress_bar,
-};
+use super::{CommandContext, selection::ConditionFlags, status::progress_bar};
 use crate::{
     exit::{CommandError, ExitReason},
     output::{Text, table::printable, units::counted},
@@ -59,8 +54,6 @@ use crate::{
 
 /// Minimum size limit of an archive in bytes. Each block must fit.
 const ARCHIVE_BYTES_MIN: u64 = 3_000_000;
-/// Maximum number of incomplete pins in the manifest and in JSON output.
-const LISTED_PINS_MAX: usize = 10_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -204,12 +197,12 @@ impl CommandContext {
         args: &ExportArgs,
         (mut selection, selected): (String, Selected),
     ) -> Result<ExportReport, CommandError> {
-        let (dir, started_at, time) = (&args.dir, Instant::now(), backup::time_text());
+        let (dir, started_at, time) = (&args.dir, Instant::now(), time_text());
         if let Some(tenant) = &self.tenant {
             selection = format!("tenant {tenant} {selection}").trim_end().to_owned();
         }
-        let _lock = directory::lock(dir)?;
-        let previous = Manifest::read(dir)?;
+        let _lock = lock(dir)?;
+        let previous = read_manifest(dir)?;
         // A damaged backup only makes this run read the archives.
         let old = previous.as_ref().and_then(|m| Backup::of(dir, m).ok());
         let accept = |new: &RecordBackup| check_continues(dir, previous.as_ref(), new, &selection);
@@ -231,7 +224,7 @@ impl CommandContext {
             .download(args, previous.as_ref(), &backup, &complete)
             .await?;
         let incomplete = find_incomplete(&self.client, dir, &backup, complete, &failures).await?;
-        let roots_sha256 = write_roots(dir, &backup, &incomplete)?;
+        let roots_sha256 = write_roots(dir, complete_roots(&backup, &incomplete)?)?;
         let summary = &backup.records.summary;
         let name = backup.dir.file_name().unwrap_or_default();
         let manifest = Manifest {
@@ -321,7 +314,7 @@ impl CommandContext {
         let present = list_archives(&args.dir, CONTENT)?;
         // A copy of the export may still have an archive that is missing here.
         let listed = previous.and_then(|manifest| manifest.archives.last());
-        let listed = listed.and_then(|last| directory::archive_number(&last.name, CONTENT));
+        let listed = listed.and_then(|last| archive_number(&last.name, CONTENT));
         let last = present.last().map(|(number, _)| *number).max(listed);
         let mut writer = ArchiveWriter::new(&args.dir, last.unwrap_or(0), args.archive_size);
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins, {msg} {elapsed}");
@@ -442,31 +435,14 @@ async fn find_incomplete(
     Ok(incomplete)
 }
 
-/// Writes the archives from which other programs learn the pins. Returns their hashes.
-fn write_roots(
-    dir: &Path,
+/// Returns the CIDs of the complete recursive pins.
+fn complete_roots(
     backup: &Backup,
     incomplete: &IncompletePins,
-) -> Result<Vec<String>, CommandError> {
-    let (mut pins, mut roots, mut hashes) = (backup.pins()?.peekable(), Vec::new(), Vec::new());
-    while let Some(pin) = pins.next() {
-        let Subtree { cid, depth } = Subtree::of(&pin?.pin);
-        if depth.is_none() && !incomplete.cids.contains(&cid.to_bytes()[..]) {
-            roots.push(cid);
-        }
-        if roots.len() == CAR_ROOTS_MAX || (pins.peek().is_none() && !roots.is_empty()) {
-            let archive = encode_header(&std::mem::take(&mut roots));
-            hashes.push(hex::encode(Sha256::digest(&archive)));
-            write_file(
-                &dir.join(archive_name(ROOTS, hashes.len() as u64)),
-                &archive,
-            )?;
-        }
-    }
-    for (number, path) in list_archives(dir, ROOTS)? {
-        if number > hashes.len() as u64 {
-            fs::remove_file(&path).map_err(|e| write_error(&path, &e))?;
-        }
-    }
-    Ok(hashes)
+) -> Result<impl Iterator<Item = Result<Cid, CommandError>>, CommandError> {
+    let root = |pin: &Pin| {
+        let Subtree { cid, depth } = Subtree::of(pin);
+        (depth.is_none() && !incomplete.cids.contains(&cid.to_bytes()[..])).then_some(cid)
+    };
+    Ok((backup.pins()?).filter_map(move |line| line.map(|line| root(&line.pin)).transpose()))
 }

@@ -1,5 +1,6 @@
 //! Compares the records of a backup with the cluster: sites, names, rules and tokens.
 
+use ipfs_cluster_ctl::files::partial_file::with_suffix;
 use std::path::Path;
 
 use ipfs_cluster_ctl::client::Client;
@@ -7,10 +8,7 @@ use ipfs_cluster_protocol::api::backup::{RecordBackup, RestoreOptions};
 
 use super::account::Account;
 use crate::{
-    cmd::{
-        backup::{drop_unrestorable, read_records},
-        partial_file::with_suffix,
-    },
+    cmd::backup::{drop_unrestorable, read_records},
     exit::CommandError,
     output::units::counted,
 };

@@ -10,6 +10,7 @@ mod page;
 mod row;
 mod table;
 
+use ipfs_cluster_ctl::files::archives::starts_like_archive;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use ipfs_cluster_protocol::api::{export::without_array, input, link::ContentLink};
@@ -22,7 +23,7 @@ pub(super) use self::{
     row::{DELETED_KEY, pin_of_object, text_values},
     table::{ColumnSelection, Columns, OPTIONS},
 };
-use crate::{cmd::archives::starts_like_archive, exit::CommandError};
+use crate::exit::CommandError;
 
 /// Maximum length of a line or of a pin object in bytes.
 pub(super) const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;

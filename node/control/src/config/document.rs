@@ -23,7 +23,7 @@ pub type EnvVars = BTreeMap<String, String>;
 const SHOWN_VALUE_CHARS: usize = 100;
 
 /// Content of the file, and which of its values came from the environment.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Document {
     root: Map<String, Value>,
     /// Environment variables by the path of their key.

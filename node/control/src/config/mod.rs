@@ -3,13 +3,14 @@
 //! `sections` defines the keys of `service.json`. `document` reads them from the file and from
 //! environment variables. [`Config`] combines the sections and checks values that depend on each
 //! other. `init` writes a new directory, and `source` fetches `service.json` from a URL.
-//! `settings` contains the values of a program that embeds a peer.
+//! `settings` contains the values of a program that embeds a peer, and `follower` those of `follow`.
 //!
 //! Errors name the key and valid values. Unknown keys only cause warnings.
 
 mod checks;
 mod document;
 mod error;
+pub mod follower;
 mod go_keys;
 pub mod identity;
 pub mod init;
@@ -28,7 +29,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ipfs_cluster_ipfs::embedded::{PublicNetwork, SwarmSettings};
+use ipfs_cluster_ipfs::embedded::{EmbeddedConfig, PublicNetwork, SwarmSettings};
 use ipfs_cluster_protocol::{limits, pin::Replication, placement::Rules};
 use ipfs_cluster_runtime::env::Disk;
 use multiaddr::{Multiaddr, Protocol};
@@ -120,6 +121,22 @@ impl ApiServer {
 }
 
 impl EmbeddedIpfs {
+    /// Returns the settings of the node.
+    #[must_use]
+    pub fn node_config(&self) -> EmbeddedConfig {
+        let listen = self.swarm_listen_multiaddress.iter();
+        EmbeddedConfig {
+            directory: self.repo_folder.clone(),
+            listen: listen.map(ToString::to_string).collect(),
+            storage_max: match self.storage_max_bytes {
+                0 => u64::MAX,
+                limit => limit,
+            },
+            pin_timeout: self.pin_timeout,
+            public: self.public_network(),
+        }
+    }
+
     /// Returns the settings for the public network.
     #[must_use]
     pub fn public_network(&self) -> PublicNetwork {

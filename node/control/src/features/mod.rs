@@ -1,7 +1,8 @@
-//! Features that stand on [`Cluster`]: websites, IPNS names, denylists and certificates.
+//! Features that stand on [`Cluster`]: websites, IPNS names, catalogs, denylists and certificates.
 //!
 //! **Architecture invariant:** features import the cluster, and the cluster imports no feature.
 
+pub mod catalogs;
 pub mod denylists;
 pub mod https;
 pub mod names;
@@ -20,6 +21,7 @@ use ipfs_cluster_runtime::{env::wall_clock, http::url::HttpUrl, metrics::Metric}
 
 pub use self::restore::restore;
 use self::{
+    catalogs::Catalogs,
     denylists::Subscriptions,
     https::Https,
     names::{NameParts, Names},
@@ -80,6 +82,7 @@ impl Extension for Features {
         cluster.problems().set(ProblemCode::Site, sites);
         let names = Names::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::Names, names);
+        Catalogs::of(cluster).report_problems();
     }
 
     fn metrics(&self) -> Vec<Metric> {

@@ -14,7 +14,7 @@ use std::{
 
 use ipfs_cluster_ipfs::{
     IpfsError, NodePinRequest, PinProgress, connect_origins,
-    copy::{DagPart, copy_dag},
+    copy::{DagPart, copy_dag, with_copy},
     embedded::{GatewaySource, PinDepth},
     integrity::Repair,
     size::measure,
@@ -34,7 +34,6 @@ use tokio::time::Instant;
 use super::{
     JobContext, MeasuredSize, RemovalReport,
     admission::Rivals,
-    gateways::with_copy,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
     tenant_pins::{ABOVE_QUOTA, WantedPin},
 };

@@ -19,7 +19,6 @@
 
 mod admission;
 mod failure_log;
-mod gateways;
 mod job;
 mod mutations;
 mod overflow;

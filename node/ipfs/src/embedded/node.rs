@@ -17,12 +17,10 @@ use ipfs_cluster_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Embedded, Members, PinOrigins,
+    Embedded, Members, OriginGateways, PinOrigins,
     bitswap::Bitswap,
     gc_guard::UploadGuard,
-    is_http_address,
-    retrieval::origins::FILTERED,
-    search_ahead,
+    is_http_address, search_ahead,
     store::BlockStore,
     transfer::{Supply, Transfers},
     verify,
@@ -70,7 +68,7 @@ impl IpfsNode for Embedded {
 
     async fn admit_origins(&self, origins: Vec<String>) -> Vec<String> {
         let admit = async |origin: String| match is_http_address(&origin) {
-            true => vec![format!("{FILTERED}{origin}")],
+            true => vec![OriginGateways::untrusted(&origin)],
             false => self.swarm.filter_origin(&origin).await,
         };
         futures::future::join_all(origins.into_iter().map(admit))

@@ -6,6 +6,7 @@
 mod backup;
 mod blocks;
 mod bulk;
+mod catalogs;
 mod content;
 mod denylist;
 mod events;
@@ -22,7 +23,7 @@ mod tokens;
 mod verify;
 
 use http::{HeaderValue, StatusCode};
-use ipfs_cluster_control::features::sites::Sites;
+use ipfs_cluster_control::features::{catalogs::Catalogs, sites::Sites};
 use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
@@ -30,6 +31,7 @@ use ipfs_cluster_protocol::{
         backup::{RestoreRequest, RestoreResult},
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
+        catalog::{CatalogInfo, CatalogSettings},
         claim::ClaimInfo,
         content::ContentEntry,
         copies::PinCopies,
@@ -60,9 +62,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS, KEEP, LOCAL,
-    ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK, SELECTION, SITE_REMOVAL,
-    STATUS, TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
+    ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS,
+    KEEP, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK, SELECTION,
+    SITE_REMOVAL, STATUS, TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -178,6 +180,13 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     DELETE "/keys/{label}" Admin, tenants => names::remove_key(r).await;
         "keyRemove", "Delete a key with its name",
         json::<NameInfo>(), errors(&[400, 404, 500, 503]);
+    GET "/catalogs" Read => ok(&Catalogs::of(&r.cluster).list().await);
+        "catalogs", "List the catalogs for followers", json::<Vec<CatalogInfo>>();
+    POST "/catalogs/{name}" Admin => catalogs::create(r).await;
+        "catalogCreate", "Publish a list of pins that anybody can follow", parameters(&[CATALOG]),
+        body::<CatalogSettings>(), json::<CatalogInfo>(), errors(&[400, 404, 409, 500, 503]);
+    DELETE "/catalogs/{name}" Admin => catalogs::remove(r).await;
+        "catalogRemove", "Stop publishing a catalog", errors(&[400, 404, 409, 500, 503]);
     GET "/backup/all" Admin => backup::all(r).await;
         "backupAll", "Return all records, a summary and all pins as of one log index",
         lines::<backup::BackupLine>(), position(), errors(&[429, 500, 503]);

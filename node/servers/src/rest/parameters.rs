@@ -130,6 +130,11 @@ parameters! {
         "expire-in", Text, "Time after which the preview ends, at most 90d. Default: 7d.";
     }
 
+    /// Creation of a catalog.
+    CATALOG {
+        "dry-run", Boolean, "Only count the selected pins. Default: false.";
+    }
+
     /// Order of a page of pins.
     ORDER {
         "order", Choice(&["newest", "oldest", "name"]), "Order of the pages. Requires limit. \

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{Changes, CommandError, Listed, Record, with_kinds};
 use crate::{
     codec::DecodeError,
-    command::{LEVEL_PREVIEWS, LEVEL_RECORDS},
+    command::LEVEL_RECORDS,
     limits::ROW_BYTES_MAX,
     state::{ROW_FORMAT, StateRead, StateTx, StoreError, Table, rows},
     time::Timestamp,
@@ -61,7 +61,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
 impl Kind {
     /// Highest feature level that records and their commands need.
     pub(crate) const LEVEL_MAX: u32 = {
-        let (mut level, mut kinds) = (LEVEL_PREVIEWS, Self::ALL);
+        let (mut level, mut kinds) = (LEVEL_RECORDS, Self::ALL);
         while let [kind, rest @ ..] = kinds {
             if kind.level > level {
                 level = kind.level;

@@ -4,6 +4,7 @@
 //! below. The log command, its feature level and the table in the state file follow from that. So do the
 //! limit of rows, the copy in memory, events, backup and restore.
 
+pub mod catalog;
 pub mod deny;
 mod former;
 mod kind;
@@ -42,6 +43,7 @@ macro_rules! with_kinds {
             Denied = 14, "denied": deny::DenyRule;
             Version = 15, "version": version::Version;
             LimitedToken = 19, "limited_token": limited_token::LimitedToken;
+            Catalog = 21, "catalog": catalog::Catalog;
         }
     };
 }

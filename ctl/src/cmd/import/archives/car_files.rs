@@ -1,5 +1,9 @@
 //! Imports the roots of CAR files. All files of a command form one store, so a DAG may span several.
 
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -20,10 +24,6 @@ use super::upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence};
 use crate::{
     cmd::{
         CommandContext,
-        archives::{
-            Archives,
-            walk::{Subtree, Walk},
-        },
         bulk::{BulkJob, PinSource},
         import::account::Account,
         list::Entry,

@@ -1,5 +1,9 @@
 //! Imports a directory of `export`: content and pins first, then the records.
 
+use ipfs_cluster_ctl::files::{
+    archives::walk::{Subtree, Walk},
+    export::PINS,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
@@ -23,9 +27,8 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        archives::walk::{Subtree, Walk},
         bulk::{BulkAction, BulkJob, PinSource},
-        export::{PINS, scan_content},
+        export::scan_content,
         import::{
             account::{Account, LeftOut},
             records::{compare_records, report_revoked},

@@ -7,6 +7,10 @@ mod car_files;
 mod exports;
 mod upload;
 
+use ipfs_cluster_ctl::files::{
+    archives::is_archive,
+    export::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
+};
 use std::{
     collections::BTreeSet,
     fs,
@@ -17,9 +21,8 @@ use super::account::Account;
 use crate::{
     cmd::{
         CommandContext,
-        archives::is_archive,
         bulk::BulkJob,
-        export::{BACKUPS, Backup, MANIFEST, Manifest, export_of_backup, is_named_by_export},
+        export::{Backup, export_of_backup, read_manifest},
     },
     exit::CommandError,
     output::units::counted,
@@ -47,10 +50,10 @@ impl Export {
             }));
         }
         // A directory of archives may have the manifest of another program.
-        if !path.join(BACKUPS).is_dir() && !matches!(Manifest::read(path), Ok(Some(_))) {
+        if !path.join(BACKUPS).is_dir() && !matches!(read_manifest(path), Ok(Some(_))) {
             return Ok(None);
         }
-        let Some(manifest) = Manifest::read(path)? else {
+        let Some(manifest) = read_manifest(path)? else {
             let text = format!("{} has no {MANIFEST}, so it is unfinished", path.display());
             let hint = format!("finish the export, or import the latest directory in {BACKUPS}");
             return Err(CommandError::local("reading the export", text).with_hint(hint));

@@ -1,5 +1,9 @@
 //! Uploads blocks from local archives.
 
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use std::{collections::HashMap, io, sync::Arc};
 
 use bytes::Bytes;
@@ -21,15 +25,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio_util::io::StreamReader;
 
-use crate::cmd::{
-    archives::{
-        Archives,
-        walk::{Subtree, Walk},
-    },
-    bulk::CONCURRENT_LOOKUPS,
-    import::copies::chunks_of_cids,
-    status::progress_bar,
-};
+use crate::cmd::{bulk::CONCURRENT_LOOKUPS, import::copies::chunks_of_cids, status::progress_bar};
 
 /// Maximum number of pins in an upload.
 pub(super) const UPLOAD_PINS_MAX: usize = 1000;

@@ -214,7 +214,7 @@ impl Leader {
     }
 
     /// Returns the number of the holders of a pin, and those of them that report a complete copy.
-    pub(super) fn reported_copies(&self, pin: &Pin) -> (usize, Vec<PeerId>) {
+    pub(crate) fn reported_copies(&self, pin: &Pin) -> (usize, Vec<PeerId>) {
         let members = self.0.consensus.members();
         let mut holders = Vec::from_iter(members.borrow().members.keys().cloned());
         holders.retain(|peer| pin.is_held_by(peer));

@@ -14,6 +14,7 @@ mod publisher;
 mod renewal;
 mod resolver;
 
+use ipfs_cluster_runtime::net::KeyPair;
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::Consensus;
@@ -41,7 +42,7 @@ use parking_lot::Mutex;
 
 pub use self::resolver::{Resolved, Resolver, SearchScope};
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
-use super::{Features, targets::Targets};
+use super::{Features, catalogs::Catalogs, targets::Targets};
 use crate::{
     causes::Cause,
     cluster::{Cluster, RequestError},
@@ -209,7 +210,7 @@ impl Names {
     }
 
     /// Finds a name in the state of this peer, also by the label of its key.
-    fn find(&self, text: &str) -> Option<Name> {
+    pub(super) fn find(&self, text: &str) -> Option<Name> {
         let table = self.table();
         match parse_name(text) {
             Ok(id) => table.get(&id).filter(|n| self.may_see(n)).cloned(),
@@ -315,20 +316,14 @@ impl Names {
         let ttl = parse_duration("ttl", request.ttl.as_deref(), TTL)?;
         let lifetime = parse_lifetime(request.lifetime.as_deref())?;
         let (name, key) = self.require_key(key).await?;
+        if let Some(catalog) = Catalogs::of(&self.0).with_key(&name.id) {
+            return Err(catalog.key_in_use().into());
+        }
         let denylist = self.0.ipfs().denylist();
         denylist.check_name(&name.id)?;
         denylist.check_path(&target)?;
         let warning = self.check_target(&name.id, &target, request.force).await?;
-        let signer = self.open_key(&name.id, &key).await?.0;
-        if key.is_imported {
-            // The network ignores a sequence below that of the earlier owner.
-            self.adopt_newer_record(&name.id).await;
-            let is_imported = false;
-            // The search takes long, and another client may have renamed the key.
-            let key = self.require_key(&format_name(&name.id)).await?.1;
-            self.replace_key(&name.id, NameKey { is_imported, ..key })
-                .await?;
-        }
+        let signer = self.take_over(&name.id, &key).await?;
         let mut attempts = 1;
         let record = loop {
             let (current, now) = (self.record(&name.id), wall_clock());
@@ -361,6 +356,40 @@ impl Names {
         Ok(NameInfo { warning, ..info })
     }
 
+    /// Returns the key that signs a name. The first use of an imported key looks for earlier records.
+    async fn take_over(&self, id: &PeerId, key: &NameKey) -> Result<KeyPair, RequestError> {
+        let signer = self.open_key(id, key).await?.0;
+        if key.is_imported {
+            // The network ignores a sequence below that of the earlier owner.
+            self.adopt_newer_record(id).await;
+            let is_imported = false;
+            // The search takes long, and another client may have renamed the key.
+            let key = self.require_key(&format_name(id)).await?.1;
+            self.replace_key(id, NameKey { is_imported, ..key }).await?;
+        }
+        Ok(signer)
+    }
+
+    /// Signs a record without storing it. Its sequence is at least the time in milliseconds, so it also
+    /// replaces records that the state has lost in a restore.
+    pub(super) async fn sign_with_time(
+        &self,
+        id: &PeerId,
+        target: String,
+        ttl: Duration,
+    ) -> Result<NameRecord, RequestError> {
+        let key = self.require_key(&format_name(id)).await?.1;
+        let (signer, now) = (self.take_over(id, &key).await?, wall_clock());
+        let next = self.record(id).map_or(0, |r| r.sequence.saturating_add(1));
+        let data = RecordData {
+            target,
+            sequence: next.max(now.0),
+            valid_until: now.plus_ms(millis(LIFETIME)).into(),
+            ttl,
+        };
+        ipns::sign(&signer, &data, now).map_err(RequestError::invalid)
+    }
+
     /// Stores a new record. Without `force`, fails if the target has lost its pin since the check.
     async fn commit(
         &self,
@@ -377,7 +406,7 @@ impl Names {
             .await
     }
 
-    fn record(&self, id: &PeerId) -> Option<NameRecord> {
+    pub(super) fn record(&self, id: &PeerId) -> Option<NameRecord> {
         self.table().get(id)?.record.clone()
     }
 }

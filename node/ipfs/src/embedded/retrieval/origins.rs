@@ -6,11 +6,18 @@
 //!
 //! **Invariants:** every block is verified. A redirect may only lead to a subdomain of the gateway.
 
+use http::HeaderValue;
+use ipfs_cluster_protocol::{
+    content::ipns::format_name, id::PeerId, limits::IPNS_RECORD_BYTES_MAX,
+};
+use ipfs_cluster_runtime::http::read_body;
+use multiaddr::Multiaddr;
 use std::{
     fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
+use tokio::time::timeout;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -35,7 +42,8 @@ use tokio::{
 use super::{
     FilteredConnect,
     server::{
-        Outcome, REQUESTS_PER_SERVER_MAX, block_path, block_request, gateway_url, read_block,
+        Outcome, RAW_TYPE, REQUESTS_PER_SERVER_MAX, block_path, block_request, gateway_url,
+        read_block,
     },
 };
 use crate::{BlockSource, IpfsError, embedded::swarm::AddressFilter};
@@ -57,8 +65,13 @@ const AWAITED_PAUSES_MAX: u32 = 5;
 /// Maximum number of requests for one block to a busy gateway.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Start of the origins of tenants. It never leaves this peer.
-pub(in crate::embedded) const FILTERED: &str = "filtered:";
+/// Start of the origins of tenants and catalogs. It never leaves this peer.
+const FILTERED: &str = "filtered:";
+/// Time limit for the record of a name.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// URL of a gateway, and the record that it has sent.
+type NamedRecord = (String, Vec<u8>);
 
 /// Gateways among the origins of all pins. The pins share connections, limits and pauses.
 pub struct OriginGateways {
@@ -107,15 +120,44 @@ impl OriginGateways {
         Self { filtered, ..self }
     }
 
+    /// Lets the set use [untrusted](Self::untrusted) gateways outside these ranges of addresses.
+    #[must_use]
+    pub fn excluding(self, ranges: Vec<Multiaddr>) -> Self {
+        self.with_filter(&AddressFilter::new(ranges))
+    }
+
+    /// Marks an origin as one whose addresses must pass the filter.
+    #[must_use]
+    pub fn untrusted(origin: &str) -> String {
+        format!("{FILTERED}{origin}")
+    }
+
+    /// Returns the record of a name from the gateway at an origin. The caller verifies the record.
+    ///
+    /// # Errors
+    /// The error contains the URL of the gateway.
+    pub async fn name_record(&self, origin: &str, name: &PeerId) -> Result<NamedRecord, String> {
+        let gateway = self
+            .at_origin(origin)
+            .ok_or("invalid address of a gateway")?;
+        let named = |cause| format!("gateway {}: {cause}", gateway.name);
+        match gateway.name_record(name).await {
+            Ok(record) => Ok((gateway.name.clone(), record)),
+            Err(Failure::OfBlock(cause) | Failure::OfGateway(cause, _)) => Err(named(cause)),
+        }
+    }
+
+    fn at_origin(&self, origin: &str) -> Option<Arc<Gateway>> {
+        let (set, address) = match origin.strip_prefix(FILTERED) {
+            Some(address) => (self.filtered.as_deref()?, address),
+            None => (self, origin),
+        };
+        Some(set.gateway(gateway_url(address, |_| true)?))
+    }
+
     /// Returns the blocks of the gateways among the origins of a pin, or `None` if there are none.
     pub fn source(&self, origins: &[String]) -> Option<GatewaySource> {
-        let gateways = origins.iter().filter_map(|origin| {
-            let (set, address) = match origin.strip_prefix(FILTERED) {
-                Some(address) => (self.filtered.as_deref()?, address),
-                None => (self, origin.as_str()),
-            };
-            Some(set.gateway(gateway_url(address, |_| true)?))
-        });
+        let gateways = origins.iter().filter_map(|origin| self.at_origin(origin));
         let gateways: Vec<_> = gateways.take(GATEWAYS_PER_PIN_MAX).collect();
         (!gateways.is_empty()).then(|| GatewaySource {
             gateways: Mutex::new(gateways),
@@ -292,14 +334,40 @@ impl Gateway {
     }
 
     async fn request(&self, cid: &Cid) -> Result<Bytes, Failure> {
-        let (client, connect) = self.client.clone().map_err(Failure::OfBlock)?;
-        let mut response = send(&client, &self.url, &block_path(cid)).await?;
-        // The client must outlive the body of its response.
-        let subdomain = self.subdomain(&response);
-        let subdomain = subdomain.map(|url| (new_client(&url, &connect), url));
-        if let Some((client, url)) = &subdomain {
-            let client = client.as_ref().map_err(|e| Failure::OfBlock(e.clone()))?;
-            response = send(client, url, url.path()).await?;
+        let (response, _client) = self.get(&block_path(cid), RAW_TYPE).await?;
+        match read_block(cid, response.into_body(), BODY_TIMEOUT).await {
+            Outcome::Block(block) => Ok(block),
+            Outcome::Invalid => Err(Failure::OfBlock("wrong bytes".into())),
+            Outcome::TooLarge => Err(Failure::OfBlock("response above 2 MiB".into())),
+            _ => Err(Failure::OfGateway("incomplete response".into(), None)),
+        }
+    }
+
+    async fn name_record(&self, name: &PeerId) -> Result<Vec<u8>, Failure> {
+        let path = format!("/ipns/{}?format=ipns-record", format_name(name));
+        let read = async {
+            let (response, _client) = self.get(&path, "application/vnd.ipfs.ipns-record").await?;
+            let body = read_body(response.into_body(), IPNS_RECORD_BYTES_MAX, RECORD_TIMEOUT);
+            body.await
+                .map_err(|e| Failure::OfBlock(format!("invalid record: {e}")))
+        };
+        let late = || Err(Failure::OfBlock("no response in time".into()));
+        timeout(RECORD_TIMEOUT, read)
+            .await
+            .unwrap_or_else(|_| late())
+    }
+
+    /// Returns a response with the status 200, and its client, which must outlive the body.
+    async fn get(
+        &self,
+        path: &str,
+        accept: &'static str,
+    ) -> Result<(Response<ResponseBody>, HttpClient), Failure> {
+        let (mut client, connect) = self.client.clone().map_err(Failure::OfBlock)?;
+        let mut response = send(&client, &self.url, path, accept).await?;
+        if let Some(url) = self.subdomain(&response) {
+            client = new_client(&url, &connect).map_err(Failure::OfBlock)?;
+            response = send(&client, &url, url.path(), accept).await?;
         }
         let status = response.status();
         // Gateways respond with 504 if they do not find a block.
@@ -312,20 +380,18 @@ impl Gateway {
         if status != StatusCode::OK {
             return Err(Failure::OfBlock(describe(&response)));
         }
-        match read_block(cid, response.into_body(), BODY_TIMEOUT).await {
-            Outcome::Block(block) => Ok(block),
-            Outcome::Invalid => Err(Failure::OfBlock("wrong bytes".into())),
-            _ => Err(Failure::OfGateway("incomplete response".into(), None)),
-        }
+        Ok((response, client))
     }
 
-    /// Returns the target of a redirect to `LABEL.ipfs.HOST`, as subdomain gateways send it.
+    /// Returns the target of a redirect to `LABEL.ipfs.HOST` or `LABEL.ipns.HOST`, as subdomain gateways send it.
     fn subdomain(&self, response: &Response<ResponseBody>) -> Option<HttpUrl> {
         let location = response.headers().get(header::LOCATION)?.to_str().ok()?;
         let next = self.url.redirect(location).ok()?;
         let host = next.host_header();
         let (_, parent) = host.split_once('.')?;
-        let is_subdomain = parent.eq_ignore_ascii_case(&format!("ipfs.{}", self.url.host_header()))
+        let (namespace, parent) = parent.split_once('.')?;
+        let is_subdomain = ["ipfs", "ipns"].contains(&&*namespace.to_ascii_lowercase())
+            && parent.eq_ignore_ascii_case(&self.url.host_header())
             && next.is_https() == self.url.is_https();
         (is_redirect(response.status()) && is_subdomain).then_some(next)
     }
@@ -344,8 +410,11 @@ async fn send(
     client: &HttpClient,
     url: &HttpUrl,
     path: &str,
+    accept: &'static str,
 ) -> Result<Response<ResponseBody>, Failure> {
-    let request = block_request(url, path).map_err(|e| Failure::OfBlock(e.to_string()))?;
+    let mut request = block_request(url, path).map_err(|e| Failure::OfBlock(e.to_string()))?;
+    let accept = HeaderValue::from_static(accept);
+    request.headers_mut().insert(header::ACCEPT, accept);
     let response = client.request(request, HEAD_TIMEOUT).await;
     response.map_err(|error| match error {
         // A gateway searches for a long time if it lacks a block.
@@ -413,7 +482,7 @@ mod tests {
         let hang = vec![Step::Wait(PAUSE_MAX * 10)];
         for (steps, is_busy) in [(head(429, "retry-after: 60"), true), (hang, false)] {
             let source = source(&ScriptedServer::new(move |_| steps.clone()));
-            let waited = tokio::time::timeout(PAUSE_MAX, source.get(&block().0)).await;
+            let waited = timeout(PAUSE_MAX, source.get(&block().0)).await;
             assert!(!matches!(waited, Ok(Ok(_))));
             assert_eq!(source.is_busy(PAUSE_MIN), is_busy);
         }

@@ -21,6 +21,8 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use crate::embedded::{USER_AGENT, bitswap::SessionKind};
 
+/// Media type of a block.
+pub(super) const RAW_TYPE: &str = "application/vnd.ipld.raw";
 /// Maximum number of concurrent requests to a server.
 pub(super) const REQUESTS_PER_SERVER_MAX: usize = 8;
 /// Time limit for the head of a response, including the connection.
@@ -112,6 +114,8 @@ pub(super) enum Outcome {
     Failed(Option<Duration>),
     /// The content does not match the CID.
     Invalid,
+    /// The response is larger than any block.
+    TooLarge,
 }
 
 impl Health {
@@ -136,7 +140,7 @@ impl Health {
                 let pause = PAUSE_MIN * 2_u32.pow(doublings);
                 requested.unwrap_or_default().max(pause)
             }
-            Outcome::Invalid => PAUSE_MAX,
+            Outcome::Invalid | Outcome::TooLarge => PAUSE_MAX,
         };
         let until = now + pause.min(PAUSE_MAX);
         self.paused_until = self.paused_until.max(Some(until));
@@ -229,7 +233,7 @@ pub(super) fn block_path(cid: &Cid) -> String {
 pub(super) fn block_request(server: &HttpUrl, path: &str) -> http::Result<Request<Body>> {
     Request::get(path)
         .header(header::HOST, server.host_header())
-        .header(header::ACCEPT, "application/vnd.ipld.raw")
+        .header(header::ACCEPT, RAW_TYPE)
         .header(header::USER_AGENT, USER_AGENT)
         .body(empty_body())
 }
@@ -237,7 +241,8 @@ pub(super) fn block_request(server: &HttpUrl, path: &str) -> http::Result<Reques
 pub(super) async fn read_block(cid: &Cid, body: ResponseBody, timeout: Duration) -> Outcome {
     match read_body(body, BLOCK_BYTES_MAX, timeout).await {
         Ok(data) if verify(cid, &data).is_ok() => Outcome::Block(data.into()),
-        Ok(_) | Err(BodyError::TooLarge(_)) => Outcome::Invalid,
+        Ok(_) => Outcome::Invalid,
+        Err(BodyError::TooLarge(_)) => Outcome::TooLarge,
         _ => Outcome::Failed(None),
     }
 }

@@ -7,6 +7,7 @@ use super::{
     store::{self, ClaimCounts, kind},
 };
 use crate::{
+    catalog::{Catalog, CatalogChange},
     claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
     command::{IfRev, LEVEL_CLAIMS, Rejection},
     event::EventType,
@@ -98,11 +99,18 @@ impl CommandContext<'_> {
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
             ClaimCommand::EndPreview { host, if_ended } => self.end_preview(host, *if_ended)?,
             ClaimCommand::Publish { name, record } => self.publish(name, record)?,
+            ClaimCommand::PublishCatalog { catalog, record } => {
+                self.publish_catalog(catalog, record)?;
+            }
         }
         Ok(())
     }
 
-    fn publish(&mut self, name: &PeerId, record: &NameRecord) -> Result<(), CommandError> {
+    pub(super) fn publish(
+        &mut self,
+        name: &PeerId,
+        record: &NameRecord,
+    ) -> Result<(), CommandError> {
         self.require_pin(&record.target)?;
         if let Some(tenant) = self.name(name)?.as_ref().and_then(Name::tenant) {
             self.require_own(tenant, &record.target)?;
@@ -136,7 +144,11 @@ impl CommandContext<'_> {
             {
                 return Err(Rejection::TokenExists(name).into());
             }
-            if let Some((id, _)) = change.decode::<Name>() {
+            if let Some(CatalogChange::Remove(name)) = change.decode::<Catalog>() {
+                return self.remove_catalog(name);
+            }
+            if let Some((id, change)) = change.decode::<Name>() {
+                self.check_catalog_key(&id, &change)?;
                 name = Some((self.name(&id)?, id));
             }
         }

@@ -5,6 +5,7 @@
 //!
 //! Each command checks all conditions before its first write. `change` then never fails.
 
+mod catalogs;
 mod change;
 mod commands;
 pub(super) mod invariants;

@@ -4,6 +4,7 @@
 
 use super::{change::ClaimChange, store};
 use crate::{
+    catalog::FORMER_ROOT_MS,
     claim::{Claim, Owner},
     command::LEVEL_TENANTS,
     id::{Cid, PeerId},
@@ -55,7 +56,9 @@ impl CommandContext<'_> {
         if let Some((cid, record)) = former.filter(|(cid, _)| root != Some(*cid))
             && let Some(mut claim) = self.claim(&cid, &owner)?
         {
-            claim.spec.expire_at = Some(self.log_time.plus_ms(record.ttl_ms));
+            let catalog = self.catalog_of_key(id)?;
+            let kept_ms = catalog.map_or(record.ttl_ms, |_| FORMER_ROOT_MS);
+            claim.spec.expire_at = Some(self.log_time.plus_ms(kept_ms));
             self.change_claims(&cid, ClaimChange::new([], [claim]))?;
         }
         Ok(())

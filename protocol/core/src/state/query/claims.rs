@@ -1,5 +1,6 @@
 //! Queries for claims and for the versions of websites.
 
+use crate::{catalog::Catalog, id::PeerId};
 use std::collections::BTreeMap;
 
 use super::{page_limit, request, request_ids};
@@ -128,17 +129,7 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             format!("deploy another version or run \"site rm {host}\""),
         ),
         Owner::Version(host, number) => (format!("version {number} of {host}"), unpin),
-        Owner::Name(id) => {
-            let name: Option<Name> = rows::load(read, Table::Ipns, id.as_bytes())?;
-            let label = name.as_ref().and_then(Name::label).unwrap_or(id.as_str());
-            match claim.spec.expire_at {
-                Some(_) => (format!("the former content of the name {label}"), expiry),
-                None => (
-                    format!("the content of the name {label}"),
-                    format!("publish other content or run \"key rm --force {label}\""),
-                ),
-            }
-        }
+        Owner::Name(id) => role_of_name(read, id, claim.spec.expire_at.map(|_| expiry))?,
         Owner::Root(root) if ends_with_unpin(read, claim)? => {
             (format!("a part of {root}, which has no pin"), unpin)
         }
@@ -167,6 +158,30 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             format!("wait until that has its copies or run \"pin rm {to}\""),
         ),
     })
+}
+
+/// `expiry` is the ending of a claim on former content.
+fn role_of_name(
+    read: &dyn StateRead,
+    id: &PeerId,
+    expiry: Option<String>,
+) -> Result<(String, String), StoreError> {
+    let name: Option<Name> = rows::load(read, Table::Ipns, id.as_bytes())?;
+    let label = name.as_ref().and_then(Name::label).unwrap_or(id.as_str());
+    let mut catalogs = super::records::<Catalog>(read)?.into_iter();
+    Ok(
+        match (expiry, catalogs.find(|catalog| catalog.key == *id)) {
+            (Some(expiry), _) => (format!("the former content of the name {label}"), expiry),
+            (None, Some(Catalog { name, .. })) => (
+                format!("the list of catalog {name}"),
+                format!("run \"catalog rm {name}\""),
+            ),
+            (None, None) => (
+                format!("the content of the name {label}"),
+                format!("publish other content or run \"key rm --force {label}\""),
+            ),
+        },
+    )
 }
 
 /// Returns whether an unpin of the operator ends a claim.

@@ -3,6 +3,7 @@
 //! Each query has a limit, and lists are divided into pages. A page can contain fewer items than
 //! requested although another page follows, so callers have to check [`Page::next`].
 
+mod catalogs;
 pub(crate) mod claims;
 pub(crate) mod holders;
 pub(crate) mod members;
@@ -13,6 +14,7 @@ pub(crate) mod requests;
 pub(crate) mod sets;
 pub(crate) mod tenants;
 
+pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,

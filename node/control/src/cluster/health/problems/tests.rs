@@ -312,6 +312,8 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::Denylist
         | ProblemCode::SiteUnpinned
         | ProblemCode::Site
+        | ProblemCode::CatalogStale
+        | ProblemCode::CatalogTooLarge
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
             s.reported = vec![(code, Cause::new("", hint))];

@@ -1,5 +1,6 @@
 //! Tests of the claims.
 
+mod catalogs;
 mod costs;
 mod model;
 mod owners;

@@ -337,7 +337,9 @@ impl Model {
             } => {
                 self.adopt(*root, parts, complete_at.is_some_and(|rev| rev > Rev(0)));
             }
-            ClaimCommand::FinishAdoption(_) | ClaimCommand::EndPreview { .. } => {}
+            ClaimCommand::FinishAdoption(_)
+            | ClaimCommand::EndPreview { .. }
+            | ClaimCommand::PublishCatalog { .. } => {}
             ClaimCommand::EndAll(cid) => {
                 self.pin(*cid)?;
                 self.change(

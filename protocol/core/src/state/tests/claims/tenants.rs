@@ -51,7 +51,12 @@ pub(super) fn act(tenant: &str, action: TenantAction) -> Command {
     Command::Tenant(tenant.to_owned(), action)
 }
 
-fn request(tenant: &str, spec: PinSpec, id: Option<u64>, replaces: Option<u8>) -> Command {
+pub(super) fn request(
+    tenant: &str,
+    spec: PinSpec,
+    id: Option<u64>,
+    replaces: Option<u8>,
+) -> Command {
     let allocations = first_members(&spec);
     let pin = Box::new(WantedPin {
         id: id.map(PinRequestId),

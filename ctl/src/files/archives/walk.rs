@@ -17,15 +17,15 @@ const NAMED_BLOCKS_MAX: usize = 3;
 
 /// Block with the levels below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cmd) struct Subtree {
-    pub(in crate::cmd) cid: Cid,
+pub struct Subtree {
+    pub cid: Cid,
     /// Number of the levels. `None` for all.
-    pub(in crate::cmd) depth: Option<u8>,
+    pub depth: Option<u8>,
 }
 
 impl Subtree {
     /// Returns the content of a pin. The shards of a sharded pin together contain its whole DAG.
-    pub(in crate::cmd) fn of(pin: &Pin) -> Self {
+    pub fn of(pin: &Pin) -> Self {
         let depth = u8::try_from(pin.max_depth).ok();
         Self {
             cid: pin.cid,
@@ -34,7 +34,7 @@ impl Subtree {
     }
 
     /// Returns whether the blocks below the root belong to the subtree.
-    pub(in crate::cmd) fn has_children(&self) -> bool {
+    pub fn has_children(&self) -> bool {
         self.depth != Some(0)
     }
 
@@ -47,7 +47,7 @@ impl Subtree {
 
 /// Walk in depth-first order.
 #[derive(Debug, Default, Clone)]
-pub(in crate::cmd) struct Walk {
+pub struct Walk {
     /// Binary CIDs need less memory.
     pending: Vec<(Box<[u8]>, Option<u8>)>,
     visited: BTreeSet<BlockKey>,
@@ -55,9 +55,9 @@ pub(in crate::cmd) struct Walk {
 
 /// Blocks that a pin lacks.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::cmd) struct Incomplete {
+pub struct Incomplete {
     /// First blocks with the reasons.
-    pub(in crate::cmd) named: Vec<(Cid, String)>,
+    pub named: Vec<(Cid, String)>,
     count: u64,
 }
 
@@ -75,12 +75,12 @@ impl fmt::Display for Incomplete {
 }
 
 impl Walk {
-    pub(in crate::cmd) fn push(&mut self, subtree: Subtree) {
+    pub fn push(&mut self, subtree: Subtree) {
         let cid = subtree.cid.to_bytes().into();
         self.pending.push((cid, subtree.depth));
     }
 
-    pub(in crate::cmd) fn push_children(&mut self, parent: &Subtree, links: &[Cid]) {
+    pub fn push_children(&mut self, parent: &Subtree, links: &[Cid]) {
         let depth = parent.depth.map(|depth| depth.saturating_sub(1));
         for cid in links.iter().rev().filter(|_| parent.has_children()) {
             self.push(Subtree { cid: *cid, depth });
@@ -88,12 +88,12 @@ impl Walk {
     }
 
     /// Marks a subtree as visited. Returns whether it is new.
-    pub(in crate::cmd) fn visit(&mut self, subtree: &Subtree) -> bool {
+    pub fn visit(&mut self, subtree: &Subtree) -> bool {
         self.visited.insert(subtree.key())
     }
 
     /// Returns the next subtree that was not visited yet.
-    pub(in crate::cmd) fn pop(&mut self) -> Option<Subtree> {
+    pub fn pop(&mut self) -> Option<Subtree> {
         loop {
             let (cid, depth) = self.pending.pop()?;
             let subtree = Cid::from_bytes(&cid).map(|cid| Subtree { cid, depth });
@@ -104,11 +104,7 @@ impl Walk {
     }
 
     /// Continues below a block of the archives. Returns its size.
-    pub(in crate::cmd) fn descend(
-        &mut self,
-        archives: &Archives,
-        subtree: &Subtree,
-    ) -> Result<u64, String> {
+    pub fn descend(&mut self, archives: &Archives, subtree: &Subtree) -> Result<u64, String> {
         let size = archives.size(&subtree.cid).ok_or(NOT_FOUND)?;
         if subtree.has_children() {
             self.push_children(subtree, &archives.links(&subtree.cid)?);
@@ -118,11 +114,7 @@ impl Walk {
 
     /// Checks that archives contain all blocks of a subtree. Returns the size of the blocks that
     /// earlier checks did not visit. Afterwards, only complete subtrees count as visited.
-    pub(in crate::cmd) async fn check(
-        &mut self,
-        archives: &Archives,
-        root: Subtree,
-    ) -> Result<u64, Incomplete> {
+    pub async fn check(&mut self, archives: &Archives, root: Subtree) -> Result<u64, Incomplete> {
         let (mut bytes, mut keys, mut lack) = (0, Vec::new(), Incomplete::default());
         self.push(root);
         while let Some(subtree) = self.pop() {

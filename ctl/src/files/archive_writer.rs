@@ -17,8 +17,10 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use super::directory::{CONTENT, archive_name, write_error};
-use crate::{cmd::partial_file::PartialFile, exit::CommandError};
+use super::{
+    export::{CONTENT, FileError, archive_name},
+    partial_file::PartialFile,
+};
 
 /// Size in bytes from which on data is written at once.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -29,29 +31,29 @@ const WAITING_BATCHES_MAX: usize = 8;
 
 /// Heads of sections with their blocks.
 type Batch = Vec<(Vec<u8>, Bytes)>;
-type Thread<T> = Option<JoinHandle<Result<T, CommandError>>>;
+type Thread<T> = Option<JoinHandle<Result<T, FileError>>>;
 
 /// New content of a run.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
-pub(super) struct Written {
-    pub(super) archives: u64,
-    pub(super) blocks: u64,
-    pub(super) bytes: u64,
+pub struct Written {
+    pub archives: u64,
+    pub blocks: u64,
+    pub bytes: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct ArchiveWriter {
+pub struct ArchiveWriter {
     keys: BTreeSet<BlockKey>,
     batch: Batch,
     batch_bytes: usize,
     batches: SyncSender<Batch>,
     /// Returns the number of its archives.
     thread: Thread<u64>,
-    pub(super) written: Written,
+    pub written: Written,
 }
 
 impl ArchiveWriter {
-    pub(super) fn new(dir: &Path, last_number: u64, bytes_max: u64) -> Self {
+    pub fn new(dir: &Path, last_number: u64, bytes_max: u64) -> Self {
         let files = ArchiveFiles {
             dir: dir.to_owned(),
             bytes_max,
@@ -72,7 +74,7 @@ impl ArchiveWriter {
     }
 
     /// Appends a block, unless this writer has already written it.
-    pub(super) fn write(&mut self, cid: &Cid, data: Bytes) -> Result<(), CommandError> {
+    pub fn write(&mut self, cid: &Cid, data: Bytes) -> Result<(), FileError> {
         if !self.keys.insert(block_key(cid)) {
             return Ok(());
         }
@@ -92,7 +94,7 @@ impl ArchiveWriter {
     }
 
     /// Completes the last archive, and waits until all are durable.
-    pub(super) fn finish(mut self) -> Result<Written, CommandError> {
+    pub fn finish(mut self) -> Result<Written, FileError> {
         let _ = self.batches.send(self.batch);
         drop(self.batches);
         self.written.archives = join(&mut self.thread)?;
@@ -100,8 +102,13 @@ impl ArchiveWriter {
     }
 }
 
-fn join<T: Default>(thread: &mut Thread<T>) -> Result<T, CommandError> {
-    let panicked = |_| Err(CommandError::local("writing the export", "internal error"));
+fn join<T: Default>(thread: &mut Thread<T>) -> Result<T, FileError> {
+    let panicked = |_| {
+        Err(FileError::writing(
+            Path::new(CONTENT),
+            io::Error::other("internal error"),
+        ))
+    };
     match thread.take() {
         Some(thread) => thread.join().unwrap_or_else(panicked),
         None => Ok(T::default()),
@@ -123,7 +130,7 @@ struct ArchiveFiles {
 
 impl ArchiveFiles {
     /// Returns the number of the new archives. After an error, the current one is removed.
-    fn write_all(mut self, batches: &Receiver<Batch>) -> Result<u64, CommandError> {
+    fn write_all(mut self, batches: &Receiver<Batch>) -> Result<u64, FileError> {
         let (before, mut sections) = (self.number, batches.iter().flatten());
         let written = sections.try_for_each(|(head, data)| self.write(&head, &data));
         let closed = written.and_then(|()| self.close());
@@ -131,7 +138,7 @@ impl ArchiveFiles {
         Ok(self.number - before)
     }
 
-    fn write(&mut self, head: &[u8], data: &[u8]) -> Result<(), CommandError> {
+    fn write(&mut self, head: &[u8], data: &[u8]) -> Result<(), FileError> {
         let len = (head.len() + data.len()) as u64;
         if self
             .open
@@ -141,7 +148,7 @@ impl ArchiveFiles {
             self.close()?;
         }
         let appended = self.append(head, data);
-        appended.map_err(|e| write_error(&self.path(), &e))
+        appended.map_err(|e| FileError::writing(&self.path(), e))
     }
 
     fn append(&mut self, head: &[u8], data: &[u8]) -> io::Result<()> {
@@ -168,7 +175,7 @@ impl ArchiveFiles {
         self.dir.join(archive_name(CONTENT, self.number))
     }
 
-    fn close(&mut self) -> Result<(), CommandError> {
+    fn close(&mut self) -> Result<(), FileError> {
         let Some((mut file, _)) = self.open.take() else {
             return Ok(());
         };
@@ -176,7 +183,7 @@ impl ArchiveFiles {
         let (path, rest) = (self.path(), std::mem::take(&mut self.buffer));
         self.syncing = Some(thread::spawn(move || {
             let finished = file.write_all(&rest).and_then(|()| file.finish(&path));
-            finished.map_err(|e| write_error(&path, &e))
+            finished.map_err(|e| FileError::writing(&path, e))
         }));
         Ok(())
     }

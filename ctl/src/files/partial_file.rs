@@ -8,9 +8,9 @@ use std::{
 };
 
 /// End of the name of a file that is being written.
-pub(super) const PARTIAL_SUFFIX: &str = ".partial";
+pub const PARTIAL_SUFFIX: &str = ".partial";
 
-pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     name.into()
@@ -18,21 +18,21 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 /// File that is being written. Dropping it removes it.
 #[derive(Debug)]
-pub(super) struct PartialFile {
+pub struct PartialFile {
     file: File,
     path: PathBuf,
 }
 
 impl PartialFile {
     /// Creates a file next to a path.
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
+    pub fn create(path: &Path) -> io::Result<Self> {
         let path = with_suffix(path, PARTIAL_SUFFIX);
         let file = File::create(&path)?;
         Ok(Self { file, path })
     }
 
     /// Syncs the file, and gives it its name.
-    pub(super) fn finish(self, path: &Path) -> io::Result<()> {
+    pub fn finish(self, path: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         // The next file reuses this memory, instead of displacing the cache of a peer.
         #[cfg(target_os = "linux")]
@@ -60,14 +60,14 @@ impl Drop for PartialFile {
 }
 
 /// Creates or replaces a file.
-pub(super) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = PartialFile::create(path)?;
     file.write_all(bytes)?;
     file.finish(path)
 }
 
 /// Makes the name of a file durable, if its directory can be read and synced.
-pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     match File::open(parent.unwrap_or(Path::new("."))).and_then(|dir| dir.sync_all()) {

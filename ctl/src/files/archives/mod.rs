@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** each block that is read is verified against its CID.
 
-pub(super) mod walk;
+pub mod walk;
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum number of open files.
 const OPEN_FILES_MAX: usize = 32;
 /// Reason for a block that no archive contains.
-pub(super) const NOT_FOUND: &str = "no archive contains it";
+pub const NOT_FOUND: &str = "no archive contains it";
 
 /// Position of the data of a block.
 #[derive(Debug, Clone, Copy)]
@@ -53,15 +53,15 @@ struct Location {
 
 /// Result of reading an archive.
 #[derive(Debug, Default)]
-pub(super) struct Scan {
-    pub(super) roots: Vec<Cid>,
+pub struct Scan {
+    pub roots: Vec<Cid>,
     /// First fault. The intact blocks of a damaged archive remain readable.
-    pub(super) fault: Option<String>,
+    pub fault: Option<String>,
 }
 
 /// Index of the blocks in several archives.
 #[derive(Debug, Default)]
-pub(super) struct Archives {
+pub struct Archives {
     paths: Vec<PathBuf>,
     blocks: BTreeMap<BlockKey, Location>,
     open: Mutex<BTreeMap<u32, File>>,
@@ -69,7 +69,7 @@ pub(super) struct Archives {
 
 impl Archives {
     /// Reads and verifies all blocks of an archive. `found` gets each intact block with its links.
-    pub(super) async fn scan(
+    pub async fn scan(
         &mut self,
         path: &Path,
         bar: &ProgressBar,
@@ -123,7 +123,7 @@ impl Archives {
     }
 
     /// Finds the blocks of an archive that `export` has written, without reading their data.
-    pub(super) fn skim(&mut self, path: &Path) -> Result<(), String> {
+    pub fn skim(&mut self, path: &Path) -> Result<(), String> {
         let input = File::open(path).map_err(|e| e.to_string())?;
         let len = input.metadata().map_err(|e| e.to_string())?.len();
         let (file, mut at) = (self.add_path(path), encode_header(&[]).len() as u64);
@@ -158,14 +158,14 @@ impl Archives {
     }
 
     /// Returns the size of a block if the archives contain it.
-    pub(super) fn size(&self, cid: &Cid) -> Option<u64> {
+    pub fn size(&self, cid: &Cid) -> Option<u64> {
         match inline_data(cid) {
             Some(_) => Some(0),
             None => Some(self.blocks.get(&block_key(cid))?.size.into()),
         }
     }
 
-    pub(super) fn read(&self, cid: &Cid) -> Result<Bytes, String> {
+    pub fn read(&self, cid: &Cid) -> Result<Bytes, String> {
         if let Some(data) = inline_data(cid) {
             return Ok(Bytes::copy_from_slice(data));
         }
@@ -186,7 +186,7 @@ impl Archives {
     }
 
     /// Returns the links of a block. Reads it only if it may have some.
-    pub(super) fn links(&self, cid: &Cid) -> Result<Vec<Cid>, String> {
+    pub fn links(&self, cid: &Cid) -> Result<Vec<Cid>, String> {
         let at = self.blocks.get(&block_key(cid));
         let is_leaf = |at: &Location| match cid.0.codec() {
             DAG_PB => at.is_leaf,
@@ -211,7 +211,7 @@ fn describe(error: &CarError) -> String {
 }
 
 /// Returns whether a file starts with the header of an archive.
-pub(super) fn is_archive(path: &Path) -> bool {
+pub fn is_archive(path: &Path) -> bool {
     let mut start = Vec::new();
     // Reading a pipe would take its data from the parser of lists.
     let read = path
@@ -221,7 +221,7 @@ pub(super) fn is_archive(path: &Path) -> bool {
 }
 
 /// Returns whether bytes start with a length and a map with the first key of a header.
-pub(super) fn starts_like_archive(start: &[u8]) -> bool {
+pub fn starts_like_archive(start: &[u8]) -> bool {
     let map = start.iter().position(|byte| *byte < 0x80).map(|n| n + 1);
     match map.and_then(|at| start.get(at..)) {
         Some([0xa1 | 0xa2, key @ ..]) => key.starts_with(b"eroots") || key.starts_with(b"gversion"),

@@ -1,0 +1,6 @@
+//! Local files that `ipfs-cluster-ctl` and `ipfs-cluster-service follow` share. Not a stable interface.
+
+pub mod archive_writer;
+pub mod archives;
+pub mod export;
+pub mod partial_file;

@@ -1,0 +1,539 @@
+//! Makes the IPFS node hold the selected pins.
+//!
+//! The newest page comes first, so a new pin does not wait for a long first download. Retries get only half
+//! of the workers, so unavailable content does not delay it either.
+
+use ipfs_cluster_protocol::mutation::{Mutation, is_injected};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{catalog::CatalogEntry, time::millis};
+use ipfs_cluster_runtime::env::wall_clock;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    FailedPin, FollowError, Shared,
+    fetch::{Fetch, FetchError, Fetched, Signals, release},
+    selection::{Inventory, Plan, Progress, Rank, budget, node_error, read_page},
+    store::{self, UNSELECTED, rank_key},
+};
+
+const WORKERS: usize = 16;
+/// Interval of the status, the retries and the unpins.
+const TICK: Duration = Duration::from_secs(1);
+/// Interval at which the follower lists the pins of the node, and minimum time between two collections.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(3600);
+/// Pause after a failure of the node or the database.
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// First and longest pause after the failure of a pin.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30 * 60));
+/// Maximum number of unpins in a tick.
+const UNPINS_PER_TICK_MAX: usize = 1024;
+/// Maximum number of failed pins whose errors the status has.
+const NAMED_FAILURES_MAX: usize = 100;
+/// Maximum length of such an error.
+const ERROR_CHARS_MAX: usize = 400;
+
+/// Pages with waiting pins, and the waiting pins of the page in progress.
+#[derive(Debug, Default)]
+struct Lane {
+    pages: BTreeSet<u32>,
+    entries: Vec<CatalogEntry>,
+}
+
+#[derive(Debug)]
+struct Failure {
+    pause: Duration,
+    retry_at: Instant,
+}
+
+/// State of the pins.
+pub(super) struct Pins<'a> {
+    shared: &'a Arc<Shared>,
+    inventory: Inventory,
+    plan: Option<Plan>,
+    /// Version of the denylist in the plan.
+    rules: u64,
+    /// Pins that the node has, but that need an attempt: to adopt or to complete them.
+    unfinished: BTreeSet<Rank>,
+    /// Bytes of the owned pins and of the running attempts.
+    used: u64,
+    first_attempts: Lane,
+    retries: Lane,
+    jobs: JoinSet<Fetched>,
+    /// Running attempts with the bytes that they add to `used`.
+    running: BTreeMap<Rank, (u64, Signals)>,
+    failures: BTreeMap<Rank, Failure>,
+    errors: BTreeMap<Rank, FailedPin>,
+    /// Owned pins that are not selected.
+    kept: BTreeSet<Rank>,
+    compared_at: Instant,
+    /// Number of damage reports of the node before the last check.
+    checked_damage: u64,
+    collection: Collection,
+}
+
+/// Garbage collection of the embedded node after unpins.
+#[derive(Debug, Default)]
+struct Collection {
+    is_due: bool,
+    started_at: Option<Instant>,
+    task: JoinSet<()>,
+}
+
+impl<'a> Pins<'a> {
+    /// Runs until the database turns out to be damaged. After any other failure, starts again from the
+    /// database and the node.
+    pub(super) async fn run(shared: &'a Arc<Shared>) -> FollowError {
+        let mut adopts = shared.config.adopts;
+        loop {
+            let result = async { Self::new(shared).await?.work(&mut adopts).await };
+            match result.await {
+                Err(FollowError::Failed(error)) => shared.report(|s| s.node_error = Some(error)),
+                Err(damaged) => return damaged,
+                Ok(()) => {}
+            }
+            sleep(FAILURE_PAUSE).await;
+        }
+    }
+
+    async fn new(shared: &'a Arc<Shared>) -> Result<Self, FollowError> {
+        let mut pins = Self {
+            shared,
+            inventory: Inventory::read(shared).await?,
+            plan: None,
+            rules: 0,
+            unfinished: BTreeSet::new(),
+            used: 0,
+            first_attempts: Lane::default(),
+            retries: Lane::default(),
+            jobs: JoinSet::new(),
+            running: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            errors: BTreeMap::new(),
+            kept: BTreeSet::new(),
+            compared_at: Instant::now(),
+            checked_damage: 0,
+            collection: Collection::default(),
+        };
+        pins.forget_missing().await?;
+        Ok(pins)
+    }
+
+    /// Returns `Ok` if another node has taken the place of this one.
+    async fn work(&mut self, adopts: &mut bool) -> Result<(), FollowError> {
+        let (mut versions, mut tick_at) = (self.shared.version.subscribe(), Instant::now());
+        let mut is_outdated = true;
+        loop {
+            let is_tick = tick_at <= Instant::now();
+            if is_tick && self.compared_at.elapsed() >= COMPARISON_INTERVAL {
+                if !self.compare().await? {
+                    return Ok(());
+                }
+                is_outdated = true;
+            }
+            is_outdated |= is_tick && self.check_damage().await?;
+            if is_outdated || self.rules != self.shared.ipfs.denylist().version() {
+                let version = versions.borrow_and_update().clone();
+                self.rules = self.shared.ipfs.denylist().version();
+                self.plan = None;
+                if let Some(version) = version {
+                    self.plan = self.inventory.select(self.shared, version).await?;
+                }
+                self.apply_plan(*adopts).await?;
+            }
+            if is_tick {
+                self.unpin_due().await?;
+                self.resume_waiting();
+            }
+            self.start_fetches(*adopts).await?;
+            if is_tick || is_outdated || self.running.is_empty() {
+                *adopts &= self.plan.is_none() || !self.unfinished.is_empty();
+                self.report();
+                tick_at = if is_tick {
+                    Instant::now() + TICK
+                } else {
+                    tick_at
+                };
+            }
+            is_outdated = tokio::select! {
+                biased;
+                Ok(()) = versions.changed() => true,
+                Some(fetched) = self.jobs.join_next() => {
+                    self.finish(fetched.map_err(FollowError::failed)?)?;
+                    false
+                }
+                () = sleep_until(tick_at) => false,
+            };
+        }
+    }
+
+    /// Lists the pins of the node again, because its user may have removed some. Returns false for
+    /// another node.
+    async fn compare(&mut self) -> Result<bool, FollowError> {
+        let ipfs = &self.shared.ipfs;
+        if !self
+            .inventory
+            .is_of_node(&ipfs.id().await.map_err(node_error)?.id)
+        {
+            return Ok(false);
+        }
+        self.inventory.present.clear();
+        let mut pins = ipfs.pins().await.map_err(node_error)?;
+        while let Some((cid, mode)) = pins.try_next().await.map_err(node_error)? {
+            self.inventory
+                .present
+                .insert(self.inventory.rank(&cid), mode);
+        }
+        self.compared_at = Instant::now();
+        self.forget_missing().await.map(|()| true)
+    }
+
+    /// Ends the ownership of the pins that the node lacks.
+    async fn forget_missing(&mut self) -> Result<(), FollowError> {
+        let Inventory { owned, present, .. } = &self.inventory;
+        let is_missing =
+            |rank: &&Rank| !present.contains_key(*rank) && !self.running.contains_key(*rank);
+        let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
+        self.release(missing, false).await
+    }
+
+    async fn release(&mut self, ranks: Vec<Rank>, unpins: bool) -> Result<(), FollowError> {
+        let shared = self.shared;
+        let releases = stream::iter(ranks).map(|rank| release(shared, rank, unpins));
+        let mut releases = releases.buffer_unordered(WORKERS);
+        while let Some(rank) = releases.try_next().await? {
+            let owned = self.inventory.owned.remove(&rank).unwrap_or_default();
+            self.used = self.used.saturating_sub(owned.bytes);
+            self.inventory.present.remove(&rank);
+            self.kept.remove(&rank);
+            self.collection.is_due |= unpins && shared.owns_node();
+        }
+        Ok(())
+    }
+
+    /// Finds the incomplete pins after the node has reported damage. Returns whether there are any.
+    async fn check_damage(&mut self) -> Result<bool, FollowError> {
+        let ipfs = &self.shared.ipfs;
+        let reports = *ipfs.damage_reports().borrow();
+        if reports == self.checked_damage {
+            return Ok(false);
+        }
+        let (mut pins, mut is_damaged) = (ipfs.pins().await.map_err(node_error)?, false);
+        while let Some((cid, _)) = pins.try_next().await.map_err(node_error)? {
+            if let Ok(Some(error)) = ipfs.missing_content(cid).await {
+                tracing::warn!(%cid, error, "fetching damaged pin again");
+                self.unfinished.insert(self.inventory.rank(&cid));
+                is_damaged = true;
+            }
+        }
+        self.checked_damage = reports;
+        if !is_damaged {
+            ipfs.set_damage_checked(reports);
+        }
+        Ok(is_damaged)
+    }
+
+    /// Queues the missing pins of a new plan, and starts the time of those that it no longer has.
+    async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
+        (self.first_attempts, self.retries) = Default::default();
+        let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
+            return Ok(());
+        };
+        for slot in &mut plan.slots {
+            let rank = &slot.rank;
+            match owned.get_mut(rank) {
+                Some(owned) => owned.bytes = owned.bytes.max(slot.cost),
+                None if adopts && slot.progress == Progress::Pinned => {
+                    _ = self.unfinished.insert(*rank)
+                }
+                None => {}
+            }
+            if self.running.contains_key(rank) {
+                slot.progress = Progress::Running;
+            } else if slot.progress == Progress::Pinned && !self.unfinished.contains(rank) {
+                self.failures.remove(rank);
+            } else if self.failures.contains_key(rank) {
+                slot.progress = Progress::Failed;
+            } else {
+                slot.progress = Progress::Queued;
+                self.first_attempts.pages.insert(slot.page);
+            }
+        }
+        let is_selected = |rank: &Rank| plan.position(rank).is_some();
+        self.unfinished.retain(is_selected);
+        self.failures.retain(|rank, _| is_selected(rank));
+        self.errors
+            .retain(|rank, _| self.failures.contains_key(rank));
+        let unselected = self.running.iter().filter(|(rank, _)| !is_selected(rank));
+        unselected.for_each(|(_, (_, signals))| signals.stop.cancel());
+        let (mut changes, now) = (Vec::new(), wall_clock());
+        self.kept.clear();
+        for (rank, pin) in owned.iter_mut() {
+            if !is_selected(rank) {
+                self.kept.insert(*rank);
+                if pin.unselected_since.is_none() {
+                    changes.push(store::row(
+                        UNSELECTED,
+                        rank,
+                        pin.unselected_since.insert(now),
+                    ));
+                }
+            } else if pin.unselected_since.take().is_some() {
+                changes.push((rank_key(UNSELECTED, rank), None));
+            }
+        }
+        let bytes = owned
+            .values()
+            .map(|pin| pin.bytes)
+            .chain(self.running.values().map(|r| r.0));
+        self.used = bytes.fold(0, u64::saturating_add);
+        self.shared.store.write(changes).await
+    }
+
+    /// Unpins the kept pins whose time is over, and those that exceed a lowered `max_size`.
+    async fn unpin_due(&mut self) -> Result<(), FollowError> {
+        let (config, Some(plan)) = (&self.shared.config, &self.plan) else {
+            return Ok(());
+        };
+        let is_confirmed = *self.shared.confirmed.borrow() == Some(plan.version.cid);
+        let (now, keep_ms) = (wall_clock(), millis(config.keep_removed));
+        let (mut used, is_over) = (self.used, self.used > config.max_size);
+        let mut due = Vec::new();
+        for rank in self
+            .kept
+            .iter()
+            .filter(|rank| !self.running.contains_key(*rank))
+        {
+            let pin = self.inventory.owned.get(rank).copied().unwrap_or_default();
+            let has_ended = pin
+                .unselected_since
+                .is_some_and(|at| now.ms_since(at) >= keep_ms);
+            let has_ended = has_ended || is_injected(Mutation::FollowerUnpinsAtOnce);
+            if is_confirmed && has_ended || is_over && used > budget(config.max_size) {
+                used = used.saturating_sub(pin.bytes);
+                due.push(*rank);
+            }
+            if due.len() >= UNPINS_PER_TICK_MAX && !is_over {
+                break;
+            }
+        }
+        let is_last = due.len() < UNPINS_PER_TICK_MAX || is_over;
+        self.release(due, true).await?;
+        let Collection {
+            is_due,
+            started_at,
+            task,
+        } = &mut self.collection;
+        if *is_due && is_last && started_at.is_none_or(|at| at.elapsed() >= COMPARISON_INTERVAL) {
+            (*is_due, *started_at, *task) = (false, Some(Instant::now()), JoinSet::new());
+            let ipfs = self.shared.ipfs.clone();
+            task.spawn(async move {
+                match ipfs.repo_gc().await {
+                    Ok(events) => _ = events.count().await,
+                    Err(error) => tracing::debug!(%error, "failed to collect garbage"),
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Queues the failed pins whose pause is over, and those that have room now.
+    fn resume_waiting(&mut self) {
+        let (room, now) = (
+            budget(self.shared.config.max_size).saturating_sub(self.used),
+            Instant::now(),
+        );
+        let is_due = |rank| {
+            self.failures
+                .get(rank)
+                .is_none_or(|f: &Failure| f.retry_at <= now)
+        };
+        for slot in self.plan.iter_mut().flat_map(|plan| &mut plan.slots) {
+            let (progress, lane) = match slot.progress {
+                Progress::NoRoom if slot.cost <= room => {
+                    (Progress::Queued, &mut self.first_attempts)
+                }
+                Progress::Failed if is_due(&slot.rank) => (Progress::Retry, &mut self.retries),
+                _ => continue,
+            };
+            slot.progress = progress;
+            lane.pages.insert(slot.page);
+        }
+    }
+
+    /// Returns the next entry whose slot has this progress.
+    async fn next_entry(
+        &mut self,
+        progress: Progress,
+    ) -> Result<Option<CatalogEntry>, FollowError> {
+        let lane = match progress {
+            Progress::Retry => &mut self.retries,
+            _ => &mut self.first_attempts,
+        };
+        while let Some(plan) = &self.plan {
+            while let Some(entry) = lane.entries.pop() {
+                let slot = plan
+                    .position(&self.inventory.rank(&entry.cid))
+                    .map(|at| plan.slots[at]);
+                if slot.is_some_and(|slot| (slot.progress, slot.mode) == (progress, entry.mode)) {
+                    return Ok(Some(entry));
+                }
+            }
+            let Some(id) = lane
+                .pages
+                .pop_last()
+                .and_then(|at| plan.version.pages.get(at as usize))
+            else {
+                break;
+            };
+            lane.entries = read_page(self.shared, id).await?.unwrap_or_default();
+        }
+        Ok(None)
+    }
+
+    async fn start_fetches(&mut self, adopts: bool) -> Result<(), FollowError> {
+        for (progress, workers) in [(Progress::Queued, WORKERS), (Progress::Retry, WORKERS / 2)] {
+            while self.running.len() < workers
+                && let Some(entry) = self.next_entry(progress).await?
+            {
+                self.start_fetch(entry, adopts);
+            }
+        }
+        Ok(())
+    }
+
+    fn start_fetch(&mut self, entry: CatalogEntry, adopts: bool) {
+        let (shared, rank) = (self.shared, self.inventory.rank(&entry.cid));
+        let Some(plan) = &mut self.plan else { return };
+        let version = plan.version.clone();
+        let Some(slot) = plan.slot(&rank) else { return };
+        let owned = self.inventory.owned.get(&rank).map_or(0, |pin| pin.bytes);
+        let added = slot.cost.saturating_sub(owned);
+        let fits = self.used.saturating_add(added) <= budget(shared.config.max_size);
+        if !(fits || added == 0 || self.unfinished.contains(&rank)) {
+            slot.progress = Progress::NoRoom;
+            return;
+        }
+        slot.progress = Progress::Running;
+        let fetch = Fetch {
+            rank,
+            entry,
+            cost: slot.cost,
+            adopts: adopts || shared.owns_node(),
+            origins: shared.gateway_origins(Some(&version.root)),
+            signals: Signals::default(),
+        };
+        self.used = self.used.saturating_add(added);
+        self.running.insert(rank, (added, fetch.signals.clone()));
+        self.jobs.spawn(fetch.run(shared.clone()));
+    }
+
+    fn finish(
+        &mut self,
+        Fetched {
+            rank,
+            entry,
+            owned,
+            result,
+        }: Fetched,
+    ) -> Result<(), FollowError> {
+        let added = self.running.remove(&rank).map_or(0, |(added, _)| added);
+        let before = self.inventory.owned.remove(&rank).unwrap_or_default();
+        self.used = self.used.saturating_sub(added.saturating_add(before.bytes));
+        let mut slot = self.plan.as_mut().and_then(|plan| plan.slot(&rank));
+        if let Some(bytes) = owned {
+            self.used = self.used.saturating_add(bytes);
+            let pin = self.inventory.owned.entry(rank).or_insert(before);
+            pin.bytes = bytes;
+            // The entry has left while its last block arrived.
+            if slot.is_none() {
+                pin.unselected_since.get_or_insert_with(wall_clock);
+                self.kept.insert(rank);
+            }
+        }
+        let progress = match result {
+            Ok(()) => {
+                let mode = self.inventory.present.entry(rank).or_insert(entry.mode);
+                *mode = entry.mode.min(*mode);
+                self.unfinished.remove(&rank);
+                self.failures.remove(&rank);
+                self.errors.remove(&rank);
+                slot.iter_mut()
+                    .for_each(|slot| slot.cost = owned.unwrap_or(slot.cost));
+                // A direct pin may have become recursive during the attempt.
+                match slot.as_ref().filter(|slot| !mode.covers(slot.mode)) {
+                    Some(_) => Progress::Failed,
+                    None => Progress::Pinned,
+                }
+            }
+            Err(FetchError::OfFollower(error)) => return Err(error),
+            Err(FetchError::OfPin(_)) if slot.is_none() => return Ok(()),
+            Err(FetchError::OfPin(error)) => {
+                let pause = self
+                    .failures
+                    .get(&rank)
+                    .map_or(RETRY_PAUSES.0, |last| 2 * last.pause);
+                let pause = pause.min(RETRY_PAUSES.1);
+                self.failures.insert(
+                    rank,
+                    Failure {
+                        pause,
+                        retry_at: Instant::now() + pause,
+                    },
+                );
+                if self.errors.len() < NAMED_FAILURES_MAX || self.errors.contains_key(&rank) {
+                    let (cid, error) = (entry.cid, error.chars().take(ERROR_CHARS_MAX).collect());
+                    self.errors.insert(rank, FailedPin { cid, error });
+                }
+                Progress::Failed
+            }
+        };
+        slot.iter_mut().for_each(|slot| slot.progress = progress);
+        Ok(())
+    }
+
+    fn report(&self) {
+        let mut counts = self
+            .plan
+            .as_ref()
+            .map(|plan| plan.left_out)
+            .unwrap_or_default();
+        for slot in self.plan.iter().flat_map(|plan| &plan.slots) {
+            counts.selected += 1;
+            counts.selected_bytes = counts.selected_bytes.saturating_add(slot.cost);
+            match slot.progress {
+                Progress::Pinned => {
+                    counts.pinned += 1;
+                    counts.pinned_bytes = counts.pinned_bytes.saturating_add(slot.cost);
+                }
+                Progress::NoRoom => counts.waiting_for_room += 1,
+                Progress::Running if self.failures.contains_key(&slot.rank) => counts.failed += 1,
+                Progress::Failed | Progress::Retry => counts.failed += 1,
+                Progress::Queued | Progress::Running => counts.queued += 1,
+            }
+        }
+        counts.kept = match self.plan {
+            Some(_) => self.kept.len(),
+            None => self.inventory.owned.len(),
+        } as u64;
+        let received = self
+            .running
+            .values()
+            .map(|(_, s)| s.received.load(Ordering::Relaxed));
+        counts.received_bytes = received.fold(0, u64::saturating_add);
+        let failed = Vec::from_iter(self.errors.values().cloned());
+        let root = self.plan.as_ref().map(|plan| plan.version.cid);
+        self.shared.report(|status| {
+            (status.pins, status.failed, status.root, status.node_error) =
+                (counts, failed, root, None);
+        });
+    }
+}

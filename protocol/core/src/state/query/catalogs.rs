@@ -1,0 +1,111 @@
+//! Pins that a catalog lists.
+//!
+//! **Invariant:** an entry follows only from the claims that the selection matches. The claims of tenants,
+//! uploads, previews and catalogs never match.
+
+use super::{pins::pins_of_rows, records};
+use crate::{
+    catalog::{Catalog, CatalogEntry, Selection},
+    claim::{Claim, Owner},
+    id::PinSeq,
+    limits::{CATALOG_PAGE_PINS, PAGE_MAX},
+    pin::{Pin, PinMode, PinSpec, PinType},
+    site::Site,
+    state::{
+        claims::store::{self, kind},
+        rows,
+        tx::{StateRead, StoreError, Table},
+    },
+};
+
+fn first_key(page: u64) -> Vec<u8> {
+    rows::seq_key(PinSeq(page.saturating_mul(CATALOG_PAGE_PINS))).to_vec()
+}
+
+/// Returns the number of the first page from `from` on that has pins.
+pub fn next_catalog_page(read: &dyn StateRead, from: u64) -> Result<Option<u64>, StoreError> {
+    let first = read.range(Table::Pin, &first_key(from), None, 1)?.pop();
+    let seq = first.map(|(key, _)| rows::seq_of_key(Table::Pin, &key));
+    Ok(seq.transpose()?.map(|seq| seq.0 / CATALOG_PAGE_PINS))
+}
+
+/// Returns the selected pins of a page, with their names.
+pub fn catalog_page(
+    read: &dyn StateRead,
+    selection: &Selection,
+    page: u64,
+) -> Result<Vec<CatalogEntry>, StoreError> {
+    let below = first_key(page.saturating_add(1));
+    let found = read.range(Table::Pin, &first_key(page), Some(&below), PAGE_MAX)?;
+    let mut entries = Vec::new();
+    for pin in pins_of_rows(read, &found)? {
+        if let Some(pin) = pin.live() {
+            entries.extend(catalog_entry(read, selection, &pin)?);
+        }
+    }
+    Ok(entries)
+}
+
+/// Returns the entry of a pin with its name, or `None` if the pin is not selected.
+pub fn catalog_entry(
+    read: &dyn StateRead,
+    selection: &Selection,
+    pin: &Pin,
+) -> Result<Option<CatalogEntry>, StoreError> {
+    if !matches!(pin.spec.pin_type, PinType::Data | PinType::Meta) {
+        return Ok(None);
+    }
+    let own = pin.operator_spec().filter(|spec| selection.matches(spec));
+    let mut entry = own.map(|spec| entry_of(pin, spec));
+    let others = pin.claims.as_deref().map_or(0, |claims| {
+        let operator = u64::from(claims.operator.is_some());
+        claims.count.saturating_sub(claims.of_tenants + operator)
+    });
+    let kinds = [
+        kind::VERSION,
+        kind::NAME,
+        kind::BACKUP,
+        kind::REQUEST,
+        kind::UPDATE,
+    ];
+    let is_whole = |entry: &Option<CatalogEntry>| {
+        (entry.as_ref()).is_some_and(|entry| entry.mode == pin.spec.mode)
+    };
+    for kind in kinds.into_iter().filter(|_| others > 0) {
+        if is_whole(&entry) {
+            break;
+        }
+        for claim in store::of_pin(read, pin.seq, &[kind])? {
+            if !is_whole(&entry) && selection.matches(&claim.spec) && is_public(read, &claim)? {
+                entry = Some(entry_of(pin, &claim.spec));
+            }
+        }
+    }
+    Ok(entry)
+}
+
+fn entry_of(pin: &Pin, claimed: &PinSpec) -> CatalogEntry {
+    let mode = match pin.spec.pin_type {
+        PinType::Meta => PinMode::Recursive,
+        _ => claimed.mode,
+    };
+    let is_part = mode == PinMode::Direct && pin.spec.mode == PinMode::Recursive;
+    CatalogEntry {
+        cid: pin.spec.cid,
+        size: if is_part { 0 } else { pin.spec.size },
+        mode,
+        name: claimed.name.clone(),
+    }
+}
+
+fn is_public(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
+    Ok(match &claim.owner {
+        _ if claim.tenant().is_some() => false,
+        Owner::Name(id) => records::<Catalog>(read)?.iter().all(|c| c.key != *id),
+        Owner::Version(host, _) => {
+            let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
+            site.is_some_and(|site| site.preview.is_none())
+        }
+        _ => true,
+    })
+}

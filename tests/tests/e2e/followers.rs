@@ -1,0 +1,335 @@
+//! Runs followers against a gateway that publishes catalogs by hand, and that can lie.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use ipfs_cluster_ipfs::ipns;
+use ipfs_cluster_protocol::{
+    catalog::CatalogEntry,
+    content::{
+        Block, RAW,
+        catalog::{BlockId, Root, Totals, encode_group, encode_page},
+        ipns::{RecordData, format_name},
+        options::ImportOptions,
+    },
+    id::Cid,
+    pin::PinMode,
+    time::Timestamp,
+};
+use ipfs_cluster_runtime::{env::wall_clock, net::KeyPair};
+use ipfs_cluster_tests::{
+    Follower, import_file, random_bytes, server::Server, util::process_memory, wait_until,
+};
+
+use crate::{run_test, sites::LIMIT};
+
+struct Gateway {
+    key: KeyPair,
+    /// Bodies by the last name in their paths.
+    bodies: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
+    server: Server,
+    /// URLs that the catalogs list.
+    listed: Vec<String>,
+}
+
+fn record(key: &KeyPair, root: Cid, sequence: u64, valid_until: Timestamp) -> Vec<u8> {
+    let data = RecordData {
+        target: format!("/ipfs/{root}"),
+        sequence,
+        valid_until: valid_until.into(),
+        ttl: Duration::ZERO,
+    };
+    ipns::sign(key, &data, wall_clock()).unwrap().bytes
+}
+
+fn tomorrow() -> Timestamp {
+    wall_clock().plus_ms(86_400_000)
+}
+
+fn cids(entries: &[CatalogEntry]) -> Vec<String> {
+    let mut cids = Vec::from_iter(entries.iter().map(|entry| entry.cid.to_string()));
+    cids.sort();
+    cids
+}
+
+async fn until_pinned(follower: &Follower, entries: &[CatalogEntry]) {
+    follower
+        .until_pinned(&Vec::from_iter(cids(entries).iter().map(String::as_str)))
+        .await;
+}
+
+impl Gateway {
+    async fn start() -> Self {
+        let bodies = Arc::<Mutex<BTreeMap<String, Vec<u8>>>>::default();
+        let served = bodies.clone();
+        let server = Server::start(move |request| {
+            let name = request.path.split(['/', '?']).nth(2).unwrap();
+            let bodies = served.lock().unwrap();
+            let (status, body) = bodies.get(name).map_or((404, &[][..]), |body| (200, body));
+            let head = format!(
+                "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n",
+                body.len()
+            );
+            [head.as_bytes(), body].concat()
+        });
+        Self {
+            key: KeyPair::generate(),
+            bodies,
+            server: server.await,
+            listed: Vec::new(),
+        }
+    }
+
+    fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.server.port())
+    }
+
+    fn address(&self) -> String {
+        format!("{}/ipns/{}", self.url(), format_name(&self.key.peer_id()))
+    }
+
+    fn serve(&self, name: impl ToString, body: impl Into<Vec<u8>>) {
+        self.bodies
+            .lock()
+            .unwrap()
+            .insert(name.to_string(), body.into());
+    }
+
+    fn serve_record(&self, record: Vec<u8>) {
+        self.serve(format_name(&self.key.peer_id()), record);
+    }
+
+    fn file(&self, size: usize) -> CatalogEntry {
+        let (root, blocks) = import_file(&random_bytes(size).into(), &ImportOptions::default());
+        blocks
+            .into_iter()
+            .for_each(|block| self.serve(block.cid, block.data));
+        CatalogEntry::new(root.cid, root.dag_size, PinMode::Recursive)
+    }
+
+    /// Serves a catalog with these pages, and returns its root.
+    fn catalog(&self, pages: &[Block], totals: Totals) -> Cid {
+        let ids = Vec::from_iter(pages.iter().map(|page| BlockId::of(&page.data)));
+        let groups = Vec::from_iter(ids.chunks(256).map(encode_group));
+        let mut root = Root::default();
+        (root.title, root.totals) = ("test\u{1b}[2J".to_owned(), totals);
+        root.gateways.clone_from(&self.listed);
+        root.groups.extend(groups.iter().map(|group| group.0));
+        let root = root.encode();
+        for block in pages
+            .iter()
+            .chain(groups.iter().map(|g| &g.1))
+            .chain([&root])
+        {
+            self.serve(block.cid, block.data.clone());
+        }
+        root.cid
+    }
+
+    fn publish(&self, sequence: u64, entries: &[CatalogEntry]) -> Cid {
+        let pages = Vec::from_iter(entries.chunks(4).map(|entries| encode_page(entries).1));
+        let root = self.catalog(&pages, Totals::of(entries));
+        self.serve_record(record(&self.key, root, sequence, tomorrow()));
+        root
+    }
+}
+
+#[test]
+fn follower_keeps_its_pins_and_names_the_lies_of_a_gateway() {
+    run_test(async {
+        let (gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let entries = [gateway.file(10), gateway.file(300_000)];
+        let empty = gateway.publish(1, &[]);
+        gateway.publish(2, &entries);
+        follower.start(&[&gateway.address(), "--keep-removed=0s"]);
+        until_pinned(&follower, &entries).await;
+
+        let with_page = |data: Vec<u8>, copies: usize, served: Option<Vec<u8>>| {
+            let page = Block {
+                cid: BlockId::of(&data).cid(RAW),
+                data: data.into(),
+            };
+            let root = gateway.catalog(&vec![page.clone(); copies], Totals::default());
+            served
+                .into_iter()
+                .for_each(|body| gateway.serve(page.cid, body));
+            root
+        };
+        let page = |count: usize| {
+            encode_page(&vec![entries[0].clone(); count])
+                .1
+                .data
+                .to_vec()
+        };
+        let signed = |root| record(&gateway.key, root, 3, tomorrow());
+        for (record, cause) in [
+            (
+                record(&gateway.key, empty, 1, tomorrow()),
+                "record is older",
+            ),
+            (
+                record(&KeyPair::generate(), empty, 3, tomorrow()),
+                "has not signed the record",
+            ),
+            (
+                record(&gateway.key, empty, 3, Timestamp(1000)),
+                "its record expired on 1970",
+            ),
+            (vec![0; 1 << 20], "invalid record: length limit"),
+            (signed(entries[0].cid), "does not point to a catalog"),
+            (signed(with_page(page(1), 1, Some(page(2)))), "wrong bytes"),
+            (
+                signed(with_page(page(3), 1, Some(vec![0; 300 << 20]))),
+                "above 2 MiB",
+            ),
+            (
+                signed(with_page(page(20_000), 1, None)),
+                "the limit is 524288",
+            ),
+            (
+                signed(with_page(page(1024), 1000, None)),
+                "more than 1000000 pins",
+            ),
+        ] {
+            gateway.serve_record(record);
+            follower.start(&[]);
+            follower.until_status(cause).await;
+            let status = follower.until_status("; keeping 2 pins").await;
+            assert!(!status.contains('\u{1b}'), "{status}");
+            assert_eq!(follower.run(&["--status"]).0, 4);
+            assert_eq!(follower.pins("pinned"), cids(&entries), "{cause}");
+            let memory = process_memory(follower.pid(), "VmHWM");
+            assert!(memory < 200_000_000, "{cause}: {memory}");
+        }
+        gateway.publish(4, &entries[..1]);
+        follower.start(&[]);
+        until_pinned(&follower, &entries[..1]).await;
+
+        follower.kill();
+        let other = Gateway::start().await;
+        assert!(
+            follower
+                .run(&[&other.address()])
+                .1
+                .contains("name another directory")
+        );
+        other.serve_record(record(&other.key, entries[0].cid, 1, tomorrow()));
+        let (code, text) = Follower::default().run(&[&other.address()]);
+        assert!(code == 1 && text.contains("ask the operator"), "{text}");
+    });
+}
+
+#[test]
+fn removed_pins_stay_for_their_time_and_within_the_budget() {
+    run_test(async {
+        let (gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let files = || Vec::from_iter((0..10).map(|_| gateway.file(99_000)));
+        let (old, new) = (files(), files());
+        gateway.publish(1, &old);
+        follower.start(&[&gateway.address(), "--max-size=500kB"]);
+        let status = follower
+            .until_status("4 of 10 pins selected; 4 pinned")
+            .await;
+        assert!(status.contains("raise it"), "{status}");
+        let first = follower.pins("pinned");
+
+        gateway.publish(2, &new);
+        follower.start(&[]);
+        follower.until_status("4 waiting for room, 4 kept").await;
+        assert_eq!(follower.pins("kept"), first);
+        // Without a confirmation of the catalog, no time ends.
+        gateway.serve_record(Vec::new());
+        follower.start(&["--keep-removed=0s"]);
+        follower.until_status("keeping 4 pins").await;
+        assert_eq!(follower.pins("kept"), first);
+        gateway.publish(2, &new);
+        follower.start(&["--max-size=2MB"]);
+        until_pinned(&follower, &new).await;
+
+        follower.start(&["--max-size=250kB", "--keep-removed=24h"]);
+        follower
+            .until_status("2 of 10 pins selected; 2 pinned (198 kB)\n")
+            .await;
+    });
+}
+
+#[test]
+fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
+    run_test(async {
+        let (mut gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let inner = Gateway::start().await;
+        gateway.listed.push(inner.url());
+        let [good, denied, mut larger, mut unmeasured] =
+            [10, 10, 3_000_000, 10].map(|n| gateway.file(n));
+        (larger.size, unmeasured.size) = (1000, 0);
+        let hidden = inner.file(10);
+        gateway.publish(
+            1,
+            &[
+                good.clone(),
+                denied.clone(),
+                larger.clone(),
+                unmeasured,
+                hidden.clone(),
+            ],
+        );
+        let lists = tempfile::tempdir().unwrap();
+        fs::write(lists.path().join("a.deny"), format!("/ipfs/{}", denied.cid)).unwrap();
+        follower.set_env("CLUSTER_DENYLISTS", lists.path().to_str().unwrap());
+        follower.set_env("CLUSTER_EMBEDDED_PINTIMEOUT", "5s");
+        follower.start(&[&gateway.address()]);
+        follower
+            .until_status("2 failed, 1 waiting for a size, 1 denied")
+            .await;
+        assert_eq!(follower.pins("pinned"), [good.cid.to_string()]);
+        let list = follower.run(&["--status", "--list"]).1;
+        let line = |entry: &CatalogEntry| {
+            list.lines()
+                .find(|l| l.starts_with(&entry.cid.to_string()))
+                .unwrap()
+        };
+        assert!(line(&larger).contains("the catalog lists 1"), "{list}");
+        assert!(line(&hidden).contains("Swarm.AddrFilters"), "{list}");
+    });
+}
+
+#[test]
+fn follower_recovers_from_a_damaged_database_and_damaged_blocks() {
+    run_test(async {
+        let (gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let entries = [gateway.file(600_000), gateway.file(10)];
+        gateway.publish(1, &entries);
+        follower.start(&[&gateway.address()]);
+        until_pinned(&follower, &entries).await;
+        follower.kill();
+
+        fs::write(follower.dir().join("follow.redb"), random_bytes(100_000)).unwrap();
+        gateway.publish(2, &entries[..1]);
+        follower.start(&[]);
+        follower.until_status("1 pinned (600 kB), 1 kept").await;
+        assert!(follower.log().contains("set damaged database aside"));
+        follower.kill();
+
+        fs::remove_dir_all(follower.dir().join("ipfs/blocks")).unwrap();
+        let export = follower.dir().with_file_name("export");
+        let export = ["--export", export.to_str().unwrap()];
+        let (code, text) = follower.run(&export);
+        assert!(code == 4 && text.contains("incomplete: "), "{text}");
+        follower.set_env("CLUSTER_EMBEDDED_CHECKINTERVAL", "2s");
+        follower.start(&["--keep-removed=0s"]);
+        wait_until("check", LIMIT, || async {
+            let log = follower.log();
+            log.contains("fetching damaged pin again")
+                .then_some(())
+                .ok_or(log)
+        })
+        .await;
+        until_pinned(&follower, &entries[..1]).await;
+        follower.kill();
+        assert_eq!(follower.run(&export).0, 0);
+    });
+}
