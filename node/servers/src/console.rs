@@ -41,7 +41,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "text/css; charset=utf-8": "style.css";
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
-        "add.js" "api.js" "app.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
+        "add.js" "api.js" "app.js" "catalogs.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
         "errors.js" "events.js" "files.js" "format.js" "html.js" "http.js" "input.js"
         "names.js" "overview.js" "parts.js" "peer.js" "picker.js" "pin-actions.js" "pin.js"
         "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "uploads.js"

@@ -5,12 +5,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { launch, open } from './browser.mjs'
 import * as access from './console/access.mjs'
+import * as catalogs from './console/catalogs.mjs'
 import * as cluster from './console/cluster.mjs'
 import * as content from './console/content.mjs'
 import * as sites from './console/sites.mjs'
 import { url } from './console/steps.mjs'
 
-const tests = { ...access, ...cluster, ...content, ...sites }
+const tests = { ...access, ...catalogs, ...cluster, ...content, ...sites }
 const [name, , ...parameters] = process.argv.slice(2)
 const browser = await launch()
 const dir = await mkdtemp(join(tmpdir(), 'console-'))

@@ -57,8 +57,9 @@ fn follower_tracks_selected_pins_through_a_crash_of_the_leader() {
     run_test(async {
         let mut cluster = Cluster::start(with_gateways(3)).await;
         let peer = &cluster.peers[0];
-        let public =
-            async |peer, bytes| add(peer, "name=a-public-name&meta-public=yes", bytes).await;
+        let public = async |peer: &Peer, bytes: &[u8]| {
+            add(peer, "name=a-public-name&meta-public=yes", bytes).await
+        };
         let (kept, removed) = (
             public(peer, &random_bytes(700_000)).await,
             public(peer, b"removed").await,

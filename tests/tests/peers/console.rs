@@ -51,6 +51,10 @@ pub(crate) fn names() {
     run_with_peers("names", "1");
 }
 
+pub(crate) fn catalogs() {
+    run_with_peers("catalogs", "1");
+}
+
 pub(crate) fn login() {
     run_test(async {
         let setup = Setup::with_peers(1).with_closed_api();

@@ -123,6 +123,7 @@ const TESTS: &[(&str, &str, fn())] = &[
     ("console_uploads_only_on_purpose", BROWSER, console::uploads),
     ("console_sorts_and_edits_pins", BROWSER, console::list),
     ("console_manages_names_and_rules", BROWSER, console::names),
+    ("console_publishes_catalogs", BROWSER, console::catalogs),
     ("console_requires_login", BROWSER, console::login),
     ("console_deploys_sites", BROWSER, console::sites),
     (
@@ -275,6 +276,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         "kubo_fetches_from_peer_behind_nat",
         namespaces::NAMESPACES,
         nat::kubo_fetches_through_nat,
+    ),
+    (
+        "followers_work_behind_nat",
+        namespaces::NAMESPACES,
+        nat::follow,
     ),
     (
         "kubo_fetches_over_quic_and_upnp",

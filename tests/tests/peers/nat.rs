@@ -64,8 +64,13 @@ fn edit(path: &Path, change: impl FnOnce(&mut Value)) {
 
 /// Starts a daemon with its output in a file.
 fn daemon(mut command: Command, dir: &Path) -> Process {
+    command.arg("daemon");
+    spawn(command, dir)
+}
+
+fn spawn(mut command: Command, dir: &Path) -> Process {
     let log = fs::File::create(dir.join("log")).unwrap();
-    command.arg("daemon").stdout(log.try_clone().unwrap());
+    command.stdout(log.try_clone().unwrap());
     Process(command.stderr(log).stdin(Stdio::null()).spawn().unwrap())
 }
 
@@ -344,4 +349,43 @@ pub(crate) fn kubo_fetches_directly() {
     );
     kubo.fetch(&public.provide("reachable directly"));
     kubo.fetch(&forwarded.provide("reachable directly, through a port that UPnP has opened"));
+}
+
+/// One follower uses a gateway, and the other only the DHT and bitswap.
+pub(crate) fn follow() {
+    let servers = Servers::start();
+    let settings = json!({"gateway_listen_multiaddress": "/ip4/0.0.0.0/tcp/8080"});
+    let peer = Peer::start(servers.internet.public_host(), &servers, &settings);
+    let (cid, _) = peer.provide("reachable directly");
+    let gateway = format!("--gateway=http://{}:8080", peer.host.ip);
+    for flags in [&["web", &gateway][..], &["dht"]] {
+        let created = peer.ctl(&[&["catalog", "create", "--all"], flags].concat());
+        let (host, dir) = (
+            servers.internet.host_behind_nat(),
+            tempfile::tempdir().unwrap(),
+        );
+        let node = json!({"Bootstrap": servers.addresses[..1], "Routing.DelegatedRouters": []});
+        let config = json!({"ipfs_connector": {"embedded": node}});
+        fs::write(dir.path().join("follow.json"), config.to_string()).unwrap();
+        let follow = |argument: &str| {
+            let mut command = host.command(binary::service());
+            command
+                .arg("--config")
+                .arg(dir.path())
+                .args(["follow", argument]);
+            command
+        };
+        let _follower = spawn(follow(created.unwrap().lines().last().unwrap()), dir.path());
+        until(flags[0], || {
+            containing(
+                output(&mut follow("--status"))?,
+                "1 of 1 pin selected; 1 pinned",
+            )
+        });
+        containing(
+            output(follow("--status").arg("--list")).unwrap(),
+            &format!("{cid}  pinned"),
+        )
+        .unwrap();
+    }
 }

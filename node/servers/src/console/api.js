@@ -267,6 +267,15 @@ export const keepName = (name) => post(at`/names/${name}`);
 /** @param {string} name */
 export const forgetName = (name) => remove(at`/names/${name}`);
 
+// Catalogs
+
+/** @type {() => Promise<Catalog[]>} */
+export const catalogs = () => get('/catalogs');
+/** @type {(name: string, settings: CatalogSettings, isDryRun: boolean) => Promise<Catalog>} */
+export const createCatalog = (name, settings, isDryRun) => post(at`/catalogs/${name}`, settings, { 'dry-run': isDryRun });
+/** @param {string} name */
+export const removeCatalog = (name) => remove(at`/catalogs/${name}`);
+
 // Access
 
 /** @type {(tenant: string) => import('./http.js').Options} Lets the operator act as a tenant. */

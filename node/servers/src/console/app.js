@@ -3,6 +3,7 @@
 // A page is a module with a `view`, which loads data and returns markup, and with `actions` for its buttons. Each view runs again every 5 seconds.
 import * as add from './add.js';
 import * as api from './api.js';
+import * as catalogs from './catalogs.js';
 import * as denylist from './denylist.js';
 import * as deploy from './deploy.js';
 import { isDialogOpen } from './dialog.js';
@@ -37,7 +38,7 @@ const TENANT_VIEWS = { ...SHARED_VIEWS, '': tenants.homeView, pin: pin.tenantVie
 /** @type {Record<string, View>} */
 const OPERATOR_VIEWS = {
   ...SHARED_VIEWS, '': overview.view, pin: pin.view, peer: peer.view, verify: verify.view, events: events.view, denylist: denylist.view,
-  tenants: tenants.view, tenant: tenants.detailView,
+  catalogs: catalogs.view, tenants: tenants.view, tenant: tenants.detailView,
 };
 /** @type {Record<string, string>} Entries of the navigation for pages that have none. */
 const PARENT = { pin: 'pins', files: 'pins', site: 'sites', tenant: 'tenants', peer: '', verify: '' };
@@ -129,6 +130,6 @@ addEventListener('click', ({ target }) => target instanceof Element && scrolled.
 addEventListener('refresh', render);
 setInterval(() => document.hidden || isDialogOpen() || running || render(), REFRESH_INTERVAL);
 
-const modules = [add, denylist, deploy, errors, files, names, peer, pinActions, pins, site, tenants, tokens, uploads, verify];
+const modules = [add, catalogs, denylist, deploy, errors, files, names, peer, pinActions, pins, site, tenants, tokens, uploads, verify];
 listen(Object.assign({}, ...modules.map((module) => module.actions)), render);
 render();

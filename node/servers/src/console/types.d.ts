@@ -67,6 +67,11 @@ interface Preview extends Target, Health { name: string; host: string; url: stri
 interface Version extends Target { number: number; deployed_at: string; by: string | null; size: number | null; live: boolean }
 
 interface Name { name: string; key: string | null; target: string | null; valid_until: string | null; error: string | null; unpinned: boolean; denied: boolean }
+interface CatalogSettings { all: boolean; meta: Record<string, string>; name_prefix: string; with_names: boolean; gateways: string[] }
+interface Catalog {
+  name: string; address: string; settings: CatalogSettings; pins: number | null; bytes: number | null; unsized_pins: number | null;
+  published_at: string | null; problem: string | null;
+}
 interface Token { name: string; scope: Scope; created_at: string; expires_at: string | null; site?: string }
 interface Denylist {
   rules: { rule: string; note: string; added_at: string }[];

@@ -75,7 +75,7 @@ export async function login(page, dir, user, password) {
   for (const [scope, expected] of Object.entries(permitted)) {
     await signOut(page)
     await signIn(page, tokens[scope], 'Your content is safe.')
-    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Events', 'Denylist'])
+    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Catalogs', 'Events', 'Denylist'])
     const buttons = []
     for (const [address, text] of [[`pin/${cid}`, 'Kept as'], ['site/shop.test', 'Version 1'], ['names', 'No names yet'], ['denylist', 'No rules yet']]) {
       await page.goto(`${url}#/${address}`)
