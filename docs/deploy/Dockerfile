@@ -4,7 +4,7 @@
 #   docker run -d -v cluster:/data/ipfs-cluster -p 4001:4001 -p 4001:4001/udp -p 9096:9096 -e CLUSTER_SECRET=… ipfs-cluster
 #
 # The first start writes the CLUSTER_* variables into the configuration. Later starts override the configuration with
-# these variables.
+# these variables. With the arguments `follow URL`, the container runs a follower instead.
 
 # `packaging/release` replaces this stage by programs that it has built.
 FROM docker.io/library/rust:1.95-alpine AS programs
@@ -27,6 +27,6 @@ VOLUME /data/ipfs-cluster
 # Connections of IPFS nodes over TCP and QUIC, connections between peers, and health checks. The APIs listen on the
 # loopback address of the container.
 EXPOSE 4001 4001/udp 9096 9098
-HEALTHCHECK --interval=30s --timeout=5s --start-period=60s CMD ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9098/health/live"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=60s CMD ["/usr/local/bin/entrypoint.sh", "health"]
 ENTRYPOINT ["/usr/local/bin/entrypoint.sh"]
 CMD ["daemon"]

@@ -10,6 +10,7 @@
 # this peer. The first peer of the list forms a cluster, and the others join it.
 #
 # `entrypoint.sh cordon DURATION` prepares a restart of the peer. The next start ends the cordon.
+# `entrypoint.sh health` checks that the peer or the follower runs.
 set -eu
 cordoned=$IPFS_CLUSTER_PATH/cordoned-for-restart
 
@@ -28,6 +29,12 @@ peer_id() {
 
 [ $# -gt 0 ] || set -- daemon
 case $1 in
+health)
+    [ -e "$IPFS_CLUSTER_PATH/follow.json" ] || exec wget -q -O /dev/null http://127.0.0.1:9098/health/live
+    # A restart cannot cure the other problems of a follower, such as a gateway that is down.
+    ipfs-cluster-service follow --status --json | grep -q '"running": true'
+    exit
+    ;;
 cordon)
     # A cordon or drain by an operator stays as it is.
     id=$(peer_id)
