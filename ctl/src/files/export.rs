@@ -115,6 +115,11 @@ impl FileError {
 }
 
 impl Manifest {
+    /// Returns the number of the last archive. It stays taken if the file was moved away.
+    pub fn last_archive(&self) -> Option<u64> {
+        archive_number(&self.archives.last()?.name, CONTENT)
+    }
+
     pub fn write(&self, dir: &Path) -> Result<(), FileError> {
         let text = serde_json::to_string_pretty(self).unwrap_or_default() + "\n";
         write_file(&dir.join(MANIFEST), text.as_bytes())

@@ -10,7 +10,6 @@ mod expected;
 mod pin_list;
 mod transfer;
 
-use ipfs_cluster_protocol::api::input::printable;
 use std::{
     fmt, fs, io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown},
@@ -29,6 +28,7 @@ use ipfs_cluster_ipfs::{
     kubo::{Kubo, KuboTimeouts},
 };
 use ipfs_cluster_node::{PeerError, directory, peer::DataDisk};
+use ipfs_cluster_protocol::api::input::printable;
 use serde_json::Value;
 
 use self::{

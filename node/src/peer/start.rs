@@ -3,10 +3,10 @@
 //! [`Components::act`] starts the components that act on the state. They start after the recovery.
 //! Before, the state may be older than at the last stop.
 
-use ipfs_cluster_control::features::catalogs::Catalogs;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::{Consensus, ConsensusConfig, RaftStatus, storage::DataDir};
+use ipfs_cluster_control::features::catalogs::Catalogs;
 use ipfs_cluster_control::{
     cluster::{
         Cluster, ClusterParts, ClusterSettings,

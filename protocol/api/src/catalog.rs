@@ -46,7 +46,7 @@ pub struct CatalogInfo {
     pub bytes: Option<u64>,
     /// Number of the pins whose size the peers have not measured yet. Followers wait with these.
     pub unsized_pins: Option<u64>,
-    /// Time at which the list last changed, or `null` before the first publication.
+    /// Time of the latest publication, or `null` before the first one.
     pub published_at: Option<Time>,
     /// Reason why the list is outdated.
     pub problem: Option<String>,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_content::ipns::format_name;
 use ipfs_cluster_core::{
     claim::{self, Claim, Owner},
+    id::PeerId,
     pin::{PinMode, PinSpec, Replication},
     state::query::DescribedClaim,
     tenant::check_name,
@@ -160,6 +161,9 @@ pub struct ClaimInfo {
     /// Multiaddresses of nodes that have the content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<String>,
+    /// Peers that the owner has chosen for the copies. Absent in backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub user_allocations: Vec<PeerId>,
 }
 
 impl From<&Claim> for ClaimInfo {
@@ -180,6 +184,7 @@ impl From<&Claim> for ClaimInfo {
             name: spec.name.clone(),
             metadata: spec.metadata.clone(),
             origins: spec.origins.clone(),
+            user_allocations: Vec::new(),
         }
     }
 }
@@ -189,6 +194,7 @@ impl From<DescribedClaim> for ClaimInfo {
         Self {
             role: described.role,
             ending: described.ending,
+            user_allocations: described.claim.spec.user_allocations.clone(),
             ..Self::from(&described.claim)
         }
     }

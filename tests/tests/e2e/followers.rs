@@ -241,9 +241,9 @@ fn removed_pins_stay_for_their_time_and_within_the_budget() {
         follower.start(&[]);
         follower.until_status("4 waiting for room, 4 kept").await;
         assert_eq!(follower.pins("kept"), first);
-        // Without a confirmation of the catalog, no time ends.
+        // Without a confirmation of the catalog, nothing is unpinned.
         gateway.serve_record(Vec::new());
-        follower.start(&["--keep-removed=0s"]);
+        follower.start(&["--keep-removed=0s", "--max-size=50kB"]);
         follower.until_status("keeping 4 pins").await;
         assert_eq!(follower.pins("kept"), first);
         gateway.publish(2, &new);
@@ -294,6 +294,13 @@ fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
         };
         assert!(line(&larger).contains("the catalog lists 1"), "{list}");
         assert!(line(&hidden).contains("Swarm.AddrFilters"), "{list}");
+        follower.kill();
+        let export = follower.dir().with_file_name("export");
+        let (code, text) = follower.run(&["--export", export.to_str().unwrap()]);
+        assert!(
+            code == 4 && text.contains("has not fetched 3 pins"),
+            "{text}"
+        );
     });
 }
 

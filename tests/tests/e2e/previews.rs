@@ -3,7 +3,7 @@
 use ipfs_cluster_tests::{Cluster, wait_until};
 
 use crate::{
-    run_test,
+    get, run_test,
     sites::{
         LIMIT, assert_pages, assert_refused, ctl, deploy, directory, until_shown, visit,
         with_gateways,
@@ -107,5 +107,47 @@ fn previews_leave_with_their_site_and_stay_out_of_restore() {
             "{notes}"
         );
         assert_pages(peer, &[("example.test/", 200, "live"), (b, 404, "")]).await;
+    });
+}
+
+#[test]
+fn token_of_site_makes_preview_live_by_cid() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, dir) = (&cluster.peers[0], directory(&[("index.html", "draft")]));
+        deploy(peer, &[("index.html", "live")]).await;
+        let token = ctl(
+            peer,
+            &[
+                "token",
+                "create",
+                "ci",
+                "--scope=pin",
+                "--site=example.test",
+            ],
+        );
+        let site = |args: &[&str]| ctl(peer, &[&["--token", token.trim(), "site"], args].concat());
+        site(&[
+            "deploy",
+            "--preview=a",
+            dir.path().to_str().unwrap(),
+            "example.test",
+        ]);
+        let alias = [
+            "site",
+            "set",
+            "example.test",
+            "/ipns/a.preview.example.test",
+        ];
+        assert_refused(peer, &alias, "is a preview");
+        let shown = get(peer, "/sites/example.test").await;
+        site(&[
+            "set",
+            "example.test",
+            shown["previews"][0]["target"].as_str().unwrap(),
+        ]);
+        site(&["rm", "example.test", "--preview=a"]);
+        ctl(peer, &["ipfs", "gc"]);
+        assert_pages(peer, &[("example.test/", 200, "draft")]).await;
     });
 }

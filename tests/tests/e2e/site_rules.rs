@@ -41,6 +41,7 @@ fn site_behaves_like_static_host_and_cid_does_not() {
         let pages = [
             ("example.test/about", 200, "about us"),
             ("example.test/about/?a", 301, "/about?a"),
+            ("example.test/app.css/", 301, "/app.css"),
             ("example.test/assets/", 404, "sorry"),
             ("example.test/files/", 200, "a.txt"),
             ("example.test/_headers", 404, "sorry"),
@@ -90,6 +91,7 @@ fn site_has_own_headers_and_compression() {
         for (path, cache) in [
             ("/", Some("public, max-age=60")),
             ("/app.css", Some("no-store")),
+            ("/app.css?format=raw", Some("public, max-age=60")),
             ("/app/page", Some("no-store")),
             ("/app/missing.js", Some("public, max-age=60")),
             (

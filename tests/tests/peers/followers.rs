@@ -80,12 +80,14 @@ pub(crate) fn share_kubo() {
         let export = peer.dir.join("export");
         let (code, text) = follower.run(&["--export", export.to_str().unwrap()]);
         assert!(code == 0 && text.starts_with("3 of 3 pins"), "{text}");
+        // The user wants to keep a pin of the follower.
+        kubo.run(&["pin", "add", &new]);
         select("none");
         follower.start(&[]);
         follower
             .until_status("0 of 0 pins selected; 0 pinned (0 B)\n")
             .await;
-        assert_eq!(pins(&kubo, "recursive"), [unlisted.as_str()]);
+        assert_eq!(pins(&kubo, "recursive"), sorted(vec![&unlisted, &new]));
 
         // The pins of another node are its user's, although the follower had the same ones.
         select("a");

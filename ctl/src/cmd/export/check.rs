@@ -1,5 +1,7 @@
 //! `export --check`: verifies an export without a cluster.
 
+use std::path::Path;
+
 use ipfs_cluster_ctl::files::{
     archives::{
         Archives,
@@ -7,8 +9,6 @@ use ipfs_cluster_ctl::files::{
     },
     export::{CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives},
 };
-use std::path::Path;
-
 use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
 use serde::Serialize;
 

@@ -1,9 +1,5 @@
 //! Downloads the blocks that the archives of an export lack.
 
-use ipfs_cluster_ctl::files::archives::{
-    Archives,
-    walk::{Subtree, Walk},
-};
 use std::{collections::BTreeMap, path::PathBuf};
 
 use futures::{
@@ -12,6 +8,10 @@ use futures::{
 };
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use ipfs_cluster_protocol::{
     api::blocks::BlockResult,
     content::{

@@ -9,17 +9,6 @@ mod check;
 mod directory;
 mod download;
 
-use ipfs_cluster_ctl::files::{
-    archive_writer::{ArchiveWriter, Written},
-    archives::{
-        Archives, NOT_FOUND,
-        walk::{Subtree, Walk},
-    },
-    export::{
-        BACKUPS, CONTENT, FORMAT, IncompletePin, LISTED_PINS_MAX, MANIFEST, Manifest,
-        archive_number, describe_content, list_archives, lock, time_text, write_roots,
-    },
-};
 use std::{
     collections::BTreeSet,
     fmt::Display,
@@ -29,6 +18,17 @@ use std::{
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Client;
+use ipfs_cluster_ctl::files::{
+    archive_writer::{ArchiveWriter, Written},
+    archives::{
+        Archives, NOT_FOUND,
+        walk::{Subtree, Walk},
+    },
+    export::{
+        BACKUPS, CONTENT, FORMAT, IncompletePin, LISTED_PINS_MAX, MANIFEST, Manifest,
+        describe_content, list_archives, lock, time_text, write_roots,
+    },
+};
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, pin::Pin, query::Query},
     content::car::block_key,
@@ -313,8 +313,7 @@ impl CommandContext {
     ) -> Result<(Written, Failures), CommandError> {
         let present = list_archives(&args.dir, CONTENT)?;
         // A copy of the export may still have an archive that is missing here.
-        let listed = previous.and_then(|manifest| manifest.archives.last());
-        let listed = listed.and_then(|last| archive_number(&last.name, CONTENT));
+        let listed = previous.and_then(Manifest::last_archive);
         let last = present.last().map(|(number, _)| *number).max(listed);
         let mut writer = ArchiveWriter::new(&args.dir, last.unwrap_or(0), args.archive_size);
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins, {msg} {elapsed}");

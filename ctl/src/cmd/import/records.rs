@@ -1,9 +1,9 @@
 //! Compares the records of a backup with the cluster: sites, names, rules and tokens.
 
-use ipfs_cluster_ctl::files::partial_file::with_suffix;
 use std::path::Path;
 
 use ipfs_cluster_ctl::client::Client;
+use ipfs_cluster_ctl::files::partial_file::with_suffix;
 use ipfs_cluster_protocol::api::backup::{RecordBackup, RestoreOptions};
 
 use super::account::Account;

@@ -10,9 +10,9 @@ mod page;
 mod row;
 mod table;
 
-use ipfs_cluster_ctl::files::archives::starts_like_archive;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use ipfs_cluster_ctl::files::archives::starts_like_archive;
 use ipfs_cluster_protocol::api::{export::without_array, input, link::ContentLink};
 use serde_json::{Map, Value};
 

@@ -234,7 +234,7 @@ impl Targets<'_> {
     /// Follows a target through the websites and names of the cluster, and returns the last path.
     ///
     /// # Errors
-    /// Returns an error if the way leads to `owner`, the host or name that gets the target.
+    /// Returns an error if the way leads to a preview, or to `owner`, the host or name that gets the target.
     pub(super) fn follow(&self, target: &str, owner: &str) -> Result<String, RequestError> {
         let sites = self.0.records::<Site>().borrow().clone();
         let names = self.0.records::<Name>().borrow().clone();
@@ -250,6 +250,13 @@ impl Targets<'_> {
             if name == owner {
                 let text = format!("invalid target {target}: the name leads back to {owner}");
                 let hint = "use a CID, or a name that leads to one";
+                return Err(RequestError::Invalid(Reason::new(text, hint)));
+            }
+            if find_site(&sites, name).is_some_and(|site| site.preview.is_some()) {
+                let text = format!(
+                    "invalid target {target}: {name} is a preview, whose content ends with it"
+                );
+                let hint = "use the CID of the preview: `ipfs-cluster-ctl site ls`";
                 return Err(RequestError::Invalid(Reason::new(text, hint)));
             }
             let Some(next) = link(name) else {

@@ -91,6 +91,12 @@ impl Kubo {
         Ok(pages.try_flatten().boxed())
     }
 
+    /// Returns the name of a pin, or `None` without a pin of this mode. Old nodes report an empty name.
+    pub async fn name_of_pin(&self, cid: Cid, mode: PinMode) -> Result<Option<String>, IpfsError> {
+        self.pin_name(cid, mode, self.supports_pin_names().await)
+            .await
+    }
+
     /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
     pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
         let command = Command::new("files/stat").with_argument("arg", "/");

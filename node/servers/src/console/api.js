@@ -150,13 +150,13 @@ export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 5
  */
 export async function ownPin(cid) {
   const pin = await allocation(cid);
-  // With several owners, the pin has the strongest of their options.
-  const own = state.cluster.tenant || !pin?.claims ? pin : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
+  // With several owners, the pin has the strongest of their options. Only a claim has the chosen peers.
+  const own = state.cluster.tenant || !pin ? pin : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
   if (!own) return null;
-  const { name, mode, expire_at, metadata, origins, replication_factor_min, replication_factor_max } = own;
+  const { name, mode, expire_at, metadata, origins, user_allocations, replication_factor_min, replication_factor_max } = own;
   // The operator sets the copies of a tenant.
   const factors = state.cluster.tenant ? { replication_factor_min: 0, replication_factor_max: 0 } : { replication_factor_min, replication_factor_max };
-  return { cid, name, mode, expire_at, metadata, origins, shard_size: pin?.shard_size, ...factors, ...mode === 'direct' && { max_depth: 0 } };
+  return { cid, name, mode, expire_at, metadata, origins, user_allocations, shard_size: pin?.shard_size, ...factors, ...mode === 'direct' && { max_depth: 0 } };
 }
 /** @type {(cid: string, name: string) => Promise<boolean>} A tenant can look up the content of its sites and names, but its list has only its own pins. */
 export async function isUnlisted(cid, name) {

@@ -35,7 +35,7 @@ interface ClusterEvent { index: number; time: string; type: string; peer: string
 /** Options of one owner. */
 interface PinOptions {
   name?: string; mode: string; replication_factor_min: number; replication_factor_max: number;
-  expire_at?: string; shard_size?: number; metadata?: Record<string, string> | null; origins?: string[] | null;
+  expire_at?: string; shard_size?: number; metadata?: Record<string, string> | null; origins?: string[] | null; user_allocations?: string[] | null;
 }
 interface Pin extends PinOptions { cid: string; name: string; type: string; timestamp: string; claims?: { count: number; owners: Owner[] } }
 interface Owner { kind: string; id?: string }

@@ -60,8 +60,11 @@ fn ends_with_base64(stem: &str, is_code: bool) -> bool {
         .any(|part| part[0].is_ascii_alphabetic() && part[1..].iter().all(u8::is_ascii_lowercase));
     let capitals = hash.iter().filter(|b| b.is_ascii_uppercase()).count();
     let is_entry = is_code && stem.len() == "index-".len() + HASH_LEN && stem.starts_with("index-");
-    let is_random = changes >= if is_code { 3 } else { 4 } && (!is_word || capitals >= 3);
-    !hash.contains(&b'.')
+    let hyphens = hash.iter().filter(|b| **b == b'-').count();
+    let is_random =
+        hyphens < 2 && changes >= if is_code { 3 } else { 4 } && (!is_word || capitals >= 3);
+    hash.iter()
+        .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(b))
         && capitals >= 1
         && (is_random || is_entry && !hash[1..].iter().all(u8::is_ascii_lowercase))
 }
@@ -76,7 +79,8 @@ mod tests {
             /assets/stylesheets/main.342714a4.min.css /_next/static/chunks/main.js /css/a.min.0b1c2d3e4f5a6b7c.css";
         let chosen = "/index.html /_astro/a.html /assets/app-settings.js /assets/app-Settings.js /assets/Roboto-SemiBold.woff2 \
             /photo-20240101.jpg /scan-20240101a.png /assets/jquery-3.7.1.min.js /assets/team-Photo123.png /data.3f2a9c1b.json \
-            /assets/bg-1920x720.png /sw.js /deadbeef.js /assets/app-NavBarV2.png.html /assets/index-Settings.js /é.js";
+            /assets/bg-1920x720.png /sw.js /deadbeef.js /assets/app-NavBarV2.png.html /assets/index-Settings.js /é.js \
+            /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png";
         for (paths, expected) in [(hashed, true), (chosen, false)] {
             for path in paths.split_whitespace() {
                 assert_eq!(has_hash(path), expected, "{path}");

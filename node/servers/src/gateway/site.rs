@@ -222,7 +222,10 @@ impl GatewayService {
         {
             let response = self.content(&whole, Some(site.mount(""))).await;
             if response.status() != StatusCode::NOT_FOUND {
-                return Ok(passing(response));
+                return Ok(Reply {
+                    is_substitute: wants_blocks,
+                    ..passing(response)
+                });
             }
         }
         // Pages that were loaded before a deployment refer to files with the hashes of their version.

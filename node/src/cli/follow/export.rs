@@ -7,7 +7,6 @@ use std::{
     io::{BufReader, BufWriter, Write},
     path::{Path, PathBuf},
     process::ExitCode,
-    sync::Arc,
 };
 
 use indicatif::ProgressBar;
@@ -86,15 +85,16 @@ fn line(entry: CatalogEntry) -> Vec<u8> {
     line
 }
 
-/// Refuses a directory with another export, whose pins the new manifest would hide.
-fn check_continues(dir: &Path, origin: &str) -> Result<(), CommandError> {
+/// Refuses a directory with another export, whose pins the new manifest would hide. Returns the number of
+/// the last archive in its manifest.
+fn check_continues(dir: &Path, origin: &str) -> Result<Option<u64>, CommandError> {
     let path = dir.join(MANIFEST);
     let manifest = File::open(&path)
         .map(BufReader::new)
         .map(serde_json::from_reader::<_, Manifest>);
     match manifest {
-        Ok(Ok(old)) if old.cluster == origin => Ok(()),
-        _ if !path.exists() => Ok(()),
+        Ok(Ok(old)) if old.cluster == origin && old.format == FORMAT => Ok(old.last_archive()),
+        _ if !path.exists() => Ok(None),
         _ => Err(failed(format_args!(
             "{} contains another export; use a new directory",
             dir.display()
@@ -109,6 +109,8 @@ struct List {
     records: RecordBackup,
     /// Number of the pins in the catalog that this follower lacks.
     lacking: u64,
+    /// Number of those that it was still about to fetch.
+    unfetched: u64,
 }
 
 impl List {
@@ -120,10 +122,11 @@ impl List {
         let path = dir.join(BACKUPS).join(PINS);
         let file_error = |e| FileError::writing(&path, e);
         let mut file = BufWriter::new(PartialFile::create(&path).map_err(file_error)?);
-        let (mut hasher, mut pins, mut lacking) = (Sha256::new(), 0, 0);
+        let (mut hasher, mut pins, mut lacking, mut unfetched) = (Sha256::new(), 0, 0, 0);
         let listed = follower.list(|entry, state| {
             if !matches!(state, PinState::Pinned | PinState::Kept) {
                 lacking += 1;
+                unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());
             }
             let line = line(entry);
@@ -146,6 +149,7 @@ impl List {
             dir,
             records,
             lacking,
+            unfetched,
         })
     }
 
@@ -173,9 +177,10 @@ async fn write_blocks(
     dir: &Path,
     list: &List,
     source: &dyn BlockSource,
+    last_listed: Option<u64>,
 ) -> Result<Written, CommandError> {
     let ((archives, last), mut walk) = (skim(dir)?, Walk::default());
-    let mut writer = ArchiveWriter::new(dir, last, ARCHIVE_BYTES_MAX);
+    let mut writer = ArchiveWriter::new(dir, last.max(last_listed.unwrap_or(0)), ARCHIVE_BYTES_MAX);
     let bar = ProgressBar::new(list.records.summary.pins);
     for pin in list.pins()? {
         walk.push(Subtree::of(&pin?.pin));
@@ -229,7 +234,7 @@ async fn finish(dir: &Path, list: &List) -> Result<u64, CommandError> {
         cluster: summary.cluster.clone(),
         index: summary.index,
         time: time_text(),
-        selection: String::new(),
+        selection: "pins of a follower".to_owned(),
         backup: list
             .dir
             .file_name()
@@ -258,14 +263,10 @@ pub(super) async fn write(
     follower.load().await.map_err(failed)?;
     let node = follower.ipfs().id().await.map_err(failed)?.id;
     let origin = format!("/ipns/{} on {node}", format_name(&config.address.key));
-    check_continues(dir, &origin)?;
+    let last_listed = check_continues(dir, &origin)?;
     let _lock = lock(dir)?;
     let list = List::write(follower, dir, origin).await?;
-    let source: Arc<dyn BlockSource> = match follower.embedded() {
-        Some(node) => node.local_blocks(),
-        None => follower.ipfs().block_source(),
-    };
-    let new = write_blocks(dir, &list, &*source).await?;
+    let new = write_blocks(dir, &list, &*follower.local_blocks(), last_listed).await?;
     let (pins, incomplete) = (list.records.summary.pins, finish(dir, &list).await?);
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     println!(
@@ -280,8 +281,17 @@ pub(super) async fn write(
         let lacking = counted(list.lacking, "further pin");
         eprintln!("note: the catalog lists {lacking}; import the exports of other followers, too");
     }
+    if list.unfetched > 0 {
+        eprintln!(
+            "warning: the follower has not fetched {} of its own part",
+            counted(list.unfetched, "pin")
+        );
+    }
     eprintln!("next: `ipfs-cluster-ctl import --wait {}`", dir.display());
-    Ok(if incomplete == 0 {
+    eprintln!(
+        "note: the pins have no metadata; after the last import, publish them with `catalog create --all`"
+    );
+    Ok(if incomplete + list.unfetched == 0 {
         ExitCode::SUCCESS
     } else {
         PROBLEM_FOUND.into()

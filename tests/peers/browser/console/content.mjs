@@ -136,7 +136,8 @@ const listStarts = (page, names) => page.waitForFunction((names) => {
 /** Renames a pin that a site shares, and changes its copies. */
 async function checkEdit(page) {
   const options = { name: 'shared', replication: 1, 'expire-in': '48h', [`meta-${MARKUP}`]: MARKUP, origins: 'http://127.0.0.1:1' }
-  const cid = await add({ 'site/index.html': 'shared' }, options)
+  const { id } = await call('GET /id')
+  const cid = await add({ 'site/index.html': 'shared' }, { ...options, 'user-allocations': id })
   await call(`GET /copies?cids=${cid}&wait=30s`)
   await call('POST /sites/shared.test', { target: cid })
   const own = async (of) => ({ ...await call(`GET /pins/${of}/claims?limit=1`), since: null })
@@ -149,7 +150,7 @@ async function checkEdit(page) {
     await heading(page, expected.name ?? before.name)
     assert.deepEqual(await own(of), { ...before, ...expected })
   }
-  await edit(cid, () => confirm(page, 'Save', { Name: MARKUP }), { name: MARKUP })
+  await edit(cid, () => confirm(page, 'Save', { Name: MARKUP }), { name: MARKUP, user_allocations: [id] })
   await edit(cid, async () => {
     await dialog(page).getByLabel('Minimum copies').fill('2')
     await click(page, 'Save')

@@ -1,14 +1,14 @@
 //! Imports the roots of CAR files. All files of a command form one store, so a DAG may span several.
 
-use ipfs_cluster_ctl::files::archives::{
-    Archives,
-    walk::{Subtree, Walk},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
 };
 
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
     content::{

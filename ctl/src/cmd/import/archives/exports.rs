@@ -1,13 +1,13 @@
 //! Imports a directory of `export`: content and pins first, then the records.
 
-use ipfs_cluster_ctl::files::{
-    archives::walk::{Subtree, Walk},
-    export::PINS,
-};
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::BulkMode;
+use ipfs_cluster_ctl::files::{
+    archives::walk::{Subtree, Walk},
+    export::PINS,
+};
 use ipfs_cluster_protocol::{
     api::{
         backup::RestoreOptions,

@@ -7,14 +7,15 @@ mod car_files;
 mod exports;
 mod upload;
 
-use ipfs_cluster_ctl::files::{
-    archives::is_archive,
-    export::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
-};
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+};
+
+use ipfs_cluster_ctl::files::{
+    archives::is_archive,
+    export::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
 };
 
 use super::account::Account;

@@ -1,15 +1,15 @@
 //! Uploads blocks from local archives.
 
-use ipfs_cluster_ctl::files::archives::{
-    Archives,
-    walk::{Subtree, Walk},
-};
 use std::{collections::HashMap, io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::{Client, EntryContent, Error, UploadEntry};
+use ipfs_cluster_ctl::files::archives::{
+    Archives,
+    walk::{Subtree, Walk},
+};
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams},

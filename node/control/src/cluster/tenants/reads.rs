@@ -8,7 +8,6 @@ use ipfs_cluster_protocol::{
         selection::PinConditions,
         status::{GlobalPinInfo, PinTypeFilter, StatusFilter},
     },
-    claim::Owner,
     id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinSpec, Replication},
@@ -108,7 +107,7 @@ impl Cluster {
     }
 
     /// Returns the pin of a CID if this handle may see it. The operator sees all pins, a tenant those for
-    /// which it pays, and the token of a website its versions and uploads.
+    /// which it pays, and the token of a website its versions, previews and uploads.
     pub(in crate::cluster) async fn seen_pin(
         &self,
         cid: Cid,
@@ -126,11 +125,7 @@ impl Cluster {
                     }));
                 }
                 (Some(host), tenant) => {
-                    let upload = query::claim(state, &cid, &Owner::Deployment(host.to_owned()))?;
-                    let claim = upload.map_or_else(
-                        || query::version_claim(state, pin.seq, host),
-                        |claim| Ok(Some(claim)),
-                    )?;
+                    let claim = query::site_claim(state, pin.seq, host)?;
                     claim.filter(|claim| claim.tenant() == tenant)
                 }
                 (None, Some(tenant)) => {

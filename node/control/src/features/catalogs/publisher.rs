@@ -4,12 +4,12 @@
 //! record. Until then, the earlier root protects the unchanged blocks. A crash leaves at most a claim that
 //! expires.
 
-use ipfs_cluster_protocol::api::overview::ReplicaClass;
 use std::{collections::BTreeSet, future::pending, num::NonZeroU32, time::Duration};
 
 use futures::{FutureExt, future::join_all};
 use ipfs_cluster_consensus::storage::ChangeFeed;
 use ipfs_cluster_ipfs::embedded::is_http_address;
+use ipfs_cluster_protocol::api::overview::ReplicaClass;
 use ipfs_cluster_protocol::{
     api::{
         add::AddParams,
@@ -293,9 +293,10 @@ impl<'a> Publisher<'a> {
         root.gateways.clone_from(&self.catalog.gateways);
         root.addresses = self.addresses();
         let root = root.encode();
-        let (cid, is_new) = (root.cid, Some(root.cid) != published);
-        // The blocks of an unchanged root restore the copies that a peer has lost.
-        if is_new || built.is_none() {
+        // An unchanged root is published after each full build. Its blocks restore lost copies, and its
+        // record reaches the followers that have seen a later one before a restore.
+        let (cid, is_new) = (root.cid, Some(root.cid) != published || built.is_none());
+        if is_new {
             for block in groups.into_iter().chain([root]) {
                 upload.put(self.cluster, block).await?;
             }

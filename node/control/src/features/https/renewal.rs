@@ -136,15 +136,16 @@ impl Renewals {
         for name in names.values_mut() {
             (name.is_wanted, name.is_site) = (false, false);
         }
-        let domain = self.tls.domain.iter().map(|domain| (domain, false));
-        for (host, is_site) in domain.chain(sites.iter().map(|site| (&site.host, true))) {
+        let domain = self.tls.domain.iter().map(|domain| (domain, None));
+        for (host, site) in domain.chain(sites.iter().map(|site| (&site.host, Some(site)))) {
             let own = self
                 .directory
                 .as_ref()
                 .and_then(|directory| directory.find(host));
             if own.is_none_or(|own| super::expires_soon(&own)) {
                 let name = names.entry(host.clone()).or_default();
-                (name.is_wanted, name.is_site) = (true, is_site);
+                (name.is_wanted, name.is_site) = (true, site.is_some());
+                name.is_preview = site.is_some_and(|site| site.preview.is_some());
             }
         }
     }
@@ -495,7 +496,7 @@ impl Renewals {
         let is_due = |name: &Name| name.is_wanted && name.renew_in(wall_clock()).is_zero();
         let mut failing = names
             .iter()
-            .filter(|(_, name)| is_due(name))
+            .filter(|(_, name)| is_due(name) && !name.is_preview)
             .filter_map(|(host, name)| Some((host, &name.issued, name.attempts.error.as_ref()?)));
         let (host, issued, (cause, hint)) = failing.next()?;
         let failure = match issued {

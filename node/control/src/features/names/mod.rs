@@ -14,7 +14,6 @@ mod publisher;
 mod renewal;
 mod resolver;
 
-use ipfs_cluster_runtime::net::KeyPair;
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::Consensus;
@@ -34,6 +33,7 @@ use ipfs_cluster_protocol::{
     name::{Name, NameChange, NameKey, NameRecord, NameTable, split_label},
     time::{Timestamp, millis},
 };
+use ipfs_cluster_runtime::net::KeyPair;
 use ipfs_cluster_runtime::{
     env::{Env, wall_clock},
     worker::Tasks,

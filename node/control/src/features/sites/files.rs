@@ -197,6 +197,11 @@ impl<'a> Files<'a> {
             return Ok(Found::Nothing);
         }
         let index = match self.entry(path).await? {
+            // With a final slash, a file would evade rules such as `/*.svg`.
+            Some((_, false)) if has_slash && !bare.is_empty() => {
+                let (address, file) = (bare.to_owned(), bare.to_owned());
+                return Ok(Found::Elsewhere { address, file });
+            }
             Some((_, false)) => return Ok(Found::File(path.to_owned())),
             Some((_, true)) => Some(self.file(format!("{bare}/index.html")).await?),
             None => None,

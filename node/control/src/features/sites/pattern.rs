@@ -89,6 +89,10 @@ impl Pattern {
         });
         let host = host.map(|host| parse_host(host).unwrap_or_else(|_| host.to_owned()));
         let path = normalize(path);
+        // Each placeholder takes time for each colon of a target, and each asterisk takes memory.
+        if path.matches("/:").count() > 64 || path.matches('*').count() > 8 {
+            return Err("a path has at most 64 placeholders and 8 asterisks");
+        }
         let mut pieces = path.split('*').map(str::to_owned);
         let (start, after) = (pieces.next().unwrap_or_default(), Vec::from_iter(pieces));
         match after.iter().any(|piece| piece.contains("/:")) {
@@ -244,6 +248,14 @@ mod tests {
             );
         }
         assert_eq!(normalize("/a%20b%3f%0d%25%%32%46"), "/a%20b%3F%0D%25%252F");
+    }
+
+    #[test]
+    fn placeholders_and_asterisks_are_limited() {
+        for (part, max) in [("/:a", 64), ("/*", 8)] {
+            assert!(Pattern::parse(&part.repeat(max)).is_ok());
+            assert!(Pattern::parse(&part.repeat(max + 1)).is_err());
+        }
     }
 
     proptest! {

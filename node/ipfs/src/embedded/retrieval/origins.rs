@@ -6,24 +6,22 @@
 //!
 //! **Invariants:** every block is verified. A redirect may only lead to a subdomain of the gateway.
 
-use http::HeaderValue;
-use ipfs_cluster_protocol::{
-    content::ipns::format_name, id::PeerId, limits::IPNS_RECORD_BYTES_MAX,
-};
-use ipfs_cluster_runtime::http::read_body;
-use multiaddr::Multiaddr;
 use std::{
     fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::time::timeout;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::HeaderValue;
 use http::{Response, StatusCode, header};
 use indexmap::IndexMap;
 use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::{
+    content::ipns::format_name, id::PeerId, limits::IPNS_RECORD_BYTES_MAX,
+};
+use ipfs_cluster_runtime::http::read_body;
 use ipfs_cluster_runtime::{
     env::Connect,
     http::{
@@ -33,7 +31,9 @@ use ipfs_cluster_runtime::{
         url::HttpUrl,
     },
 };
+use multiaddr::Multiaddr;
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep_until},

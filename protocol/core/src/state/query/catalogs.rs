@@ -3,14 +3,13 @@
 //! **Invariant:** an entry follows only from the claims that the selection matches. The claims of tenants,
 //! uploads, previews and catalogs never match.
 
-use super::{pins::pins_of_rows, records};
+use super::{claims::preview_of, pins::pins_of_rows, records};
 use crate::{
     catalog::{Catalog, CatalogEntry, Selection},
     claim::{Claim, Owner},
     id::PinSeq,
     limits::{CATALOG_PAGE_PINS, PAGE_MAX},
     pin::{Pin, PinMode, PinSpec, PinType},
-    site::Site,
     state::{
         claims::store::{self, kind},
         rows,
@@ -57,6 +56,8 @@ pub fn catalog_entry(
     }
     let own = pin.operator_spec().filter(|spec| selection.matches(spec));
     let mut entry = own.map(|spec| entry_of(pin, spec));
+    // The claim of a name has a copy of the operator's name, which a renaming does not change.
+    let is_withheld = own.is_none() && pin.operator_spec().is_some();
     let others = pin.claims.as_deref().map_or(0, |claims| {
         let operator = u64::from(claims.operator.is_some());
         claims.count.saturating_sub(claims.of_tenants + operator)
@@ -71,7 +72,10 @@ pub fn catalog_entry(
     let is_whole = |entry: &Option<CatalogEntry>| {
         (entry.as_ref()).is_some_and(|entry| entry.mode == pin.spec.mode)
     };
-    for kind in kinds.into_iter().filter(|_| others > 0) {
+    for kind in kinds
+        .into_iter()
+        .filter(|kind| others > 0 && !(is_withheld && *kind == kind::NAME))
+    {
         if is_whole(&entry) {
             break;
         }
@@ -81,7 +85,33 @@ pub fn catalog_entry(
             }
         }
     }
+    if let Some(entry) = entry
+        .as_mut()
+        .filter(|_| pin.spec.pin_type == PinType::Meta)
+    {
+        entry.size = sharded_size(read, pin)?;
+    }
     Ok(entry)
+}
+
+/// Returns the size of a sharded upload. No peer measures its root.
+fn sharded_size(read: &dyn StateRead, root: &Pin) -> Result<u64, StoreError> {
+    let parts = store::of_owner(read, &Owner::Root(root.spec.cid))?.into_iter();
+    let shards = parts.filter(|part| part.spec.pin_type == PinType::Shard);
+    Ok(shards
+        .map(|shard| shard.spec.shard_size)
+        .fold(0, u64::saturating_add))
+}
+
+/// Returns the catalog whose root a claim keeps.
+pub(super) fn catalog_of(
+    read: &dyn StateRead,
+    claim: &Claim,
+) -> Result<Option<Catalog>, StoreError> {
+    Ok(match &claim.owner {
+        Owner::Name(id) => records::<Catalog>(read)?.into_iter().find(|c| c.key == *id),
+        _ => None,
+    })
 }
 
 fn entry_of(pin: &Pin, claimed: &PinSpec) -> CatalogEntry {
@@ -99,13 +129,7 @@ fn entry_of(pin: &Pin, claimed: &PinSpec) -> CatalogEntry {
 }
 
 fn is_public(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
-    Ok(match &claim.owner {
-        _ if claim.tenant().is_some() => false,
-        Owner::Name(id) => records::<Catalog>(read)?.iter().all(|c| c.key != *id),
-        Owner::Version(host, _) => {
-            let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
-            site.is_some_and(|site| site.preview.is_none())
-        }
-        _ => true,
-    })
+    Ok(claim.tenant().is_none()
+        && catalog_of(read, claim)?.is_none()
+        && preview_of(read, claim)?.is_none())
 }

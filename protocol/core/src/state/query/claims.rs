@@ -1,19 +1,19 @@
 //! Queries for claims and for the versions of websites.
 
-use crate::{catalog::Catalog, id::PeerId};
 use std::collections::BTreeMap;
 
-use super::{page_limit, request, request_ids};
+use super::{catalogs::catalog_of, page_limit, request, request_ids};
 use crate::{
+    catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner},
     command::{LEVEL_CLAIMS, Rejection},
-    id::{Cid, PinSeq},
+    id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
     pin::PinSpec,
     records::version::{Version, version_key},
     request::PinRequest,
-    site::Site,
+    site::{Preview, Site},
     state::{
         StateHeader,
         claims::store::{self, ClaimCounts, kind},
@@ -336,18 +336,38 @@ pub fn missing_claims<'a>(
     Ok(missing)
 }
 
+/// Returns the preview to which a claim belongs.
+pub(super) fn preview_of(
+    read: &dyn StateRead,
+    claim: &Claim,
+) -> Result<Option<Preview>, StoreError> {
+    let Owner::Version(host, _) = &claim.owner else {
+        return Ok(None);
+    };
+    let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
+    Ok(site.and_then(|site| site.preview))
+}
+
+/// Returns whether a claim belongs to a website or a name, and does not end by itself.
+pub(super) fn is_lasting_record(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
+    Ok(matches!(claim.owner, Owner::Version(..) | Owner::Name(_))
+        && claim.spec.expire_at.is_none()
+        && preview_of(read, claim)?.is_none())
+}
+
 /// Returns whether a website or a name keeps a CID with at least these factors and this mode.
 fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, StoreError> {
     let Some((seq, _)) = rows::live_row_of_cid(read, &wanted.cid)? else {
         return Ok(false);
     };
     let versions = store::of_pin(read, seq, &[kind::VERSION])?.into_iter();
-    let specs = versions
-        .chain(store::of_pin(read, seq, &[kind::NAME])?)
-        .filter(|claim| claim.tenant().is_none())
-        .map(|claim| claim.spec);
-    let lasting = specs.filter(|spec| spec.expire_at.is_none());
-    let all = lasting.reduce(|all, spec| all.raised_to(&spec));
+    let mut lasting = Vec::new();
+    for claim in versions.chain(store::of_pin(read, seq, &[kind::NAME])?) {
+        if claim.tenant().is_none() && is_lasting_record(read, &claim)? {
+            lasting.push(claim.spec);
+        }
+    }
+    let all = lasting.into_iter().reduce(|all, spec| all.raised_to(&spec));
     Ok(all.is_some_and(|all| all.covers(wanted)))
 }
 
@@ -355,7 +375,8 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
 ///
 /// Websites and names claim the pin again when they are restored. Until then, one claim of
 /// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later. Each
-/// tenant has its own such claim. Previews do not return, so their claims are saved as those of uploads.
+/// tenant has its own such claim. Previews and the roots of catalogs do not return, so their claims are saved
+/// as those of uploads.
 pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
         return Ok(Vec::new());
@@ -368,12 +389,10 @@ pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>
             let root = rows::live_row_of_cid(read, root)?;
             claim.spec.expire_at = root.and_then(|(_, row)| row.spec.expire_at);
         }
-        if let Owner::Version(host, _) = &claim.owner
-            && let Some(Site {
-                preview: Some(preview),
-                ..
-            }) = rows::load(read, Table::Site, host.as_bytes())?
-        {
+        if let Some(catalog) = catalog_of(read, &claim)? {
+            claim.owner = Owner::Upload(catalog.upload());
+            claim.spec.expire_at = Some(claim.since.plus_ms(FORMER_ROOT_MS));
+        } else if let Some(preview) = preview_of(read, &claim)? {
             (claim.owner, claim.spec.expire_at) =
                 (Owner::Deployment(preview.of), Some(preview.until));
         }
@@ -436,6 +455,24 @@ pub fn version_claim(
 ) -> Result<Option<Claim>, StoreError> {
     let prefix = store::owner_prefix(&Owner::Version(host.to_owned(), 0));
     Ok(store::page(read, seq, &prefix, None, 1)?.pop())
+}
+
+/// Returns a claim on a pin of an upload to a website, of one of its versions, or of one of its previews.
+pub fn site_claim(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    host: &str,
+) -> Result<Option<Claim>, StoreError> {
+    let upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?;
+    if let Some(claim) = upload.or(version_claim(read, seq, host)?) {
+        return Ok(Some(claim));
+    }
+    for claim in store::page(read, seq, &[kind::VERSION], None, PAGE_MAX)? {
+        if preview_of(read, &claim)?.is_some_and(|preview| preview.of == host) {
+            return Ok(Some(claim));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns a version of a website.

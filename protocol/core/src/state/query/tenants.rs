@@ -322,12 +322,12 @@ pub(super) fn is_missing(
                 &store::payer_prefix(seq, tenant),
                 page_limit(usize::MAX),
             )?;
-            let is_record = |own: &Claim| {
-                matches!(own.owner, Owner::Version(..) | Owner::Name(_))
-                    && own.spec.expire_at.is_none()
-            };
-            !own.iter()
-                .any(|own| (own.stands_in || is_record(own)) && own.spec.covers(&new.spec))
+            for own in own.iter().filter(|own| own.spec.covers(&new.spec)) {
+                if own.stands_in || super::claims::is_lasting_record(read, own)? {
+                    return Ok(false);
+                }
+            }
+            true
         }
         Owner::Tenant(_, id) if is_taken(read, tenant, id, &new.spec.cid)? => {
             requests_on(read, tenant, seq)?

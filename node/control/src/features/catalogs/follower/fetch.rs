@@ -6,17 +6,17 @@ use std::sync::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress,
+    IpfsError, IpfsNode, NodePinRequest, PinProgress,
     copy::{DagPart, copy_dag, with_copy},
     embedded::PinDepth,
 };
 use ipfs_cluster_protocol::{
-    catalog::CatalogEntry, limits::BLOCK_BYTES_MAX, pin::PinMode, units::format_size,
+    catalog::CatalogEntry, id::Cid, limits::BLOCK_BYTES_MAX, pin::PinMode, units::format_size,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    FollowError, Shared,
+    FollowError, Node, Shared,
     selection::{Rank, node_error},
     store::{self, OWNED, OwnedPin, rank_key},
 };
@@ -79,26 +79,51 @@ pub(super) async fn owned_pin(
     row.map(|row| store::decode(&row)).transpose()
 }
 
+/// Returns the name of a pin on Kubo, unless it is that of the follower.
+async fn kubo_name(
+    shared: &Shared,
+    cid: Cid,
+    mode: PinMode,
+) -> Result<Option<String>, FollowError> {
+    let Node::Kubo(kubo) = &shared.node else {
+        return Ok(None);
+    };
+    let name = kubo.name_of_pin(cid, mode).await.map_err(node_error)?;
+    Ok(name.filter(|name| name != PIN_NAME))
+}
+
+/// Returns whether the user has pinned the CID, too. Kubo then replaces the mode and the name of the pin.
+async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, FollowError> {
+    let cid = pin.entry.cid;
+    let mode = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
+    let Some(mode) = mode.filter(|_| !shared.owns_node()) else {
+        return Ok(false);
+    };
+    let name = kubo_name(shared, cid, mode).await?;
+    Ok(!pin.entry.mode.covers(mode) || name.is_some() && name != pin.kubo_name)
+}
+
 /// Ends the ownership of a pin. With `unpins`, first removes the pin from the node.
 pub(super) async fn release(
     shared: &Shared,
     rank: Rank,
     unpins: bool,
 ) -> Result<Rank, FollowError> {
-    if let Some(OwnedPin {
-        entry,
-        replaces_direct,
-    }) = owned_pin(shared, &rank).await?
+    if let Some(pin) = owned_pin(shared, &rank).await?
+        && !is_taken_by_user(shared, &pin).await?
     {
+        let entry = &pin.entry;
         if unpins {
             match shared.ipfs.unpin(entry.cid).await {
                 Ok(()) | Err(IpfsError::NotPinned) => {}
                 Err(error) => return Err(node_error(error)),
             }
         }
-        if replaces_direct {
+        if pin.replaces_direct
+            && let Node::Kubo(kubo) = &shared.node
+        {
             let request = NodePinRequest::new(entry.cid, PinMode::Direct, "");
-            match shared.ipfs.pin(request, Box::new(drop)).await {
+            match kubo.pin(request, Box::new(drop)).await {
                 Err(error @ IpfsError::Unreachable(_)) => return Err(node_error(error)),
                 Err(error) => {
                     tracing::warn!(cid = %entry.cid, %error, "failed to restore direct pin")
@@ -137,12 +162,18 @@ impl Fetch {
         if is_foreign && is_pinned {
             return Ok(());
         }
-        let mut pin = OwnedPin {
-            entry: self.entry.clone(),
-            replaces_direct: old
-                .as_ref()
-                .map_or(is_foreign && before.is_some(), |old| old.replaces_direct),
-        };
+        let mut pin = OwnedPin::new(self.entry.clone());
+        match (&old, before) {
+            (Some(old), _) => {
+                pin.replaces_direct =
+                    old.replaces_direct || !is_pinned && is_taken_by_user(shared, old).await?;
+                pin.kubo_name.clone_from(&old.kubo_name);
+            }
+            (None, Some(mode)) if self.adopts => {
+                pin.kubo_name = kubo_name(shared, cid, mode).await?
+            }
+            (None, before) => pin.replaces_direct = before.is_some(),
+        }
         (pin.entry.size, *owned) = (self.cost, Some(self.cost));
         shared
             .store
@@ -162,8 +193,12 @@ impl Fetch {
             return Err(FetchError::OfPin(error));
         }
         let measured = self.signals.received.load(Ordering::Relaxed);
+        let written = pin.clone();
         if measured > self.cost || self.entry.size == 0 && measured > 0 {
             (pin.entry.size, *owned) = (measured, Some(measured));
+        }
+        pin.kubo_name = kubo_name(shared, cid, self.entry.mode).await?;
+        if pin != written {
             shared
                 .store
                 .write(vec![store::row(OWNED, rank, &pin)])

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! **Invariants:** only a complete catalog with a newer signed record replaces the stored one. The follower
-//! records a pin as its own before it pins, and unpins no other pin. It unpins a pin only after
-//! `keep_removed`, and only while a gateway confirms the catalog, unless the pins exceed `max_size`.
+//! records a pin as its own before it pins, and unpins no other pin. It unpins only while a current record
+//! confirms the catalog, and only after `keep_removed`, unless the pins exceed `max_size`.
 
 mod fetch;
 mod pins;
@@ -15,18 +15,18 @@ mod selection;
 mod status;
 mod store;
 
-use ipfs_cluster_protocol::api::pin::origin;
-use parking_lot::Mutex;
 use std::{fmt, sync::Arc};
 
 use ipfs_cluster_ipfs::{
-    SharedIpfs,
+    BlockSource, SharedIpfs,
     denylist::Denylist,
     embedded::{self, Embedded, OriginGateways},
     kubo::{Kubo, KuboTimeouts},
 };
+use ipfs_cluster_protocol::api::pin::origin;
 use ipfs_cluster_protocol::{catalog::CatalogEntry, content::catalog::Root, id::Cid};
 use ipfs_cluster_runtime::{env::Env, worker::Tasks};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::status::{FailedPin, FollowStatus, PinCounts, PinState};
@@ -56,10 +56,18 @@ impl FollowError {
     }
 }
 
+/// IPFS node, for the operations that only one kind has.
+enum Node {
+    Embedded(Arc<Embedded>),
+    /// Client without the denylist, which does not apply to the pins of the user.
+    Kubo(Kubo),
+}
+
 /// Data of the tasks.
 struct Shared {
     config: FollowerConfig,
     ipfs: SharedIpfs,
+    node: Node,
     gateways: OriginGateways,
     store: Store,
     /// Latest complete catalog.
@@ -83,6 +91,11 @@ impl Shared {
             change(status);
             *status != before
         });
+    }
+
+    async fn set_aside(&self, cause: String) -> Result<(), FollowError> {
+        self.version.send_replace(None);
+        self.store.set_aside(cause).await
     }
 
     fn version(&self) -> Option<Arc<Version>> {
@@ -110,7 +123,6 @@ impl Shared {
 /// Follower of one catalog. The name differs from that of the followers in Raft.
 pub struct CatalogFollower {
     shared: Arc<Shared>,
-    embedded: Option<Arc<Embedded>>,
     tasks: Tasks,
 }
 
@@ -131,7 +143,7 @@ impl CatalogFollower {
         let (denylist, mut tasks) = (Denylist::default(), Tasks::new());
         let lists = Subscriptions::open(&config.denylists, &config.dir, env, denylist.clone());
         tasks.spawn("denylists", lists.await.map_err(FollowError::Failed)?.1);
-        let (ipfs, embedded) = open_node(&config, denylist, env).await?;
+        let (ipfs, node) = open_node(&config, denylist, env).await?;
         let ranges = config.embedded.address_filters.clone();
         let shared = Arc::new(Shared {
             gateways: OriginGateways::new(env.connect.clone()).excluding(ranges),
@@ -141,13 +153,10 @@ impl CatalogFollower {
             preferred: Mutex::default(),
             config,
             ipfs,
+            node,
             store,
         });
-        Ok(Self {
-            shared,
-            embedded,
-            tasks,
-        })
+        Ok(Self { shared, tasks })
     }
 
     /// Returns the IPFS node.
@@ -156,10 +165,13 @@ impl CatalogFollower {
         &self.shared.ipfs
     }
 
-    /// Returns the embedded node, unless the follower uses Kubo.
+    /// Returns the blocks on the disk of the IPFS node.
     #[must_use]
-    pub fn embedded(&self) -> Option<&Arc<Embedded>> {
-        self.embedded.as_ref()
+    pub fn local_blocks(&self) -> Arc<dyn BlockSource> {
+        match &self.shared.node {
+            Node::Embedded(node) => node.local_blocks(),
+            Node::Kubo(node) => node.local_blocks(),
+        }
     }
 
     /// Returns the status and its later changes.
@@ -171,7 +183,9 @@ impl CatalogFollower {
     /// Follows the catalog. Returns only an error that a further attempt cannot cure. Cancel-safe.
     pub async fn run(&self) -> FollowError {
         let (shared, interval) = (&self.shared, self.shared.config.embedded.check_interval);
-        if let Some(node) = self.embedded.as_ref().filter(|_| !interval.is_zero()) {
+        if let Node::Embedded(node) = &shared.node
+            && !interval.is_zero()
+        {
             node.start_periodic_checks(interval);
         }
         loop {
@@ -183,8 +197,7 @@ impl CatalogFollower {
             let FollowError::Damaged(cause) = error else {
                 return error;
             };
-            shared.version.send_replace(None);
-            if let Err(error) = shared.store.set_aside(cause).await {
+            if let Err(error) = shared.set_aside(cause).await {
                 return error;
             }
         }
@@ -192,7 +205,20 @@ impl CatalogFollower {
 
     /// Reads the stored catalog, for a follower that does not run.
     pub async fn load(&self) -> Result<(), FollowError> {
-        Reader::open(&self.shared).await.map(drop)
+        let shared = &self.shared;
+        // An export must also work with a damaged database, because the node still has the pins.
+        let load = async || {
+            Reader::open(shared).await?;
+            if shared.owns_node() {
+                Inventory::open(shared).await?;
+            }
+            Ok(())
+        };
+        match load().await {
+            Err(FollowError::Damaged(cause)) => shared.set_aside(cause).await?,
+            result => return result,
+        }
+        load().await
     }
 
     /// Calls `each` for the pins of the catalog, and then for those that have left it and are still kept.
@@ -200,7 +226,7 @@ impl CatalogFollower {
         &self,
         mut each: impl FnMut(CatalogEntry, PinState) -> Result<(), String>,
     ) -> Result<(), FollowError> {
-        let inventory = Inventory::read(&self.shared).await?;
+        let (inventory, _) = Inventory::read(&self.shared).await?;
         let each = |entry, state| each(entry, state).map_err(FollowError::Failed);
         inventory.list(&self.shared, each).await
     }
@@ -208,7 +234,7 @@ impl CatalogFollower {
     /// Stops the embedded node and closes the files.
     pub async fn shutdown(self) {
         drop(self.tasks);
-        if let Some(node) = &self.embedded {
+        if let Node::Embedded(node) = &self.shared.node {
             node.shutdown().await;
         }
         self.shared.store.close().await;
@@ -219,19 +245,22 @@ async fn open_node(
     config: &FollowerConfig,
     denylist: Denylist,
     env: &Env,
-) -> Result<(SharedIpfs, Option<Arc<Embedded>>), FollowError> {
+) -> Result<(SharedIpfs, Node), FollowError> {
     let settings = &config.embedded;
     if let Some(addr) = &config.kubo {
         let timeouts = KuboTimeouts {
             pin: settings.pin_timeout,
             ..KuboTimeouts::default()
         };
-        let kubo = Kubo::new(addr.clone(), env, timeouts).with_denylist(denylist);
-        return Ok((Arc::new(kubo), None));
+        let kubo = Kubo::new(addr.clone(), env, timeouts);
+        return Ok((
+            Arc::new(kubo.clone().with_denylist(denylist)),
+            Node::Kubo(kubo),
+        ));
     }
     let (mut node, swarm) = (settings.node_config(), settings.swarm_settings());
     node.storage_max = config.max_size;
     let node = embedded::start_with(node, &swarm, None, denylist, env).await;
     let node = node.map_err(FollowError::failed)?;
-    Ok((node.clone(), Some(node)))
+    Ok((node.clone(), Node::Embedded(node)))
 }

@@ -1,9 +1,8 @@
 //! Makes the IPFS node hold the selected pins.
 //!
 //! The newest page comes first, so a new pin does not wait for a long first download. Retries get only half
-//! of the workers, so unavailable content does not delay it either.
+//! of the workers, so unavailable content does not delay it either. Their order is random, so none starves.
 
-use ipfs_cluster_protocol::mutation::{Mutation, is_injected};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
@@ -11,8 +10,14 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{catalog::CatalogEntry, time::millis};
+use ipfs_cluster_protocol::{
+    catalog::CatalogEntry,
+    mutation::{Mutation, is_injected},
+    pin::PinMode,
+    time::millis,
+};
 use ipfs_cluster_runtime::env::wall_clock;
+use rand::seq::{IteratorRandom, SliceRandom};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -63,6 +68,8 @@ pub(super) struct Pins<'a> {
     rules: u64,
     /// Pins that the node has, but that need an attempt: to adopt or to complete them.
     unfinished: BTreeSet<Rank>,
+    /// Whether a pin to adopt has no size yet.
+    adoption_waits: bool,
     /// Bytes of the owned pins and of the running attempts.
     used: u64,
     first_attempts: Lane,
@@ -107,10 +114,11 @@ impl<'a> Pins<'a> {
     async fn new(shared: &'a Arc<Shared>) -> Result<Self, FollowError> {
         let mut pins = Self {
             shared,
-            inventory: Inventory::read(shared).await?,
+            inventory: Inventory::open(shared).await?,
             plan: None,
             rules: 0,
             unfinished: BTreeSet::new(),
+            adoption_waits: false,
             used: 0,
             first_attempts: Lane::default(),
             retries: Lane::default(),
@@ -155,7 +163,8 @@ impl<'a> Pins<'a> {
             }
             self.start_fetches(*adopts).await?;
             if is_tick || is_outdated || self.running.is_empty() {
-                *adopts &= self.plan.is_none() || !self.unfinished.is_empty();
+                *adopts &=
+                    self.plan.is_none() || self.adoption_waits || !self.unfinished.is_empty();
                 self.report();
                 tick_at = if is_tick {
                     Instant::now() + TICK
@@ -243,18 +252,21 @@ impl<'a> Pins<'a> {
 
     /// Queues the missing pins of a new plan, and starts the time of those that it no longer has.
     async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
-        (self.first_attempts, self.retries) = Default::default();
+        (self.first_attempts, self.retries, self.adoption_waits) = Default::default();
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
             return Ok(());
         };
         for slot in &mut plan.slots {
             let rank = &slot.rank;
             match owned.get_mut(rank) {
+                _ if slot.progress != Progress::Pinned => {}
                 Some(owned) => owned.bytes = owned.bytes.max(slot.cost),
-                None if adopts && slot.progress == Progress::Pinned => {
-                    _ = self.unfinished.insert(*rank)
+                None if !adopts => {}
+                // With its size, the pin may not fit, and would then be unpinned.
+                None if slot.cost == 0 && slot.mode == PinMode::Recursive => {
+                    self.adoption_waits = true
                 }
-                None => {}
+                None => _ = self.unfinished.insert(*rank),
             }
             if self.running.contains_key(rank) {
                 slot.progress = Progress::Running;
@@ -303,7 +315,10 @@ impl<'a> Pins<'a> {
         let (config, Some(plan)) = (&self.shared.config, &self.plan) else {
             return Ok(());
         };
-        let is_confirmed = *self.shared.confirmed.borrow() == Some(plan.version.cid);
+        // Without its cluster, the follower may have the last copy.
+        if *self.shared.confirmed.borrow() != Some(plan.version.cid) {
+            return Ok(());
+        }
         let (now, keep_ms) = (wall_clock(), millis(config.keep_removed));
         let (mut used, is_over) = (self.used, self.used > config.max_size);
         let mut due = Vec::new();
@@ -317,7 +332,7 @@ impl<'a> Pins<'a> {
                 .unselected_since
                 .is_some_and(|at| now.ms_since(at) >= keep_ms);
             let has_ended = has_ended || is_injected(Mutation::FollowerUnpinsAtOnce);
-            if is_confirmed && has_ended || is_over && used > budget(config.max_size) {
+            if has_ended || is_over && used > budget(config.max_size) {
                 used = used.saturating_sub(pin.bytes);
                 due.push(*rank);
             }
@@ -387,14 +402,16 @@ impl<'a> Pins<'a> {
                     return Ok(Some(entry));
                 }
             }
-            let Some(id) = lane
-                .pages
-                .pop_last()
-                .and_then(|at| plan.version.pages.get(at as usize))
-            else {
+            let page = match progress {
+                Progress::Retry => lane.pages.iter().choose(&mut rand::rng()),
+                _ => lane.pages.last(),
+            };
+            let page = page.copied().and_then(|at| lane.pages.take(&at));
+            let Some(id) = page.and_then(|at| plan.version.pages.get(at as usize)) else {
                 break;
             };
             lane.entries = read_page(self.shared, id).await?.unwrap_or_default();
+            lane.entries.shuffle(&mut rand::rng());
         }
         Ok(None)
     }

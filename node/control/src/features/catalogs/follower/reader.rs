@@ -121,6 +121,8 @@ pub(super) struct Reader<'a> {
     /// Blocks of the complete catalog.
     in_use: BTreeSet<BlockId>,
     searched_at: Option<Instant>,
+    /// Result of the last search in the DHT.
+    found: Option<Vec<u8>>,
     connections: JoinSet<()>,
 }
 
@@ -148,6 +150,7 @@ impl<'a> Reader<'a> {
             stored,
             in_use: BTreeSet::new(),
             searched_at: None,
+            found: None,
             connections: JoinSet::new(),
         };
         if let Some(record) = newest
@@ -280,30 +283,30 @@ impl<'a> Reader<'a> {
         {
             error = outdated(newest);
         }
-        let interval = if self.newest.is_some() {
-            SEARCH_INTERVAL
-        } else {
+        let is_only_way = origins.is_empty();
+        // A node that has just started may not know the DHT yet.
+        let is_urgent = self.newest.is_none() || is_only_way && self.found.is_none();
+        let interval = if is_urgent {
             POLL_INTERVAL
+        } else {
+            SEARCH_INTERVAL
         };
-        if self.searched_at.is_some_and(|at| at.elapsed() < interval) {
-            // Without gateways, the result of the last search holds until the next one.
-            let last = shared
-                .status
-                .borrow()
-                .catalog_error
-                .clone()
-                .filter(|_| error.is_empty());
-            let newest = self.newest.clone().filter(|_| error.is_empty());
-            return newest.ok_or(last.unwrap_or(error));
+        if self.searched_at.is_none_or(|at| at.elapsed() >= interval) {
+            if !error.is_empty() {
+                shared.confirmed.send_replace(None);
+                shared.report(|status| status.catalog_error = Some(error.clone()));
+            }
+            self.searched_at = Some(Instant::now());
+            let found = timeout(SEARCH_TIMEOUTS[1], shared.ipfs.name_records(key)).await;
+            let found = ipns::newest(key, found.unwrap_or_default(), wall_clock());
+            self.found = found.map(|record| record.bytes);
         }
-        if !error.is_empty() {
-            shared.confirmed.send_replace(None);
-            shared.report(|status| status.catalog_error = Some(error.clone()));
-        }
-        self.searched_at = Some(Instant::now());
-        let found = timeout(SEARCH_TIMEOUTS[1], shared.ipfs.name_records(key)).await;
-        let found = ipns::newest(key, found.unwrap_or_default(), wall_clock());
-        let found = found.and_then(|record| self.check("DHT", record.bytes).ok());
+        // The DHT keeps a record for days, so a known one does not outweigh the failure of all gateways.
+        let found = self
+            .found
+            .clone()
+            .filter(|bytes| is_only_way || *bytes != self.saved);
+        let found = found.and_then(|bytes| self.check("DHT", bytes).ok());
         found.ok_or_else(|| match error.is_empty() {
             true => {
                 "the DHT has no current record of the catalog; use an address with a gateway".into()

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 use super::{
     FollowError, PinCounts, PinState, Shared,
     reader::Version,
-    store::{self, NODE, OWNED, OwnedPin, UNSELECTED, block_key},
+    store::{self, Change, NODE, OWNED, OwnedPin, UNSELECTED, block_key},
 };
 use crate::config::follower::Share;
 
@@ -120,37 +120,35 @@ pub(super) fn node_error(error: impl std::fmt::Display) -> FollowError {
 }
 
 impl Inventory {
-    /// Reads the database and the IPFS node.
-    pub(super) async fn read(shared: &Shared) -> Result<Self, FollowError> {
+    /// Reads the IPFS node and the database, and corrects the latter. No fetch may run.
+    pub(super) async fn open(shared: &Shared) -> Result<Self, FollowError> {
+        let (inventory, corrections) = Self::read(shared).await?;
+        shared.store.write(corrections).await?;
+        Ok(inventory)
+    }
+
+    /// Reads the IPFS node and the database. Also returns the corrections that the database needs.
+    pub(super) async fn read(shared: &Shared) -> Result<(Self, Vec<Change>), FollowError> {
         let mut inventory = Self {
             node: shared.ipfs.id().await.map_err(node_error)?.id,
             present: BTreeMap::new(),
             owned: BTreeMap::new(),
         };
-        inventory.read_owned(shared).await?;
+        let mut corrections = inventory.read_owned(shared).await?;
         let mut pins = shared.ipfs.pins().await.map_err(node_error)?;
-        let mut found = Vec::new();
         while let Some((cid, mode)) = pins.try_next().await.map_err(node_error)? {
             let rank = inventory.rank(&cid);
             inventory.present.insert(rank, mode);
             if shared.owns_node() && !inventory.owned.contains_key(&rank) {
-                let (entry, replaces_direct) = (CatalogEntry::new(cid, 0, mode), false);
-                found.push(store::row(
-                    OWNED,
-                    &rank,
-                    &OwnedPin {
-                        entry,
-                        replaces_direct,
-                    },
-                ));
+                let pin = OwnedPin::new(CatalogEntry::new(cid, 0, mode));
+                corrections.push(store::row(OWNED, &rank, &pin));
                 inventory.owned.insert(rank, Owned::default());
             }
         }
-        shared.store.write(found).await?;
-        Ok(inventory)
+        Ok((inventory, corrections))
     }
 
-    async fn read_owned(&mut self, shared: &Shared) -> Result<(), FollowError> {
+    async fn read_owned(&mut self, shared: &Shared) -> Result<Vec<Change>, FollowError> {
         let (store, owned) = (&shared.store, &mut self.owned);
         let rank = |key: &[u8]| Rank::try_from(key).unwrap_or_default();
         let scan = store.scan(OWNED, |key, value| {
@@ -168,7 +166,7 @@ impl Inventory {
         scan.await?;
         let node = Some(self.node.as_bytes().to_vec());
         if store.get(NODE.to_vec()).await? == node {
-            return Ok(());
+            return Ok(Vec::new());
         }
         // The same CIDs on another node may be pins of its user.
         if !owned.is_empty() {
@@ -178,9 +176,7 @@ impl Inventory {
         let forgotten = std::mem::take(owned)
             .into_keys()
             .flat_map(|rank| store::removal(&rank));
-        store
-            .write(forgotten.chain([(NODE.to_vec(), node)]).collect())
-            .await
+        Ok(forgotten.chain([(NODE.to_vec(), node)]).collect())
     }
 
     pub(super) fn is_of_node(&self, node: &PeerId) -> bool {

@@ -58,6 +58,19 @@ pub(super) struct OwnedPin {
     /// Whether the pin replaces a direct pin of the user, which returns afterwards.
     #[serde(rename = "d")]
     pub(super) replaces_direct: bool,
+    /// Name that Kubo reports for the pin, if it is not that of the follower.
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub(super) kubo_name: Option<String>,
+}
+
+impl OwnedPin {
+    pub(super) fn new(entry: CatalogEntry) -> Self {
+        Self {
+            entry,
+            replaces_direct: false,
+            kubo_name: None,
+        }
+    }
 }
 
 pub(super) fn block_key(id: &BlockId) -> Vec<u8> {

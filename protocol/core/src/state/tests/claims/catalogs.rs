@@ -4,6 +4,7 @@ use super::{
     TestState, add_claim, add_request, at_level, cid, claims_on, deploy, name_key, name_record,
     named, owners, peer, spec, target,
     tenants::{request, set},
+    transfer::import,
 };
 use crate::{
     catalog::{Catalog, CatalogChange, CatalogProblem, FORMER_ROOT_MS, Selection},
@@ -199,4 +200,32 @@ fn catalog_needs_its_level_its_key_and_its_own_name() {
             .to_string()
             .contains("other settings")
     );
+}
+
+#[test]
+fn restored_root_is_neither_listed_nor_permanent() {
+    let mut old = with_catalog();
+    old.pin(named(1, "own"), &[1]);
+    publish(&mut old, 2);
+    publish(&mut old, 3);
+    let new = import(&old);
+    assert_eq!(
+        listed(&new, &Selection::default()),
+        [(1, PinMode::Recursive, "own".into())]
+    );
+    assert!(
+        claims_on(&new, 3)
+            .iter()
+            .all(|claim| claim.spec.expire_at.is_some())
+    );
+}
+
+#[test]
+fn renamed_pin_leaves_although_a_name_keeps_it() {
+    let (mut cluster, selection) = (at_level(3, LEVEL_CATALOGS), catalog("public").selection);
+    cluster.pin(named(1, "public/a"), &[1]);
+    super::publish(&mut cluster, 1);
+    assert_eq!(listed(&cluster, &selection).len(), 1);
+    cluster.pin(named(1, "private/a"), &[1]);
+    assert_eq!(listed(&cluster, &selection), []);
 }

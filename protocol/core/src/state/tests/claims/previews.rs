@@ -6,7 +6,7 @@ use super::{
     transfer::import,
 };
 use crate::{
-    claim::{ClaimCommand, Deployment, Owner},
+    claim::{Claim, ClaimCommand, Deployment, Owner},
     command::{Command, LEVEL_PREVIEWS, LEVEL_TENANTS, Rejection},
     limits::PREVIEWS_PER_SITE_MAX,
     site::Preview,
@@ -165,4 +165,14 @@ fn tenant_has_previews_only_of_own_sites() {
     assert!(refusal.unwrap().to_string().contains("live version"));
     cluster.apply_ok(act("a", TenantAction::Remove { purge: true }));
     assert_eq!((hosts(&cluster), owners(&cluster, 1)), (vec![], vec![]));
+}
+
+#[test]
+fn preview_replaces_no_claim_of_a_restore() {
+    let cluster = with_preview(2, u64::MAX);
+    let saved = [1, 2].map(|n| Claim::new(Owner::Backup, spec(n, 1, 1)));
+    assert_eq!(
+        query::missing_claims(&cluster.model, &saved).unwrap(),
+        [&saved[1]]
+    );
 }
