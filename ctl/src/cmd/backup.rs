@@ -2,9 +2,9 @@
 
 mod companion;
 mod former;
+mod lines;
 mod records;
 
-use ipfs_cluster_ctl::files::partial_file::{PartialFile, with_suffix};
 use std::{
     fs::File,
     io::{self, BufWriter, Write},
@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
+use ipfs_cluster_ctl::files::partial_file::{PartialFile, with_suffix};
 use ipfs_cluster_protocol::{
     api::pin::PinOptions,
     site::Site,
@@ -23,7 +24,10 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use self::former::{FormerFiles, Lists};
-pub(super) use self::records::{drop_unrestorable, examine_pins, read_records};
+pub(super) use self::{
+    lines::PinLines,
+    records::{drop_unrestorable, examine_pins, read_records},
+};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
@@ -243,22 +247,16 @@ async fn write_pins<W: Write>(
         _ => CommandError::local("writing the backup", e),
     };
     let (mut pins, mut bytes, mut hasher) = (0, 0, Sha256::new());
-    let (mut rest, mut received) = (Vec::new(), 0);
+    let mut received = PinLines::default();
     let count_lines = |text: &[u8]| text.iter().filter(|byte| **byte == b'\n').count() as u64;
-    while let Some(mut chunk) = chunks.try_next().await? {
-        received += count_lines(&chunk);
+    while let Some(chunk) = chunks.try_next().await? {
+        let mut chunk = received.push(&chunk)?;
         if let Some(tenant) = &tenant {
-            rest.extend_from_slice(&chunk);
-            let end = chunk
-                .iter()
-                .rposition(|byte| *byte == b'\n')
-                .map_or(0, |at| rest.len() - chunk.len() + at + 1);
-            let lines = rest[..end].split_inclusive(|byte| *byte == b'\n');
+            let lines = chunk.split_inclusive(|byte| *byte == b'\n');
             chunk = lines
                 .filter_map(|line| select_line(line, tenant))
                 .flat_map(|line| line.into_iter().chain(*b"\n"))
                 .collect();
-            rest.drain(..end);
         }
         output.write_all(&chunk).map_err(failed)?;
         hasher.update(&chunk);
@@ -266,11 +264,7 @@ async fn write_pins<W: Write>(
         bytes += chunk.len() as u64;
     }
     output.flush().map_err(failed)?;
-    // A pin with many tenants has several lines.
-    if let Some(count) = count.filter(|count| *count > received) {
-        let cause = format!("the peer has sent {received} of {count} pins");
-        return Err(Error::Decode(cause).into());
-    }
+    received.finish(count)?;
     let report = BackupReport {
         pins,
         index,

@@ -1,6 +1,5 @@
 //! Files next to a backup. They are separate, because Go IPFS Cluster reads the file of the pins.
 
-use ipfs_cluster_ctl::files::partial_file::{replace_file, with_suffix};
 use std::{
     fs,
     io::{self, Write},
@@ -8,6 +7,7 @@ use std::{
 };
 
 use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::files::partial_file::{replace_file, with_suffix};
 use ipfs_cluster_protocol::api::input::decode_file;
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -1,9 +1,5 @@
 //! Backup in an export: the files that `backup` writes, for all pins or for selected ones.
 
-use ipfs_cluster_ctl::files::{
-    export::{BACKUPS, Manifest, PINS, RECORDS, store_backup},
-    partial_file::PartialFile,
-};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -13,10 +9,13 @@ use std::{
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::files::{
+    export::{BACKUPS, Manifest, PINS, RECORDS, store_backup},
+    partial_file::PartialFile,
+};
 use ipfs_cluster_protocol::{
     api::backup::RecordBackup,
     export::ExportedPin,
-    limits::JSON_BODY_BYTES_MAX,
     pin::{PinMode, PinType},
 };
 use sha2::{Digest, Sha256};
@@ -25,7 +24,7 @@ use super::directory::{read_error, write_error};
 use crate::{
     cmd::{
         CommandContext,
-        backup::{examine_pins, read_records},
+        backup::{PinLines, examine_pins, read_records},
     },
     exit::CommandError,
 };
@@ -101,33 +100,22 @@ impl Backup {
         accept(&records)?;
         let path = export.join(BACKUPS).join(PINS);
         let mut file = PartialFile::create(&path).map_err(|e| write_error(&path, e))?;
-        let (mut hasher, mut rest, mut received, mut written) = (Sha256::new(), Vec::new(), 0, 0);
+        let (mut hasher, mut received, mut written) = (Sha256::new(), PinLines::default(), 0);
         while let Some(chunk) = chunks.try_next().await? {
-            rest.extend_from_slice(&chunk);
-            let end = rest.iter().rposition(|b| *b == b'\n').map_or(0, |n| n + 1);
             let mut kept = Vec::new();
-            for line in rest[..end].split_inclusive(|byte| *byte == b'\n') {
-                received += 1;
+            for line in received
+                .push(&chunk)?
+                .split_inclusive(|byte| *byte == b'\n')
+            {
                 written += u64::from(match &context.tenant {
                     Some(tenant) => select_of_tenant(line, tenant, selected.as_mut(), &mut kept)?,
                     None => select(line, selected.as_mut(), &mut kept)?,
                 });
             }
-            rest.drain(..end);
-            if rest.len() > JSON_BODY_BYTES_MAX * 64 {
-                return Err(Error::Decode("pin too large".to_owned()).into());
-            }
             hasher.update(&kept);
             file.write_all(&kept).map_err(|e| write_error(&path, e))?;
         }
-        // A pin with many tenants has several lines.
-        if received < records.summary.pins {
-            let cause = format!(
-                "the peer has sent {received} of {} pins",
-                records.summary.pins
-            );
-            return Err(Error::Decode(cause).into());
-        }
+        received.finish(Some(records.summary.pins))?;
         records.records.retain(|_| selected.is_none());
         context.select_records(&mut records)?;
         records.summary.pins = written;
