@@ -127,7 +127,7 @@ def go_seconds(cluster: Publisher, program: Path, cids: list[str], remaining: se
     (home / "follower/peerstore").write_text(f"{listen}/p2p/{peer}\n")
     rest = free_port()
     env = settings(rest, loopback()) | {"IPFS_CLUSTER_PATH": str(home)}
-    start, known = time.monotonic(), set()
+    start, known = time.monotonic(), set[str]()
     cluster.spawn(program.with_name("ipfs-cluster-follow"), "follower", "run", env=env)
     cluster.wait_until("the Go follower", lambda: request(rest, "/version"))
     while known != remaining and (seconds := time.monotonic() - start) < GO_SECONDS_MAX:

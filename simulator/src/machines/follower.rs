@@ -25,7 +25,7 @@ pub(crate) const KEEP_REMOVED: Duration = Duration::from_secs(15);
 const VIEW_INTERVAL: Duration = Duration::from_secs(1);
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(20);
 
-/// What a follower has at one time.
+/// State of a follower at one time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FollowerView {
     /// Time before the reads.
@@ -33,9 +33,11 @@ pub(crate) struct FollowerView {
     pub(crate) status: FollowStatus,
     /// Pins as the follower lists them.
     pub(crate) states: BTreeMap<Cid, PinState>,
+    /// Listed sizes of these pins.
+    pub(crate) sizes: BTreeMap<Cid, u64>,
     /// Pins of the IPFS node, after that list.
     pub(crate) pins: BTreeSet<Cid>,
-    /// Those of them that lack a block.
+    /// Pins that lack a block.
     pub(crate) incomplete: BTreeSet<Cid>,
 }
 
@@ -97,6 +99,7 @@ impl FollowerProgram {
             ..FollowerView::default()
         };
         let listed = follower.list(|entry, state| {
+            view.sizes.insert(entry.cid, entry.size);
             view.states.insert(entry.cid, state);
             Ok(())
         });

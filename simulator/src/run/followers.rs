@@ -29,7 +29,7 @@ use crate::{
     world::{HostId, Micros, Rng},
 };
 
-/// Sizes and shares that the followers take in turn. The small size has room for a part of the pins.
+/// Sizes and shares that the followers take in turn. The small size holds only a part of the pins.
 const KINDS: [(u64, &str); 5] = [
     (LARGE, "1/1"),
     (LARGE, "1/1"),
@@ -158,11 +158,14 @@ impl Follower {
                 && pin.spec.name.starts_with(self.catalog.1)
                 && !is_catalog_root(&pin.spec.name)
         };
-        let listed = BTreeMap::from_iter(
-            pins.iter()
-                .filter(is_listed)
-                .map(|pin| (pin.spec.cid, pin.spec.size)),
-        );
+        let listed =
+            BTreeMap::from_iter(pins.iter().filter(is_listed).map(|Pin { spec, .. }| {
+                match self.view.sizes.get(&spec.cid) {
+                    // The pin of a sharded upload has no size.
+                    Some(size) if spec.pin_type == PinType::Meta => (spec.cid, *size),
+                    _ => (spec.cid, spec.size),
+                }
+            }));
         if status.root.is_none() || !states.keys().eq(listed.keys()) {
             return Err(format!(
                 "lists {} pins instead of {}: {status:?}",

@@ -77,10 +77,8 @@ fn follower_tracks_selected_pins_through_a_crash_of_the_leader() {
             ],
         );
         assert_eq!(counted, "catalog archive would list 3 pins, 700 kB\n");
-        assert_eq!(
-            ctl(peer, &["key", "ls"]) + &ctl(peer, &["catalog", "ls"]),
-            ""
-        );
+        assert_eq!(get(peer, "/names").await.to_string(), "[]");
+        assert_eq!(ctl(peer, &["catalog", "ls"]), "");
 
         let address = create(&cluster.peers, &["--meta=public=yes"]);
         let mut follower = Follower::default();
@@ -168,10 +166,14 @@ fn new_cluster_imports_the_exports_of_two_shares() {
             } else {
                 ""
             };
-            files.push((
-                add(&old.peers[0], &format!("name=n{number}{shards}"), &bytes).await,
-                bytes,
-            ));
+            // The response to a sharded upload starts with the shards.
+            add(&old.peers[0], &format!("name=n{number}{shards}"), &bytes).await;
+            let pin = get(
+                &old.peers[0],
+                &format!("/allocations?filter=pin,meta-pin&name=n{number}"),
+            )
+            .await;
+            files.push((pin["cid"].as_str().unwrap().to_owned(), bytes));
         }
         let address = create(&old.peers, &["--all", "--with-names"]);
         ctl(

@@ -235,7 +235,7 @@ fn gateway_check_cat_and_proxy_agree() {
         let names = "index.html 404.html free by-cid by-path by-site by-alias listed any.exe \
                      dir/a docs/a docs/b docs/index.html exact/a pages/index.html all/a all/b";
         let mut files = Vec::from_iter(names.split(' ').map(|name| (name, name)));
-        let redirects = "/rewritten /by-site 200\n/missing /by-site 404";
+        let redirects = "/rewritten /by-site 200\n/missing /by-site 404\n/gone /by-cid 404";
         files.extend([("empty", ""), ("_redirects", redirects)]);
         let former = [("index.html", ""), ("old.js", "old"), ("kept.js", "kept")];
         deploy(peer, &former).await;
@@ -296,6 +296,7 @@ async fn assert_substitutes_are_denied(peer: &Peer) {
         for (path, status, hidden) in [
             ("rewritten", 410, "by-site"),
             ("missing", 404, "by-site"),
+            ("gone", 404, "by-cid"),
             ("unknown", 404, "404.html"),
             ("old.js", 410, "old"),
             ("kept.js", 200, ""),

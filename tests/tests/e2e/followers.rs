@@ -321,7 +321,18 @@ fn follower_recovers_from_a_damaged_database_and_damaged_blocks() {
         assert!(follower.log().contains("set damaged database aside"));
         follower.kill();
 
-        fs::remove_dir_all(follower.dir().join("ipfs/blocks")).unwrap();
+        for dir in fs::read_dir(follower.dir().join("ipfs/packs")).unwrap() {
+            for pack in fs::read_dir(dir.unwrap().path()).into_iter().flatten() {
+                let path = pack.unwrap().path();
+                let mut bytes = fs::read(&path).unwrap();
+                bytes
+                    .iter_mut()
+                    .skip(1000)
+                    .step_by(100_000)
+                    .for_each(|byte| *byte ^= 1);
+                fs::write(path, bytes).unwrap();
+            }
+        }
         let export = follower.dir().with_file_name("export");
         let export = ["--export", export.to_str().unwrap()];
         let (code, text) = follower.run(&export);

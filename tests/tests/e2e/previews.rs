@@ -126,7 +126,12 @@ fn token_of_site_makes_preview_live_by_cid() {
                 "--site=example.test",
             ],
         );
-        let site = |args: &[&str]| ctl(peer, &[&["--token", token.trim(), "site"], args].concat());
+        let site = |args: &[&str]| {
+            ctl(
+                peer,
+                &[&["--force-http", "--token", token.trim(), "site"], args].concat(),
+            )
+        };
         site(&[
             "deploy",
             "--preview=a",

@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use ipfs_cluster_protocol::content::EMPTY_DIRECTORY;
 use ipfs_cluster_tests::{Cluster, Follower, Setup, http, random_bytes, run_test, wait_until};
 use serde_json::Value;
 
@@ -14,10 +15,12 @@ fn rpc(kubo: &KuboDaemon) -> String {
     format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port())
 }
 
-/// Returns the sorted pins of a type.
+/// Returns the sorted pins of a type, except the one of each new node.
 fn pins(kubo: &KuboDaemon, kind: &str) -> Vec<String> {
     let list = kubo.run(&["pin", "ls", "--quiet", "--type", kind]);
-    sorted(Vec::from_iter(list.lines()))
+    sorted(Vec::from_iter(
+        list.lines().filter(|cid| *cid != EMPTY_DIRECTORY),
+    ))
 }
 
 fn sorted(cids: Vec<&str>) -> Vec<String> {

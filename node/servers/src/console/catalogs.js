@@ -21,7 +21,7 @@ function row(catalog) {
   return [html`<b>${name}</b>`, selection(settings),
     html`${amount(catalog)}${unsized ? html`<p class="quiet">Followers wait for the size of ${count(unsized, 'pin')}.</p>` : ''}`,
     html`${time(at) ?? 'Not yet'}${problem && html`<p class="warn"><b>Outdated.</b> ${sentence(problem)}</p>`}`,
-    copyable(address, address.replace(/[^/]+$/, short), `the address of ${name}`), buttons(act('removeCatalog', 'Remove…', name, 'admin', name))];
+    copyable(address, short(address.replace(/.*\//, '')), `the address of ${name}`), buttons(act('removeCatalog', 'Remove…', name, 'admin', name))];
 }
 
 /** @type {View} */

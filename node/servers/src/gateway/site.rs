@@ -214,6 +214,7 @@ impl GatewayService {
             is_direct: false,
             is_substitute: false,
         };
+        let plain = |status: StatusCode| passing(response::text(status, format!("{status}\n")));
         let mut whole = request.clone();
         *whole.uri_mut() = self.allowed_uri(site, uri.path(), uri.query())?;
         let wants_blocks = GatewayRequest::parse(&whole).is_ok_and(|parsed| !parsed.takes_files());
@@ -238,14 +239,11 @@ impl GatewayService {
         }
         Ok(match decision {
             Decision::File(status, file) => {
-                // Complaints name a page by its address without the extension.
-                if let Some(clean) = file.strip_suffix(".html")
-                    && let Err(denied) = self.allowed_uri(site, clean, None)
-                    && (self.allowed_uri(site, &format!("{clean}{SIBLING_SUFFIX}"), None)).is_ok()
-                {
-                    return Err(denied);
-                }
-                let inner = self.allowed_uri(site, &file, download_query(uri).as_deref())?;
+                let inner = match self.allowed_page(site, &file, download_query(uri).as_deref()) {
+                    // Only the error page is denied, not the requested path.
+                    Err(_) if !status.is_success() => return Ok(plain(status)),
+                    inner => inner?,
+                };
                 let inner = file_request(request, inner, status == StatusCode::OK);
                 let mut response = handle(&self.node, &source, &inner, Some(site.mount(""))).await;
                 if response.status() == StatusCode::OK {
@@ -263,9 +261,25 @@ impl GatewayService {
                 status,
                 &with_query(&to, uri.query().unwrap_or_default()),
             )),
-            Decision::Error(status) => passing(response::text(status, format!("{status}\n"))),
+            Decision::Error(status) => plain(status),
             _ => return Err(ApiError::internal("unknown kind of response")),
         })
+    }
+
+    /// Returns the URI of a page unless it is denied. Complaints often name it without its extension.
+    fn allowed_page(
+        &self,
+        site: &Website,
+        file: &str,
+        query: Option<&str>,
+    ) -> Result<Uri, ApiError> {
+        if let Some(clean) = file.strip_suffix(".html")
+            && let Err(denied) = self.allowed_uri(site, clean, None)
+            && (self.allowed_uri(site, &format!("{clean}{SIBLING_SUFFIX}"), None)).is_ok()
+        {
+            return Err(denied);
+        }
+        self.allowed_uri(site, file, query)
     }
 
     /// Returns a file of the latest former version that has it.

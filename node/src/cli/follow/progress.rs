@@ -57,7 +57,7 @@ impl Progress {
     }
 
     fn print(&self, line: &str) {
-        // A follower goes on without its log.
+        // A follower continues without its log.
         let _ = self.bar.suspend(|| writeln!(io::stderr(), "{line}"));
     }
 

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, ClusterError};
 
 /// Interval at which an unchanged page with unknown sizes is read again, and the time after a change in
-/// which each round does so. A learned size is no change of a pin.
+/// which each round does so. A learned size does not change a pin.
 const SIZE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the number of the first page from `from` on that has pins.

@@ -263,11 +263,12 @@ impl<'a> Files<'a> {
             }
             (Some(Target { status, to }), _) => match self
                 .page(&local_path(&to, visit.host).unwrap_or_default())
-                .await?
+                .await
             {
-                Some(file) => return Ok((Decision::File(status, file), basis)),
-                None if status.is_success() => StatusCode::NOT_FOUND,
-                None => status,
+                Ok(Some(file)) => return Ok((Decision::File(status, file), basis)),
+                Ok(None) | Err(IpfsError::Denied { .. }) if !status.is_success() => status,
+                Ok(None) => StatusCode::NOT_FOUND,
+                Err(error) => return Err(error),
             },
         };
         let page = self.error_page(visit.path).await?;

@@ -48,7 +48,7 @@ const ERROR_CHARS_MAX: usize = 400;
 
 /// Pages with waiting pins, and the waiting pins of the page in progress.
 #[derive(Debug, Default)]
-struct Lane {
+struct PageQueue {
     pages: BTreeSet<u32>,
     entries: Vec<CatalogEntry>,
 }
@@ -72,8 +72,8 @@ pub(super) struct Pins<'a> {
     adoption_waits: bool,
     /// Bytes of the owned pins and of the running attempts.
     used: u64,
-    first_attempts: Lane,
-    retries: Lane,
+    first_attempts: PageQueue,
+    retries: PageQueue,
     jobs: JoinSet<Fetched>,
     /// Running attempts with the bytes that they add to `used`.
     running: BTreeMap<Rank, (u64, Signals)>,
@@ -120,8 +120,8 @@ impl<'a> Pins<'a> {
             unfinished: BTreeSet::new(),
             adoption_waits: false,
             used: 0,
-            first_attempts: Lane::default(),
-            retries: Lane::default(),
+            first_attempts: PageQueue::default(),
+            retries: PageQueue::default(),
             jobs: JoinSet::new(),
             running: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -360,7 +360,7 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Queues the failed pins whose pause is over, and those that have room now.
+    /// Queues the failed pins whose pause is over, and those that fit now.
     fn resume_waiting(&mut self) {
         let (room, now) = (
             budget(self.shared.config.max_size).saturating_sub(self.used),
@@ -372,7 +372,7 @@ impl<'a> Pins<'a> {
                 .is_none_or(|f: &Failure| f.retry_at <= now)
         };
         for slot in self.plan.iter_mut().flat_map(|plan| &mut plan.slots) {
-            let (progress, lane) = match slot.progress {
+            let (progress, queue) = match slot.progress {
                 Progress::NoRoom if slot.cost <= room => {
                     (Progress::Queued, &mut self.first_attempts)
                 }
@@ -380,7 +380,7 @@ impl<'a> Pins<'a> {
                 _ => continue,
             };
             slot.progress = progress;
-            lane.pages.insert(slot.page);
+            queue.pages.insert(slot.page);
         }
     }
 
@@ -389,12 +389,12 @@ impl<'a> Pins<'a> {
         &mut self,
         progress: Progress,
     ) -> Result<Option<CatalogEntry>, FollowError> {
-        let lane = match progress {
+        let queue = match progress {
             Progress::Retry => &mut self.retries,
             _ => &mut self.first_attempts,
         };
         while let Some(plan) = &self.plan {
-            while let Some(entry) = lane.entries.pop() {
+            while let Some(entry) = queue.entries.pop() {
                 let slot = plan
                     .position(&self.inventory.rank(&entry.cid))
                     .map(|at| plan.slots[at]);
@@ -403,15 +403,15 @@ impl<'a> Pins<'a> {
                 }
             }
             let page = match progress {
-                Progress::Retry => lane.pages.iter().choose(&mut rand::rng()),
-                _ => lane.pages.last(),
+                Progress::Retry => queue.pages.iter().choose(&mut rand::rng()),
+                _ => queue.pages.last(),
             };
-            let page = page.copied().and_then(|at| lane.pages.take(&at));
+            let page = page.copied().and_then(|at| queue.pages.take(&at));
             let Some(id) = page.and_then(|at| plan.version.pages.get(at as usize)) else {
                 break;
             };
-            lane.entries = read_page(self.shared, id).await?.unwrap_or_default();
-            lane.entries.shuffle(&mut rand::rng());
+            queue.entries = read_page(self.shared, id).await?.unwrap_or_default();
+            queue.entries.shuffle(&mut rand::rng());
         }
         Ok(None)
     }

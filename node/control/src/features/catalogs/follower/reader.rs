@@ -67,7 +67,7 @@ pub(super) struct Version {
 #[derive(Debug, Clone, Copy)]
 struct Stored {
     bytes: u32,
-    /// Number of entries, or 0 if the block is no page.
+    /// Number of entries, or 0 if the block is not a page.
     entries: u32,
 }
 
@@ -370,7 +370,7 @@ impl<'a> Reader<'a> {
             match (entries > CATALOG_PINS_MAX, bytes > PAGES_BYTES_MAX) {
                 (false, false) => Ok(()),
                 (true, _) => Err(too_many_pins()),
-                (_, true) => Err(CatalogError::Invalid("its pages exceed 512 MiB".to_owned())),
+                (_, true) => Err(CatalogError::Invalid("the pages exceed 512 MiB".to_owned())),
             }
         };
         for id in pages {

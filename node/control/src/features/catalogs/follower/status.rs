@@ -28,7 +28,7 @@ pub struct FollowStatus {
     pub published_at: Option<Timestamp>,
     /// Number of the pins in the catalog.
     pub listed_pins: u64,
-    /// Their size in bytes.
+    /// Size of these pins in bytes.
     pub listed_bytes: u64,
     /// Number of the pages of a new catalog that the follower still has to read.
     pub pages_left: u64,
@@ -51,11 +51,11 @@ pub struct FollowStatus {
 pub struct PinCounts {
     /// Pins that the follower wants: the sum of `pinned`, `queued`, `failed` and `waiting_for_room`.
     pub selected: u64,
-    /// Their size in bytes.
+    /// Size of these pins in bytes.
     pub selected_bytes: u64,
     /// Selected pins that the node has.
     pub pinned: u64,
-    /// Their size in bytes.
+    /// Size of these pins in bytes.
     pub pinned_bytes: u64,
     /// Selected pins before or in their first attempt.
     pub queued: u64,
@@ -188,7 +188,7 @@ impl FollowStatus {
         problems.map(|problem| printable(&problem)).collect()
     }
 
-    /// Returns the advice for a follower that has room for only a part of its pins.
+    /// Returns the advice for a follower that can store only a part of its pins.
     #[must_use]
     pub fn size_warning(&self) -> Option<String> {
         (self.pins.over_budget > 0).then(|| {
