@@ -1,6 +1,6 @@
 //! Headers, clean URLs, compression and health of websites.
 
-use ipfs_cluster_tests::{Cluster, Peer, wait_until};
+use ipfs_cluster_tests::{Cluster, Peer, random_cid, wait_until};
 
 use crate::{
     run_test,
@@ -195,5 +195,28 @@ fn errors_of_visitors_are_problems() {
         .await;
         peer.wait_for_ctl(&["site", "ls"], "/a redirects in a loop")
             .await;
+    });
+}
+
+#[test]
+fn rollbacks_skip_bad_version_and_outage_is_503() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        for step in ["good", "bad", "", "third", "fourth", "", ""] {
+            match step {
+                "" => ctl(peer, &["site", "rollback", "example.test"]),
+                page => deploy(peer, &[("index.html", page)]).await,
+            };
+        }
+        ctl(
+            peer,
+            &["site", "set", "--force", "lost.test", &random_cid()],
+        );
+        assert_pages(
+            peer,
+            &[("example.test/", 200, "good"), ("lost.test/", 503, "")],
+        )
+        .await;
     });
 }

@@ -37,6 +37,7 @@ fn is_hexadecimal(word: &str) -> bool {
     word.len() >= HASH_LEN
         && word.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
         && changes.count() >= 2
+        && !(word.contains("feb20") || word.contains("dec20"))
 }
 
 /// People name images and fonts more freely than scripts, so these need more disorder.
@@ -80,7 +81,7 @@ mod tests {
         let chosen = "/index.html /_astro/a.html /assets/app-settings.js /assets/app-Settings.js /assets/Roboto-SemiBold.woff2 \
             /photo-20240101.jpg /scan-20240101a.png /assets/jquery-3.7.1.min.js /assets/team-Photo123.png /data.3f2a9c1b.json \
             /assets/bg-1920x720.png /sw.js /deadbeef.js /assets/app-NavBarV2.png.html /assets/index-Settings.js /é.js \
-            /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png";
+            /banner-01feb2024.png /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png";
         for (paths, expected) in [(hashed, true), (chosen, false)] {
             for path in paths.split_whitespace() {
                 assert_eq!(has_hash(path), expected, "{path}");

@@ -6,12 +6,13 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use ipfs_cluster_control::cluster::ClusterError;
 use ipfs_cluster_control::features::sites::{
     files::{Basis, Decision, Files, Rules},
     pattern::{Visit, normalize},
     redirects::{Dialect, with_query},
 };
-use ipfs_cluster_ipfs::{IpfsNode, denylist::SIBLING_SUFFIX};
+use ipfs_cluster_ipfs::{IpfsError, IpfsNode, denylist::SIBLING_SUFFIX};
 use ipfs_cluster_protocol::api::query::{Query, unescape};
 use tokio::time::timeout;
 
@@ -39,6 +40,9 @@ const PATH_BYTES_MAX: usize = 4096;
 
 /// `Cache-Control` of files with a hash in their name.
 const YEAR_CACHE: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
+
+/// Status while no peer has a block of a website. After a 404, search engines would drop the page.
+const MISSING_BLOCK: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 /// Response before the headers of the website.
 struct Reply {
@@ -129,7 +133,14 @@ impl GatewayService {
             (Ok((response, true)), Some(key)) => self.pages.keep(key, removals, response).await,
             (Ok((response, _)), _) => response,
             (Err(error), _) => {
+                let lacks_block = matches!(
+                    error,
+                    ApiError::Cluster(ClusterError::Ipfs(IpfsError::NotFound(_)))
+                );
                 let mut response = site.finish(error.gateway(), "", request.uri().path());
+                if lacks_block {
+                    *response.status_mut() = MISSING_BLOCK;
+                }
                 add_cors(response.headers_mut());
                 response
             }
@@ -246,9 +257,11 @@ impl GatewayService {
                 };
                 let inner = file_request(request, inner, status == StatusCode::OK);
                 let mut response = handle(&self.node, &source, &inner, Some(site.mount(""))).await;
-                if response.status() == StatusCode::OK {
-                    *response.status_mut() = status;
-                }
+                *response.status_mut() = match response.status() {
+                    StatusCode::OK => status,
+                    StatusCode::NOT_FOUND if status.is_success() => MISSING_BLOCK,
+                    other => other,
+                };
                 Reply {
                     response,
                     is_lasting: !may_be_former,

@@ -81,6 +81,16 @@ impl Headers {
                     .ok_or("a path such as /* must come before the headers")?;
                 return rule.add(line);
             }
+            // As a rule of its own, a wrapped source of a policy would take the headers below it.
+            let last = rules.last().and_then(|rule| rule.added.last());
+            if split_url(line).is_some_and(|(_, path)| path.is_empty())
+                && last.is_some_and(|(name, _)| name.as_str().contains("-policy"))
+            {
+                return Err(
+                    "write the whole value of a header on one line, or add a path to this URL"
+                        .into(),
+                );
+            }
             let pattern = parse_path(line);
             rules.push(Rule {
                 pattern: pattern.clone().ok(),
@@ -250,6 +260,15 @@ mod tests {
             }));
         lines.sort();
         (lines, errors.to_string())
+    }
+
+    #[test]
+    fn wrapped_policy_is_an_error() {
+        let text =
+            "/*\n Content-Security-Policy: default-src\n  https://b.test\n X-Frame-Options: DENY";
+        let (lines, errors) = headers(text, "/", true);
+        assert!(errors.contains("on one line"), "{errors}");
+        assert!(lines.contains(&"x-frame-options: DENY".to_owned()));
     }
 
     #[test]

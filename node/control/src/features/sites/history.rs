@@ -81,8 +81,12 @@ impl Sites {
         let (host, live) = (site.host.clone(), site.history.live);
         let text = text.map(|text| text.trim().to_owned());
         // After an earlier rollback, the versions in between were bad.
-        let previous = site.history.recent.first().map(|former| former.number);
-        let below = previous.map_or(live, |number| live.min(number + 1));
+        let previous = site
+            .history
+            .recent
+            .iter()
+            .find(|former| former.number < live);
+        let below = previous.map_or(live, |former| former.number + 1);
         let read = move |state: &dyn StateRead| {
             let Some(text) = text else {
                 return Ok(query::newest_versions(state, &host, below, 1)?.pop());

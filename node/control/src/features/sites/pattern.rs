@@ -8,6 +8,8 @@ use ipfs_cluster_protocol::api::{query::unescape, site::parse_host};
 
 /// Maximum length of a text after its placeholders are replaced. Repeated ones multiply the length of a path.
 const FILLED_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of placeholders in a path.
+pub(super) const PLACEHOLDERS_MAX: usize = 64;
 
 /// Returns the same form for all spellings of a path, so that no spelling evades a rule.
 #[must_use]
@@ -90,7 +92,7 @@ impl Pattern {
         let host = host.map(|host| parse_host(host).unwrap_or_else(|_| host.to_owned()));
         let path = normalize(path);
         // Each placeholder takes time for each colon of a target, and each asterisk takes memory.
-        if path.matches("/:").count() > 64 || path.matches('*').count() > 8 {
+        if path.matches("/:").count() > PLACEHOLDERS_MAX || path.matches('*').count() > 8 {
             return Err("a path has at most 64 placeholders and 8 asterisks");
         }
         let mut pieces = path.split('*').map(str::to_owned);

@@ -9,7 +9,7 @@ use http::StatusCode;
 use ipfs_cluster_protocol::api::{error::truncate_for_error, query::escape_component};
 
 use super::{
-    pattern::{Pattern, Visit, normalize, split_url},
+    pattern::{PLACEHOLDERS_MAX, Pattern, Visit, normalize, split_url},
     rule_file::{Errors, check_encoding},
 };
 
@@ -171,7 +171,10 @@ impl Rule {
             Dialect::Site if to.starts_with("/.netlify/") => {
                 return Err("functions of Netlify are not supported".into());
             }
-            Dialect::Site => fields.iter().try_for_each(|field| check_encoding(field))?,
+            Dialect::Site => {
+                fields.iter().try_for_each(|field| check_encoding(field))?;
+                check_placeholders(from, to)?;
+            }
         }
         Ok(Some(Self {
             from: Pattern::parse(from)?,
@@ -179,6 +182,35 @@ impl Rule {
             status,
             is_forced,
         }))
+    }
+}
+
+/// Refuses a target that would send visitors to the name of a placeholder instead of its value.
+fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
+    if from.ends_with('*') && to.ends_with("/*") {
+        return Err("write :splat instead of the asterisk in TO".into());
+    }
+    let (host, path) = split_url(from).unwrap_or(("", from));
+    let keys = host
+        .split('.')
+        .chain(path.split('/'))
+        .filter_map(|name| name.strip_prefix(':'));
+    let keys = Vec::from_iter(keys.take(PLACEHOLDERS_MAX));
+    let is_known = |used: &str| {
+        keys.iter()
+            .chain(&["splat"])
+            .any(|key| used.starts_with(key))
+    };
+    match to
+        .split("/:")
+        .skip(1)
+        .find(|used| !keys.is_empty() && !is_known(used))
+    {
+        Some(used) => Err(format!(
+            "FROM has no placeholder :{}; a placeholder is a whole name between slashes",
+            truncate_for_error(used.split('/').next().unwrap_or_default())
+        )),
+        None => Ok(()),
     }
 }
 
@@ -308,6 +340,26 @@ mod tests {
                 assert_eq!(find(&rules, path, true), None);
             }
         }
+    }
+
+    #[test]
+    fn unknown_placeholder_is_an_error() {
+        for (line, cause) in [
+            ("/:year/:slug.html /blog/:slug", "no placeholder :slug;"),
+            ("/o/:a /blog/:b/c", "no placeholder :b;"),
+            ("/o/* /blog/*", "write :splat"),
+        ] {
+            assert!(parse(line, Dialect::Site).1.contains(cause), "{line}");
+            assert_eq!(parse(line, Dialect::Specification).1, "");
+        }
+        assert_eq!(
+            parse(
+                "/a https://b.test/:f:/g\n/:a/* /:a.html/:splat",
+                Dialect::Site
+            )
+            .1,
+            ""
+        );
     }
 
     #[test]

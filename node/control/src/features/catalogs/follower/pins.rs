@@ -164,7 +164,7 @@ impl<'a> Pins<'a> {
             self.start_fetches(*adopts).await?;
             if is_tick || is_outdated || self.running.is_empty() {
                 *adopts &=
-                    self.plan.is_none() || self.adoption_waits || !self.unfinished.is_empty();
+                    !self.is_confirmed() || self.adoption_waits || !self.unfinished.is_empty();
                 self.report();
                 tick_at = if is_tick {
                     Instant::now() + TICK
@@ -310,15 +310,21 @@ impl<'a> Pins<'a> {
         self.shared.store.write(changes).await
     }
 
+    /// Returns whether the plan is that of the current catalog.
+    fn is_confirmed(&self) -> bool {
+        let confirmed = *self.shared.confirmed.borrow();
+        self.plan
+            .as_ref()
+            .is_some_and(|plan| confirmed == Some(plan.version.cid))
+    }
+
     /// Unpins the kept pins whose time is over, and those that exceed a lowered `max_size`.
     async fn unpin_due(&mut self) -> Result<(), FollowError> {
-        let (config, Some(plan)) = (&self.shared.config, &self.plan) else {
-            return Ok(());
-        };
         // Without its cluster, the follower may have the last copy.
-        if *self.shared.confirmed.borrow() != Some(plan.version.cid) {
+        if !self.is_confirmed() {
             return Ok(());
         }
+        let config = &self.shared.config;
         let (now, keep_ms) = (wall_clock(), millis(config.keep_removed));
         let (mut used, is_over) = (self.used, self.used > config.max_size);
         let mut due = Vec::new();
