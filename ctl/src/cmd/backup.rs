@@ -26,7 +26,7 @@ use sha2::{Digest, Sha256};
 use self::former::{FormerFiles, Lists};
 pub(super) use self::{
     lines::PinLines,
-    records::{drop_unrestorable, examine_pins, read_records},
+    records::{drop_unrestorable, examine_pins, read_records, warn_of_catalogs},
 };
 use super::{
     CommandContext,

@@ -136,7 +136,8 @@ fn removed_catalog_returns_under_its_address() {
 
         // The backup has an older record than the follower.
         ctl(peer, &["catalog", "rm", "archive"]);
-        ctl(peer, &["restore", &backup]);
+        let (code, _, notes) = peer.ctl(&["restore", &backup]);
+        assert!(code == 0 && notes.contains("followers drop"), "{notes}");
         follower.until_pinned(&[&first, &second]).await;
         ctl(peer, &["catalog", "rm", "archive"]);
         ctl(peer, &["key", "rm", "--force", "catalog-archive"]);
@@ -267,5 +268,12 @@ fn follower_refuses_wrong_directories_and_flags() {
             assert!(code == 1 && text.contains(cause), "{args:?}: {text}");
         }
         assert!(!fs::exists(follower.dir()).unwrap());
+        fs::create_dir(follower.dir()).unwrap();
+        fs::write(follower.dir().join("follow.json"), r#"{"max-size": "1TB"}"#).unwrap();
+        let (code, text) = follower.run(&["--status"]);
+        assert!(
+            code == 1 && text.contains("unknown key in follow.json"),
+            "{text}"
+        );
     });
 }

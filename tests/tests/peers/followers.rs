@@ -105,6 +105,8 @@ pub(crate) fn share_kubo() {
             .until_status("0 of 0 pins selected; 0 pinned (0 B)\n")
             .await;
         assert_eq!(pins(&other, "recursive"), [direct.as_str()]);
+        drop(other);
+        follower.until_status("problem: IPFS node").await;
     });
 }
 

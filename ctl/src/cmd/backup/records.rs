@@ -166,6 +166,17 @@ pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
     });
 }
 
+/// Warns if catalogs are among the numbers of restored records. They may lack pins that only followers have.
+pub(in crate::cmd) fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
+    if restored.get("catalog").is_some_and(|count| *count > 0) {
+        eprintln!(
+            "warning: restored catalogs are public at once, and their followers drop each pin that \
+             they lack, by default after 24 hours; check `ipfs-cluster-ctl catalog ls`, and run \
+             `catalog rm` while followers have pins that you still need"
+        );
+    }
+}
+
 impl CommandContext {
     pub(super) async fn restore_records(
         &self,
@@ -181,6 +192,7 @@ impl CommandContext {
             let count = result.restored.get(kind).unwrap_or(&0);
             eprintln!("{count} of {all} {}s {verb}restored.", printable(kind));
         }
+        warn_of_catalogs(&result.restored);
         if !result.revoked_tokens.is_empty() {
             eprintln!(
                 "These tokens may have been revoked, and return only with --revoked-tokens: {}",

@@ -25,6 +25,8 @@ use super::{
 /// Name of the file with the settings.
 pub const FOLLOW_FILE: &str = "follow.json";
 const EMBEDDED: &str = "ipfs_connector.embedded";
+/// Keys of the address and the flags.
+const KEYS: [&str; 5] = ["address", "ipfs", "max_size", "share", "keep_removed"];
 /// Minimum of `max_size` in bytes.
 const SIZE_MIN: u64 = 10_000;
 
@@ -154,6 +156,18 @@ impl FollowerConfig {
     ) -> Result<Self, ConfigError> {
         check_directory(dir, disk)?;
         let mut document = read_file(dir, disk)?;
+        // With a misspelled size, the default would unpin content.
+        let mut unknown = document.unused_keys().0.into_iter();
+        if let Some(key) = unknown.find(|key| !KEYS.contains(&key.as_str())) {
+            return Err(ConfigError::Value {
+                key,
+                problem: format!("unknown key in {FOLLOW_FILE}"),
+                instead: format!(
+                    "use {}, or the sections cluster and {EMBEDDED}",
+                    KEYS.join(", ")
+                ),
+            });
+        }
         for (key, text) in flags {
             document.set(key, clean_value(text).into());
         }

@@ -129,6 +129,9 @@ impl List {
                 unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());
             }
+            if state == PinState::Kept {
+                eprintln!("included, although no longer selected: {}", entry.cid);
+            }
             let line = line(entry);
             hasher.update(&line);
             pins += 1;
@@ -289,7 +292,7 @@ pub(super) async fn write(
     }
     eprintln!("next: `ipfs-cluster-ctl import --wait {}`", dir.display());
     eprintln!(
-        "note: the pins have no metadata; after the last import, publish them with `catalog create --all`"
+        "note: the pins have no metadata, and followers drop what a new catalog lacks; count with `catalog create --dry-run` first"
     );
     Ok(if incomplete + list.unfetched == 0 {
         ExitCode::SUCCESS

@@ -147,7 +147,7 @@ impl CommandContext {
             .unwrap_or_default();
         if !is_running {
             problems.push(
-                "the follower does not run; start it with `ipfs-cluster-service follow`".into(),
+                format!("the follower does not run; start it with `ipfs-cluster-service --config {} follow`", dir.display())
             );
         } else if saved.is_none() {
             problems.push(format!(

@@ -27,6 +27,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
+        backup::warn_of_catalogs,
         bulk::{BulkAction, BulkJob, PinSource},
         export::scan_content,
         import::{
@@ -316,6 +317,7 @@ impl CommandContext {
         for (kind, count) in result.restored.iter().filter(|(_, count)| **count > 0) {
             eprintln!("{} {verb}restored.", counted(*count, &printable(kind)));
         }
+        warn_of_catalogs(&result.restored);
         let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {
             let records = counted(result.errors.len() as u64, "record");

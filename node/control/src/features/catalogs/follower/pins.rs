@@ -33,8 +33,8 @@ use super::{
 const WORKERS: usize = 16;
 /// Interval of the status, the retries and the unpins.
 const TICK: Duration = Duration::from_secs(1);
-/// Interval at which the follower lists the pins of the node, and minimum time between two collections.
-const COMPARISON_INTERVAL: Duration = Duration::from_secs(3600);
+/// Minimum time between two collections.
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
 /// Pause after a failure of the node or the database.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 /// First and longest pause after the failure of a pin.
@@ -141,7 +141,7 @@ impl<'a> Pins<'a> {
         let mut is_outdated = true;
         loop {
             let is_tick = tick_at <= Instant::now();
-            if is_tick && self.compared_at.elapsed() >= COMPARISON_INTERVAL {
+            if is_tick && self.compared_at.elapsed() >= self.comparison_interval() {
                 if !self.compare().await? {
                     return Ok(());
                 }
@@ -182,6 +182,13 @@ impl<'a> Pins<'a> {
                 () = sleep_until(tick_at) => false,
             };
         }
+    }
+
+    /// Returns the time between two lists of the pins: from 30 seconds to an hour for a million pins.
+    fn comparison_interval(&self) -> Duration {
+        let listed = self.shared.status.borrow().listed_pins;
+        let pins = listed.max(self.inventory.present.len() as u64);
+        Duration::from_secs((pins / 250).clamp(30, 3600))
     }
 
     /// Lists the pins of the node again, because its user may have removed some. Returns false for
@@ -353,7 +360,7 @@ impl<'a> Pins<'a> {
             started_at,
             task,
         } = &mut self.collection;
-        if *is_due && is_last && started_at.is_none_or(|at| at.elapsed() >= COMPARISON_INTERVAL) {
+        if *is_due && is_last && started_at.is_none_or(|at| at.elapsed() >= COLLECTION_INTERVAL) {
             (*is_due, *started_at, *task) = (false, Some(Instant::now()), JoinSet::new());
             let ipfs = self.shared.ipfs.clone();
             task.spawn(async move {

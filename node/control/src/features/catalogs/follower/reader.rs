@@ -276,6 +276,9 @@ impl<'a> Reader<'a> {
         errors.sort();
         errors.dedup();
         let mut error = errors.join("; ");
+        if self.newest.is_none() && !error.is_empty() {
+            error += "; compare the address with the operator's \"catalog ls\"";
+        }
         if let Some(newest) = self
             .newest
             .as_ref()
