@@ -151,6 +151,28 @@ fn removed_catalog_returns_under_its_address() {
     });
 }
 
+/// Uploads 24 files, the first one in shards. Returns their CIDs and their content.
+async fn add_files(peer: &Peer) -> Vec<(String, Vec<u8>)> {
+    let mut files = Vec::new();
+    for number in 0..24 {
+        let bytes = random_bytes(if number < 2 { 600_000 } else { 100 });
+        let shards = if number == 0 {
+            "&shard=true&shard-size=400000"
+        } else {
+            ""
+        };
+        // The response to a sharded upload starts with the shards.
+        add(peer, &format!("name=n{number}{shards}"), &bytes).await;
+        let pin = get(
+            peer,
+            &format!("/allocations?filter=pin,meta-pin&name=n{number}"),
+        )
+        .await;
+        files.push((pin["cid"].as_str().unwrap().to_owned(), bytes));
+    }
+    files
+}
+
 #[test]
 fn new_cluster_imports_the_exports_of_two_shares() {
     run_test(async {
@@ -159,23 +181,7 @@ fn new_cluster_imports_the_exports_of_two_shares() {
             tempfile::tempdir().unwrap(),
         );
         let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-        let mut files = Vec::new();
-        for number in 0..24 {
-            let bytes = random_bytes(if number < 2 { 600_000 } else { 100 });
-            let shards = if number == 0 {
-                "&shard=true&shard-size=400000"
-            } else {
-                ""
-            };
-            // The response to a sharded upload starts with the shards.
-            add(&old.peers[0], &format!("name=n{number}{shards}"), &bytes).await;
-            let pin = get(
-                &old.peers[0],
-                &format!("/allocations?filter=pin,meta-pin&name=n{number}"),
-            )
-            .await;
-            files.push((pin["cid"].as_str().unwrap().to_owned(), bytes));
-        }
+        let files = add_files(&old.peers[0]).await;
         let address = create(&old.peers, &["--all", "--with-names"]);
         ctl(
             &old.peers[0],

@@ -130,6 +130,16 @@ impl Gateway {
         root.cid
     }
 
+    /// Serves a catalog that repeats one page. `served` replaces the bytes of this page.
+    fn catalog_with_page(&self, data: Vec<u8>, copies: usize, served: Option<Vec<u8>>) -> Cid {
+        let (cid, data) = (BlockId::of(&data).cid(RAW), data.into());
+        let root = self.catalog(&vec![Block { cid, data }; copies], Totals::default());
+        if let Some(body) = served {
+            self.serve(cid, body);
+        }
+        root
+    }
+
     fn publish(&self, sequence: u64, entries: &[CatalogEntry]) -> Cid {
         let pages = Vec::from_iter(entries.chunks(4).map(|entries| encode_page(entries).1));
         let root = self.catalog(&pages, Totals::of(entries));
@@ -148,17 +158,7 @@ fn follower_keeps_its_pins_and_names_the_lies_of_a_gateway() {
         follower.start(&[&gateway.address(), "--keep-removed=0s"]);
         until_pinned(&follower, &entries).await;
 
-        let with_page = |data: Vec<u8>, copies: usize, served: Option<Vec<u8>>| {
-            let page = Block {
-                cid: BlockId::of(&data).cid(RAW),
-                data: data.into(),
-            };
-            let root = gateway.catalog(&vec![page.clone(); copies], Totals::default());
-            served
-                .into_iter()
-                .for_each(|body| gateway.serve(page.cid, body));
-            root
-        };
+        let with_page = |data, copies, served| gateway.catalog_with_page(data, copies, served);
         let page = |count: usize| {
             encode_page(&vec![entries[0].clone(); count])
                 .1

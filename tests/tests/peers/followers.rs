@@ -11,6 +11,8 @@ use crate::{
     origins::{add_file, ctl},
 };
 
+const NO_PINS: &str = "0 of 0 pins selected; 0 pinned (0 B)\n";
+
 fn rpc(kubo: &KuboDaemon) -> String {
     format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port())
 }
@@ -70,9 +72,7 @@ pub(crate) fn share_kubo() {
         );
         select("none");
         follower.start(&[]);
-        follower
-            .until_status("0 of 0 pins selected; 0 pinned (0 B)\n")
-            .await;
+        follower.until_status(NO_PINS).await;
         assert_eq!(pins(&kubo, "recursive"), sorted(vec![&unlisted, &earlier]));
         assert_eq!(pins(&kubo, "direct"), [direct.as_str()]);
 
@@ -87,9 +87,7 @@ pub(crate) fn share_kubo() {
         kubo.run(&["pin", "add", &new]);
         select("none");
         follower.start(&[]);
-        follower
-            .until_status("0 of 0 pins selected; 0 pinned (0 B)\n")
-            .await;
+        follower.until_status(NO_PINS).await;
         assert_eq!(pins(&kubo, "recursive"), sorted(vec![&unlisted, &new]));
 
         // The pins of another node are its user's, although the follower had the same ones.
@@ -101,9 +99,7 @@ pub(crate) fn share_kubo() {
         other.run(&["add", "-Q", file.to_str().unwrap()]);
         select("none");
         follower.start(&["--ipfs", &rpc(&other)]);
-        follower
-            .until_status("0 of 0 pins selected; 0 pinned (0 B)\n")
-            .await;
+        follower.until_status(NO_PINS).await;
         assert_eq!(pins(&other, "recursive"), [direct.as_str()]);
         drop(other);
         follower.until_status("problem: IPFS node").await;
