@@ -180,9 +180,8 @@ def print_large_catalog(cluster: Publisher, program: Path, pins: int) -> None:
     add_listed(cluster, 1)
     print(f"one further pin: {cluster.wait_until('the change', lambda: light.poll(port)):,} bytes", flush=True)
     follower = Follower(cluster, program, address)
-    for state, count in [("selected", pins), *(("pinned", pins * part // 4) for part in range(1, 5))]:
-        cluster.wait_until("the follower", lambda: follower.count(state) >= count)
-        print(f"a new follower has {state} {count:,} pins in {time.monotonic() - follower.started:.1f} s, with {follower.peak_memory() / 1e6:.0f} MB", flush=True)
+    cluster.wait_until("the follower", lambda: follower.count("selected") == pins)
+    print(f"a new follower has selected {pins:,} pins in {time.monotonic() - follower.started:.1f} s, with {follower.peak_memory() / 1e6:.0f} MB")
 
 
 def print_cost(cluster: Publisher, rounds: int) -> None:
