@@ -205,8 +205,11 @@ fn lost_blocks_are_errors_until_fetched_again() {
             let lost = "unexpectedly_unpinned";
             cluster.wait_for_status(other, cid, lost, 1).await;
             cluster.restart(intact).await;
-            cluster.wait_for_status(other, cid, "pinned", 2).await;
-            blocks::verify_dag(&ipfs, cid).unwrap();
+            // The packs have blocks of both pins. An earlier loss would pass for that of the next round.
+            for cid in [&packed, &in_files] {
+                cluster.wait_for_status(other, cid, "pinned", 2).await;
+                blocks::verify_dag(&ipfs, cid).unwrap();
+            }
         }
     });
 }
