@@ -79,7 +79,10 @@ impl Text for Created {
     fn text(&self) -> String {
         let CatalogInfo { name, address, .. } = &self.0;
         let pins = counted(self.0.pins.unwrap_or(0), "pin");
-        let size = format_size(self.0.bytes.unwrap_or(0));
+        let mut size = format_size(self.0.bytes.unwrap_or(0));
+        if self.0.unsized_pins > Some(0) {
+            size.insert_str(0, "at least ");
+        }
         let seen = if self.0.settings.with_names {
             "pins and their names"
         } else {
@@ -148,6 +151,12 @@ fn print_warnings(catalog: &CatalogInfo) {
             "warning: catalog {name} is outdated: {}",
             printable(problem)
         );
+    }
+    if let [_, others @ ..] = &catalog.settings.gateways[..]
+        && !others.is_empty()
+    {
+        let others = printable(&others.join(", "));
+        eprintln!("note: the address of {name} can also start with {others}");
     }
     if let Some(count @ 1..) = catalog.unsized_pins {
         let pins = counted(count, "pin");

@@ -2,11 +2,11 @@
 //!
 //! | block | codec | content |
 //! |---|---|---|
-//! | root | dag-cbor | map of `version`, `title`, `pins`, `bytes`, `unsized`, `gateways`, `addresses` and `groups` |
+//! | root | dag-cbor | map of `version`, `title`, `lineage`, `pins`, `bytes`, `unsized`, `gateways`, `addresses` and `groups` |
 //! | group | dag-cbor | list of links to pages |
 //! | page | raw | CBOR list of entries `[CID as bytes, size, is direct, name if any]`, sorted by CID |
 //!
-//! All links use SHA-256. Entries are no links, so a pin of the root stores only the list. Readers ignore
+//! All links use SHA-256. Entries are not links, so a pin of the root stores only the list. Readers ignore
 //! unknown keys and further items of an entry, and reject another version.
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ const CATALOG_BLOCK_BYTES_MAX: usize = 512 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogError {
-    /// The block is no root of a catalog.
+    /// The block is not the root of a catalog.
     #[error("the name does not point to a catalog")]
     NoCatalog,
     /// A newer version has written the catalog.
@@ -86,6 +86,8 @@ impl BlockId {
 pub struct Root {
     /// Name of the catalog.
     pub title: String,
+    /// Changes if the cluster is rebuilt or recovered, which can lose pins that nobody has removed.
+    pub lineage: u64,
     /// Sums of all pages.
     pub totals: Totals,
     /// URLs of gateways that serve the catalog and its content.
@@ -215,6 +217,7 @@ impl Root {
         let fields = [
             ("version", Ipld::Integer(VERSION.into())),
             ("title", Ipld::Text(self.title.clone())),
+            ("lineage", Ipld::Integer(self.lineage.into())),
             ("pins", Ipld::Integer(self.totals.pins.into())),
             ("bytes", Ipld::Integer(self.totals.bytes.into())),
             ("unsized", Ipld::Integer(self.totals.unsized_pins.into())),
@@ -244,6 +247,7 @@ impl Root {
         let texts = |key, max| list(root.get(key), (key, max), |v| text(v, TEXT_BYTES_MAX));
         Ok(Self {
             title,
+            lineage: count("lineage").unwrap_or(0),
             totals: Totals {
                 pins,
                 bytes: count("bytes").unwrap_or(0),
@@ -337,6 +341,7 @@ mod tests {
     fn root() -> Root {
         Root {
             title: "archive".to_owned(),
+            lineage: 7,
             totals: Totals::of(&[entry(0), entry(1)]),
             gateways: vec!["https://a.test".to_owned()],
             addresses: Vec::new(),

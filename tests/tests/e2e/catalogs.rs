@@ -151,6 +151,45 @@ fn removed_catalog_returns_under_its_address() {
     });
 }
 
+#[test]
+fn follower_keeps_the_pins_that_a_rebuilt_cluster_lacks() {
+    run_test(async {
+        let old = Cluster::start(with_gateways(1)).await;
+        let new = Cluster::start(with_gateways(1)).await;
+        let (before, after) = (&old.peers[0], &new.peers[0]);
+        let (removed, lost) = (add(before, "", b"a").await, add(before, "", b"b").await);
+        let mut follower = Follower::default();
+        follower.start(&[&create(&old.peers, &["--all"]), "--keep-removed=10s"]);
+        follower.until_pinned(&[&removed, &lost]).await;
+        let path = |name: &str| after.dir.join(name).to_str().unwrap().to_owned();
+        ctl(
+            before,
+            &["key", "export", "catalog-archive", "-o", &path("key")],
+        );
+        drop(old);
+
+        add(after, "", b"a").await;
+        ctl(after, &["key", "import", "catalog-archive", &path("key")]);
+        follower.start(&[&create(&new.peers, &["--all"])]);
+        follower.until_status("may have lost 1 pin").await;
+        // A pin that leaves later ends earlier, also after a restart.
+        ctl(after, &["pin", "rm", &removed]);
+        ctl(after, &["catalog", "rm", "archive"]);
+        follower.start(&[&create(&new.peers, &["--all"])]);
+        follower.until_status("0 pinned (0 B), 1 kept").await;
+        assert_eq!(follower.pins("kept"), [lost.as_str()]);
+        assert_eq!(follower.run(&["--status"]).0, 4);
+
+        follower.kill();
+        assert_eq!(follower.run(&["--export", &path("export")]).0, 0);
+        ctl(after, &["import", "--wait", &path("export")]);
+        ctl(after, &["catalog", "rm", "archive"]);
+        follower.start(&[&create(&new.peers, &["--all"])]);
+        let status = follower.until_status("1 of 1 pin selected; 1 pinned").await;
+        assert!(!status.contains("may have lost"), "{status}");
+    });
+}
+
 /// Uploads 24 files, the first one in shards. Returns their CIDs and their content.
 async fn add_files(peer: &Peer) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();

@@ -250,6 +250,17 @@ fn removed_pins_stay_for_their_time_and_within_the_budget() {
         follower.start(&["--max-size=2MB"]);
         until_pinned(&follower, &new).await;
 
+        // Pins that no longer fit are still wanted by the operator.
+        follower.start(&["--max-size=1MB", "--keep-removed=24h"]);
+        follower.until_status("8 pinned (792 kB), 2 kept").await;
+        follower.kill();
+        let export = follower.dir().with_file_name("export");
+        let text = follower.run(&["--export", export.to_str().unwrap()]).1;
+        assert!(
+            text.contains("10 of 10") && !text.contains("no longer"),
+            "{text}"
+        );
+
         follower.start(&["--max-size=250kB", "--keep-removed=24h"]);
         follower
             .until_status("2 of 10 pins selected; 2 pinned (198 kB)\n")
@@ -294,6 +305,7 @@ fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
         };
         assert!(line(&larger).contains("the catalog lists 1"), "{list}");
         assert!(line(&hidden).contains("Swarm.AddrFilters"), "{list}");
+        assert!(line(&hidden).contains("404"), "{list}");
         follower.kill();
         let export = follower.dir().with_file_name("export");
         let (code, text) = follower.run(&["--export", export.to_str().unwrap()]);

@@ -43,7 +43,7 @@ pub(crate) fn share_kubo() {
         let (earlier, bytes) = add_file(&kubo, &peer.dir, &[]);
         assert_eq!(http::add(peer.rest_port(), "name=a", &bytes).await, earlier);
         let (direct, bytes) = add_file(&kubo, &peer.dir, &["--pin=false"]);
-        kubo.run(&["pin", "add", "--recursive=false", &direct]);
+        kubo.run(&["pin", "add", "--recursive=false", "--name=own", &direct]);
         http::add(peer.rest_port(), "name=a", &bytes).await;
         let new = http::add(peer.rest_port(), "name=a", &random_bytes(600_000)).await;
         let gateway = format!("--gateway=http://127.0.0.1:{}", peer.gateway_port());
@@ -74,7 +74,8 @@ pub(crate) fn share_kubo() {
         follower.start(&[]);
         follower.until_status(NO_PINS).await;
         assert_eq!(pins(&kubo, "recursive"), sorted(vec![&unlisted, &earlier]));
-        assert_eq!(pins(&kubo, "direct"), [direct.as_str()]);
+        let named = kubo.run(&["pin", "ls", "--type=direct", "--names"]);
+        assert_eq!(named.trim(), format!("{direct} direct own"));
 
         select("a");
         follower.start(&["--adopt"]);

@@ -124,13 +124,13 @@ impl List {
         let mut file = BufWriter::new(PartialFile::create(&path).map_err(file_error)?);
         let (mut hasher, mut pins, mut lacking, mut unfetched) = (Sha256::new(), 0, 0, 0);
         let listed = follower.list(|entry, state| {
-            if !matches!(state, PinState::Pinned | PinState::Kept) {
+            if !matches!(state, PinState::Pinned | PinState::Kept | PinState::Surplus) {
                 lacking += 1;
                 unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());
             }
             if state == PinState::Kept {
-                eprintln!("included, although no longer selected: {}", entry.cid);
+                eprintln!("included, although no longer in the catalog: {}", entry.cid);
             }
             let line = line(entry);
             hasher.update(&line);

@@ -25,8 +25,9 @@ use ipfs_cluster_protocol::{
     pin::{PinSpec, Replication},
     records::RecordChange,
     site::target_root,
-    state::query,
+    state::{StateHeader, query},
 };
+use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
@@ -73,6 +74,13 @@ impl From<RequestError> for Failure {
 
 fn settings(table: &CatalogTable) -> Vec<Catalog> {
     table.values().map(Catalog::settings).collect()
+}
+
+/// Hashes the cluster ID and the epoch. The result has 48 bits, which are exact in JSON.
+fn lineage(header: &StateHeader) -> u64 {
+    let id = header.cluster.map(|id| id.0).unwrap_or_default();
+    let hash = Sha256::new_with_prefix(id).chain_update(header.epoch.0.to_be_bytes());
+    u64::from_be_bytes(hash.finalize().first_chunk().copied().unwrap_or_default()) >> 16
 }
 
 impl Catalogs {
@@ -291,6 +299,7 @@ impl<'a> Publisher<'a> {
             .ok_or(Failure(CatalogProblem::TooLarge))?;
         root.title.clone_from(&self.catalog.name);
         root.gateways.clone_from(&self.catalog.gateways);
+        root.lineage = lineage(&self.cluster.read_state(StateHeader::load).await?);
         root.addresses = self.addresses();
         let root = root.encode();
         // An unchanged root is published after each full build. Its blocks restore lost copies, and its

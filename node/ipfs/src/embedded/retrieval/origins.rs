@@ -227,10 +227,16 @@ impl GatewaySource {
 #[async_trait]
 impl BlockSource for GatewaySource {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        let gateways = self.gateways.lock().clone();
-        for gateway in gateways {
+        let (gateways, of_first) = (self.gateways.lock().clone(), Mutex::new(String::new()));
+        for (position, gateway) in gateways.into_iter().enumerate() {
+            // The first gateway has worked before, so an unreachable one must not hide its refusal.
             let report = |cause: &str| {
-                *self.last_error.lock() = Some(format!("gateway {}: {cause}", gateway.name));
+                let mut error = format!("gateway {}: {cause}", gateway.name);
+                match position {
+                    0 => *of_first.lock() = format!("{error}; "),
+                    _ => error.insert_str(0, &of_first.lock()),
+                }
+                *self.last_error.lock() = Some(error);
             };
             if let Some(block) = gateway.fetch(cid, report).await {
                 let mut gateways = self.gateways.lock();

@@ -94,9 +94,11 @@ async fn kubo_name(
 
 /// Returns whether the user has pinned the CID, too. Kubo then replaces the mode and the name of the pin.
 async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, FollowError> {
+    if shared.owns_node() {
+        return Ok(false);
+    }
     let cid = pin.entry.cid;
-    let mode = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
-    let Some(mode) = mode.filter(|_| !shared.owns_node()) else {
+    let Some(mode) = shared.ipfs.pin_mode(cid).await.map_err(node_error)? else {
         return Ok(false);
     };
     let name = kubo_name(shared, cid, mode).await?;
@@ -119,10 +121,10 @@ pub(super) async fn release(
                 Err(error) => return Err(node_error(error)),
             }
         }
-        if pin.replaces_direct
+        if let Some(name) = &pin.replaced_direct
             && let Node::Kubo(kubo) = &shared.node
         {
-            let request = NodePinRequest::new(entry.cid, PinMode::Direct, "");
+            let request = NodePinRequest::new(entry.cid, PinMode::Direct, name);
             match kubo.pin(request, Box::new(drop)).await {
                 Err(error @ IpfsError::Unreachable(_)) => return Err(node_error(error)),
                 Err(error) => {
@@ -163,16 +165,21 @@ impl Fetch {
             return Ok(());
         }
         let mut pin = OwnedPin::new(self.entry.clone());
-        match (&old, before) {
+        let replaces_direct = match (&old, before) {
             (Some(old), _) => {
-                pin.replaces_direct =
-                    old.replaces_direct || !is_pinned && is_taken_by_user(shared, old).await?;
+                pin.replaced_direct.clone_from(&old.replaced_direct);
                 pin.kubo_name.clone_from(&old.kubo_name);
+                !is_pinned && is_taken_by_user(shared, old).await?
             }
             (None, Some(mode)) if self.adopts => {
-                pin.kubo_name = kubo_name(shared, cid, mode).await?
+                pin.kubo_name = kubo_name(shared, cid, mode).await?;
+                false
             }
-            (None, before) => pin.replaces_direct = before.is_some(),
+            (None, before) => before.is_some(),
+        };
+        if replaces_direct {
+            let name = kubo_name(shared, cid, PinMode::Direct).await?;
+            pin.replaced_direct = Some(name.unwrap_or_default());
         }
         (pin.entry.size, *owned) = (self.cost, Some(self.cost));
         shared

@@ -82,7 +82,7 @@ struct Shared {
 impl Shared {
     /// Returns whether all pins of the node belong to the follower.
     fn owns_node(&self) -> bool {
-        self.config.kubo.is_none()
+        matches!(self.node, Node::Embedded(_))
     }
 
     fn report(&self, change: impl FnOnce(&mut FollowStatus)) {

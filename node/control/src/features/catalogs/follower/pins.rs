@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
     catalog::CatalogEntry,
     mutation::{Mutation, is_injected},
     pin::PinMode,
-    time::millis,
+    time::{Timestamp, millis},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -27,7 +27,7 @@ use super::{
     FailedPin, FollowError, Shared,
     fetch::{Fetch, FetchError, Fetched, Signals, release},
     selection::{Inventory, Plan, Progress, Rank, budget, node_error, read_page},
-    store::{self, UNSELECTED, rank_key},
+    store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
 };
 
 const WORKERS: usize = 16;
@@ -45,6 +45,14 @@ const UNPINS_PER_TICK_MAX: usize = 1024;
 const NAMED_FAILURES_MAX: usize = 100;
 /// Maximum length of such an error.
 const ERROR_CHARS_MAX: usize = 400;
+/// Lost pins stay this many times as long as removed ones, up to this time.
+const KEEP_LOST: (u32, Duration) = (30, Duration::from_secs(30 * 24 * 3600));
+
+fn kept_until(pin: Unselected, keep: Duration) -> Timestamp {
+    let longer = keep.saturating_mul(KEEP_LOST.0).min(KEEP_LOST.1).max(keep);
+    pin.since
+        .plus_ms(millis(if pin.is_lost { longer } else { keep }))
+}
 
 /// Pages with waiting pins, and the waiting pins of the page in progress.
 #[derive(Debug, Default)]
@@ -257,7 +265,7 @@ impl<'a> Pins<'a> {
         Ok(is_damaged)
     }
 
-    /// Queues the missing pins of a new plan, and starts the time of those that it no longer has.
+    /// Queues the missing pins of a new plan.
     async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
         (self.first_attempts, self.retries, self.adoption_waits) = Default::default();
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
@@ -293,28 +301,38 @@ impl<'a> Pins<'a> {
             .retain(|rank, _| self.failures.contains_key(rank));
         let unselected = self.running.iter().filter(|(rank, _)| !is_selected(rank));
         unselected.for_each(|(_, (_, signals))| signals.stop.cancel());
-        let (mut changes, now) = (Vec::new(), wall_clock());
-        self.kept.clear();
-        for (rank, pin) in owned.iter_mut() {
-            if !is_selected(rank) {
-                self.kept.insert(*rank);
-                if pin.unselected_since.is_none() {
-                    changes.push(store::row(
-                        UNSELECTED,
-                        rank,
-                        pin.unselected_since.insert(now),
-                    ));
-                }
-            } else if pin.unselected_since.take().is_some() {
-                changes.push((rank_key(UNSELECTED, rank), None));
-            }
-        }
         let bytes = owned
             .values()
             .map(|pin| pin.bytes)
             .chain(self.running.values().map(|r| r.0));
         self.used = bytes.fold(0, u64::saturating_add);
-        self.shared.store.write(changes).await
+        self.mark_unselected().await
+    }
+
+    /// Starts the time of the owned pins that the plan lacks, and ends it for those that have returned.
+    async fn mark_unselected(&mut self) -> Result<(), FollowError> {
+        let (Some(plan), store) = (&self.plan, &self.shared.store) else {
+            return Ok(());
+        };
+        let before = store.get(LINEAGE.to_vec()).await?;
+        let lineage = Some(plan.version.root.lineage.to_be_bytes().to_vec());
+        let new = Unselected {
+            since: wall_clock(),
+            is_lost: before.is_some() && before != lineage,
+        };
+        let mut changes = Vec::from_iter((before != lineage).then(|| (LINEAGE.to_vec(), lineage)));
+        self.kept.clear();
+        for (rank, pin) in &mut self.inventory.owned {
+            if plan.position(rank).is_none() {
+                self.kept.insert(*rank);
+                if pin.unselected.is_none() {
+                    changes.push(store::row(UNSELECTED, rank, pin.unselected.insert(new)));
+                }
+            } else if pin.unselected.take().is_some() {
+                changes.push((rank_key(UNSELECTED, rank), None));
+            }
+        }
+        store.write(changes).await
     }
 
     /// Returns whether the plan is that of the current catalog.
@@ -332,7 +350,7 @@ impl<'a> Pins<'a> {
             return Ok(());
         }
         let config = &self.shared.config;
-        let (now, keep_ms) = (wall_clock(), millis(config.keep_removed));
+        let (now, keep) = (wall_clock(), config.keep_removed);
         let (mut used, is_over) = (self.used, self.used > config.max_size);
         let mut due = Vec::new();
         for rank in self
@@ -342,8 +360,8 @@ impl<'a> Pins<'a> {
         {
             let pin = self.inventory.owned.get(rank).copied().unwrap_or_default();
             let has_ended = pin
-                .unselected_since
-                .is_some_and(|at| now.ms_since(at) >= keep_ms);
+                .unselected
+                .is_some_and(|pin| now >= kept_until(pin, keep));
             let has_ended = has_ended || is_injected(Mutation::FollowerUnpinsAtOnce);
             if has_ended || is_over && used > budget(config.max_size) {
                 used = used.saturating_sub(pin.bytes);
@@ -485,7 +503,8 @@ impl<'a> Pins<'a> {
             pin.bytes = bytes;
             // The entry has left while its last block arrived.
             if slot.is_none() {
-                pin.unselected_since.get_or_insert_with(wall_clock);
+                let (since, is_lost) = (wall_clock(), false);
+                pin.unselected.get_or_insert(Unselected { since, is_lost });
                 self.kept.insert(rank);
             }
         }
@@ -554,6 +573,14 @@ impl<'a> Pins<'a> {
             Some(_) => self.kept.len(),
             None => self.inventory.owned.len(),
         } as u64;
+        let kept = self
+            .kept
+            .iter()
+            .filter_map(|rank| self.inventory.owned.get(rank)?.unselected);
+        let lost = kept.filter(|pin| pin.is_lost).inspect(|_| counts.lost += 1);
+        let lost_until = lost
+            .map(|pin| kept_until(pin, self.shared.config.keep_removed))
+            .min();
         let received = self
             .running
             .values()
@@ -564,6 +591,7 @@ impl<'a> Pins<'a> {
         self.shared.report(|status| {
             (status.pins, status.failed, status.root, status.node_error) =
                 (counts, failed, root, None);
+            status.lost_until = lost_until;
         });
     }
 }

@@ -11,14 +11,13 @@ use ipfs_cluster_protocol::{
     content::catalog::{BlockId, decode_page, needs_size},
     id::{Cid, PeerId},
     pin::PinMode,
-    time::Timestamp,
 };
 use sha2::{Digest, Sha256};
 
 use super::{
     FollowError, PinCounts, PinState, Shared,
     reader::Version,
-    store::{self, Change, NODE, OWNED, OwnedPin, UNSELECTED, block_key},
+    store::{self, Change, NODE, OWNED, OwnedPin, UNSELECTED, Unselected, block_key},
 };
 use crate::config::follower::Share;
 
@@ -94,7 +93,7 @@ impl Plan {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Owned {
     pub(super) bytes: u64,
-    pub(super) unselected_since: Option<Timestamp>,
+    pub(super) unselected: Option<Unselected>,
 }
 
 /// Pins of the IPFS node, and those of them that belong to the follower.
@@ -159,7 +158,7 @@ impl Inventory {
         scan.await?;
         let scan = store.scan(UNSELECTED, |key, value| {
             if let Some(pin) = owned.get_mut(&rank(key)) {
-                pin.unselected_since = Some(store::decode(value)?);
+                pin.unselected = Some(store::decode(value)?);
             }
             Ok(())
         });
@@ -284,7 +283,7 @@ impl Inventory {
                         Some(slot) if slot.page != page => continue,
                         Some(slot) if slot.progress == Progress::Pinned => PinState::Pinned,
                         Some(_) => PinState::Queued,
-                        None if self.has(&rank, entry.mode) => PinState::Kept,
+                        None if self.has(&rank, entry.mode) => PinState::Surplus,
                         None => self
                             .candidate(shared, &entry)
                             .err()

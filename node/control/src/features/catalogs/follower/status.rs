@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use ipfs_cluster_protocol::{
-    api::input::printable,
+    api::{input::printable, time::Time},
     id::Cid,
     time::Timestamp,
     units::{counted, format_count, format_size, format_span},
@@ -36,6 +36,8 @@ pub struct FollowStatus {
     pub root: Option<Cid>,
     /// Numbers of the pins.
     pub pins: PinCounts,
+    /// Time at which the follower unpins the first lost pin.
+    pub lost_until: Option<Timestamp>,
     /// Some of the failed pins.
     pub failed: Vec<FailedPin>,
     /// Reason why the stored catalog may be outdated.
@@ -67,6 +69,8 @@ pub struct PinCounts {
     pub waiting_for_room: u64,
     /// Pins of the follower that are no longer selected.
     pub kept: u64,
+    /// Kept pins that have left when the cluster was rebuilt.
+    pub lost: u64,
     /// Listed pins that do not fit.
     pub over_budget: u64,
     /// Listed pins whose size the cluster has not measured yet.
@@ -93,8 +97,10 @@ pub enum PinState {
     Pinned,
     /// The pin is selected, and the node lacks it.
     Queued,
-    /// The node has the pin, although it is not selected.
+    /// The node has the pin, although it has left the catalog.
     Kept,
+    /// The node has the pin, which is listed but not selected.
+    Surplus,
     /// The pin does not fit.
     OverBudget,
     /// The pin belongs to another share.
@@ -110,7 +116,7 @@ impl fmt::Display for PinState {
         f.pad(match self {
             Self::Pinned => "pinned",
             Self::Queued => "queued",
-            Self::Kept => "kept",
+            Self::Kept | Self::Surplus => "kept",
             Self::OverBudget => "no-room",
             Self::OtherShare => "other-share",
             Self::NoSize => "no-size",
@@ -161,7 +167,7 @@ impl FollowStatus {
             (pins.waiting_for_room, "waiting for room"),
             (pins.unsized_pins, "waiting for a size"),
             (pins.denied, "denied"),
-            (pins.kept, "kept after removal"),
+            (pins.kept, "kept for now"),
         ] {
             if count > 0 {
                 text += &format!(", {} {state}", format_count(count));
@@ -182,7 +188,15 @@ impl FollowStatus {
             .failed
             .first()
             .map(|pin| format!("failed to pin {}: {}", pin.cid, pin.error));
-        let problems = [catalog, self.node_error.clone(), failed]
+        let lost = self.lost_until.map(|until| {
+            format!(
+                "the cluster was rebuilt, and may have lost {} that this follower keeps until {}; \
+                 offer the operator the result of `follow --export DIR`",
+                counted(self.pins.lost, "pin"),
+                Time::from(until).whole_seconds()
+            )
+        });
+        let problems = [catalog, self.node_error.clone(), failed, lost]
             .into_iter()
             .flatten();
         problems.map(|problem| printable(&problem)).collect()

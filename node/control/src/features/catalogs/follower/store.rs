@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `b`, SHA-256 | block of the catalog |
 //! | `k` | key of the catalog |
+//! | `l` | lineage of the catalog with which the owned pins were last compared |
 //! | `n` | ID of the IPFS node, on which the ranks depend |
 //! | `o`, rank | [`OwnedPin`] |
 //! | `r` | record of the latest complete catalog |
-//! | `u`, rank | time since which an owned pin is not selected |
+//! | `u`, rank | [`Unselected`] |
 //!
 //! Without the file, the follower reads the catalog again. Its pins on a Kubo node then count as the user's.
 
@@ -24,6 +25,7 @@ use ipfs_cluster_protocol::{
     content::{catalog::BlockId, ipns::format_name},
     id::PeerId,
     limits::PIN_BYTES_MAX,
+    time::Timestamp,
 };
 use ipfs_cluster_runtime::{
     database::{FileRow, RowFile},
@@ -41,6 +43,7 @@ const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 pub(super) const BLOCK: u8 = b'b';
 pub(super) const KEY: &[u8] = b"k";
+pub(super) const LINEAGE: &[u8] = b"l";
 pub(super) const NODE: &[u8] = b"n";
 pub(super) const OWNED: u8 = b'o';
 pub(super) const RECORD: &[u8] = b"r";
@@ -55,9 +58,9 @@ pub(super) struct OwnedPin {
     /// Entry with the size that counts toward the budget.
     #[serde(rename = "e")]
     pub(super) entry: CatalogEntry,
-    /// Whether the pin replaces a direct pin of the user, which returns afterwards.
+    /// Name of a direct pin of the user that this pin replaces, and that returns afterwards.
     #[serde(rename = "d")]
-    pub(super) replaces_direct: bool,
+    pub(super) replaced_direct: Option<String>,
     /// Name that Kubo reports for the pin, if it is not that of the follower.
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub(super) kubo_name: Option<String>,
@@ -67,10 +70,20 @@ impl OwnedPin {
     pub(super) fn new(entry: CatalogEntry) -> Self {
         Self {
             entry,
-            replaces_direct: false,
+            replaced_direct: None,
             kubo_name: None,
         }
     }
+}
+
+/// State of an owned pin that is no longer selected.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Unselected {
+    #[serde(rename = "s")]
+    pub(super) since: Timestamp,
+    /// Whether the pin has left with a change of the lineage. The follower may then have the last copy.
+    #[serde(rename = "l")]
+    pub(super) is_lost: bool,
 }
 
 pub(super) fn block_key(id: &BlockId) -> Vec<u8> {
