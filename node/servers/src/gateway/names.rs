@@ -40,6 +40,9 @@ impl Names {
 }
 
 fn escape_path(path: &str) -> String {
+    if path.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'/') {
+        return path.to_owned();
+    }
     let names: Vec<String> = path.split('/').map(escape_component).collect();
     names.join("/")
 }

@@ -218,6 +218,9 @@ impl Resolver {
         let Some(mut resolved) = self.follow(&path, scope).await? else {
             return Ok(None);
         };
+        if split_name(&resolved.path).is_none() {
+            return Ok(Some((resolved, vec![path])));
+        }
         let mut aliases = vec![path.clone()];
         let path = truncate_for_error(&path);
         for links in 1.. {
@@ -249,9 +252,10 @@ impl Resolver {
             return Ok(None);
         };
         self.ipfs.denylist().check_path(path)?;
-        let link = match name.parse::<PeerId>() {
-            Ok(id) => self.follow_key(&id, scope).await?,
-            Err(_) => self.follow_domain(&name.to_ascii_lowercase()).await?,
+        // Each request to a website gets here, and would pay for the error and for the size of the search.
+        let link = match (!name.contains('.')).then(|| name.parse::<PeerId>()) {
+            Some(Ok(id)) => Box::pin(self.follow_key(&id, scope)).await?,
+            _ => self.follow_domain(&name.to_ascii_lowercase()).await?,
         };
         Ok(link.map(|link| link.join(below)))
     }
