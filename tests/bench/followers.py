@@ -222,6 +222,7 @@ def print_cost(cluster: Publisher, rounds: int) -> None:
     rates: dict[bool, list[float]] = {False: [], True: []}
     for has_followers in [False, True, True, False] * rounds:
         rates[has_followers].append(measure(has_followers, lambda: cluster.pins_per_second(16)))
+        print(f"{rates[has_followers][-1]:,.0f} pins per second, followers: {has_followers}", file=sys.stderr)
     costs = [100 * (1 - beside / alone) for alone, beside in zip(rates[False], rates[True])]
     print(f"pins per second: {mean(rates[False]):,.0f} alone, {mean(rates[True]):,.0f} with the followers")
     print(f"cost: {mean(costs):.1f} %, with a standard error of {stdev(costs) / len(costs) ** 0.5:.1f}")

@@ -83,6 +83,11 @@ impl CommandContext {
         for claim in page.iter().flat_map(|page| &page.claims) {
             eprintln!("{}", describe_kept(&cid.to_string(), claim));
         }
+        if page.is_some_and(|page| page.claims.iter().any(|claim| claim.owner.kind == "site")) {
+            eprintln!(
+                "note: `pin rm` also deletes replaced versions with this content; check `ipfs-cluster-ctl site history`"
+            );
+        }
         if count > PRINTED_CLAIMS_MAX as u64 {
             let count = format_count(count);
             eprintln!("next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`");

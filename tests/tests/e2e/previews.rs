@@ -14,7 +14,10 @@ use crate::{
 fn preview_has_own_host_survives_crash_and_ends() {
     run_test(async {
         let mut cluster = Cluster::start(with_gateways(3)).await;
-        let dir = directory(&[("index.html", "draft")]);
+        let dir = directory(&[
+            ("index.html", "draft"),
+            ("_headers", "/*\n X-Robots-Tag: all"),
+        ]);
         let preview = |name| {
             [
                 "site",

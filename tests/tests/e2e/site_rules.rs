@@ -10,7 +10,8 @@ use crate::{
 const HEADERS: &str = "\u{feff}/*\r\n  X-Frame-Options: DENY\r\n  ! Access-Control-Allow-Origin\r\n\
     /files/*\r\n  Directory-Listing: on\r\n/app*\r\n  Cache-Control: no-store\r\n";
 const REDIRECTS: &str = "https://www.example.test/* https://example.test/:splat 301!\n\
-    /secret/* /404.html 404!\n/about /never 302\n/app/* /index.html 200\n";
+    /secret/* /404.html 404!\n/about /never 302\n/app/* /index.html 200\n\
+    /draft.html /404.html 404!\n/old /404.html 410!\n";
 
 async fn deploy_example(peer: &Peer) -> String {
     let long = "<p>text</p>".repeat(1000);
@@ -21,6 +22,8 @@ async fn deploy_example(peer: &Peer) -> String {
         ("app.css", ""),
         ("assets/index-BqK3x_9a.js", "code"),
         ("secret/a.txt", "hidden"),
+        ("draft.html", "hidden"),
+        ("old.html", "hidden"),
         ("files/a.txt", ""),
         ("_headers", HEADERS),
         ("_redirects", REDIRECTS),
@@ -44,6 +47,8 @@ fn site_behaves_like_static_host_and_cid_does_not() {
             ("example.test/app.css/", 301, "/app.css"),
             ("example.test/assets/", 404, "sorry"),
             ("example.test/files/", 200, "a.txt"),
+            ("example.test/draft", 404, "sorry"),
+            ("example.test/old.html", 410, "sorry"),
             ("example.test/_headers", 404, "sorry"),
             ("example.test/secret%%32%46a.txt", 404, "sorry"),
             ("example.test/app/x?format=raw", 200, "text"),

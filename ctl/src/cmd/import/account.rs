@@ -22,7 +22,7 @@ pub(super) enum LeftOut {
     Duplicate,
     /// Shard or list of shards. The pin of the root covers the content.
     ShardPart,
-    /// Upload that had not ended at the time of an export.
+    /// Preview, or upload that had not ended at the time of an export.
     Unfinished,
     /// Request whose content the service could not fetch.
     Failed,
@@ -35,7 +35,7 @@ impl LeftOut {
             Self::Deleted => "deleted",
             Self::Expired => "expired",
             Self::Duplicate => "repeated",
-            Self::Unfinished => "unfinished uploads",
+            Self::Unfinished => "previews or unfinished uploads",
             Self::Failed => "failed at the source",
             Self::ShardPart => "parts of sharded pins",
         }

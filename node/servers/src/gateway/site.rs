@@ -114,10 +114,10 @@ impl GatewayService {
             ];
             let aliases = site.aliases.iter().map(String::as_str);
             let mut key = Vec::with_capacity(256 + page.len());
-            parts
-                .into_iter()
-                .chain(aliases)
-                .for_each(|part| key.extend(part.bytes().chain([0])));
+            for part in parts.into_iter().chain(aliases) {
+                key.extend_from_slice(part.as_bytes());
+                key.push(0);
+            }
             key.extend(self.node.denylist().version().to_be_bytes());
             key.extend(page);
             key
@@ -181,14 +181,19 @@ impl GatewayService {
         } else if reply.is_direct && has_hash(&path) {
             headers.insert(header::CACHE_CONTROL, YEAR_CACHE);
         }
-        if self.names.resolver.is_preview(host) {
-            headers.insert("x-robots-tag", HeaderValue::from_static("noindex"));
-        }
         add_cors(headers);
+        // Browsers read these two only in a preflight.
+        if request.method() != Method::OPTIONS {
+            headers.remove(header::ACCESS_CONTROL_ALLOW_METHODS);
+            headers.remove(header::ACCESS_CONTROL_ALLOW_HEADERS);
+        }
         rules.headers(visit).apply(
             headers,
             has_content && !is_generated && !reply.is_substitute,
         );
+        if self.names.resolver.is_preview(host) {
+            headers.insert("x-robots-tag", HeaderValue::from_static("noindex"));
+        }
         let is_compressible = is_compressible(headers);
         if is_compressible || status == StatusCode::NOT_MODIFIED {
             headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));

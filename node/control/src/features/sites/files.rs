@@ -105,6 +105,18 @@ impl Rules {
         }
     }
 
+    /// Returns the forced error for a page, with or without its extension.
+    fn hiding(&self, file: &str, host: &str) -> Option<Target> {
+        let clean = file
+            .strip_suffix(".html")
+            .filter(|clean| !clean.ends_with("/index"))?;
+        let rules = [file, clean].map(|path| self.redirects.find(Visit::new(host, path), true));
+        rules
+            .into_iter()
+            .flatten()
+            .find(|rule| rule.status.is_client_error())
+    }
+
     /// Returns the estimated memory in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -249,7 +261,12 @@ impl<'a> Files<'a> {
             Found::Directory | Found::Nothing => None,
         };
         let rule = rules.redirects.find(visit, own.is_some());
-        let is_forced = rule.is_some() && rule == rules.redirects.find(visit, true);
+        let rule = match (rule, &own) {
+            (None, Some(Decision::File(_, file))) => rules.hiding(file, visit.host),
+            (rule, _) => rule,
+        };
+        let is_forced =
+            rule.is_some() && (own.is_some() || rule == rules.redirects.find(visit, true));
         let basis = if is_forced {
             Basis::Forced
         } else {

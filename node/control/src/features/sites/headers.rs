@@ -108,7 +108,7 @@ impl Headers {
             let Some(values) = rule
                 .pattern
                 .as_ref()
-                .and_then(|pattern| pattern.matches(visit))
+                .and_then(|pattern| pattern.matches(visit)?.without_extensions())
             else {
                 continue;
             };
@@ -147,6 +147,9 @@ fn parse_path(line: &str) -> Result<Pattern, &'static str> {
             Err("put each header on a line of its own, and write a space in a path as %20")
         }
         _ if path.contains('?') => Err("the path cannot have a query"),
+        _ if path.contains('{') && path.contains(',') => {
+            Err("lists in braces are not supported; write a rule for each path")
+        }
         (None, true) => Pattern::parse(&format!("/{path}")),
         (None, false) => Pattern::parse(path),
     }
@@ -168,6 +171,10 @@ impl Rule {
         let (name, value) = (parse_name(name)?, value.trim());
         if HeaderValue::from_bytes(value.as_bytes()).is_err() {
             return Err(format!("the value of {name} contains a control character"));
+        }
+        // Browsers would ignore the whole header.
+        if value.contains(" #") && !value.contains('"') && SINGLE.contains(&name.as_str()) {
+            return Err("put the comment on a line of its own".into());
         }
         if name == LISTING && !["on", "off"].contains(&value) {
             return Err(format!("the value of {name} must be on or off"));
@@ -269,6 +276,31 @@ mod tests {
         let (lines, errors) = headers(text, "/", true);
         assert!(errors.contains("on one line"), "{errors}");
         assert!(lines.contains(&"x-frame-options: DENY".to_owned()));
+    }
+
+    #[test]
+    fn placeholder_with_extension_matches_only_such_files() {
+        let own = |path| {
+            headers("/:name.js\n X-Name: :name", path, true)
+                .0
+                .split_off(1)
+        };
+        assert_eq!(own("/app.min.js"), ["x-name: app.min"]);
+        assert_eq!(own("/app.html"), [""; 0]);
+    }
+
+    #[test]
+    fn rules_without_their_effect_are_errors() {
+        for (text, cause) in [
+            (
+                "/*\n X-Frame-Options: DENY # note",
+                "line 2: put the comment",
+            ),
+            ("/*.{js,css}\n X-A: 1", "line 1: lists in braces"),
+        ] {
+            let errors = headers(text, "/", true).1;
+            assert!(errors.contains(cause), "{errors}");
+        }
     }
 
     #[test]

@@ -168,6 +168,15 @@ impl<'a> Values<'a> {
         names.next().is_none().then_some(())
     }
 
+    /// Reads `:name.js` as the placeholder `name` with an extension, which the value must have.
+    pub(super) fn without_extensions(mut self) -> Option<Self> {
+        for (key, value) in &mut self.0 {
+            let (name, extension) = key.split_at(key.find('.').unwrap_or(key.len()));
+            (*key, *value) = (name, value.strip_suffix(extension)?);
+        }
+        Some(self)
+    }
+
     /// Replaces the placeholders in a text. Without an asterisk in the pattern, `:splat` is empty.
     pub(super) fn fill(&self, text: &str) -> Option<String> {
         let mut pieces = text.split(':');

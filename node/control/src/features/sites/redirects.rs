@@ -73,11 +73,11 @@ impl Redirects {
                     with_slash.as_deref().filter(|_| rule.from.has_splat())?,
                 ))
             };
-            let to = rule
-                .from
-                .matches(visit)
-                .or_else(as_directory)?
-                .fill(&rule.to)?;
+            let values = rule.from.matches(visit).or_else(as_directory)?;
+            let to = match self.dialect {
+                Dialect::Site => values.without_extensions()?.fill(&rule.to)?,
+                Dialect::Specification => values.fill(&rule.to)?,
+            };
             let is_local = rule.to.starts_with('/') && !rule.to.starts_with("//");
             let to = escape_unicode(&if is_local { on_same_host(&to) } else { to });
             // Rules for the scheme or for a final slash match their own target, too.
@@ -194,7 +194,7 @@ fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
     let keys = host
         .split('.')
         .chain(path.split('/'))
-        .filter_map(|name| name.strip_prefix(':'));
+        .filter_map(|name| name.strip_prefix(':')?.split('.').next());
     let keys = Vec::from_iter(keys.take(PLACEHOLDERS_MAX));
     let is_known = |used: &str| {
         keys.iter()
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn unknown_placeholder_is_an_error() {
         for (line, cause) in [
-            ("/:year/:slug.html /blog/:slug", "no placeholder :slug;"),
+            ("/:year/:slug-x /blog/:slug", "no placeholder :slug;"),
             ("/o/:a /blog/:b/c", "no placeholder :b;"),
             ("/o/* /blog/*", "write :splat"),
         ] {
@@ -365,12 +365,14 @@ mod tests {
     #[test]
     fn only_sites_have_the_rules_of_netlify() {
         let text = "http://www.a.test/* https://www.a.test/:splat 301!\r/a /a/ 301!\r/news/* /blog/:splat\r\
-            /app* /app.html 200\rhttps://www.a.test/shop/* https://a.test/:splat 308!";
+            /app* /app.html 200\rhttps://www.a.test/shop/* https://a.test/:splat 308!\r/p/:slug.html /:slug";
         let (rules, errors) = parse(text, Dialect::Site);
         assert_eq!(errors, "");
         for (path, has_file, target) in [
             ("/a", true, Some((301, "/a/"))),
             ("/a/", true, None),
+            ("/p/x.html", false, Some((301, "/x"))),
+            ("/p/x.png", false, None),
             ("/news", false, Some((301, "/blog/"))),
             ("/apple", false, Some((200, "/app.html"))),
             ("/shop/x", true, Some((308, "https://a.test/x"))),
