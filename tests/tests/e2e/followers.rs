@@ -34,6 +34,7 @@ struct Gateway {
     server: Server,
     /// URLs that the catalogs list.
     listed: Vec<String>,
+    lineage: u64,
 }
 
 fn record(key: &KeyPair, root: Cid, sequence: u64, valid_until: Timestamp) -> Vec<u8> {
@@ -81,6 +82,7 @@ impl Gateway {
             bodies,
             server: server.await,
             listed: Vec::new(),
+            lineage: 0,
         }
     }
 
@@ -117,6 +119,7 @@ impl Gateway {
         let groups = Vec::from_iter(ids.chunks(256).map(encode_group));
         let mut root = Root::default();
         (root.title, root.totals) = ("test\u{1b}[2J".to_owned(), totals);
+        root.lineage = self.lineage;
         root.gateways.clone_from(&self.listed);
         root.groups.extend(groups.iter().map(|group| group.0));
         let root = root.encode();
@@ -265,6 +268,30 @@ fn removed_pins_stay_for_their_time_and_within_the_budget() {
         follower
             .until_status("2 of 10 pins selected; 2 pinned (198 kB)\n")
             .await;
+    });
+}
+
+#[test]
+fn only_unlisted_pins_count_as_lost_and_they_leave_last() {
+    run_test(async {
+        let (mut gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let entries = Vec::from_iter((0..10).map(|_| gateway.file(99_000)));
+        gateway.publish(1, &entries);
+        follower.start(&[&gateway.address()]);
+        until_pinned(&follower, &entries).await;
+        follower.kill();
+
+        let (lost, denied) = entries.split_at(2);
+        let lists = tempfile::tempdir().unwrap();
+        let rules = denied.iter().map(|entry| format!("/ipfs/{}\n", entry.cid));
+        fs::write(lists.path().join("a.deny"), String::from_iter(rules)).unwrap();
+        follower.set_env("CLUSTER_DENYLISTS", lists.path().to_str().unwrap());
+        gateway.lineage = 1;
+        gateway.publish(2, denied);
+        follower.start(&["--max-size=250kB"]);
+        follower.until_status("may have lost 2 pins").await;
+        follower.until_status(", 2 kept").await;
+        assert_eq!(follower.pins("kept"), cids(lost));
     });
 }
 

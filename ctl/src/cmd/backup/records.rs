@@ -171,8 +171,8 @@ pub(in crate::cmd) fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
     if restored.get("catalog").is_some_and(|count| *count > 0) {
         eprintln!(
             "warning: restored catalogs are public at once, and their followers drop each pin that \
-             they lack, by default 30 days after the change to a new cluster; ask them for \
-             `ipfs-cluster-service follow --export` if the backup lacks pins"
+             they lack, by default after 24 hours, or after 30 days in a new cluster; ask them \
+             for `ipfs-cluster-service follow --export` if the backup lacks pins"
         );
     }
 }

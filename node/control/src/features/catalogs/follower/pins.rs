@@ -26,7 +26,7 @@ use tokio::{
 use super::{
     FailedPin, FollowError, Shared,
     fetch::{Fetch, FetchError, Fetched, Signals, release},
-    selection::{Inventory, Plan, Progress, Rank, budget, node_error, read_page},
+    selection::{Inventory, Owned, Plan, Progress, Rank, budget, node_error, read_page},
     store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
 };
 
@@ -316,16 +316,21 @@ impl<'a> Pins<'a> {
         };
         let before = store.get(LINEAGE.to_vec()).await?;
         let lineage = Some(plan.version.root.lineage.to_be_bytes().to_vec());
-        let new = Unselected {
-            since: wall_clock(),
-            is_lost: before.is_some() && before != lineage,
-        };
-        let mut changes = Vec::from_iter((before != lineage).then(|| (LINEAGE.to_vec(), lineage)));
+        // After the loss of the database, nobody knows why a pin has left.
+        let (is_rebuilt, now) = (before != lineage, wall_clock());
+        let mut changes = Vec::from_iter(is_rebuilt.then(|| (LINEAGE.to_vec(), lineage)));
         self.kept.clear();
         for (rank, pin) in &mut self.inventory.owned {
             if plan.position(rank).is_none() {
                 self.kept.insert(*rank);
-                if pin.unselected.is_none() {
+                let was_lost = pin.unselected.map(|pin| pin.is_lost);
+                let is_lost =
+                    (is_rebuilt || was_lost == Some(true)) && !plan.surplus.contains(rank);
+                if was_lost != Some(is_lost) {
+                    let new = Unselected {
+                        since: now,
+                        is_lost,
+                    };
                     changes.push(store::row(UNSELECTED, rank, pin.unselected.insert(new)));
                 }
             } else if pin.unselected.take().is_some() {
@@ -353,12 +358,20 @@ impl<'a> Pins<'a> {
         let (now, keep) = (wall_clock(), config.keep_removed);
         let (mut used, is_over) = (self.used, self.used > config.max_size);
         let mut due = Vec::new();
-        for rank in self
+        let idle = self
             .kept
             .iter()
-            .filter(|rank| !self.running.contains_key(*rank))
-        {
-            let pin = self.inventory.owned.get(rank).copied().unwrap_or_default();
+            .filter(|rank| !self.running.contains_key(*rank));
+        let idle = idle.map(|rank| {
+            (
+                rank,
+                self.inventory.owned.get(rank).copied().unwrap_or_default(),
+            )
+        });
+        // Lost pins are the last to make room.
+        let is_lost = |pin: &Owned| pin.unselected.is_some_and(|pin| pin.is_lost);
+        let others = idle.clone().filter(|(_, pin)| !is_lost(pin));
+        for (rank, pin) in others.chain(idle.filter(|(_, pin)| is_lost(pin))) {
             let has_ended = pin
                 .unselected
                 .is_some_and(|pin| now >= kept_until(pin, keep));

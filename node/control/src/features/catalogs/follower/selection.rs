@@ -3,7 +3,10 @@
 //! Each follower orders the pins by a hash of its node ID and the CID. Followers thus choose different
 //! parts without messages. A pin needs about 130 bytes of memory, because its CID stays in the database.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures::TryStreamExt;
 use ipfs_cluster_protocol::{
@@ -77,6 +80,8 @@ pub(super) struct Plan {
     pub(super) slots: Vec<Slot>,
     /// Numbers of the pins that are not selected.
     pub(super) left_out: PinCounts,
+    /// Owned pins that are listed but not selected.
+    pub(super) surplus: BTreeSet<Rank>,
 }
 
 impl Plan {
@@ -235,6 +240,8 @@ impl Inventory {
         version: Arc<Version>,
     ) -> Result<Option<Plan>, FollowError> {
         let (mut slots, mut left_out) = (Vec::new(), PinCounts::default());
+        let mut surplus = BTreeSet::new();
+        let owned = |rank: Rank| self.owned.contains_key(&rank).then_some(rank);
         for (id, page) in version.pages.iter().zip(0..) {
             let Some(entries) = read_page(shared, id).await? else {
                 return Ok(None);
@@ -242,9 +249,11 @@ impl Inventory {
             for entry in &entries {
                 match self.candidate(shared, entry) {
                     Ok(slot) => slots.push(Slot { page, ..slot }),
-                    Err(PinState::NoSize) => left_out.unsized_pins += 1,
-                    Err(PinState::Denied) => left_out.denied += 1,
-                    Err(_) => {}
+                    Err(state) => {
+                        left_out.unsized_pins += u64::from(state == PinState::NoSize);
+                        left_out.denied += u64::from(state == PinState::Denied);
+                        surplus.extend(owned(self.rank(&entry.cid)));
+                    }
                 }
             }
         }
@@ -255,7 +264,10 @@ impl Inventory {
         slots.retain(|slot| {
             let rest = room.checked_sub(slot.cost);
             room = rest.unwrap_or(room);
-            left_out.over_budget += u64::from(rest.is_none());
+            if rest.is_none() {
+                left_out.over_budget += 1;
+                surplus.extend(owned(slot.rank));
+            }
             rest.is_some()
         });
         slots.shrink_to_fit();
@@ -263,6 +275,7 @@ impl Inventory {
             version,
             slots,
             left_out,
+            surplus,
         }))
     }
 

@@ -190,7 +190,7 @@ impl FollowStatus {
             .map(|pin| format!("failed to pin {}: {}", pin.cid, pin.error));
         let lost = self.lost_until.map(|until| {
             format!(
-                "the cluster was rebuilt, and may have lost {} that this follower keeps until {}; \
+                "a rebuild of the cluster may have lost {}, which this follower keeps until {}; \
                  offer the operator the result of `follow --export DIR`",
                 counted(self.pins.lost, "pin"),
                 Time::from(until).whole_seconds()
