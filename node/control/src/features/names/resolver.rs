@@ -218,9 +218,6 @@ impl Resolver {
         let Some(mut resolved) = self.follow(&path, scope).await? else {
             return Ok(None);
         };
-        if split_name(&resolved.path).is_none() {
-            return Ok(Some((resolved, vec![path])));
-        }
         let mut aliases = vec![path.clone()];
         let path = truncate_for_error(&path);
         for links in 1.. {

@@ -108,8 +108,9 @@ impl Rules {
     /// Returns the forced error for a page, with or without its extension.
     fn hiding(&self, file: &str, host: &str) -> Option<Target> {
         let clean = file
-            .strip_suffix(".html")
-            .filter(|clean| !clean.ends_with("/index"))?;
+            .strip_suffix("/index.html")
+            .or(file.strip_suffix(".html"));
+        let clean = clean.filter(|clean| !clean.is_empty())?;
         let rules = [file, clean].map(|path| self.redirects.find(Visit::new(host, path), true));
         rules
             .into_iter()

@@ -173,7 +173,8 @@ impl Rule {
             return Err(format!("the value of {name} contains a control character"));
         }
         // Browsers would ignore the whole header.
-        if value.contains(" #") && !value.contains('"') && SINGLE.contains(&name.as_str()) {
+        let has_comment = value.split_whitespace().any(|word| word.starts_with('#'));
+        if has_comment && !value.contains('"') && SINGLE.contains(&name.as_str()) {
             return Err("put the comment on a line of its own".into());
         }
         if name == LISTING && !["on", "off"].contains(&value) {

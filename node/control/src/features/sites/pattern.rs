@@ -171,8 +171,10 @@ impl<'a> Values<'a> {
     /// Reads `:name.js` as the placeholder `name` with an extension, which the value must have.
     pub(super) fn without_extensions(mut self) -> Option<Self> {
         for (key, value) in &mut self.0 {
-            let (name, extension) = key.split_at(key.find('.').unwrap_or(key.len()));
-            (*key, *value) = (name, value.strip_suffix(extension)?);
+            if let Some((name, extension)) = key.split_once('.').filter(|_| !key.contains(':')) {
+                let stem = value.strip_suffix(extension)?.strip_suffix('.');
+                (*key, *value) = (name, stem.filter(|stem| !stem.is_empty())?);
+            }
         }
         Some(self)
     }

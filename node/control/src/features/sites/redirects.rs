@@ -194,7 +194,14 @@ fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
     let keys = host
         .split('.')
         .chain(path.split('/'))
-        .filter_map(|name| name.strip_prefix(':')?.split('.').next());
+        .filter_map(|name| name.strip_prefix(':'))
+        .filter_map(|key| {
+            if key.contains(':') {
+                Some(key)
+            } else {
+                key.split('.').next()
+            }
+        });
     let keys = Vec::from_iter(keys.take(PLACEHOLDERS_MAX));
     let is_known = |used: &str| {
         keys.iter()
@@ -207,7 +214,7 @@ fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
         .find(|used| !keys.is_empty() && !is_known(used))
     {
         Some(used) => Err(format!(
-            "FROM has no placeholder :{}; a placeholder is a whole name between slashes",
+            "FROM has no placeholder :{}; a placeholder is a whole name between slashes, or its part before an extension",
             truncate_for_error(used.split('/').next().unwrap_or_default())
         )),
         None => Ok(()),
@@ -346,6 +353,7 @@ mod tests {
     fn unknown_placeholder_is_an_error() {
         for (line, cause) in [
             ("/:year/:slug-x /blog/:slug", "no placeholder :slug;"),
+            ("/:name.:end /x/:name", "no placeholder :name;"),
             ("/o/:a /blog/:b/c", "no placeholder :b;"),
             ("/o/* /blog/*", "write :splat"),
         ] {
@@ -373,6 +381,7 @@ mod tests {
             ("/a/", true, None),
             ("/p/x.html", false, Some((301, "/x"))),
             ("/p/x.png", false, None),
+            ("/p/.html", false, None),
             ("/news", false, Some((301, "/blog/"))),
             ("/apple", false, Some((200, "/app.html"))),
             ("/shop/x", true, Some((308, "https://a.test/x"))),
