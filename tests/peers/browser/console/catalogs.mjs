@@ -1,13 +1,22 @@
 // Test of the catalogs for followers.
 import assert from 'node:assert/strict'
-import { MARKUP, add, call, check, click, confirm, copied, dialog, row, see, view } from './steps.mjs'
+import { MARKUP, add, call, check, click, confirm, copied, dialog, row, see } from './steps.mjs'
+
+/** Reaches an element with the Tab key, and activates it. */
+async function enter(page, target) {
+  for (let presses = 0; !await target.evaluate((element) => element.matches(':focus-visible')); presses++) {
+    assert(presses < 100, `the keyboard does not reach ${target}`)
+    await page.keyboard.press('Tab')
+  }
+  await page.keyboard.press('Enter')
+}
 
 /** Publishes a catalog only after its pins were counted, and removes it. */
 export async function catalogs(page) {
   await add({ file: 'listed' }, { name: 'listed', 'meta-public': MARKUP })
   await add({ file: 'private' }, { name: 'private' })
-  await view(page, 'Catalogs')
-  await click(page, 'New catalog')
+  await enter(page, page.getByRole('link', { name: 'Catalogs', exact: true }))
+  await enter(page, page.getByRole('button', { name: 'New catalog' }))
   await dialog(page).getByLabel('Selection').selectOption('all')
   await confirm(page, 'Count pins', { Name: 'everything' })
   await see(dialog(page), '2 pins')
@@ -36,7 +45,7 @@ export async function catalogs(page) {
   assert.equal(await copied(page, page.getByRole('button', { name: 'Copy the address of archive' })), address)
   await check(page, 'catalogs')
 
-  await click(page, 'Remove archive')
-  await confirm(page, 'Remove')
+  await enter(page, page.getByRole('button', { name: 'Remove archive' }))
+  await enter(page, dialog(page).getByRole('button', { name: 'Remove' }))
   await see(page, 'No catalogs yet')
 }
