@@ -8,6 +8,7 @@ import json
 import os
 import random
 import re
+import socket
 import sys
 import threading
 import time
@@ -184,6 +185,19 @@ def print_large_catalog(cluster: Publisher, program: Path, pins: int) -> None:
     print(f"a new follower has selected {pins:,} pins in {time.monotonic() - follower.started:.1f} s, with {follower.peak_memory() / 1e6:.0f} MB")
 
 
+def fetch_all(port: int, paths: list[str]) -> None:
+    """Requests paths in turn on a new connection. `http.client` would take more processor time from the peers."""
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+        for path in paths:
+            connection.sendall(f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+            head, _, body = connection.recv(1 << 16).partition(b"\r\n\r\n")
+            if not head.startswith(b"HTTP/1.1 200"):
+                sys.exit(f"error: {path}: {head!r}")
+            left = int(head.split(b"Content-Length: ")[1].split()[0]) - len(body)
+            while left:
+                left -= len(connection.recv(left)) or sys.exit(f"error: {path}: incomplete response")
+
+
 def print_cost(cluster: Publisher, rounds: int) -> None:
     """Measures the pins per second in turn with and without followers. Each of their polls fetches a changed page."""
     add_listed(cluster, REMAINING_PINS)
@@ -193,13 +207,11 @@ def print_cost(cluster: Publisher, rounds: int) -> None:
     before = set(light.known)
     add_listed(cluster, 1)
     cluster.wait_until("the change", lambda: light.poll(cluster.gateway_ports[0]))
+    paths = [f"/ipns/{light.name}?format=ipns-record", *(f"/ipfs/{cid}?format=raw" for cid in light.known - before)]
 
     def poll_until(stop: threading.Event) -> None:
         def poll() -> None:
-            follower = LightFollower(light.name)
-            follower.known |= before
-            if not follower.poll(random.choice(cluster.gateway_ports)):
-                sys.exit("error: a gateway has sent no change")
+            fetch_all(random.choice(cluster.gateway_ports), paths)
 
         with ThreadPoolExecutor(8) as pool:
             times = itertools.count(time.monotonic(), POLL_SECONDS / LIGHT_FOLLOWERS)
