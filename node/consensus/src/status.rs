@@ -125,6 +125,21 @@ impl RaftStatus {
 }
 
 impl Consensus {
+    /// Returns whether a quorum needs majorities of both the old and the new voters. [`RaftStatus::voters`]
+    /// then contains all of them.
+    #[must_use]
+    pub fn is_changing_voters(&self) -> bool {
+        self.running().is_some_and(|running| {
+            let stored = running
+                .raft
+                .metrics()
+                .borrow_watched()
+                .membership_config
+                .clone();
+            stored.membership().get_joint_config().len() > 1
+        })
+    }
+
     /// Returns whether a leader confirms before `deadline` that it has a quorum.
     pub async fn has_quorum(&self, deadline: Instant) -> bool {
         let Some(running) = self.running() else {

@@ -226,6 +226,7 @@ async fn metrics_contain_raft_and_requests() {
         "ipfscluster_members 1",
         "ipfscluster_raft_role{role=\"leader\"} 1",
         "ipfscluster_raft_voters 1",
+        "ipfscluster_raft_voters_changing 0",
         "ipfscluster_http_request_seconds_count{server=\"rest\",method=\"POST\",code=\"200\"} 1",
         "ipfscluster_http_requests_in_flight{server=\"rest\"} 1",
     ] {

@@ -66,12 +66,6 @@ fn connection_resets_lose_nothing() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(3)).await;
         let mut cids = BTreeSet::new();
-        // The peers count three voters already in Raft's joint configuration, which still needs the first peer.
-        // The leader leaves it as soon as it is committed, so before the last of these writes.
-        for number in 0..3 {
-            cids.insert(write(&cluster, number).await);
-            wait_for_pins(&cluster, &cids).await;
-        }
         for round in 0..9 {
             let broken = round % 3;
             cluster.set_link(broken, LinkCondition::Cut);

@@ -72,6 +72,11 @@ impl Cluster {
                 "Voting members",
                 raft.voters.len() as u64,
             ),
+            gauge(
+                "ipfscluster_raft_voters_changing",
+                "1 while a quorum needs majorities of the old and the new voters",
+                u64::from(self.0.consensus.is_changing_voters()),
+            ),
         ]
     }
 
