@@ -10,6 +10,7 @@ use ipfs_cluster_protocol::{
         overview::{Overview, OverviewPeer, PeerState, Problem, ProblemCode},
     },
     id::PeerId,
+    units::format_count,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -25,7 +26,7 @@ use crate::{
     output::{
         Encoding,
         maintenance::{Cordon, DrainPreview, RepairStatus, drain_progress},
-        table::peer_label,
+        table::{peer_label, printable},
     },
 };
 
@@ -177,6 +178,21 @@ impl CommandContext {
             impact: &impact,
             name: &name,
         })?;
+        let last_copies = impact.if_stopped.unavailable;
+        if last_copies != Some(0) && !self.is_up(id).await? {
+            let risk = match last_copies {
+                Some(pins) => format!(
+                    "no other peer that responds has {} of its pins",
+                    format_count(pins)
+                ),
+                None => "the copies of its pins are not counted yet".to_owned(),
+            };
+            eprintln!(
+                "{} does not respond, and {risk}\nnext: start it, or accept a loss with `peers rm --no-drain`",
+                printable(&name)
+            );
+            return Ok(ExitReason::ProblemFound);
+        }
         Ok(
             match impact.if_drained.no_target + impact.if_drained.denied {
                 0 => ExitReason::Success,
@@ -286,6 +302,13 @@ impl CommandContext {
                 return Ok(ExitReason::ProblemFound);
             }
         }
+    }
+
+    async fn is_up(&self, id: &PeerId) -> Result<bool, CommandError> {
+        let peers = self.client.overview().await?.peers;
+        Ok(peers
+            .iter()
+            .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Up)))
     }
 
     /// Returns the name of a peer, or its ID if it has no name.

@@ -101,6 +101,13 @@ fn removal_of_unavailable_peer_keeps_last_copies() {
             down.then_some(()).ok_or(repair.to_string())
         })
         .await;
+        wait_until("the loss in the dry run", LIMIT, || async {
+            let (code, _, err) = cluster.peers[0].ctl(&["peers", "rm", "--dry-run", &id]);
+            (code == 4 && err.contains("has 1 of its pins"))
+                .then_some(())
+                .ok_or(err)
+        })
+        .await;
         let (code, out, err) = cluster.peers[0].ctl(&["peers", "rm", &id]);
         assert_eq!(code, 2, "{out}{err}");
         let text = format!("holds 1 of its pins ({cid})");

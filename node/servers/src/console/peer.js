@@ -23,6 +23,7 @@ const choice = (title, lines, ...all) => html`<li><h3>${title}</h3><ul>${lines.m
 /** @type {(peer: Peer, impact: Impact) => Html} Shows the choices for a peer, and their consequences in numbers. */
 function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
   const { id } = peer, postpone = act('postpone', 'Postpone repair for 30 min', id, 'admin'), remove = act('removePeer', 'Remove…', id, 'admin');
+  const uncounted = stopped.unavailable === null && 'The copies on other peers are not counted yet.';
   if (is(peer, 'down')) {
     const waits = state.cluster.repair?.peers.some((other) => other.peer === id && other.state === 'grace');
     return html`<section><h2>What to do</h2><ul class="choices">
@@ -30,11 +31,11 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
         waits ? 'Postpone the repair if that takes longer.' : 'Surplus copies on other peers are then removed.'], waits && postpone)}
       ${choice('Remove it, if it is lost for good', stopped.unavailable
         ? [bad(`${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`)]
-        : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !stopped.unavailable && remove)}</ul></section>`;
+        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !stopped.unavailable && remove)}</ul></section>`;
   }
   return html`<section><h2>Maintenance</h2><ul class="choices">
     ${choice('Restart or update', [stopped.quorum ? 'The cluster stays writable meanwhile.' : bad('Nothing can be changed meanwhile: too few voting peers remain.'),
-      stopped.unavailable ? bad(`${count(stopped.unavailable, 'pin')} cannot be read meanwhile.`) : 'All pins can be read from other peers.',
+      stopped.unavailable ? bad(`${count(stopped.unavailable, 'pin')} cannot be read meanwhile.`) : uncounted || 'All pins can be read from other peers.',
       'Postpone repair first, so that no copies are made in vain.'], postpone)}
     ${choice('Cordon', [`It keeps its ${count(peer.pins, 'pin')} and serves them. New pins go to other peers.`, 'You can undo this at any time.'],
       peer.state.length < 2 && act('cordon', 'Cordon', id, 'admin'))}
