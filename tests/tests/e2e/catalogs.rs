@@ -190,6 +190,38 @@ fn follower_keeps_the_pins_that_a_rebuilt_cluster_lacks() {
     });
 }
 
+#[test]
+fn follower_keeps_the_pins_that_a_recovery_has_lost() {
+    run_test(async {
+        let mut cluster = Cluster::start(with_gateways(3)).await;
+        let old = add(&cluster.peers[0], "", b"old").await;
+        let address = create(&cluster.peers, &["--all"]);
+        let mut follower = Follower::default();
+        follower.start(&[&address]);
+        follower.until_pinned(&[&old]).await;
+        let (root, _) = read_catalog(&cluster.peers[0]).await;
+        cluster.wait_for_status(2, &root, "pinned", 3).await;
+        cluster.peers[2].stop().await;
+        let lost = add(&cluster.peers[0], "replication=2", b"lost").await;
+        follower.until_pinned(&[&old, &lost]).await;
+
+        cluster.peers[..2].iter_mut().for_each(Peer::kill);
+        let recovered = cluster.peers[2]
+            .command(&["raft", "recover", "--force"])
+            .output()
+            .unwrap();
+        assert!(recovered.status.success(), "{recovered:?}");
+        cluster.restart(2).await;
+        let (port, name) = (
+            cluster.peers[2].gateway_port(),
+            address.rsplit('/').next().unwrap(),
+        );
+        follower.start(&[&format!("http://127.0.0.1:{port}/ipns/{name}")]);
+        follower.until_status("may have lost 1 pin").await;
+        assert_eq!(follower.pins("kept"), [lost]);
+    });
+}
+
 /// Uploads 24 files, the first one in shards. Returns their CIDs and their content.
 async fn add_files(peer: &Peer) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();

@@ -20,12 +20,15 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
     time::Timestamp,
 };
-use ipfs_cluster_runtime::{env::wall_clock, net::KeyPair};
+use ipfs_cluster_runtime::{
+    env::{real::disk_space, wall_clock},
+    net::KeyPair,
+};
 use ipfs_cluster_tests::{
     Follower, import_file, random_bytes, server::Server, util::process_memory, wait_until,
 };
 
-use crate::{run_test, sites::LIMIT};
+use crate::{full_disk::Mount, run_test, sites::LIMIT};
 
 struct Gateway {
     key: KeyPair,
@@ -388,5 +391,54 @@ fn follower_recovers_from_a_damaged_database_and_damaged_blocks() {
         until_pinned(&follower, &entries[..1]).await;
         follower.kill();
         assert_eq!(follower.run(&export).0, 0);
+    });
+}
+
+#[test]
+fn export_without_a_database_calls_no_pin_removed() {
+    run_test(async {
+        let (gateway, mut follower) = (Gateway::start().await, Follower::default());
+        let entries = [gateway.file(10), gateway.file(20)];
+        gateway.publish(1, &entries);
+        follower.start(&[&gateway.address()]);
+        until_pinned(&follower, &entries).await;
+        follower.kill();
+        fs::write(follower.dir().join("follow.redb"), random_bytes(100_000)).unwrap();
+        let export = follower.dir().with_file_name("export");
+        let (code, text) = follower.run(&["--export", export.to_str().unwrap()]);
+        assert!(code == 4 && text.contains("no stored catalog"), "{text}");
+        assert!(
+            text.starts_with("2 of 2 pins") && !text.contains("no longer"),
+            "{text}"
+        );
+    });
+}
+
+#[test]
+fn lower_size_frees_a_full_disk() {
+    run_test(async {
+        let (gateway, mut follower) = (Gateway::start().await, Follower::default());
+        fs::create_dir(follower.dir()).unwrap();
+        let _mount = match Mount::at(&follower.dir(), 100 << 20) {
+            Ok(mount) => mount,
+            Err(why) => return eprintln!("skipped the small file system: {why}"),
+        };
+        let entries = [gateway.file(10), gateway.file(10_000_000)];
+        gateway.publish(1, &entries);
+        follower.start(&[&gateway.address()]);
+        until_pinned(&follower, &entries).await;
+        assert!(follower.log().contains("lower --max-size"));
+        follower.kill();
+
+        fs::remove_file(follower.dir().join("status.json")).unwrap();
+        fs::write(follower.dir().join("other"), vec![1; 100 << 20]).unwrap_err();
+        follower.start(&["--max-size=1MB"]);
+        until_pinned(&follower, &entries[..1]).await;
+        assert!(!follower.log().contains("lower --max-size"));
+        wait_until("free space", LIMIT, || async {
+            let free = disk_space(&follower.dir()).unwrap().free;
+            (free > 9_000_000).then_some(()).ok_or(follower.log())
+        })
+        .await;
     });
 }

@@ -116,11 +116,11 @@ const SMALL: usize = 2;
 const DISK: usize = 40 << 20;
 
 /// Mounted tmpfs.
-struct Mount(PathBuf);
+pub(crate) struct Mount(PathBuf);
 
 impl Mount {
-    fn at(dir: &Path) -> Result<Self, String> {
-        let size = format!("size={DISK}");
+    pub(crate) fn at(dir: &Path, bytes: usize) -> Result<Self, String> {
+        let size = format!("size={bytes}");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir);
         let output = mount.output().map_err(|e| format!("mount: {e}"))?;
@@ -144,7 +144,7 @@ fn move_to_mount(dir: &Path) -> Result<Mount, String> {
     let aside = dir.with_extension("before");
     fs::rename(dir, &aside).unwrap();
     fs::create_dir(dir).unwrap();
-    let mount = Mount::at(dir)?;
+    let mount = Mount::at(dir, DISK)?;
     let mut copy = Command::new("cp");
     copy.arg("-a").arg(aside.join(".")).arg(dir);
     assert!(copy.status().unwrap().success());

@@ -111,6 +111,8 @@ struct List {
     lacking: u64,
     /// Number of those that it was still about to fetch.
     unfetched: u64,
+    /// Without a stored catalog, the follower knows neither which pins it lacks nor which have left.
+    has_catalog: bool,
 }
 
 impl List {
@@ -123,13 +125,14 @@ impl List {
         let file_error = |e| FileError::writing(&path, e);
         let mut file = BufWriter::new(PartialFile::create(&path).map_err(file_error)?);
         let (mut hasher, mut pins, mut lacking, mut unfetched) = (Sha256::new(), 0, 0, 0);
+        let has_catalog = follower.status().borrow().published_at.is_some();
         let listed = follower.list(|entry, state| {
             if !matches!(state, PinState::Pinned | PinState::Kept | PinState::Surplus) {
                 lacking += 1;
                 unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());
             }
-            if state == PinState::Kept {
+            if state == PinState::Kept && has_catalog {
                 eprintln!("included, although no longer in the catalog: {}", entry.cid);
             }
             let line = line(entry);
@@ -139,9 +142,12 @@ impl List {
         });
         listed.await.map_err(failed)?;
         if pins == 0 {
-            return Err(failed(
-                "the follower has no pins; see `ipfs-cluster-service follow --status`",
-            ));
+            return Err(failed(match has_catalog {
+                true => "the follower has no pins; see `ipfs-cluster-service follow --status`",
+                false => {
+                    "the follower knows no catalog and no pins; if a Kubo node has them, use `ipfs pin ls --names` and `ipfs dag export`"
+                }
+            }));
         }
         let mut summary = BackupSummary::new(origin, 0, pins, true);
         summary.pins_sha256 = hex::encode(hasher.finalize());
@@ -153,6 +159,7 @@ impl List {
             records,
             lacking,
             unfetched,
+            has_catalog,
         })
     }
 
@@ -280,6 +287,11 @@ pub(super) async fn write(
         counted(new.blocks, "block"),
         format_size(new.bytes)
     );
+    if !list.has_catalog {
+        eprintln!(
+            "warning: the follower has no stored catalog, so pins and their names may be missing"
+        );
+    }
     if list.lacking > 0 {
         let lacking = counted(list.lacking, "further pin");
         eprintln!("note: the catalog lists {lacking}; import the exports of other followers, too");
@@ -294,7 +306,7 @@ pub(super) async fn write(
     eprintln!(
         "note: the pins have no metadata, and followers drop what a new catalog lacks; count with `catalog create --dry-run` first"
     );
-    Ok(if incomplete + list.unfetched == 0 {
+    Ok(if incomplete + list.unfetched == 0 && list.has_catalog {
         ExitCode::SUCCESS
     } else {
         PROBLEM_FOUND.into()

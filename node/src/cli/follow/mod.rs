@@ -12,8 +12,11 @@ use std::{io, process::ExitCode, time::Duration};
 use ipfs_cluster_control::{
     config::follower::FollowerConfig, features::catalogs::follower::CatalogFollower,
 };
-use ipfs_cluster_protocol::api::input::{clean_value, printable};
-use ipfs_cluster_runtime::env::real;
+use ipfs_cluster_protocol::{
+    api::input::{clean_value, printable},
+    units::format_size,
+};
+use ipfs_cluster_runtime::env::{Env, real};
 use sd_notify::NotifyState;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -35,9 +38,27 @@ fn failed(error: impl ToString) -> CommandError {
     CommandError::new("following", printable(&error.to_string()))
 }
 
+/// Returns the advice for an embedded node whose disk ends before `max_size`.
+async fn disk_warning(follower: &CatalogFollower, config: &FollowerConfig) -> Option<String> {
+    let node = config.kubo.is_none().then(|| follower.ipfs())?;
+    let (used, capacity) = (
+        node.repo_stat().await.ok()?.repo_size,
+        node.capacity().await.ok()?,
+    );
+    let fitting = used.saturating_add(capacity.free);
+    (capacity.limit_key.is_none() && fitting < config.max_size).then(|| {
+        format!(
+            "the disk can store only {}, and the follower may fill it; lower --max-size",
+            format_size(fitting)
+        )
+    })
+}
+
 /// Follower with the lock of its directory.
 struct Opened {
     follower: CatalogFollower,
+    /// Has reserves, with which the follower can store a lower size and unpin on a full disk.
+    env: Env,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -76,10 +97,17 @@ impl CommandContext {
                 dir.display()
             )),
         })?;
-        let follower = Box::pin(CatalogFollower::open(config, &self.env))
+        let env = self
+            .env
+            .with_reserves([dir.clone(), config.embedded.repo_folder.clone()]);
+        let follower = Box::pin(CatalogFollower::open(config, &env))
             .await
             .map_err(failed)?;
-        Ok(Opened { follower, _lock })
+        Ok(Opened {
+            follower,
+            env,
+            _lock,
+        })
     }
 
     async fn run_follower(&self, args: &Follow) -> Result<ExitCode, CommandError> {
@@ -109,7 +137,10 @@ impl CommandContext {
         };
         let follower = &opened.follower;
         let result = async {
-            config.save(&*self.env.disk).map_err(failed)?;
+            config.save(&*opened.env.disk).map_err(failed)?;
+            config
+                .warnings
+                .extend(disk_warning(follower, &config).await);
             notify_systemd(NotifyState::Ready);
             let (mut progress, mut files) =
                 (Progress::start(&config), StatusFiles::new(&self.config_dir));

@@ -316,7 +316,7 @@ impl<'a> Pins<'a> {
         };
         let before = store.get(LINEAGE.to_vec()).await?;
         let lineage = Some(plan.version.root.lineage.to_be_bytes().to_vec());
-        // After the loss of the database, nobody knows why a pin has left.
+        // After the loss of the database, the cause of a removal is unknown.
         let (is_rebuilt, now) = (before != lineage, wall_clock());
         let mut changes = Vec::from_iter(is_rebuilt.then(|| (LINEAGE.to_vec(), lineage)));
         self.kept.clear();
@@ -368,7 +368,7 @@ impl<'a> Pins<'a> {
                 self.inventory.owned.get(rank).copied().unwrap_or_default(),
             )
         });
-        // Lost pins are the last to make room.
+        // A lowered size unpins lost pins last.
         let is_lost = |pin: &Owned| pin.unselected.is_some_and(|pin| pin.is_lost);
         let others = idle.clone().filter(|(_, pin)| !is_lost(pin));
         for (rank, pin) in others.chain(idle.filter(|(_, pin)| is_lost(pin))) {
