@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::FileTypeExt as _, process::Command};
 
+use ipfs_cluster_runtime::net::KeyPair;
 use ipfs_cluster_tests::{Cluster, Peer, Setup, corrupt::len_without_zeros, random_cid};
+use serde_json::{Value, json};
 
 use crate::run_test;
 
@@ -98,5 +100,36 @@ fn pins_survive_a_truncated_log_of_the_only_peer() {
         let path = format!("/allocations/{cid}");
         let pin = cluster.peers[0].request("GET", &path).await.unwrap();
         assert_eq!(pin.status, 200);
+    });
+}
+
+#[test]
+fn import_makes_no_members_of_volunteers() {
+    run_test(async {
+        let (mut cluster, _) = peer_with_pin().await;
+        cluster.peers[0].stop().await;
+        let peer = &cluster.peers[0];
+        let (pins, config) = (peer.dir.join("pins"), peer.dir.join("service.json"));
+        fs::write(&pins, service(peer, &["state", "export"]).1).unwrap();
+        let ids = Vec::from_iter((0..40).map(|_| KeyPair::generate().peer_id().to_string()));
+        let lines = ids
+            .iter()
+            .map(|id| format!("/ip4/127.0.0.1/tcp/1/p2p/{id}\n"));
+        let peerstore = String::from_iter(lines);
+        for (trusted, members, warning) in [
+            (json!(ids[..2]), 3, "skipped 38 peers"),
+            (json!([]), 1, "replace a secret"),
+            (json!([ids[0], "*"]), 41, "no new peer can join"),
+        ] {
+            let mut file: Value = serde_json::from_slice(&fs::read(&config).unwrap()).unwrap();
+            file["consensus"] = json!({"crdt": {"trusted_peers": trusted}});
+            fs::write(&config, file.to_string()).unwrap();
+            fs::write(peer.dir.join("peerstore"), &peerstore).unwrap();
+            let (_, out, err) = service(peer, &["state", "import", "-f", pins.to_str().unwrap()]);
+            assert!(
+                out.contains(&format!("cluster of {members} peers")) && err.contains(warning),
+                "{out}{err}"
+            );
+        }
     });
 }

@@ -2,7 +2,14 @@
 
 use std::path::Path;
 
-use ipfs_cluster_runtime::env::Disk;
+use ipfs_cluster_protocol::id::PeerId;
+use ipfs_cluster_runtime::{
+    env::{Disk, Env},
+    http::url::without_login,
+};
+use serde_json::Value;
+
+use super::{ConfigError, EnvVars, parse_fetched, read_file, source};
 
 /// Directories in which Go IPFS Cluster stores its state.
 const GO_STATE_DIRS: [&str; 5] = ["raft", "pebble", "leveldb", "badger", "badger3"];
@@ -14,6 +21,36 @@ pub fn find_go_state(dir: &Path, disk: &dyn Disk) -> Vec<&'static str> {
         disk.exists(&path) && disk.list(&path).is_ok_and(|found| !found.is_empty())
     };
     GO_STATE_DIRS.into_iter().filter(has_files).collect()
+}
+
+/// Returns the peers that could write to a collaborative cluster, or `None` if all peers could.
+pub async fn trusted_go_peers(
+    dir: &Path,
+    env: &Env,
+    vars: &EnvVars,
+) -> Result<Option<Vec<PeerId>>, ConfigError> {
+    let document = match source::read_source(dir, &*env.disk)? {
+        Some(url) => parse_fetched(
+            &without_login(&url),
+            &source::fetch(&env.connect, &url).await?,
+        )?,
+        None => read_file(dir, &*env.disk)?,
+    };
+    let Some(crdt) = document.get("consensus.crdt") else {
+        return Ok(None);
+    };
+    let names = match vars.get("CLUSTER_CRDT_TRUSTEDPEERS") {
+        Some(text) => Vec::from_iter(text.split(',')),
+        None => Vec::from_iter(
+            crdt["trusted_peers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str),
+        ),
+    };
+    // Besides peer IDs, Go accepts only "*".
+    Ok(names.iter().map(|name| name.trim().parse().ok()).collect())
 }
 
 /// Keys and sections without effect, and the reasons.

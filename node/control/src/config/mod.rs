@@ -39,7 +39,7 @@ use self::{document::Document, sections::Section};
 pub use self::{
     document::EnvVars,
     error::ConfigError,
-    go_keys::find_go_state,
+    go_keys::{find_go_state, trusted_go_peers},
     identity::Identity,
     sections::{
         Allocator, Api, ApiServer, Cluster, ConnectionManager, Console, DiskInformer, DiskMetric,
