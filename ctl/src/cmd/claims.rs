@@ -13,7 +13,7 @@ use super::CommandContext;
 use crate::{
     exit::CommandError,
     output::{
-        claims::{describe_kept, format_factors},
+        claims::{describe_kept, format_factors, note_deleted_versions},
         format_time,
     },
 };
@@ -83,11 +83,7 @@ impl CommandContext {
         for claim in page.iter().flat_map(|page| &page.claims) {
             eprintln!("{}", describe_kept(&cid.to_string(), claim));
         }
-        if page.is_some_and(|page| page.claims.iter().any(|claim| claim.owner.kind == "site")) {
-            eprintln!(
-                "note: `pin rm` also deletes replaced versions with this content; check `ipfs-cluster-ctl site history`"
-            );
-        }
+        note_deleted_versions(page.iter().flat_map(|page| &page.claims));
         if count > PRINTED_CLAIMS_MAX as u64 {
             let count = format_count(count);
             eprintln!("next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`");

@@ -38,3 +38,12 @@ pub(crate) fn describe_kept(cid: &str, claim: &ClaimInfo) -> String {
         "{cid} stays pinned: it is {role}; to end that, {ending}"
     ))
 }
+
+/// Tells that an unpin has an effect on sites although these claims keep the content.
+pub(crate) fn note_deleted_versions<'a>(mut keepers: impl Iterator<Item = &'a ClaimInfo>) {
+    if keepers.any(|claim| claim.owner.kind == "site") {
+        eprintln!(
+            "note: `pin rm` also deletes replaced versions with this content; check `ipfs-cluster-ctl site history`"
+        );
+    }
+}

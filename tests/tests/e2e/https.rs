@@ -19,7 +19,12 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 
-use crate::{add, doctor::doctor, run_test, single_peer};
+use crate::{
+    add,
+    doctor::doctor,
+    run_test, single_peer,
+    sites::{ctl, directory},
+};
 
 const DOMAIN: &str = "peer.localhost";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -235,6 +240,29 @@ fn requested_name_selects_certificate_of_directory() {
             );
         }
         peer.wait_for_ctl(&["overview"], "b.test: no certificate")
+            .await;
+    });
+}
+
+#[test]
+fn preview_without_certificate_is_a_problem() {
+    run_test(async {
+        let temp = tempfile::tempdir().unwrap();
+        let mut peer = secured_peer(temp.path(), SystemTime::now() + 30 * DAY);
+        peer.spawn(&[]);
+        peer.wait_ready().await;
+        peer.wait_for_ctl(&["overview"], "leader").await;
+        let dir = directory(&[("index.html", "page")]);
+        let deploy = [
+            "site",
+            "deploy",
+            dir.path().to_str().unwrap(),
+            "a.test",
+            "--preview=b",
+        ];
+        ctl(&peer, &deploy[..4]);
+        ctl(&peer, &deploy);
+        peer.wait_for_ctl(&["overview"], "b.preview.a.test: no certificate")
             .await;
     });
 }

@@ -159,3 +159,31 @@ fn token_of_site_makes_preview_live_by_cid() {
         assert_pages(peer, &[("example.test/", 200, "draft")]).await;
     });
 }
+
+#[test]
+fn refused_preview_keeps_its_upload_and_faulty_one_is_a_problem() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let live = deploy(peer, &[("index.html", "live")]).await;
+        let dir = directory(&[("index.html", ""), ("_redirects", "/* /200.html 200")]);
+        let preview = |name| {
+            [
+                "site",
+                "deploy",
+                dir.path().to_str().unwrap(),
+                "example.test",
+                name,
+            ]
+        };
+        ctl(peer, &["site", "set", "a.preview.example.test", &live]);
+        assert_refused(peer, &preview("--preview=a"), "is a site of its own");
+        assert_eq!(ctl(peer, &["pin", "ls"]).matches("bafy").count(), 2);
+
+        ctl(peer, &preview("--preview=b"));
+        peer.wait_for_ctl(&["overview"], "b.preview.example.test: a rule")
+            .await;
+        ctl(peer, &["site", "rm", "example.test", "--preview=b"]);
+        peer.wait_for_ctl(&["overview"], "no problems").await;
+    });
+}

@@ -200,6 +200,8 @@ fn errors_of_visitors_are_problems() {
         .await;
         peer.wait_for_ctl(&["site", "ls"], "/a redirects in a loop")
             .await;
+        let notes = peer.ctl(&["site", "rm", "example.test"]).2;
+        assert!(notes.contains("www.test follows example.test"), "{notes}");
     });
 }
 
@@ -223,5 +225,38 @@ fn rollbacks_skip_bad_version_and_outage_is_503() {
             &[("example.test/", 200, "good"), ("lost.test/", 503, "")],
         )
         .await;
+    });
+}
+
+#[test]
+fn deployment_that_repairs_a_site_prints_no_warning() {
+    run_test(async {
+        let mut cluster = Cluster::start(with_gateways(3)).await;
+        let dir = directory(&[("index.html", "page")]);
+        let (path, holder) = (dir.path().to_str().unwrap(), crate::id(&cluster, 2));
+        let peer = &cluster.peers[0];
+        let add = [
+            "add",
+            "-rQ",
+            "--cid-version=1",
+            "--rmin=1",
+            "--rmax=1",
+            "--wait",
+            "--allocations",
+            &holder,
+            path,
+        ];
+        let cid = ctl(peer, &add);
+        ctl(peer, &["site", "set", "example.test", cid.trim()]);
+        cluster.peers[2].kill();
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["site", "ls"], "no peer that responds")
+            .await;
+        let (code, out, notes) =
+            peer.ctl(&["site", "deploy", "--replication=2", path, "example.test"]);
+        assert!(
+            code == 0 && notes.contains(cid.trim()) && !notes.contains("deploy again"),
+            "{out}{notes}"
+        );
     });
 }

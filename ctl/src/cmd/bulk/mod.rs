@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::claims::describe_kept,
+    output::claims::{describe_kept, note_deleted_versions},
 };
 
 /// Number of requests in flight.
@@ -96,6 +96,7 @@ impl CommandContext {
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
+        note_deleted_versions(report.sum.kept.iter().map(|kept| &kept.claim));
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {

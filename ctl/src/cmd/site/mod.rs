@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
         pin::PinOptions,
         site::{
             PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
-            parse_preview_lifetime, parse_preview_name, parse_target,
+            parse_preview_lifetime, parse_preview_name, parse_target, split_name,
         },
     },
     id::Cid,
@@ -290,9 +290,23 @@ impl CommandContext {
                     }
                     false => self.client.remove_site(&host).await?,
                 }
+                self.warn_of_aliases(&host).await;
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    /// Names the sites that showed the content of a removed one.
+    async fn warn_of_aliases(&self, removed: &str) {
+        // The removal has succeeded, so an error must not fail the command.
+        for site in self.client.sites().await.unwrap_or_default() {
+            if split_name(&site.target).is_some_and(|(name, _)| name == removed) {
+                let host = printable(&site.host);
+                eprintln!(
+                    "warning: {host} follows {removed}; remove it, too, or run `ipfs-cluster-ctl site set {host} TARGET`"
+                );
+            }
+        }
     }
 
     async fn site_history(&self, host: &str) -> Result<(), CommandError> {

@@ -193,6 +193,11 @@ impl Cluster {
         &self.0.replicas
     }
 
+    /// Waits for the next update of the replica index.
+    pub(crate) async fn next_replica_count(&self) {
+        self.0.replica_counter.next_count().await;
+    }
+
     /// Updates the replica index until the peer stops. Starts after the recovery.
     pub async fn run_replica_index(self) {
         self.0.replica_counter.run().await;

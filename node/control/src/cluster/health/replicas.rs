@@ -89,6 +89,10 @@ impl ReplicaCounter {
         matches!(timeout(RECENT_COUNT_TIMEOUT, recent).await, Ok(Ok(_)))
     }
 
+    pub(crate) async fn next_count(&self) {
+        let _ = self.counted.subscribe().changed().await;
+    }
+
     /// Waits briefly for the first count. Returns whether the count ended during the call.
     pub(crate) async fn wait_for_first_count(&self) -> bool {
         let mut counted = self.counted.subscribe();

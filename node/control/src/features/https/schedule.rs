@@ -74,7 +74,7 @@ pub(super) struct Name {
     pub(super) issued: Option<Issued>,
     pub(super) open: Option<OpenOrder>,
     pub(super) is_site: bool,
-    /// Whether the name is that of a preview. Its failures belong to its own health, not to that of the cluster.
+    /// Whether the name is that of a preview. The health of the websites reports its failures.
     pub(super) is_preview: bool,
     /// Whether the name is a site or the domain. Other certificates stay until they expire.
     pub(super) is_wanted: bool,

@@ -1,6 +1,9 @@
 //! Finds out whether visitors of the websites get a valid certificate from this peer.
 
-use ipfs_cluster_protocol::api::site::{SiteCertificate, SiteProblem};
+use ipfs_cluster_protocol::{
+    api::site::{SiteCertificate, SiteProblem},
+    site::Site,
+};
 use ipfs_cluster_runtime::http::certificates::Certificate;
 
 use super::{CertificateProblem, Https, describe_expiry, expires_soon};
@@ -56,6 +59,15 @@ impl Https {
                 "wait a minute for the order",
             )),
         }
+    }
+
+    /// Returns the problem with the certificate of a preview, unless it only waits for its order.
+    pub(crate) fn preview_problem(&self, site: &Site) -> Option<SiteProblem> {
+        site.preview.as_ref()?;
+        if let Some(renewals) = &self.0.renewals {
+            renewals.hint(&site.host)?;
+        }
+        self.site_problem(&site.host)
     }
 
     /// Returns the hosts of the websites, without previews, and the domain if `tls.cert_dir` may contain it.

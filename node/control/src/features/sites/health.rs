@@ -39,6 +39,8 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum pause between two rounds.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Time in which the replica index of a large cluster counts a new copy.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum number of websites that are checked concurrently.
 const CONCURRENT_CHECKS_MAX: usize = 16;
 /// Maximum number of rules that a check follows.
@@ -152,6 +154,17 @@ impl Sites {
         self.targets()
             .faults(&Vec::from_iter(paths.iter().map(String::as_str)))
             .await
+    }
+
+    /// Waits while the content of a website counts as unavailable. The count lags behind an upload that repairs it.
+    pub(super) async fn wait_for_recount(&self, site: &Site) {
+        let is_unavailable = |faults: Vec<Faults>| faults.iter().any(|faults| faults.unavailable);
+        let recounted = async {
+            while self.content_faults(&[site]).await.is_ok_and(is_unavailable) {
+                self.0.next_replica_count().await;
+            }
+        };
+        let _ = timeout(RECOUNT_TIMEOUT, recounted).await;
     }
 
     /// Checks the name and the content of a website, and keeps the result.
@@ -280,10 +293,11 @@ impl Sites {
         health
     }
 
-    /// Describes the websites with a problem that has no code of its own. Previews have no visitors.
+    /// Describes the websites with a problem that has no code of its own. Previews come last.
     pub(in crate::features) async fn health_problem(&self) -> Option<Cause> {
-        let all = self.all();
-        let sites = Vec::from_iter(all.iter().filter(|site| site.preview.is_none()));
+        let (all, https) = (self.all(), &Features::of(&self.0).https);
+        let mut sites = Vec::from_iter(all.iter().filter(|site| !site.has_ended(wall_clock())));
+        sites.sort_by_key(|site| site.preview.is_some());
         let faults = self.content_faults(&sites).await.ok()?;
         let has_code = |site: &Site, faults: &Faults| {
             (faults.denied || faults.unpinned) && target_root(&site.target).is_some()
@@ -293,12 +307,14 @@ impl Sites {
             .zip(faults)
             .filter(|(site, faults)| !has_code(site, faults));
         let mut failing = others.filter_map(|(site, faults)| {
+            let of_content = self
+                .content_health(site, faults)
+                .problems
+                .into_iter()
+                .next();
             Some((
                 &site.host,
-                self.content_health(site, faults)
-                    .problems
-                    .into_iter()
-                    .next()?,
+                of_content.or_else(|| https.preview_problem(site))?,
             ))
         });
         let (host, problem) = failing.next()?;

@@ -257,8 +257,9 @@ impl Sites {
             Box::pin(self.check_files(&change)).await?;
         }
         if let Err(error) = self.commit(&change).await {
-            // After an error of the cluster, the client can repeat the request.
-            if !matches!(error, RequestError::Cluster(_)) {
+            // After an error of the cluster, the client can repeat the request. The website and its other
+            // previews share the upload of a preview, and may still accept it.
+            if !matches!(error, RequestError::Cluster(_)) && change.preview.is_none() {
                 self.refuse(&change).await;
             }
             return Err(error);
@@ -274,6 +275,9 @@ impl Sites {
             ..Site::default()
         });
         // The change is committed, so the client must not get an error.
+        if !change.force {
+            Box::pin(self.wait_for_recount(&site)).await;
+        }
         let _ = timeout(FIRST_CHECK_TIMEOUT, self.check_health(&site)).await;
         let described = Box::pin(self.describe_one(site.clone())).await;
         Ok(described.unwrap_or_else(|_| self.describe_row(&site, Faults::default())))

@@ -171,7 +171,7 @@ impl<'a> Values<'a> {
     /// Reads `:name.js` as the placeholder `name` with an extension, which the value must have.
     pub(super) fn without_extensions(mut self) -> Option<Self> {
         for (key, value) in &mut self.0 {
-            if let Some((name, extension)) = key.split_once('.').filter(|_| !key.contains(':')) {
+            if let Some((name, extension)) = split_extension(key) {
                 let stem = value.strip_suffix(extension)?.strip_suffix('.');
                 (*key, *value) = (name, stem.filter(|stem| !stem.is_empty())?);
             }
@@ -198,6 +198,11 @@ impl<'a> Values<'a> {
         }
         Some(filled)
     }
+}
+
+/// Splits a placeholder such as `name.js` into its name and its extension.
+pub(super) fn split_extension(key: &str) -> Option<(&str, &str)> {
+    key.split_once('.').filter(|_| !key.contains(':'))
 }
 
 #[cfg(test)]

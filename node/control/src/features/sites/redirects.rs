@@ -9,7 +9,7 @@ use http::StatusCode;
 use ipfs_cluster_protocol::api::{error::truncate_for_error, query::escape_component};
 
 use super::{
-    pattern::{PLACEHOLDERS_MAX, Pattern, Visit, normalize, split_url},
+    pattern::{PLACEHOLDERS_MAX, Pattern, Visit, normalize, split_extension, split_url},
     rule_file::{Errors, check_encoding},
 };
 
@@ -195,13 +195,7 @@ fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
         .split('.')
         .chain(path.split('/'))
         .filter_map(|name| name.strip_prefix(':'))
-        .filter_map(|key| {
-            if key.contains(':') {
-                Some(key)
-            } else {
-                key.split('.').next()
-            }
-        });
+        .map(|key| split_extension(key).map_or(key, |(name, _)| name));
     let keys = Vec::from_iter(keys.take(PLACEHOLDERS_MAX));
     let is_known = |used: &str| {
         keys.iter()
