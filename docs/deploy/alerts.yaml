@@ -50,7 +50,7 @@ groups:
       - alert: ClusterProblem
         expr: |
           max by (code) (ipfscluster_problems{
-            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site|site_unpinned|certificate|names|denylist|status_unknown|open_api"}) > 0
+            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site|site_unpinned|certificate|names|denylist|status_unknown|open_api|catalog_stale|catalog_too_large"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -170,7 +170,7 @@ impl CommandContext {
         }
     }
 
-    /// Shows the effects of a drain. Exits with 4 if pins cannot move.
+    /// Shows the effects of a drain. Exits with 4 if pins cannot move, also because their only holder is down.
     pub(super) async fn preview_drain(&self, id: &PeerId) -> Result<ExitReason, CommandError> {
         let impact = self.client.peer_impact(id).await?;
         let name = self.name_of(id).await;
@@ -178,19 +178,20 @@ impl CommandContext {
             impact: &impact,
             name: &name,
         })?;
-        let last_copies = impact.if_stopped.unavailable;
+        let last_copies = impact
+            .if_stopped
+            .unavailable
+            .map(|pins| pins.max(impact.if_drained.without_copy));
         if last_copies != Some(0) && !self.is_up(id).await? {
-            let risk = match last_copies {
-                Some(pins) => format!(
-                    "no other peer that responds has {} of its pins",
-                    format_count(pins)
+            let name = printable(&name);
+            match last_copies.map(format_count) {
+                Some(pins) => eprintln!(
+                    "{name} does not respond, and no running peer has {pins} of its pins\nnext: start it, or accept the loss with `peers rm --no-drain`"
                 ),
-                None => "the copies of its pins are not counted yet".to_owned(),
-            };
-            eprintln!(
-                "{} does not respond, and {risk}\nnext: start it, or accept a loss with `peers rm --no-drain`",
-                printable(&name)
-            );
+                None => eprintln!(
+                    "{name} has not responded, and the copies are not counted yet\nnext: try again in a minute"
+                ),
+            }
             return Ok(ExitReason::ProblemFound);
         }
         Ok(

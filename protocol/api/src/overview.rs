@@ -417,6 +417,8 @@ pub enum ProblemCode {
     CatalogStale,
     /// A catalog selects more pins than it can list.
     CatalogTooLarge,
+    /// Visitors of a preview get an error.
+    Preview,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -424,7 +426,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -449,6 +451,7 @@ impl ProblemCode {
         Self::Site,
         Self::CatalogStale,
         Self::CatalogTooLarge,
+        Self::Preview,
     ];
 
     /// Returns the name in the API.
@@ -477,6 +480,7 @@ impl ProblemCode {
             Self::Site => "site",
             Self::CatalogStale => "catalog_stale",
             Self::CatalogTooLarge => "catalog_too_large",
+            Self::Preview => "preview",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

@@ -86,7 +86,7 @@ impl BlockId {
 pub struct Root {
     /// Name of the catalog.
     pub title: String,
-    /// Changes if the cluster is rebuilt or recovered, which can lose pins that nobody has removed.
+    /// Changes if the cluster is rebuilt or recovered, which can lose pins without an unpin.
     pub lineage: u64,
     /// Sums of all pages.
     pub totals: Totals,

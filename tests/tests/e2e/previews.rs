@@ -181,7 +181,7 @@ fn refused_preview_keeps_its_upload_and_faulty_one_is_a_problem() {
         assert_eq!(ctl(peer, &["pin", "ls"]).matches("bafy").count(), 2);
 
         ctl(peer, &preview("--preview=b"));
-        peer.wait_for_ctl(&["overview"], "b.preview.example.test: a rule")
+        peer.wait_for_ctl(&["overview"], "preview b.preview.example.test: a rule")
             .await;
         ctl(peer, &["site", "rm", "example.test", "--preview=b"]);
         peer.wait_for_ctl(&["overview"], "no problems").await;

@@ -49,8 +49,8 @@ pub async fn trusted_go_peers(
                 .filter_map(Value::as_str),
         ),
     };
-    // Besides peer IDs, Go accepts only "*".
-    Ok(names.iter().map(|name| name.trim().parse().ok()).collect())
+    let ids = names.iter().filter_map(|name| name.trim().parse().ok());
+    Ok((!names.contains(&"*")).then(|| ids.collect()))
 }
 
 /// Keys and sections without effect, and the reasons.

@@ -78,8 +78,10 @@ impl Extension for Features {
         cluster.problems().set(ProblemCode::Denylist, lists);
         let sites = Sites::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::SiteUnpinned, sites);
-        let sites = Sites::of(cluster).health_problem().await;
-        cluster.problems().set(ProblemCode::Site, sites);
+        for code in [ProblemCode::Site, ProblemCode::Preview] {
+            let problem = Sites::of(cluster).health_problem(code).await;
+            cluster.problems().set(code, problem);
+        }
         let names = Names::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::Names, names);
         Catalogs::of(cluster).report_problems();

@@ -92,8 +92,8 @@ impl Reserve {
         if !self.is_used.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 path = %self.path.display(), bytes = len,
-                hint = "free some space; `ipfs-cluster-ctl peers drain` moves the pins to other \
-                        peers, and `ipfs-cluster-ctl ipfs gc` deletes their content",
+                hint = "free some space; for a peer, run `ipfs-cluster-ctl peers drain` and then \
+                        `ipfs-cluster-ctl ipfs gc`; for a follower, lower --max-size",
                 "disk is full, using the reserve"
             );
         }

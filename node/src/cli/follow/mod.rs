@@ -41,12 +41,9 @@ fn failed(error: impl ToString) -> CommandError {
 /// Returns the advice for an embedded node whose disk ends before `max_size`.
 async fn disk_warning(follower: &CatalogFollower, config: &FollowerConfig) -> Option<String> {
     let node = config.kubo.is_none().then(|| follower.ipfs())?;
-    let (used, capacity) = (
-        node.repo_stat().await.ok()?.repo_size,
-        node.capacity().await.ok()?,
-    );
-    let fitting = used.saturating_add(capacity.free);
-    (capacity.limit_key.is_none() && fitting < config.max_size).then(|| {
+    let used = node.repo_stat().await.ok()?.repo_size;
+    let fitting = used.saturating_add(node.free_space().await.ok()?);
+    (fitting < config.max_size).then(|| {
         format!(
             "the disk can store only {}, and the follower may fill it; lower --max-size",
             format_size(fitting)

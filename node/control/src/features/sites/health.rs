@@ -11,6 +11,7 @@ use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::{
         error::truncate_for_error,
+        overview::ProblemCode,
         site::{SiteHealth, SiteProblem},
     },
     site::{Site, target_root},
@@ -293,11 +294,13 @@ impl Sites {
         health
     }
 
-    /// Describes the websites with a problem that has no code of its own. Previews come last.
-    pub(in crate::features) async fn health_problem(&self) -> Option<Cause> {
-        let (all, https) = (self.all(), &Features::of(&self.0).https);
-        let mut sites = Vec::from_iter(all.iter().filter(|site| !site.has_ended(wall_clock())));
-        sites.sort_by_key(|site| site.preview.is_some());
+    /// Describes the previews, or the other websites, with a problem that has no code of its own.
+    pub(in crate::features) async fn health_problem(&self, code: ProblemCode) -> Option<Cause> {
+        let (all, https, noun) = (self.all(), &Features::of(&self.0).https, code.as_str());
+        let sites = Vec::from_iter(all.iter().filter(|site| {
+            site.preview.is_some() == (code == ProblemCode::Preview)
+                && !site.has_ended(wall_clock())
+        }));
         let faults = self.content_faults(&sites).await.ok()?;
         let has_code = |site: &Site, faults: &Faults| {
             (faults.denied || faults.unpinned) && target_root(&site.target).is_some()
@@ -320,12 +323,12 @@ impl Sites {
         let (host, problem) = failing.next()?;
         Some(match failing.count() {
             0 => Cause::new(
-                format!("site {host}: {}", problem.message),
+                format!("{noun} {host}: {}", problem.message),
                 problem.hint.replace('`', ""),
             ),
             more => Cause::new(
                 format!(
-                    "{} sites have problems, such as {host}: {}",
+                    "{} {noun}s have problems, such as {host}: {}",
                     more + 1,
                     problem.message
                 ),

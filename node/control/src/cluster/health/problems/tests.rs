@@ -312,6 +312,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::Denylist
         | ProblemCode::SiteUnpinned
         | ProblemCode::Site
+        | ProblemCode::Preview
         | ProblemCode::CatalogStale
         | ProblemCode::CatalogTooLarge
         | ProblemCode::OpenApi => {
