@@ -406,3 +406,37 @@ fn restore_raises_weaker_pins_and_adopts_shards() {
         assert_eq!(all_pins(peer).await.len(), 2);
     });
 }
+
+#[test]
+fn raising_upload_weakens_no_pin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(3)).await;
+        let upload = async |peer: usize, query: &str| {
+            let peer = &cluster.peers[peer];
+            let cid = add(peer, query, b"content").await;
+            let mut pin = get(peer, &format!("/allocations/{cid}")).await;
+            pin["allocations"] = pin["allocations"].as_array().unwrap().len().into();
+            pin["timestamp"].take();
+            pin
+        };
+        let first = upload(
+            0,
+            "raise=true&name=a&meta-k=v&replication-min=1&replication-max=2",
+        )
+        .await;
+        assert_eq!(first["allocations"], 2);
+        assert_eq!(
+            upload(1, "raise=true&name=b&replication=1&expire-in=1h").await,
+            first
+        );
+        let raised = upload(2, "raise=true&name=b&replication=3").await;
+        assert!(
+            raised["allocations"] == 3 && raised["name"] == "a",
+            "{raised}"
+        );
+        assert_eq!(
+            upload(0, "name=b&replication=1").await["replication_factor_max"],
+            1
+        );
+    });
+}

@@ -242,7 +242,9 @@ async fn start_import(
                 missing: MissingBlocks::default(),
             })
         }
-        UploadTarget::Deployment(..) => return Err(ApiError::bad_request("deploy with POST /add")),
+        UploadTarget::Deployment(..) | UploadTarget::Raising(_) => {
+            return Err(ApiError::bad_request("use POST /add"));
+        }
         UploadTarget::Node(node) => Box::new(NodeImport {
             upload: Some(node.begin_upload()),
             node,

@@ -78,6 +78,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
     Cluster(Cluster),
+    /// Peers that the cluster selects, without weakening an existing pin.
+    Raising(Cluster),
     /// Peers that the cluster selects, for the next version of the website with this host.
     Deployment(Cluster, String),
     /// Only the embedded IPFS node.
@@ -92,6 +94,9 @@ async fn start_upload(
 ) -> Result<Box<dyn UploadSession>, ClusterError> {
     match target {
         Some(UploadTarget::Cluster(cluster)) => cluster.start_upload(params.clone(), bytes).await,
+        Some(UploadTarget::Raising(cluster)) => {
+            cluster.start_raising_upload(params.clone(), bytes).await
+        }
         Some(UploadTarget::Deployment(cluster, host)) => {
             let upload = cluster.start_deployment_upload(host, params.clone(), bytes);
             upload.await
@@ -190,7 +195,12 @@ pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
+    let raises = request
+        .query
+        .bool("raise", false)
+        .map_err(ApiError::bad_request)?;
     let target = match request.query.get("deploy") {
+        "" if raises => UploadTarget::Raising(request.cluster),
         "" => UploadTarget::Cluster(request.cluster),
         host => {
             let host = parse_host(host).map_err(ApiError::bad_request)?;
@@ -223,7 +233,9 @@ pub(super) async fn upload(
     }
     // A streamed response could report the refusal only in its trailer.
     let checked = match &target {
-        Some(UploadTarget::Cluster(cluster)) => cluster.check_upload(&params, None).await,
+        Some(UploadTarget::Cluster(cluster) | UploadTarget::Raising(cluster)) => {
+            cluster.check_upload(&params, None).await
+        }
         Some(UploadTarget::Deployment(cluster, host)) => {
             cluster.check_upload(&params, Some(host)).await
         }

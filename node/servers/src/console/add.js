@@ -32,7 +32,7 @@ async function pinLines(field, options) {
   const { applied, unchanged, failed } = await api.addPins(lines.map(pinOfLine), options);
   notify(`${count(applied, 'pin')} added${unchanged ? `, ${number(unchanged)} existed already` : ''}${failed.length ? `, ${number(failed.length)} failed` : ''}.`);
   field.value = failed.map(({ line }) => lines[line - 1]).join('\n');
-  if (failed.length) throw new Failure(400, failed.slice(0, 5).map(({ message }) => message).join('\n'));
+  if (failed.length) throw new Failure(400, failed.slice(0, 5).map(({ message }, i) => `line ${i + 1}: ${message}`).join('\n'));
 }
 
 const fields = () => html`<div class="drop"><p>Drop files or directories here, or</p>${chooser('Choose files', false)}${chooser('Choose a directory', true)}
@@ -41,7 +41,8 @@ const fields = () => html`<div class="drop"><p>Drop files or directories here, o
   <label>Content that is already on IPFS<textarea name="cids" rows="3" placeholder="One CID or link per line; a name can follow"></textarea></label>
   <div class="row"><label>Name<input name="name" maxlength="255" placeholder="Optional"></label>${!state.cluster.tenant && html`
     <label>Copies<input name="copies" type="number" min="1" max="${state.cluster.peers.length}" placeholder="Default"></label>
-    <label>Expires<input name="expires" type="date" min="${tomorrow()}"></label>`}</div>`;
+    <label>Expires<input name="expires" type="date" min="${tomorrow()}"></label>`}</div>
+  ${!state.cluster.tenant && html`<p class="quiet">Content that is pinned already keeps its name, and gets neither fewer copies nor an earlier end.</p>`}`;
 
 /** @param {Picked[]} dropped */
 export function addContent(dropped = []) {
@@ -76,7 +77,7 @@ export function addContent(dropped = []) {
     async send({ cids, name, copies, expires }) {
       if (!included.length && !cids.trim()) throw new Failure(400, picked.length ? 'all chosen files are hidden' : 'choose files, or enter a CID');
       const options = { ...name && { name }, replication: copies, 'expire-at': expires && new Date(expires).toISOString() };
-      for (const [root, files] of roots(included)) enqueue(root, files, options);
+      for (const [root, files] of roots(included)) enqueue(root, files, { ...options, raise: true });
       picked = [];
       show();
       await pinLines(/** @type {HTMLTextAreaElement} */ ($('[name=cids]', form)), options);

@@ -2,10 +2,13 @@
 import * as api from './api.js';
 import { ask, notify } from './dialog.js';
 import { count, number, sentence, short } from './format.js';
-import { $, html } from './html.js';
+import { $, html, valuesOf } from './html.js';
 import { Failure } from './http.js';
 import { selected } from './pins.js';
 import { may, state } from './state.js';
+
+/** Factor that stands for no maximum. */
+const COPIES_MAX = 1024;
 
 /** @type {(texts: string[]) => Html} */
 const firstOf = (texts) => html`<ul class="names">${texts.slice(0, 5).map((text) => html`<li>${text}</li>`)}${
@@ -50,14 +53,17 @@ async function ownPin(cid) {
   return pin;
 }
 
+/** @param {PinOptions | null} pin */
+const rulesOf = (pin) => pin?.metadata?.['placement-on'];
+
 /** @param {PinOptions} pin */
 function copiesFields({ replication_factor_min: min, replication_factor_max: max }) {
   const peers = state.cluster.peers.length;
   return html`<label class="check"><input type="checkbox" name="everywhere"${max < 0 && html` checked`}>Keep a copy on every peer</label>
     <fieldset class="row even"${max < 0 && html` disabled`}>
-      <label>Minimum copies<input name="min" type="number" min="1" required value="${min < 0 ? peers : min}"></label>
-      <label>Maximum copies<input name="max" type="number" min="1" required value="${max < 0 ? peers : max}"></label></fieldset>
-    <p class="quiet">If a site or another owner needs more copies, the pin keeps those.</p>`;
+      <label>Minimum copies<input name="min" type="number" min="1" max="${Math.max(peers, min)}" required value="${min < 0 ? peers : min}"></label>
+      <label>Maximum copies<input name="max" type="number" min="1" max="${Math.max(COPIES_MAX, max)}" required value="${max < 0 ? peers : max}"></label></fieldset>
+    <p class="quiet">If a site or another owner needs more copies, the pin keeps those. Saving renews the date of the pin.</p>`;
 }
 
 /** @type {Actions} */
@@ -66,18 +72,24 @@ export const actions = {
     const pin = await ownPin(cid), { tenant } = state.cluster;
     // A new name would create a pin, which would outlast the version of the site.
     if (tenant && pin.name && await api.isUnlisted(cid, pin.name)) throw new Failure(409, 'this content has the name of the site or key that keeps it');
+    let shownName = '';
     await ask({
       title: tenant ? 'Rename pin' : 'Edit pin', label: 'Save',
-      content: html`<label>Name<input name="name" maxlength="255" value="${pin.name}"></label>${!tenant && copiesFields(pin)}`,
+      content: html`<label>Name<input name="name" maxlength="255" value="${pin.name}"></label>${tenant
+        ? html`<p class="quiet">A request of the Pinning Service API keeps its name. Saving then adds a pin that outlasts the request.</p>` : copiesFields(pin)}`,
       setUp(form) {
+        shownName = valuesOf(form).name;
         form.onchange = () => form.querySelector('fieldset')?.toggleAttribute('disabled', $('[name=everywhere]', form).matches(':checked'));
       },
       async send({ name, everywhere, min, max }) {
         if (Number(min) > Number(max)) throw new Failure(400, 'the minimum of copies exceeds the maximum');
-        const factors = !tenant && { replication_factor_min: everywhere ? -1 : Number(min), replication_factor_max: everywhere ? -1 : Number(max) };
+        const [low, high] = everywhere ? [-1, -1] : [Number(min), Number(max)];
+        const hasNewCopies = !tenant && (low !== pin.replication_factor_min || high !== pin.replication_factor_max);
         // A pin request replaces all options, and those can have changed while the dialog was open.
-        await api.setPin({ ...await ownPin(cid), name, ...factors });
-        notify('Saved.');
+        const latest = await ownPin(cid);
+        await api.setPin({ ...latest, ...name !== shownName && { name }, ...hasNewCopies && { replication_factor_min: low, replication_factor_max: high } });
+        const newRules = !rulesOf(latest) && rulesOf(await api.ownPin(cid).catch(() => null));
+        notify(newRules ? `Saved. By its name, the pin now has the rules ${newRules}.` : 'Saved.');
       },
     });
   },

@@ -27,6 +27,7 @@ function copiesSection(heads, rows) {
 /** @type {(pin: Pin, size: number | undefined, more: unknown[][]) => Html} */
 const factsSection = (pin, size, more) => html`<section class="side"><h2>Pin</h2>${facts([
   ['CID', copyable(pin.cid)], ...size ? [['Size', bytes(size)]] : [], ['Pinned', time(pin.timestamp)], ['Expires', time(pin.expire_at) ?? 'never'], ...more,
+  ...pin.mode === 'direct' ? [['Mode', 'direct: only the first block']] : [],
   ...Object.entries(pin.metadata ?? {}).map(([key, value]) => [key, value && html`<a href="${link('pins', { q: `${key}=${value}` })}">${value}</a>`])])}</section>`;
 
 /**

@@ -112,6 +112,11 @@ export async function uploads(page, dir) {
   await page.getByLabel('Include hidden files').check()
   await see(page, 'Everyone with the CID can read 3 hidden files')
   assert.deepEqual(await upload(), [MARKUP, '.env', '.git'])
+  const lasting = async () => (await (await fetch(new URL('/allocations?name=project', url))).text()).match(/"expire_at":"0001/g).length
+  await choose()
+  await dialog(page).getByLabel('Expires').fill('2100-01-01')
+  await upload()
+  assert.equal(await lasting(), 2)
 
   // The first request stays in flight until its cancellation.
   await page.route('**/add?*', () => {}, { times: 1 })
@@ -160,6 +165,13 @@ async function checkEdit(page) {
   }, { replication_factor_min: 2, replication_factor_max: 2 })
   await edit(cid, () => page.getByLabel('Keep a copy on every peer').check().then(() => confirm(page, 'Save')), { replication_factor_min: -1, replication_factor_max: -1 })
   await check(page, 'pin with markup')
+
+  const raised = await add({ raised: 'raised' }, { name: 'raised', replication: 1 })
+  await edit(raised, async () => {
+    await dialog(page).getByLabel('Minimum copies').waitFor()
+    await call(`POST /pins/${raised}?name=raised&replication=2`)
+    await confirm(page, 'Save', { Name: 'renamed meanwhile' })
+  }, { name: 'renamed meanwhile', replication_factor_min: 2, replication_factor_max: 2 })
 
   const direct = await add({ direct: 'direct' }, { 'no-pin': true })
   await call(`POST /pins/${direct}?mode=direct&name=direct`)

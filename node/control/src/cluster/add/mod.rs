@@ -25,8 +25,9 @@ use ipfs_cluster_protocol::{
     claim::Owner,
     content::Block,
     id::{Cid, PeerId},
-    pin::{Holders, Pin, PinSpec},
+    pin::{Holders, Pin, PinSpec, PinType},
     rpc::{ClaimRequest, WriteRequest},
+    state::query,
 };
 use parking_lot::Mutex;
 
@@ -37,6 +38,7 @@ use self::{
 };
 use super::{
     Cluster, ClusterError,
+    leader::pin_writes::raised_by_import,
     pins::{Commit, rules::UploadSize},
 };
 
@@ -122,6 +124,8 @@ struct ReplicatedUpload {
     params: AddParams,
     /// Temporary owner of the roots, or `None` if they belong to the operator.
     owner: Option<Owner>,
+    /// Whether the options only raise an existing pin of the operator.
+    raises: bool,
     /// Selected peers. Empty if all members store the content.
     allocations: Vec<PeerId>,
     /// Number of copies that the response waits for.
@@ -145,6 +149,41 @@ impl Cluster {
         Ok(match params.shard && !self.is_limited() {
             true => Box::new(self.start_sharded_upload(params).await?),
             false => Box::new(self.start_replicated_upload(params, bytes, None).await?),
+        })
+    }
+
+    /// Starts an upload that does not weaken the pin that the operator has at its end.
+    pub async fn start_raising_upload(
+        &self,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        if params.shard {
+            return Err(ClusterError::invalid(
+                "an upload with raise can have no shards",
+            ));
+        }
+        let upload = self.start_replicated_upload(params, bytes, None).await?;
+        // A tenant chooses neither copies nor an expiry.
+        Ok(Box::new(ReplicatedUpload {
+            raises: !self.is_limited(),
+            ..upload
+        }))
+    }
+
+    /// Returns the options of the operator's pin, raised to the wanted ones.
+    async fn raised_spec(&self, wanted: &PinSpec) -> Result<PinSpec, ClusterError> {
+        self.wait_for_latest_writes().await?;
+        let PinSpec { cid, size, .. } = *wanted;
+        let pin = self
+            .read_state(move |state| query::pin_by_cid(state, &cid))
+            .await?;
+        Ok(match pin.as_ref().and_then(Pin::operator_spec) {
+            Some(own) if own.pin_type == PinType::Data => PinSpec {
+                size,
+                ..raised_by_import(own, wanted)
+            },
+            _ => wanted.clone(),
         })
     }
 
@@ -235,6 +274,7 @@ impl Cluster {
             size: UploadSize::new(&params.options)?.with_quota(quota),
             params,
             owner: None,
+            raises: false,
             allocations,
             copies: if is_local {
                 1
@@ -399,8 +439,22 @@ impl ReplicatedUpload {
         if self.owner.is_some() {
             spec.name.clear();
         }
+        let mut holders = self.holders();
+        if self.raises {
+            let raised = Box::pin(self.cluster.raised_spec(&spec)).await?;
+            // The receivers were selected for the wanted options, and must not displace better holders.
+            let needs = |spec: &PinSpec| {
+                (
+                    spec.replication,
+                    spec.placement().rules,
+                    spec.user_allocations.clone(),
+                )
+            };
+            holders = holders.filter(|_| needs(&raised) == needs(&spec));
+            spec = raised;
+        }
         self.cluster
-            .pin_upload(self.owner.clone(), spec, self.holders())
+            .pin_upload(self.owner.clone(), spec, holders)
             .await
     }
 
