@@ -4,6 +4,7 @@ import { ask, notify } from './dialog.js';
 import { bytes, count, number, tomorrow } from './format.js';
 import { $, fill, html } from './html.js';
 import { Failure } from './http.js';
+import { copiesField } from './parts.js';
 import { acceptFiles, chooser, sizeOf, splitHidden } from './picker.js';
 import { state } from './state.js';
 import { enqueue } from './uploads.js';
@@ -39,8 +40,7 @@ const fields = () => html`<div class="drop"><p>Drop files or directories here, o
     <ul class="names picked" aria-live="polite"></ul></div>
   <label class="check" hidden><input type="checkbox" name="hidden">Include hidden files</label>
   <label>Content that is already on IPFS<textarea name="cids" rows="3" placeholder="One CID or link per line; a name can follow"></textarea></label>
-  <div class="row"><label>Name<input name="name" maxlength="255" placeholder="Optional"></label>${!state.cluster.tenant && html`
-    <label>Copies<input name="copies" type="number" min="1" max="${state.cluster.peers.length}" placeholder="Default"></label>
+  <div class="row"><label>Name<input name="name" maxlength="255" placeholder="Optional"></label>${copiesField()}${!state.cluster.tenant && html`
     <label>Expires<input name="expires" type="date" min="${tomorrow()}"></label>`}</div>
   ${!state.cluster.tenant && html`<p class="quiet">Content that is pinned already keeps its name, and gets neither fewer copies nor an earlier end.</p>`}`;
 

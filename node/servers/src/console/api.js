@@ -14,18 +14,20 @@ const post = (path, body, query) => object('POST', path, { query, body: JSON.str
 const remove = (path, query) => object('DELETE', path, { query });
 
 /**
- * Calls `send` for each CID, 8 at a time. Returns the results and the first error. Only a pin that is gone or refused lets the others continue.
+ * Calls `send` for each CID, 8 at a time. Returns the results and the worst error. Only a pin that is gone or refused lets the others continue.
  * @template T
  * @param {string[]} cids
  * @param {(cid: string) => Promise<T>} send
+ * @param {AbortSignal} [stop] Skips the CIDs that are not sent yet.
  */
-async function each(cids, send) {
+async function each(cids, send, stop) {
   const queue = [...cids], result = { done: /** @type {T[]} */ ([]), error: /** @type {Failure | null} */ (null) };
   await Promise.all(Array.from({ length: 8 }, async () => {
-    for (let cid; (cid = queue.pop());) {
+    for (let cid; !stop?.aborted && (cid = queue.pop());) {
       try { result.done.push(await send(cid)); } catch (error) {
-        result.error ??= asFailure(error);
-        if (![404, 409].includes(asFailure(error).status)) queue.length = 0;
+        const failure = asFailure(error), isFatal = ![404, 409].includes(failure.status);
+        if (isFatal || !result.error) result.error = failure;
+        if (isFatal) queue.length = 0;
       }
     }
   }));
@@ -96,7 +98,7 @@ export async function tenantPin(cid) {
 /** @type {Record<string, string>} Statuses of `explain`, and their names in the list of pins. */
 const LISTED = { fetching: 'pinning', waiting: 'pin_error', queued: 'pin_queued', ipfs_unreachable: 'cluster_error', down: 'cluster_error' };
 /** @type {(cid: string) => Promise<ListedPin | null>} */
-async function listedPin(cid) {
+export async function listedPin(cid) {
   if (state.cluster.tenant) return tenantPin(cid);
   const { pin, size, class: replicas, peers } = await explain(cid);
   const reports = peers.map((p) => [p.id, { peername: p.name, status: LISTED[p.status] ?? p.status }]);
@@ -122,8 +124,8 @@ async function pinPage(query, cursor, limit) {
 export const cidOfLink = (/** @type {string} */ text) =>
   text.match(/(?:^|\/)(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58,})(?:\.ipfs\.[^/?#]+)?\/?(?:[?#].*)?$/)?.[1];
 const CID_START = /^(Qm[1-9A-HJ-NP-Za-km-z]*|ba[fg][a-z2-7]*)(?:….*)?$/;
-/** Marks the cursors of a search by CID. The cursors of the API contain no dots. */
-const BY_CID = 'cid.';
+/** Marks the cursors of a search by CID or by metadata. The cursors of the API contain no dots. */
+const NOT_BY_NAME = 'by.';
 
 /**
  * Returns one page of pins. `q` is a CID, the start of a CID, `key=value`, or a part of a name.
@@ -135,13 +137,14 @@ export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 5
   // A long start of a CID looks like a whole one.
   const exact = cid && await listedPin(cid).catch(except(400));
   if (exact) return { pins: [exact], cursor: '' };
-  if (start && (!cursor || cursor.startsWith(BY_CID))) {
-    const page = await pinPage({ ...filter, 'cid-prefix': start }, cursor.slice(BY_CID.length), limit);
-    // A name such as "bagel" starts like a CID.
-    if (cursor || page.cursor || page.pins.length) return { pins: page.pins, cursor: page.cursor && BY_CID + page.cursor };
+  const [, key, value] = text.match(/^([^=]+)=(.+)$/) ?? [];
+  // Names such as "bagel" and "a=b" look like the other searches.
+  const special = start ? { 'cid-prefix': start } : key && { order, [`meta-${key}`]: value };
+  if (special && (!cursor || cursor.startsWith(NOT_BY_NAME))) {
+    const page = await pinPage({ ...filter, ...special }, cursor.slice(NOT_BY_NAME.length), limit);
+    if (cursor || page.cursor || page.pins.length) return { pins: page.pins, cursor: page.cursor && NOT_BY_NAME + page.cursor };
   }
-  const [key, ...value] = text.split('=');
-  return pinPage({ ...filter, order, ...key && value.length ? { [`meta-${key}`]: value.join('=') } : { 'name-contains': text } }, cursor, limit);
+  return pinPage({ ...filter, order, 'name-contains': text }, cursor, limit);
 }
 
 /**
@@ -191,8 +194,8 @@ export async function setPin(pin) {
 }
 /** @type {(cids: string[]) => Promise<BulkResult>} Returns the effects that `unpin` would have. */
 export const planUnpin = (cids) => change(cids.map((cid) => ({ cid, unpin: true })), { 'dry-run': true });
-/** @type {(cids: string[]) => Promise<{done: Pin[], error: Failure | null}>} Returns the former pins. A pin with `claims` stays. */
-export const unpin = (cids) => each(cids, (cid) => remove(at`/pins/${cid}`));
+/** @type {(cids: string[], stop: AbortSignal, onEach: () => void) => Promise<{done: Pin[], error: Failure | null}>} Returns the former pins. A pin with `claims` stays. */
+export const unpin = (cids, stop, onEach) => each(cids, (cid) => remove(at`/pins/${cid}`).finally(onEach), stop);
 /** @param {string[]} cids */
 export const retry = (cids) => each(cids, (cid) => post(at`/pins/${cid}/recover`));
 /** @type {(cid: string) => Promise<{state: string}>} Returns when the copies of a pin suffice, or after 5 seconds. */
@@ -216,15 +219,16 @@ export async function list(path, skip, limit, signal) {
 
 /**
  * Returns the first `size` bytes of a file. Fails if fewer arrive, or with `isWhole` if more arrive.
- * @type {(path: string, size: number, isWhole: boolean, signal: AbortSignal) => Promise<Blob>}
+ * @type {(path: string, size: number, isWhole: boolean, signal: AbortSignal, onProgress?: (part: number) => void) => Promise<Blob>}
  */
-export async function read(path, size, isWhole, signal) {
+export async function read(path, size, isWhole, signal, onProgress) {
   const parts = [];
   let received = 0;
   for await (const piece of (await open('GET', '/ipfs/cat', { query: { arg: path }, signal })).body) {
     // Browsers can move blobs to the disk.
     parts.push(new Blob([piece.subarray(0, size - received)]));
     received += piece.length;
+    onProgress?.(received / size);
     if (isWhole && received > size) throw new Failure(500, `the file is larger than its stated size of ${size} bytes`);
     if (!isWhole && received >= size) break;
   }

@@ -4,7 +4,7 @@ import { ask } from './dialog.js';
 import { bytes, count } from './format.js';
 import { $, fill, html, valuesOf } from './html.js';
 import { Failure, except } from './http.js';
-import { options } from './parts.js';
+import { copiesField, options } from './parts.js';
 import { acceptFiles, chooser, sizeOf, splitHidden } from './picker.js';
 import { state } from './state.js';
 import { enqueue, showUploads } from './uploads.js';
@@ -51,10 +51,10 @@ function acceptDirectory(form, dropped) {
 
 /**
  * Uploads the files of a site, and calls `publish` after the upload has its minimum number of copies.
- * @type {(name: string, host: string, files: Picked[], publish: (cid: string) => Promise<[url: string | null, label: string]>) => void}
+ * @type {(name: string, to: {host: string, replication?: string}, files: Picked[], publish: (cid: string) => Promise<[url: string | null, label: string]>) => void}
  */
-function uploadSite(name, host, files, publish) {
-  enqueue(name, files, { name: host, deploy: host }, async (cid, upload) => {
+function uploadSite(name, { host, replication }, files, publish) {
+  enqueue(name, files, { name: host, deploy: host, replication }, async (cid, upload) => {
     upload.state = 'copying';
     showUploads();
     for (const end = Date.now() + COPIES_TIMEOUT; ;) {
@@ -78,7 +78,7 @@ export async function deploy(host, dropped = []) {
   return ask({
     title: host ? `Deploy to ${host}` : 'Deploy a site', label: 'Deploy',
     content: html`${DIRECTORY_FIELD}${!host && html`<label>Domain<input name="host" placeholder="example.org" required autocapitalize="none" spellcheck="false"></label>
-      <p class="warn exists" role="status"></p>`}
+      <p class="warn exists" role="status"></p>`}${copiesField()}
       <p class="quiet">The site switches after the peers have their copies. Earlier versions stay pinned.</p>`,
     setUp(form) {
       files = acceptDirectory(form, dropped);
@@ -99,7 +99,7 @@ export async function deploy(host, dropped = []) {
         warn();
         throw new Failure(409, 'the site was created while this dialog was open');
       }
-      uploadSite(target, target, files(), async (cid) => {
+      uploadSite(target, { host: target, replication: values.copies }, files(), async (cid) => {
         if (await wasCreated()) throw new Failure(409, 'the site is unchanged: another deployment created it during the upload');
         return [(await api.setSite(target, cid)).url, 'Open site'];
       });
@@ -120,7 +120,7 @@ export const actions = {
           <label>Ends after<select name="lifetime">${options('168h', LIFETIMES)}</select></label></div>
         <p class="quiet">The preview gets its own address, and replaces a preview of the same name. The live site stays as it is.</p>`,
       setUp(form) { files = acceptDirectory(form, []); },
-      send: ({ name, lifetime }) => uploadSite(`${name} of ${host}`, host, files(),
+      send: ({ name, lifetime }) => uploadSite(`${name} of ${host}`, { host }, files(),
         async (cid) => [(await api.setPreview(host, name, cid, lifetime)).url, 'Open preview']),
     });
   },

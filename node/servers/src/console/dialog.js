@@ -11,7 +11,7 @@ import { refresh } from './state.js';
  * @property {string} [label] Text of the button that confirms. Without it, the dialog only informs.
  * @property {boolean} [danger] Whether the action destroys something. The focus then starts at "Cancel".
  * @property {(form: HTMLElement) => void} [setUp] Runs after the dialog has opened.
- * @property {(values: Record<string, string>) => unknown} [send] Performs the action. After an error, the dialog stays open with its values.
+ * @property {(values: Record<string, string>, closed: AbortSignal) => unknown} [send] Performs the action. After an error, the dialog stays open with its values.
  */
 
 export const isDialogOpen = () => Boolean(document.querySelector('dialog[open]'));
@@ -47,7 +47,11 @@ export function ask({ title, content, label, danger, setUp, send }) {
     };
     // A request that is in flight cannot be taken back, so its result decides.
     const isBusy = () => form.ariaBusy === 'true';
-    dialog.onclose = () => isBusy() ? dialog.remove() : close(false);
+    const closed = new AbortController();
+    dialog.onclose = () => {
+      closed.abort();
+      if (isBusy()) dialog.remove(); else close(false);
+    };
     $('[value=no]', form).onclick = () => dialog.close();
     form.onsubmit = async (event) => {
       event.preventDefault();
@@ -55,7 +59,7 @@ export function ask({ title, content, label, danger, setUp, send }) {
       form.ariaBusy = 'true';
       fill($('.error', form), '');
       try {
-        await send?.(valuesOf(form));
+        await send?.(valuesOf(form), closed.signal);
         close(true);
       } catch (error) {
         if (dialog.open) fill($('.error', form), errorText(error));
@@ -71,15 +75,27 @@ let timer = 0;
  * Shows a message for ten seconds, with a button if the action can be undone.
  * @param {unknown} message
  * @param {(() => Promise<unknown>) | false} [undo]
+ * @param {boolean} [stays] Whether the message stays until the user closes it, or until the next one.
  */
-export function notify(message, undo) {
+export function notify(message, undo, stays) {
   const toast = $('#toast'), hide = () => toast.replaceChildren();
   hide();
-  fill(toast, html`${message}${undo ? html` <button class="plain">Undo</button>` : ''}`);
-  if (undo) $('button', toast).onclick = () => { hide(); undo().catch(notifyError).then(refresh); };
+  fill(toast, html`${message}${undo ? html` <button class="plain">Undo</button>` : ''}${stays && html` <button class="plain" value="no">Dismiss</button>`}`);
+  const offerAgain = (/** @type {unknown} */ error) => notify(html`The undo failed. ${errorText(error)}`, undo, true);
+  if (undo) $('button', toast).onclick = () => { hide(); undo().catch(offerAgain).then(refresh); };
   const hideUnlessUsed = () => { if (toast.matches(':hover, :focus-within')) timer = setTimeout(hideUnlessUsed, 2000); else hide(); };
   clearTimeout(timer);
-  timer = setTimeout(hideUnlessUsed, 10_000);
+  if (stays) $('[value=no]', toast).onclick = hide; else timer = setTimeout(hideUnlessUsed, 10_000);
+}
+
+/** @type {(label: string, cancel: () => void) => (part: number) => void} Shows a progress bar until the next message. Returns the function that moves it. */
+export function notifyProgress(label, cancel) {
+  const toast = $('#toast');
+  notify(html`${label} <progress aria-label="${label}"></progress> <button class="plain">Cancel</button>`);
+  clearTimeout(timer);
+  $('button', toast).onclick = cancel;
+  const bar = $('progress', toast);
+  return (part) => bar.setAttribute('value', String(part));
 }
 
 /** @param {unknown} error */

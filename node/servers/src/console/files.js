@@ -2,7 +2,7 @@
 //
 // Content loads beside the page, because the peer may have to fetch it. Content never changes, so refreshes reuse it until the address changes.
 import * as api from './api.js';
-import { ask, errorText, notify } from './dialog.js';
+import { ask, errorText, notify, notifyProgress } from './dialog.js';
 import { bytes, number, short, wrapping } from './format.js';
 import { html, valuesOf } from './html.js';
 import { asFailure } from './http.js';
@@ -114,9 +114,11 @@ export const actions = {
       });
       return;
     }
-    notify(`Downloading ${name}…`);
     // The download continues on other pages.
-    const href = URL.createObjectURL(await api.read(contentPath(place), size, true, new AbortController().signal));
+    const stop = new AbortController(), showProgress = notifyProgress(`Downloading ${name}`, () => stop.abort());
+    const file = await api.read(contentPath(place), size, true, stop.signal, showProgress).catch((error) => { if (!stop.signal.aborted) throw error; });
+    if (!file) return notify('Download canceled.');
+    const href = URL.createObjectURL(file);
     Object.assign(document.createElement('a'), { href, download: name }).click();
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
     notify(`${name} downloaded.`);

@@ -154,3 +154,7 @@ export function copies(pin) {
     ${all.length <= 5 && html`<span class="marks" aria-hidden="true">${marks.map((style) => html`<i class="${style}"></i>`)}</span>`}
     <span>${there ? count(there, 'copy', 'copies') : 'No copy'}${why && `, ${why}`}</span></span>`;
 }
+
+/** Field for the copies of an upload. The operator sets those of a tenant. */
+export const copiesField = () => !state.cluster.tenant
+  && html`<label>Copies<input name="copies" type="number" min="1" max="${state.cluster.peers.length}" placeholder="Default"></label>`;

@@ -30,7 +30,8 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       ${choice('Start it', ['Its copies count again as soon as it responds.',
         waits ? 'Postpone the repair if that takes longer.' : 'Surplus copies on other peers are then removed.'], waits && postpone)}
       ${choice('Remove it, if it is lost for good', stopped.unavailable
-        ? [bad(`${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`)]
+        ? [bad(`${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`),
+          html`To accept the loss, run <code>ipfs-cluster-ctl peers rm --no-drain ${id}</code>.`]
         : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !stopped.unavailable && remove)}</ul></section>`;
   }
   return html`<section><h2>Maintenance</h2><ul class="choices">

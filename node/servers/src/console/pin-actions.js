@@ -2,7 +2,7 @@
 import * as api from './api.js';
 import { ask, notify } from './dialog.js';
 import { count, number, sentence, short } from './format.js';
-import { $, html, valuesOf } from './html.js';
+import { $, fill, html, valuesOf } from './html.js';
 import { Failure } from './http.js';
 import { selected } from './pins.js';
 import { may, state } from './state.js';
@@ -14,35 +14,39 @@ const COPIES_MAX = 1024;
 const firstOf = (texts) => html`<ul class="names">${texts.slice(0, 5).map((text) => html`<li>${text}</li>`)}${
   texts.length > 5 && html`<li>and ${number(texts.length - 5)} more</li>`}</ul>`;
 
-/** @type {(names: Map<string, string>, plan: BulkResult) => Html} Tells which pins an unpin removes, and why the others stay. */
-function unpinEffects(names, { kept, failed }) {
-  const name = (/** @type {string} */ cid) => names.get(cid) || short(cid), { tenant } = state.cluster;
-  const staying = new Set([...kept, ...failed].map(({ cid }) => cid)), removed = [...names.keys()].filter((cid) => !staying.has(cid));
+/** @type {(pins: typeof selected, plan: BulkResult) => Html} Tells which pins an unpin removes, and why the others stay. */
+function unpinEffects(pins, { kept, failed }) {
+  const name = (/** @type {string} */ cid) => pins.get(cid)?.name || short(cid), { tenant } = state.cluster;
+  const staying = new Set([...kept, ...failed].map(({ cid }) => cid)), removed = [...pins.keys()].filter((cid) => !staying.has(cid));
   return html`${removed.length > 0 && html`${firstOf(removed.map(name))}
       <p>The peers then delete the content${tenant && ', unless others pin it'}. If no other IPFS node has it, it is lost.</p>`}
     ${kept.length > 0 && html`<p>Other owners keep ${count(kept.length, 'pin')}:</p>${firstOf(kept.map(({ cid, claim }) => `${name(cid)} is ${claim.role}`))}`}
     ${failed.length > 0 && html`<p>${count(failed.length, 'pin')} cannot be unpinned:</p>${firstOf(failed.map(({ message }) => sentence(message)))}`}
-    ${!tenant && failed.length < names.size
-      && html`<p class="quiet">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo does not restore those.</p>`}`;
+    ${!tenant && failed.length < pins.size
+      && html`<p class="quiet">Requests of the Pinning Service API and earlier versions of sites lose their claims, too. Undo restores neither those nor sharded uploads.</p>`}`;
 }
 
-/** @type {(cids: string[], plan: BulkResult) => Promise<number>} Unpins, and offers to undo that. Returns the number of removed pins. */
-async function unpin(cids, plan) {
+/** @type {(pins: typeof selected, plan: BulkResult, stop: AbortSignal) => Promise<number>} Unpins, and offers to undo that. Returns the number of removed pins. */
+async function unpin(pins, plan, stop) {
+  const progress = $('dialog .progress');
+  let sent = 0;
   // For a pin that stays, the response has the options of the other owners.
   const own = await api.ownPins(plan.kept.map(({ cid }) => cid));
-  const { done, error } = await api.unpin(cids);
-  if (!done.length) throw error;
+  const { done, error } = await api.unpin([...pins.keys()], stop, () => fill(progress, `${number(++sent)} of ${number(pins.size)} done. Cancel keeps the rest.`));
+  const isUnknown = error !== null && (error.status === 0 || error.status >= 500);
+  if (error && !done.length && !isUnknown) throw error;
   for (const { cid } of done) selected.delete(cid);
   const removed = done.filter((pin) => !pin.claims), kept = new Set(done.filter((pin) => pin.claims).map(({ cid }) => cid));
   const ended = [...removed, ...own.filter(({ cid }) => kept.has(cid))], { tenant } = state.cluster;
   // The parts of a sharded upload are gone with its pin.
   const undo = ended.length > 0 && done.every((pin) => pin.type === 'pin') && (async () => {
-    const lines = tenant ? ended.map(({ cid, name, metadata, origins }) => ({ cid, name, metadata, origins })) : ended;
+    const lines = tenant ? ended.map(({ cid, name, metadata, origins }) => ({ cid, name, metadata, origins }))
+      : ended.map((pin) => ({ ...pin, size: pins.get(pin.cid)?.size ?? 0 }));
     const { failed } = await api.addPins(lines, { restore: may('admin') && !tenant });
-    if (failed.length) notify(`${count(failed.length, 'pin')} could not be pinned again: ${failed[0].message}.`);
+    if (failed.length) throw new Failure(failed[0].code, `${count(failed.length, 'pin')} could not be pinned again: ${failed[0].message}`);
   });
   notify(`${count(removed.length, 'pin')} unpinned${kept.size ? `, ${number(kept.size)} kept by other owners` : ''}${
-    error ? `, ${number(cids.length - done.length)} failed: ${error.message}` : ''}.`, undo);
+    sent < pins.size ? `, ${number(pins.size - sent)} skipped` : ''}${error ? `, ${number(sent - done.length)} ${isUnknown ? 'may be unpinned, without an undo' : 'failed'}: ${error.message}` : ''}.`, undo, sent < pins.size || isUnknown);
   return removed.length;
 }
 
@@ -99,12 +103,12 @@ export const actions = {
     notify(`Retrying ${count(done.length, 'pin')}.`);
   },
   async unpin(cid) {
-    const names = new Map(cid ? [[cid, $('main h1').textContent]] : selected), cids = [...names.keys()], plan = await api.planUnpin(cids);
-    const content = unpinEffects(names, plan);
+    const pins = cid ? new Map([[cid, await api.listedPin(cid).catch(() => null) ?? {}]]) : new Map(selected), cids = [...pins.keys()], plan = await api.planUnpin(cids);
+    const content = unpinEffects(pins, plan);
     if (plan.failed.length === cids.length) return ask({ title: 'Nothing can be unpinned', content });
     return ask({
-      title: `Unpin ${count(cids.length, 'pin')}?`, content, label: 'Unpin', danger: true,
-      async send() { if (await unpin(cids, plan) && cid) location.hash = '#/pins'; },
+      title: `Unpin ${count(cids.length, 'pin')}?`, content: html`${content}<p class="quiet progress"></p>`, label: 'Unpin', danger: true,
+      async send(_, closed) { if (await unpin(pins, plan, closed) && cid) location.hash = '#/pins'; },
     });
   },
 };

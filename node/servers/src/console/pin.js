@@ -20,21 +20,25 @@ const statusText = (status) => html`<span class="${STATUS[status]?.[1]}">${STATU
 
 /** @type {(heads: string[], rows: unknown[][]) => Html} Omits the columns about troubles if there are none. */
 function copiesSection(heads, rows) {
+  if (!rows.length) return html``;
   const columns = rows.some((row) => row.slice(2).some(Boolean)) ? heads.length : 2;
   return html`<section><h2>Copies</h2>${table(columns > 2 ? 'replicas cards' : 'replicas', heads.slice(0, columns), rows.map((row) => row.slice(0, columns)))}</section>`;
 }
 
+/** @param {Pin} pin The mode of a sharded root says nothing about its content. */
+const isDirect = ({ type, mode }) => type === 'pin' && mode === 'direct';
+
 /** @type {(pin: Pin, size: number | undefined, more: unknown[][]) => Html} */
 const factsSection = (pin, size, more) => html`<section class="side"><h2>Pin</h2>${facts([
   ['CID', copyable(pin.cid)], ...size ? [['Size', bytes(size)]] : [], ['Pinned', time(pin.timestamp)], ['Expires', time(pin.expire_at) ?? 'never'], ...more,
-  ...pin.mode === 'direct' ? [['Mode', 'direct: only the first block']] : [],
+  ...isDirect(pin) ? [['Mode', 'direct: only the first block']] : [],
   ...Object.entries(pin.metadata ?? {}).map(([key, value]) => [key, value && html`<a href="${link('pins', { q: `${key}=${value}` })}">${value}</a>`])])}</section>`;
 
 /**
  * Reading content that no peer stores would start a search on the network.
  * @type {(pin: Pin, isStored: boolean) => Html | false}
  */
-const content = (pin, isStored) => isStored && pin.mode !== 'direct' && ['pin', 'meta-pin'].includes(pin.type) && contentSection(pin.cid, pin.name);
+const content = (pin, isStored) => isStored && !isDirect(pin) && ['pin', 'meta-pin'].includes(pin.type) && contentSection(pin.cid, pin.name);
 
 /** @param {Claim} claim */
 const claimItem = ({ owner, role, ending }) => html`<li><b>${sentence(role)}</b> To end this claim, ${

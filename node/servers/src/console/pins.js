@@ -11,7 +11,7 @@ const ROWS = 50, SELECTED_MAX = 10_000;
 const SORTED_MAX = 1000;
 const ORDERS = [['', 'Newest first'], ['oldest', 'Oldest first'], ['name', 'By name'], ['size', 'Largest first']];
 
-/** @type {Map<string, string>} Names of the selected pins, by CID. */
+/** @type {Map<string, {name?: string, size?: number}>} Selected pins, by CID. */
 export const selected = new Map();
 /** @type {Map<string, string | undefined>} Cursor of the page before each page. */
 const previous = new Map();
@@ -64,12 +64,13 @@ export async function view(_, query) {
       ${!tenant && act('retry', 'Retry')}${act('unpin', 'Unpin…')}<button class="plain" data-do="clear">Clear</button></div>`}`];
 }
 
-/** Selects all pins that match the filters. */
+/** Selects all pins that match the filters, and no others. */
 async function selectAll() {
+  selected.clear();
   const { query } = state.shown, order = localOrder(query.order) ? '' : query.order;
   for (let cursor = ''; ;) {
     const page = await api.pins({ ...query, order, cursor }, 1000);
-    for (const { cid, name } of page.pins) selected.set(cid, name);
+    for (const { cid, name, size } of page.pins) selected.set(cid, { name, size });
     ({ cursor } = page);
     if (!cursor) return;
     if (selected.size >= SELECTED_MAX) return notify(`Only the first ${number(selected.size)} pins are selected.`);
@@ -80,7 +81,7 @@ async function selectAll() {
 export const actions = {
   select(cid, element) {
     if (!element.matches(':checked')) return cid ? selected.delete(cid) : selected.clear();
-    return cid ? selected.set(cid, shown.find((pin) => pin.cid === cid)?.name ?? '') : selectAll();
+    return cid ? selected.set(cid, shown.find((pin) => pin.cid === cid) ?? {}) : selectAll();
   },
   clear: () => selected.clear(),
 };

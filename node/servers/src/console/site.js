@@ -1,7 +1,7 @@
 // Page of a site: health, live version, previews, history and certificate.
 import * as api from './api.js';
 import { ask, notify } from './dialog.js';
-import { bytes, day, nextStep, number, sentence, time, wrapping } from './format.js';
+import { bytes, count, day, nextStep, number, sentence, time, wrapping } from './format.js';
 import { html } from './html.js';
 import { ACTIONS, act, buttons, facts, go, mark, outside, pages, table, targetLink } from './parts.js';
 import { gatewayWarning, health, problemCount } from './sites.js';
@@ -74,8 +74,9 @@ export const actions = {
     if (await ask({ title: `Remove preview ${name}?`, content, label: 'Remove', danger: true, send: () => api.removePreview(host, name) })) notify(`Preview ${name} removed.`);
   },
   async removeSite(host) {
-    const site = await api.site(host);
-    const content = html`<p>The gateways stop serving this domain${Boolean(site.previews?.length) && ' and its previews'}. The content of its versions stays pinned.</p>`;
+    const site = await api.site(host), aliases = (await api.sites()).filter(({ target }) => `${target}/`.startsWith(`/ipns/${host}/`));
+    const content = html`<p>The gateways stop serving this domain${Boolean(site.previews?.length) && ' and its previews'}. The content of its versions stays pinned.</p>
+      ${aliases.length > 0 && html`<p class="warn">This also breaks ${count(aliases.length, 'site')} with its content, such as ${aliases[0].host}.</p>`}`;
     if (!await ask({ title: `Remove ${host}?`, content, label: 'Remove', danger: true, send: () => api.removeSite(host) })) return;
     location.hash = '#/sites';
     // After an undo, the operator would own the site of a tenant.

@@ -91,9 +91,12 @@ export const actions = {
         <label>Domains for sites<textarea name="domains" rows="2" placeholder="example.org or *.example.org, one per line" spellcheck="false">${former.join('\n')}</textarea></label>`,
       async send({ name = known, size, pins, pending, domains }) {
         const typed = domains.split(/[\s,]+/).filter(Boolean);
+        const maxSize = size.trim() ? parseSize(size) : null;
+        // Untouched quotas can have changed while the dialog was open.
         const saved = await api.setTenant(name.trim(), {
-          exists: Boolean(old), ...size.trim() ? { max_size: parseSize(size) } : { unlimited_size: true },
-          ...pins && { max_pins: Number(pins) }, ...pending && { max_pending: Number(pending) },
+          exists: Boolean(old), ...maxSize !== old?.max_size && (maxSize === null ? { unlimited_size: true } : { max_size: maxSize }),
+          ...pins && Number(pins) !== old?.max_pins && { max_pins: Number(pins) },
+          ...pending && Number(pending) !== old?.max_pending && { max_pending: Number(pending) },
           add_domains: typed.filter((domain) => !former.includes(domain)), remove_domains: former.filter((domain) => !typed.includes(domain)),
         });
         notify(['Saved.', ...saved.warnings?.map(sentence) ?? []].join(' '));

@@ -7,6 +7,8 @@ import { html } from './html.js';
 import { ACTIONS, act, buttons, copyable, empty, heading, options, searchable, table } from './parts.js';
 import { state } from './state.js';
 
+/** Suggested lifetime in milliseconds, as in `ipfs-cluster-ctl`. */
+const LIFETIME = 90 * 24 * 3600 * 1000;
 const SCOPES = [['read', 'read: see everything, change nothing'], ['pin', 'pin: also add, deploy and unpin content'], ['admin', 'admin: everything']];
 
 /** Returns the tenant whose page the operator sees, or an empty text. */
@@ -36,7 +38,8 @@ export const actions = {
         ${host ? html`<p class="quiet">The token only deploys versions and previews of this site, and rolls it back.</p>`
           : html`<label>Scope<select name="scope">${options('pin', SCOPES)}</select></label>
             <label>Only for this site<input name="site" placeholder="Optional; needs the scope pin" autocapitalize="none" spellcheck="false"></label>`}
-        <label>Expires<input name="expires" type="date" min="${tomorrow()}"></label>`,
+        <label>Expires<input name="expires" type="date" min="${tomorrow()}" value="${new Date(Date.now() + LIFETIME).toISOString().slice(0, 10)}"></label>
+        <p class="quiet">Without a date, the token lasts until you revoke it.</p>`,
       async send({ name, scope = 'pin', site = host, expires }) {
         const token = { name: name.trim(), scope, expires_at: expires ? new Date(expires).toISOString() : null };
         ({ token: secret } = await api.createToken(tenant, hostOf(site) || site.trim(), token));

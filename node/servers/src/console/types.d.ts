@@ -27,7 +27,7 @@ interface Repair {
   peers: { peer: string; name: string; state: string; pins: number; moved: number; no_target: number; seconds: number | null; repair_at: string }[];
 }
 interface Impact {
-  if_stopped: { quorum: boolean; unavailable: number };
+  if_stopped: { quorum: boolean; unavailable: number | null };
   if_drained: { pins: number; bytes: number; seconds: number | null; free_bytes: number | null; no_target: number; examined: number };
 }
 interface ClusterEvent { index: number; time: string; type: string; peer: string | null; cid: string | null; detail: string }

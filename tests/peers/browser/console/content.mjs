@@ -63,6 +63,11 @@ export async function files(page) {
     await page.route('**/ipfs/cat?*', (route) => route.fulfill({ body: 'short' }), { times: 1 })
     await click(page, 'Download')
     await see(page, 'the file is incomplete')
+    await page.route('**/ipfs/cat?*', () => {}, { times: 1 })
+    await Promise.all([page.waitForRequest('**/ipfs/cat?*'), click(page, 'Download')])
+    await page.getByRole('progressbar', { name: 'Downloading data.bin' }).waitFor()
+    await click(page, 'Cancel')
+    await see(page, 'Download canceled.')
   })
 
   await click(page, `${odd}/`, 'link')
@@ -87,6 +92,9 @@ export async function files(page) {
   await page.goto(`${url}#/files/${cid}?path=missing`)
   await page.getByRole('button', { name: 'Try again' }).waitFor()
   await check(page, 'missing file')
+  await add({ file: 'text in shards' }, { shard: true })
+  await page.goto(`${url}#/pin/${(await call('GET /allocations?filter=meta-pin')).cid}`)
+  await see(page, 'text in shards')
 }
 
 /** Omits hidden files, and cancels uploads. */
@@ -184,6 +192,39 @@ function inlineCid(text) {
   return `b${bits.match(/.{1,5}/g).map((group) => 'abcdefghijklmnopqrstuvwxyz234567'[parseInt(group.padEnd(5, '0'), 2)]).join('')}`
 }
 
+/** Cancels the unpin of 100 pins while its first requests are in flight, and undoes the unpin of an upload. */
+async function checkUnpin(page) {
+  for (const [text, first, selection] of [['0-010', '0-0100', /^10 pins selected/], ['0-02', '0-0200', /^100 pins selected/]]) {
+    await page.getByRole('searchbox').fill(text)
+    await listStarts(page, [first])
+    await page.getByLabel('Select all').click()
+    await see(page, selection)
+  }
+  let release
+  const released = new Promise((resolve) => { release = resolve })
+  await page.route('**/pins/baf*', (route) => released.then(() => route.continue()))
+  await click(page, 'Unpin…')
+  await Promise.all([page.waitForRequest('**/pins/baf*'), click(page, 'Unpin')])
+  await click(page, 'Cancel')
+  await page.locator('dialog').waitFor({ state: 'detached' })
+  release()
+  await see(page, '8 pins unpinned, 92 skipped.')
+  await page.route('**/pins?*if-absent*', (route) => route.abort(), { times: 1 })
+  await click(page, 'Undo')
+  await see(page, 'The undo failed.')
+  await click(page, 'Dismiss')
+  await click(page, 'Clear')
+
+  await add({ file: 'y'.repeat(321) }, { name: 'a=b report' })
+  await page.getByRole('searchbox').fill('a=b report')
+  await page.getByLabel('Select a=b report').check()
+  await click(page, 'Unpin…')
+  await confirm(page, 'Unpin')
+  await see(page, 'No matching pins')
+  await click(page, 'Undo')
+  await see(page.getByRole('table'), '321 B')
+}
+
 /** Sorts, searches and edits pins. */
 export async function list(page) {
   const cids = {}
@@ -209,7 +250,7 @@ export async function list(page) {
   assert.equal(applied, 1100)
   page.on('request', (request) => {
     const { pathname, searchParams } = new URL(request.url())
-    if (['/pins', '/allocations'].includes(pathname) && !searchParams.has('limit')) page.errors.push(`the console loads all pins: ${request.url()}`)
+    if (request.method() === 'GET' && ['/pins', '/allocations'].includes(pathname) && !searchParams.has('limit')) page.errors.push(`the console loads all pins: ${request.url()}`)
   })
   await page.goto(`${url}#/pins?order=size`)
   await see(page, 'this order needs a search with at most 1,000 pins')
@@ -222,4 +263,5 @@ export async function list(page) {
   await listStarts(page, [MARKUP])
   await page.getByRole('searchbox').fill(MARKUP.slice(0, 8))
   await listStarts(page, [MARKUP, undefined])
+  await checkUnpin(page)
 }
