@@ -371,3 +371,24 @@ fn only_member_without_state_needs_a_decision() {
         assert_eq!(peer.stop().await, Some(0));
     });
 }
+
+#[test]
+fn pin_stays_unavailable_while_its_repair_has_no_source() {
+    run_test(async {
+        let mut cluster =
+            Cluster::start(Setup::with_peers(3).with_env("CLUSTER_REPAIR_GRACE", "1s")).await;
+        let query = format!("replication=1&user-allocations={}", id(&cluster, 2));
+        let cid = add(&cluster.peers[0], &query, &random_bytes(1000)).await;
+        let path = format!("/pins/{cid}/explain");
+        for (holders, class) in [(1, "replicated"), (2, "unavailable")] {
+            wait_until(class, LIMIT, || async {
+                let found = get(&cluster.peers[0], &path).await;
+                let is_expected =
+                    found["class"] == class && found["peers"].as_array().unwrap().len() == holders;
+                is_expected.then_some(()).ok_or(found)
+            })
+            .await;
+            cluster.peers[2].kill();
+        }
+    });
+}

@@ -257,10 +257,17 @@ impl Cluster {
         };
         let blocks = progress.response.as_ref().map(|known| known.blocks);
         let error = ipfs_error.or(progress.error);
+        // A peer that is down never reports on later changes of the pin, such as those of the repair.
+        let last_phase = || {
+            self.0
+                .tables
+                .read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+        };
+        let phase = if is_up { progress.phase } else { last_phase() };
         let facts = HolderFacts {
             name: label(member),
             status,
-            has_replica: progress.phase == Some(PinPhase::Pinned),
+            has_replica: phase == Some(PinPhase::Pinned),
             is_known: progress.is_known,
             since,
             failed: progress.failed.unwrap_or(0),
