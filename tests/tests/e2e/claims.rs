@@ -415,7 +415,10 @@ fn raising_upload_weakens_no_pin() {
             let peer = &cluster.peers[peer];
             let cid = add(peer, query, b"content").await;
             let mut pin = get(peer, &format!("/allocations/{cid}")).await;
-            pin["allocations"] = pin["allocations"].as_array().unwrap().len().into();
+            pin["allocations"]
+                .as_array_mut()
+                .unwrap()
+                .sort_by_key(Value::to_string);
             pin["timestamp"].take();
             pin
         };
@@ -424,19 +427,48 @@ fn raising_upload_weakens_no_pin() {
             "raise=true&name=a&meta-k=v&replication-min=1&replication-max=2",
         )
         .await;
-        assert_eq!(first["allocations"], 2);
+        assert_eq!(first["allocations"].as_array().unwrap().len(), 2);
+        assert_eq!(
+            upload(2, "raise=true&replication-min=1&replication-max=2").await,
+            first
+        );
         assert_eq!(
             upload(1, "raise=true&name=b&replication=1&expire-in=1h").await,
             first
         );
         let raised = upload(2, "raise=true&name=b&replication=3").await;
         assert!(
-            raised["allocations"] == 3 && raised["name"] == "a",
+            raised["allocations"][2].is_string() && raised["name"] == "a",
             "{raised}"
         );
         assert_eq!(
             upload(0, "name=b&replication=1").await["replication_factor_max"],
             1
+        );
+    });
+}
+
+#[test]
+fn raising_upload_restores_the_content_of_a_dead_holder() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let query = format!(
+            "name=a&replication=1&user-allocations={}",
+            crate::id(&cluster, 2)
+        );
+        let cid = add(&cluster.peers[0], &query, b"content").await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        cluster.peers[2].kill();
+        let peer = &cluster.peers[0];
+        wait_until("the loss", LIMIT, || async {
+            let pins = get(peer, "/overview").await["pins"].take();
+            (pins["unavailable"] == 1).then_some(()).ok_or(pins)
+        })
+        .await;
+        add(peer, "raise=true&name=b&replication=1", b"content").await;
+        assert_eq!(
+            cluster.wait_for_status(0, &cid, "pinned", 1).await["name"],
+            "a"
         );
     });
 }

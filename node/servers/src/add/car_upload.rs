@@ -236,11 +236,7 @@ pub(super) async fn import(
     if !lacking.is_empty() || archives.missing.is_above_limit() {
         session.set_partial();
     }
-    if let Some(
-        UploadTarget::Cluster(cluster)
-        | UploadTarget::Raising(cluster)
-        | UploadTarget::Deployment(cluster, _),
-    ) = &target
+    if let Some(cluster) = target.as_ref().and_then(UploadTarget::cluster)
         && !params.no_pin
         && params.options.origins.is_empty()
     {

@@ -86,6 +86,17 @@ pub(super) enum UploadTarget {
     Node(Arc<Embedded>),
 }
 
+impl UploadTarget {
+    fn cluster(&self) -> Option<&Cluster> {
+        match self {
+            Self::Cluster(cluster) | Self::Raising(cluster) | Self::Deployment(cluster, _) => {
+                Some(cluster)
+            }
+            Self::Node(_) => None,
+        }
+    }
+}
+
 /// Starts an upload. `bytes` is the expected size, or 0 if it is unknown.
 async fn start_upload(
     target: Option<UploadTarget>,

@@ -125,8 +125,8 @@ parameters! {
     DEPLOY {
         "deploy", Text, "Host of a website. The upload stays for one hour, unless it becomes a \
             version of this website.";
-        "raise", Boolean, "Keep the name of the operator's existing pin, and only raise its other \
-            options. Default: false.";
+        "raise", Boolean, "Keep name and rules of the operator's existing pin, and only raise its other \
+            options. No effect with deploy. Default: false.";
     }
     PREVIEW {
         "expire-in", Text, "Time after which the preview ends, at most 90d. Default: 7d.";

@@ -21,11 +21,15 @@ use futures::{
 };
 use ipfs_cluster_ipfs::size::measure;
 use ipfs_cluster_protocol::{
-    api::add::{AddFormat, AddParams, AddedOutput},
+    api::{
+        add::{AddFormat, AddParams, AddedOutput},
+        overview::ReplicaClass,
+    },
     claim::Owner,
     content::Block,
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinSpec, PinType},
+    placement::RULES_KEY,
     rpc::{ClaimRequest, WriteRequest},
     state::query,
 };
@@ -171,20 +175,26 @@ impl Cluster {
         }))
     }
 
-    /// Returns the options of the operator's pin, raised to the wanted ones.
-    async fn raised_spec(&self, wanted: &PinSpec) -> Result<PinSpec, ClusterError> {
+    /// Replaces the options of an upload by those of the operator's pin, raised to them. Returns whether
+    /// that pin has holders that the receivers of the upload must not displace.
+    async fn raise_existing(&self, spec: &mut PinSpec) -> Result<bool, ClusterError> {
         self.wait_for_latest_writes().await?;
-        let PinSpec { cid, size, .. } = *wanted;
-        let pin = self
-            .read_state(move |state| query::pin_by_cid(state, &cid))
-            .await?;
-        Ok(match pin.as_ref().and_then(Pin::operator_spec) {
-            Some(own) if own.pin_type == PinType::Data => PinSpec {
+        let PinSpec { cid, size, .. } = *spec;
+        let read = self.read_state(move |state| query::pin_by_cid(state, &cid));
+        if let Some(pin) = read.await?
+            && let Some(own) = pin
+                .operator_spec()
+                .filter(|own| own.pin_type == PinType::Data)
+        {
+            // Further rules could exclude holders.
+            spec.metadata.remove(RULES_KEY);
+            *spec = PinSpec {
                 size,
-                ..raised_by_import(own, wanted)
-            },
-            _ => wanted.clone(),
-        })
+                ..raised_by_import(own, spec)
+            };
+            return Ok(self.replicas().class_of(pin.seq) != Some(ReplicaClass::Unavailable));
+        }
+        Ok(false)
     }
 
     /// Starts the upload of a deployment. Its root gets a temporary claim without a name, which the
@@ -439,20 +449,8 @@ impl ReplicatedUpload {
         if self.owner.is_some() {
             spec.name.clear();
         }
-        let mut holders = self.holders();
-        if self.raises {
-            let raised = Box::pin(self.cluster.raised_spec(&spec)).await?;
-            // The receivers were selected for the wanted options, and must not displace better holders.
-            let needs = |spec: &PinSpec| {
-                (
-                    spec.replication,
-                    spec.placement().rules,
-                    spec.user_allocations.clone(),
-                )
-            };
-            holders = holders.filter(|_| needs(&raised) == needs(&spec));
-            spec = raised;
-        }
+        let keeps_holders = self.raises && Box::pin(self.cluster.raise_existing(&mut spec)).await?;
+        let holders = self.holders().filter(|_| !keeps_holders);
         self.cluster
             .pin_upload(self.owner.clone(), spec, holders)
             .await
@@ -489,7 +487,11 @@ impl ReplicatedUpload {
         let confirmed = pins.into_iter().map(|pinned| {
             async move {
                 let (pin, commit) = pinned?;
-                let single_copy = check.wait(&pin, intact, self.copies).await?;
+                let copies = match self.raises && !self.params.local {
+                    true => self.cluster.awaited_copies(&pin.spec),
+                    false => self.copies,
+                };
+                let single_copy = check.wait(&pin, intact, copies).await?;
                 self.cluster.protect_upload(&pin).await?;
                 Ok(PinnedRoot {
                     pin,
