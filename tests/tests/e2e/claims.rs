@@ -413,6 +413,14 @@ fn raising_upload_weakens_no_pin() {
         let cluster = Cluster::start(Setup::with_peers(3)).await;
         let upload = async |peer: usize, query: &str| {
             let peer = &cluster.peers[peer];
+            wait_until("the metrics of all peers", LIMIT, || async {
+                let found = get(peer, &format!("/pins/{}/explain", random_cid())).await;
+                let peers = found["candidates"].as_array().unwrap().iter();
+                (peers.filter(|peer| peer["reason"].is_null()).count() == 3)
+                    .then_some(())
+                    .ok_or(found)
+            })
+            .await;
             let cid = add(peer, query, b"content").await;
             let mut pin = get(peer, &format!("/allocations/{cid}")).await;
             pin["allocations"]

@@ -427,14 +427,14 @@ fn lower_size_frees_a_full_disk() {
         gateway.publish(1, &entries);
         follower.start(&[&gateway.address()]);
         until_pinned(&follower, &entries).await;
-        assert!(follower.log().contains("lower --max-size"));
+        assert!(follower.log().contains("the disk can store only"));
         follower.kill();
 
         fs::remove_file(follower.dir().join("status.json")).unwrap();
         fs::write(follower.dir().join("other"), vec![1; 100 << 20]).unwrap_err();
         follower.start(&["--max-size=1MB"]);
         until_pinned(&follower, &entries[..1]).await;
-        assert!(!follower.log().contains("lower --max-size"));
+        assert!(!follower.log().contains("the disk can store only"));
         wait_until("free space", LIMIT, || async {
             let free = disk_space(&follower.dir()).unwrap().free;
             (free > 9_000_000).then_some(()).ok_or(follower.log())
