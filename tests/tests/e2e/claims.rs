@@ -7,7 +7,7 @@ use ipfs_cluster_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{add, cat, get, run_test};
+use crate::{add, cat, get, membership::wait_for_class, run_test};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Options of an upload with three blocks in each shard.
@@ -465,14 +465,10 @@ fn raising_upload_restores_the_content_of_a_dead_holder() {
             crate::id(&cluster, 2)
         );
         let cid = add(&cluster.peers[0], &query, b"content").await;
-        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        wait_for_class(&cluster.peers[0], "replicated", 1).await;
         cluster.peers[2].kill();
+        wait_for_class(&cluster.peers[0], "unavailable", 1).await;
         let peer = &cluster.peers[0];
-        wait_until("the loss", LIMIT, || async {
-            let pins = get(peer, "/overview").await["pins"].take();
-            (pins["unavailable"] == 1).then_some(()).ok_or(pins)
-        })
-        .await;
         add(peer, "raise=true&name=b&replication=1", b"content").await;
         assert_eq!(
             cluster.wait_for_status(0, &cid, "pinned", 1).await["name"],

@@ -18,6 +18,16 @@ fn peers(peer: &Peer) -> String {
     out
 }
 
+/// Waits until a peer counts this number of pins in a class, such as `replicated`. The peer then has the
+/// reports of their holders, and keeps them if a holder crashes.
+pub(crate) async fn wait_for_class(peer: &Peer, class: &str, count: u64) {
+    wait_until(class, LIMIT, || async {
+        let pins = get(peer, "/overview").await["pins"].take();
+        (pins[class] == count).then_some(()).ok_or(pins)
+    })
+    .await;
+}
+
 #[test]
 fn fourth_peer_joins_leaves_and_rejoins() {
     run_test(async {
@@ -93,6 +103,7 @@ fn removal_of_unavailable_peer_keeps_last_copies() {
         let query = format!("replication=1&user-allocations={id}");
         let cid = add(&cluster.peers[0], &query, &random_bytes(1000)).await;
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        wait_for_class(&cluster.peers[0], "replicated", 2).await;
         cluster.peers[2].kill();
         cluster.wait_for_status(0, &cid, "cluster_error", 1).await;
         wait_until("detection of the failure", LIMIT, || async {
@@ -380,15 +391,16 @@ fn pin_stays_unavailable_while_its_repair_has_no_source() {
         let query = format!("replication=1&user-allocations={}", id(&cluster, 2));
         let cid = add(&cluster.peers[0], &query, &random_bytes(1000)).await;
         let path = format!("/pins/{cid}/explain");
-        for (holders, class) in [(1, "replicated"), (2, "unavailable")] {
-            wait_until(class, LIMIT, || async {
-                let found = get(&cluster.peers[0], &path).await;
-                let is_expected =
-                    found["class"] == class && found["peers"].as_array().unwrap().len() == holders;
-                is_expected.then_some(()).ok_or(found)
-            })
-            .await;
-            cluster.peers[2].kill();
-        }
+        wait_for_class(&cluster.peers[0], "replicated", 1).await;
+        cluster.peers[2].kill();
+        let found = wait_until("a second holder", LIMIT, || async {
+            let found = get(&cluster.peers[0], &path).await;
+            found["peers"][1]
+                .is_object()
+                .then(|| found.clone())
+                .ok_or(found)
+        })
+        .await;
+        assert_eq!(found["class"], "unavailable", "{found}");
     });
 }

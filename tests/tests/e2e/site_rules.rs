@@ -3,6 +3,7 @@
 use ipfs_cluster_tests::{Cluster, Peer, random_cid, wait_until};
 
 use crate::{
+    membership::wait_for_class,
     run_test,
     sites::{assert_pages, assert_refused, ctl, deploy, directory, visit, with_gateways},
 };
@@ -248,6 +249,7 @@ fn deployment_that_repairs_a_site_prints_no_warning() {
         ];
         let cid = ctl(peer, &add);
         ctl(peer, &["site", "set", "example.test", cid.trim()]);
+        wait_for_class(&cluster.peers[0], "replicated", 1).await;
         cluster.peers[2].kill();
         let peer = &cluster.peers[0];
         peer.wait_for_ctl(&["site", "ls"], "no peer that responds")
