@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::content::{Block, DagRoot, file::FileBuilder, options::ImportOptions};
+use ipfs_cluster_runtime::env::real;
 use rand::RngCore;
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,8 +51,19 @@ pub fn extract_stored_peers(commit: &str, dir: &Path) -> StoredPeers {
     serde_json::from_slice(&fs::read(dir.join("expected.json")).unwrap()).unwrap()
 }
 
+/// Raises the limit of open files, which all tests of a process share. The default of macOS is 256.
+pub fn raise_open_file_limit() {
+    if let Err(error) = real::raise_open_file_limit() {
+        eprintln!("failed to raise limit of open files: {error}");
+    }
+}
+
 /// Runs an asynchronous test.
 pub fn run_test(test: impl Future<Output = ()>) {
+    // On Linux, peers inherit the default limit and must raise it themselves.
+    if cfg!(not(target_os = "linux")) {
+        raise_open_file_limit();
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
@@ -64,8 +76,14 @@ pub fn cores() -> usize {
 }
 
 /// Returns the memory of a process in bytes. `kind` is `VmRSS` for the current memory, or `VmHWM`
-/// for the peak.
+/// for the peak. Systems other than Linux report the current memory for both.
 pub fn process_memory(pid: u32, kind: &str) -> u64 {
+    if cfg!(not(target_os = "linux")) {
+        let mut ps = Command::new("ps");
+        ps.args(["-o", "rss=", "-p", &pid.to_string()]);
+        let kibibytes = String::from_utf8(ps.output().unwrap().stdout).unwrap();
+        return kibibytes.trim().parse::<u64>().unwrap() * 1024;
+    }
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let mut values = status
         .lines()

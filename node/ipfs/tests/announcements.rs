@@ -213,6 +213,7 @@ async fn measure(dir: &Path, pins: u32, gone: usize) {
 }
 
 async fn measure_sizes(sizes: &[u32]) {
+    ipfs_cluster_tests::util::raise_open_file_limit();
     let (dir, mut pins) = (tempfile::tempdir().unwrap(), 0);
     for size in sizes {
         add_pins(dir.path(), pins..*size).await;

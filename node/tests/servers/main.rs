@@ -83,6 +83,7 @@ impl Peer {
 
     /// Starts a peer with further environment variables.
     async fn start_with(further: &[(&str, &str)]) -> Self {
+        ipfs_cluster_tests::util::raise_open_file_limit();
         let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
         let any_port = "/ip4/127.0.0.1/tcp/0";
         let variables = [

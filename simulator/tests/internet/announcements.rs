@@ -53,6 +53,7 @@ fn percent(records: &[u32]) -> f64 {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn records_of_many_pins_reach_closest_servers() {
     const PINS: u32 = 100_000;
     Internet::test((0, 0), |internet| {
@@ -73,6 +74,7 @@ fn records_of_many_pins_reach_closest_servers() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn records_of_new_pins_reach_closest_servers() {
     Internet::test((0, 0), |internet| {
         let dht = internet.dht.clone();

@@ -42,6 +42,7 @@ async fn visit(env: Env) {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn new_visitor_downloads_next_to_idle_ones() {
     Internet::test((0, 0), |internet| {
         let offered = Arc::new(OnceLock::<(String, Cid)>::new());

@@ -130,6 +130,7 @@ fn all_received(programs: &[Gossiper], at_least: u64) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn peers_discover_each_other_through_one() {
     let (mut sim, programs) = start(1, 4);
     let received = sim.run_until(Duration::from_secs(30), |_| all_received(&programs, 2));
@@ -137,6 +138,7 @@ fn peers_discover_each_other_through_one() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn partition_blocks_messages_until_healed() {
     let (mut sim, programs) = start(2, 3);
     assert!(sim.run_until(Duration::from_secs(30), |_| all_received(&programs, 1)));
@@ -157,6 +159,7 @@ fn partition_blocks_messages_until_healed() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn restarted_peer_reconnects_after_power_loss() {
     for silent in [false, true] {
         let (mut sim, programs) = start(3, 3);
@@ -212,6 +215,7 @@ fn send_numbers(sim: &mut Simulation) -> Arc<Mutex<Vec<u32>>> {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn healed_partition_keeps_order_of_bytes() {
     let mut sim = Simulation::new(4, Trace::new(None));
     let received = send_numbers(&mut sim);

@@ -90,6 +90,7 @@ fn run(dir: &Path, args: &[&str]) -> String {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn export_of_simulated_peers_shows_losses() {
     let (exported, mut peers) = simulated_export();
     peers.sort();
@@ -122,6 +123,7 @@ fn export_of_simulated_peers_shows_losses() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn report_contains_all_peers_and_keeps_the_trace() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = ["run", "no-faults", "--for", "1s", "--peers", "3"];

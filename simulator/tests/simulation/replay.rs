@@ -37,6 +37,7 @@ fn first_difference(seed: u64) -> String {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn equal_seeds_give_equal_traces() {
     let first = trace_hash(1, 0);
     assert_eq!(first.len(), 64);
@@ -48,6 +49,7 @@ fn equal_seeds_give_equal_traces() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn invalid_arguments_exit_with_2_and_reason() {
     let refused = |arguments: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))

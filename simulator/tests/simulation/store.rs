@@ -91,6 +91,7 @@ fn second_start(seed: u64, kind: Crash, wait: Duration) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn power_loss_drops_unsynced_commits() {
     for seed in 0..20 {
         let rev = second_start(seed, Crash::PowerLoss, Duration::ZERO);
@@ -99,6 +100,7 @@ fn power_loss_drops_unsynced_commits() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn crash_drops_flushed_unsynced_commits() {
     // The flusher has written the commits without a sync. Without the fence, the store would sync
     // them when it is dropped.
@@ -111,6 +113,7 @@ fn crash_drops_flushed_unsynced_commits() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn power_loss_keeps_commits_synced_by_flusher() {
     for seed in 0..5 {
         let rev = second_start(seed, Crash::PowerLoss, Duration::from_secs(10));

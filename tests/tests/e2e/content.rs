@@ -113,6 +113,7 @@ fn added_tree_is_readable_at_another_peer() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "APFS requires UTF-8 names")]
 fn get_keeps_names_that_are_not_utf8() {
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
     run_test(async {

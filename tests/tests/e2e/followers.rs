@@ -415,6 +415,7 @@ fn export_without_a_database_calls_no_pin_removed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "mounts a tmpfs")]
 fn lower_size_frees_a_full_disk() {
     run_test(async {
         let (gateway, mut follower) = (Gateway::start().await, Follower::default());

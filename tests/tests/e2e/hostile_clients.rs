@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use ipfs_cluster_tests::{Cluster, Peer, Setup, http, util::process_memory, wait_until};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -18,6 +17,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const IDLE_CONNECTIONS: usize = 10_000;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "opens 10,000 connections")]
 fn hostile_clients_do_not_block_others() {
     run_test(async {
         let setup = Setup::with_peers(1)
@@ -166,12 +166,7 @@ async fn aborted_uploads_pin_nothing(peer: &Peer) {
 }
 
 async fn idle_connections_are_harmless(peer: &Peer) {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let limit = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    setrlimit(Resource::Nofile, limit).unwrap();
+    ipfs_cluster_tests::util::raise_open_file_limit();
     let mut connections = Vec::new();
     while connections.len() < IDLE_CONNECTIONS {
         let Ok(connection) = TcpStream::connect(("127.0.0.1", peer.rest_port())).await else {

@@ -81,6 +81,7 @@ async fn check_writes_rejected(cluster: &Cluster, isolated: usize) -> String {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "relays require /proc")]
 fn isolated_peer_recovers() {
     run_test(async {
         let timeout = format!("{}s", WRITE_TIMEOUT.as_secs());

@@ -62,6 +62,7 @@ fn slow_links_lose_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "relays require /proc")]
 fn connection_resets_lose_nothing() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(3)).await;

@@ -3,8 +3,8 @@
 use std::{
     fs,
     future::ready,
-    process::{Command, Stdio},
-    time::Duration,
+    process::Stdio,
+    time::{Duration, Instant},
 };
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, cluster::SECRET, wait_until};
@@ -12,23 +12,25 @@ use ipfs_cluster_tests::{Cluster, Peer, Setup, cluster::SECRET, wait_until};
 use crate::{add, run_test, single_peer};
 
 const LIMIT: Duration = Duration::from_secs(30);
+/// Time after which a test kills a daemon that does not exit.
+const EXIT_LIMIT: Duration = Duration::from_secs(120);
 
 /// Runs a daemon that must exit without a signal. Returns its exit code and stderr.
 pub(crate) fn run_until_exit(peer: &Peer, args: &[&str]) -> (Option<i32>, String) {
     let args = [&["daemon"], args].concat();
-    let daemon = peer.command(&args);
-    // Ends a peer that does not exit, with status 124.
-    let mut command = Command::new("timeout");
-    command.arg("120").arg(daemon.get_program());
-    command.args(daemon.get_args());
-    let vars = daemon.get_envs();
-    let vars = vars.filter_map(|(name, value)| Some((name, value?)));
-    command.env_clear().envs(vars).stdin(Stdio::null());
-    let output = command.output().unwrap();
-    (
-        output.status.code(),
-        String::from_utf8_lossy(&output.stderr).into_owned(),
-    )
+    let stderr = tempfile::NamedTempFile::new().unwrap();
+    let mut command = peer.command(&args);
+    command.stdout(Stdio::null());
+    let mut daemon = command.stderr(stderr.reopen().unwrap()).spawn().unwrap();
+    let start = Instant::now();
+    while daemon.try_wait().unwrap().is_none() && start.elapsed() < EXIT_LIMIT {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // Fails only if the process has already ended.
+    let _ = daemon.kill();
+    let code = daemon.wait().unwrap().code();
+    let text = fs::read(stderr.path()).unwrap();
+    (code, String::from_utf8_lossy(&text).into_owned())
 }
 
 #[test]

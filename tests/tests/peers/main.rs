@@ -77,6 +77,13 @@ const OPTIONAL: [&str; 7] = [
     namespaces::UPNP,
 ];
 
+/// Tests that need the address 127.0.0.2, or file names that are not UTF-8.
+const LINUX_ONLY: [&str; 3] = [
+    "website_survives_deployment_and_failures",
+    "ipfs_commands_match_kubo",
+    "rare_unixfs_matches_kubo",
+];
+
 /// Name, required file, and function of each test.
 const TESTS: &[(&str, &str, fn())] = &[
     ("javascript_clients", HTTP_CLIENTS, clients::javascript),
@@ -380,6 +387,11 @@ fn main() -> ExitCode {
             test();
             Ok(())
         };
+        if cfg!(not(target_os = "linux")) && LINUX_ONLY.contains(&name) {
+            return Trial::test(name, run)
+                .with_kind("requires Linux")
+                .with_ignored_flag(true);
+        }
         Trial::test(name, run)
             .with_ignored_flag(!installed && (!required || OPTIONAL.contains(&file)))
     };

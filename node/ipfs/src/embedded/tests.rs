@@ -25,6 +25,7 @@ use super::*;
 use crate::{IpfsError, IpfsNode, NodePinRequest, PinProgress};
 
 fn config(dir: &Path) -> EmbeddedConfig {
+    ipfs_cluster_tests::util::raise_open_file_limit();
     EmbeddedConfig {
         pin_timeout: Duration::from_secs(20),
         ..EmbeddedConfig::on_loopback(dir)

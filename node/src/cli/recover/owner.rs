@@ -90,6 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
     fn new_files_get_owner_of_directory() {
         const USER: u32 = 65_534;
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -133,6 +133,7 @@ async fn node(servers: &Servers, change: impl Fn(&mut PublicNetwork, &str)) -> N
         public,
         ..EmbeddedConfig::on_loopback(directory.path())
     };
+    ipfs_cluster_tests::util::raise_open_file_limit();
     let node = start(config, &real::env()).await.unwrap();
     Node {
         node,

@@ -118,8 +118,8 @@ mod tests {
         assert_eq!(listener_inode(table, 9095), None);
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
     fn own_process_owns_its_port() {
         let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let owner = port_owner(listener.local_addr().unwrap().port()).unwrap();

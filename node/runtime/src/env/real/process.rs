@@ -123,8 +123,8 @@ mod tests {
         assert_eq!(started_at("", &read), None);
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
     fn own_process_usage_is_nonzero() {
         let usage = process_usage().unwrap();
         assert!(usage.resident_bytes > 100_000 && usage.virtual_bytes > usage.resident_bytes);
