@@ -3,9 +3,11 @@
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use ipfs_cluster_tests::{
-    Peer, StoredPeers,
+    Cluster, Peer, StoredPeers,
     cluster::{free_port, loopback_env},
-    extract_stored_peers, http, wait_until,
+    extract_stored_peers, http,
+    tenants::{LOGIN, User},
+    wait_until,
 };
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -13,7 +15,8 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     cat,
     claims::{all_pins, collect_until_gone, ctl, delete_request, owners, unpin, wait_for_adoption},
-    run_test,
+    get, run_test,
+    sites::{until_shown, with_gateways},
 };
 
 /// Time limit for reads from peers that have just started.
@@ -21,6 +24,10 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// Starts the three peers on new ports.
 async fn start(dir: &Path, secret: &str) -> Vec<Peer> {
+    start_with(dir, &[("CLUSTER_SECRET", secret)]).await
+}
+
+async fn start_with(dir: &Path, variables: &[(&str, &str)]) -> Vec<Peer> {
     let mut bootstrap = Vec::new();
     let mut peers = Vec::new();
     for number in 0..3 {
@@ -28,7 +35,9 @@ async fn start(dir: &Path, secret: &str) -> Vec<Peer> {
         let dir = dir.join(&name);
         let listen = format!("/ip4/127.0.0.1/tcp/{port}");
         let mut peer = Peer::existing(&name, &dir, loopback_env(&name));
-        peer.set_env("CLUSTER_SECRET", secret);
+        for (name, value) in variables {
+            peer.set_env(name, value);
+        }
         peer.set_env("CLUSTER_LISTENMULTIADDRESS", &listen);
         // A stored configuration can name a port that another test uses.
         peer.set_env(
@@ -62,6 +71,8 @@ async fn check(peer: &Peer, expected: &StoredPeers) {
     let pins = read(rest, "/allocations?filter=all").await.items().unwrap();
     let pins: BTreeMap<&str, &Value> = pins
         .iter()
+        // The root of a catalog changes with the addresses of the peers.
+        .filter(|p| p["name"] != "catalog archive")
         .map(|p| (p["cid"].as_str().unwrap(), p))
         .collect();
     assert_eq!(pins.len(), expected.pins.len());
@@ -178,6 +189,112 @@ fn data_without_claims_gets_its_owners() {
         let left = all_pins(peer).await;
         let left = Vec::from_iter(left.iter().map(|pin| pin["cid"].as_str().unwrap()));
         assert_eq!(left, [versions[0], versions[1], named]);
+    });
+}
+
+/// Checks the records that the peers, the export and the backup of version 0.4.0 contain.
+async fn check_records_of_0_4(peer: &Peer) {
+    for (command, text) in [
+        ("tenant show alice", "673 B of 1.0 MB"),
+        ("tenant show bob", "(suspended)"),
+        ("--tenant alice pin ls", "photo"),
+        ("--tenant alice token ls", "laptop"),
+        ("site history blog.test", "2 (live)"),
+        ("name ls", "QmYRm3jYvRFABywzEznftAvpMqBMDWZuwWQCzkjsfFNPXQ"),
+        ("deny ls", "//Qm"),
+        (
+            "catalog ls",
+            "k51qzi5uqu5djva3sgflixta1fzv3n2hxzaf6dyic8sxqy6mty9xn1uv293xpz",
+        ),
+    ] {
+        peer.wait_for_ctl(&Vec::from_iter(command.split(' ')), text)
+            .await;
+    }
+}
+
+async fn check_pages_of_0_4(peer: &Peer) {
+    until_shown(peer, "alice.test/", "site of alice").await;
+    until_shown(peer, "blog.test/", "second version").await;
+}
+
+#[test]
+fn data_of_version_0_4_opens() {
+    opens_whole("36a402d2");
+}
+
+#[test]
+fn stored_tenants_previews_and_catalogs_keep_working() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("36a402d2", dir.path());
+    run_test(async {
+        let peers = start(dir.path(), &expected.secret).await;
+        for peer in &peers {
+            check_records_of_0_4(peer).await;
+            check_pages_of_0_4(peer).await;
+            until_shown(peer, "pr-1.preview.blog.test/", "preview of blog").await;
+        }
+        let peer = &peers[0];
+        peer.wait_for_ctl(&["verify", "--wait"], "Whole: ").await;
+        let public = [
+            "pin",
+            "add",
+            "--no-status",
+            "--metadata=public=yes",
+            "bafkqaaa",
+        ];
+        peer.wait_for_ctl(&public, "bafkqaaa").await;
+        wait_until("a new publication", LIMIT, || async {
+            let catalogs = get(peer, "/catalogs").await;
+            (catalogs[0]["pins"] == 2).then_some(()).ok_or(catalogs)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn stored_token_still_acts_as_its_tenant() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("36a402d2", dir.path());
+    let alice = User(fs::read_to_string(dir.path().join("alice.token")).unwrap());
+    let variables = [
+        ("CLUSTER_SECRET", &*expected.secret),
+        ("CLUSTER_API_BASICAUTHCREDENTIALS", LOGIN),
+    ];
+    run_test(async {
+        let peers = start_with(dir.path(), &variables).await;
+        alice.wait_for(&peers[0], "pin ls", "photo").await;
+        let pins = alice.get(&peers[0], "/allocations").await;
+        let names = Vec::from_iter(pins.iter().map(|pin| &pin["name"]));
+        assert_eq!(names, ["shared", "photo"]);
+    });
+}
+
+#[test]
+fn export_and_backup_of_version_0_4_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("36a402d2", dir.path());
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(3)).await;
+        let peer = &cluster.peers[0];
+        fs::copy(path("c0/names.key"), peer.dir.join("names.key")).unwrap();
+        ctl(peer, &["import", "--wait", &path("export")]);
+        check_records_of_0_4(peer).await;
+        for (cid, digest) in &expected.files {
+            let found = Sha256::digest(cat(peer, cid).await);
+            assert_eq!(format!("{found:x}"), *digest);
+        }
+        check_pages_of_0_4(peer).await;
+        drop(cluster);
+
+        let cluster = Cluster::start(with_gateways(3)).await;
+        let peer = &cluster.peers[0];
+        fs::copy(path("c0/names.key"), peer.dir.join("names.key")).unwrap();
+        ctl(peer, &["restore", &path("backup/pins.ndjson")]);
+        check_records_of_0_4(peer).await;
+        for cid in expected.files.keys() {
+            read(peer.rest_port(), &format!("/allocations/{cid}")).await;
+        }
     });
 }
 

@@ -1,10 +1,12 @@
-//! Replays the recorded log of the first version whose data must stay readable.
+//! Replays the recorded logs of the versions whose data must stay readable.
 //!
 //! A member of another version applies the same entries, and compares the hash of its state with
 //! the others.
 
+use std::collections::BTreeSet;
+
 use crate::{
-    command::{CommandBatch, ENTRY_FORMAT},
+    command::{CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, Outcome},
     id::LogIndex,
     limits::ENTRY_BYTES_MAX,
     state::{EntryResult, MemoryState, apply, check_invariants},
@@ -30,7 +32,21 @@ fn recorded_claims_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-11.txt"));
 }
 
-fn check_log(log: &str) {
+/// A new level needs a further log, whose test takes over the assertion.
+#[test]
+fn highest_level_has_a_recorded_log() {
+    let levels = check_log(include_str!("log-level-14.txt"));
+    for level in LEVEL_CLAIMS..=FEATURE_LEVEL_MAX {
+        assert!(
+            levels.contains(&level),
+            "no recorded command has feature level {level}; see \"Stay compatible\" in CONTRIBUTING.md"
+        );
+    }
+}
+
+/// Returns the feature levels of the commands that the state machine has accepted.
+fn check_log(log: &str) -> BTreeSet<u32> {
+    let mut levels = BTreeSet::new();
     let mut state = MemoryState::default();
     for line in log.lines() {
         let [index, hash, bytes] = line.split(' ').collect::<Vec<_>>()[..] else {
@@ -41,8 +57,14 @@ fn check_log(log: &str) {
         assert_eq!(hex::encode(ENTRY_FORMAT.encode(&entry)), hex::encode(bytes));
         let applied = apply(&mut state, LogIndex(index.parse().unwrap()), &entry).unwrap();
         assert_eq!(format!("{:016x}", applied.hash), hash, "entry {index}");
+        for (sent, outcome) in entry.commands.iter().zip(&applied.outcomes) {
+            if matches!(outcome, Outcome::Applied { .. }) {
+                levels.insert(sent.command.feature_level());
+            }
+        }
     }
     check_invariants(&state).unwrap();
+    levels
 }
 
 /// Replays a random log with all commands. With `RECORD_LOG=FILE`, the test also records the log as
@@ -56,6 +78,12 @@ fn random_log_replays_to_equal_hashes() {
 #[test]
 fn random_log_of_claims_replays_to_equal_hashes() {
     replay(super::claims::random::long_log(), "RECORD_CLAIMS_LOG");
+}
+
+/// Replays a random log at the highest level, and records it with `RECORD_LEVEL_LOG=FILE`.
+#[test]
+fn log_of_highest_level_replays_to_equal_hashes() {
+    replay(super::claims::mixed::log(), "RECORD_LEVEL_LOG");
 }
 
 fn replay(entries: Vec<(CommandBatch, EntryResult)>, path_variable: &str) {

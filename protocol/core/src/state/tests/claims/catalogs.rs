@@ -18,7 +18,7 @@ use crate::{
     time::Timestamp,
 };
 
-fn catalog(prefix: &str) -> Catalog {
+pub(super) fn catalog(prefix: &str) -> Catalog {
     let selection = Selection {
         name_prefix: prefix.to_owned(),
         ..Selection::default()
@@ -26,7 +26,7 @@ fn catalog(prefix: &str) -> Catalog {
     Catalog::new("archive".to_owned(), peer(1), selection)
 }
 
-fn change(change: &CatalogChange) -> Command {
+pub(super) fn change(change: &CatalogChange) -> Command {
     RecordChange::new::<Catalog>(change).into()
 }
 

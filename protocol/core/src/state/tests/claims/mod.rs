@@ -2,6 +2,7 @@
 
 mod catalogs;
 mod costs;
+pub(super) mod mixed;
 mod model;
 mod owners;
 mod previews;

@@ -17,7 +17,7 @@ use crate::{
 
 const HOST: &str = "p.preview.a.org";
 
-fn preview(name: &str, target: String, until: u64) -> ClaimCommand {
+pub(super) fn preview(name: &str, target: String, until: u64) -> ClaimCommand {
     let preview = Preview::new(name.into(), "a.org".into(), Timestamp(until));
     ClaimCommand::Deploy(Deployment {
         preview: Some(preview.clone()),
@@ -42,7 +42,7 @@ fn with_preview(n: u8, until: u64) -> TestState {
     cluster
 }
 
-fn end(host: &str, if_ended: bool) -> ClaimCommand {
+pub(super) fn end(host: &str, if_ended: bool) -> ClaimCommand {
     ClaimCommand::EndPreview {
         host: host.into(),
         if_ended,

@@ -36,9 +36,9 @@ const UPGRADE: Command = Command::RaiseFeatureLevel {
 };
 
 /// State machine and model with the same history.
-struct History {
-    state: TestState,
-    model: Model,
+pub(super) struct History {
+    pub(super) state: TestState,
+    pub(super) model: Model,
 }
 
 impl History {
@@ -80,7 +80,7 @@ impl History {
     }
 
     /// Adds the decisions of the leader to a command.
-    fn decide(&self, command: &mut Command) {
+    pub(super) fn decide(&self, command: &mut Command) {
         match command {
             Command::Pin {
                 spec, allocations, ..

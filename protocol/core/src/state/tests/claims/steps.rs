@@ -21,7 +21,7 @@ use crate::{
     time::Timestamp,
 };
 
-const DATA: RangeInclusive<u8> = 1..=3;
+pub(super) const DATA: RangeInclusive<u8> = 1..=3;
 const ROOTS: RangeInclusive<u8> = 4..=5;
 const SHARDS: RangeInclusive<u8> = 6..=7;
 pub(super) const CIDS: RangeInclusive<u8> = 1..=7;

@@ -74,7 +74,7 @@ pub(super) fn request(
     )
 }
 
-fn sized(n: u8, size: u64) -> PinSpec {
+pub(super) fn sized(n: u8, size: u64) -> PinSpec {
     PinSpec {
         size,
         ..spec(n, 1, 1)
@@ -86,11 +86,11 @@ fn pin(tenant: &str, n: u8, size: u64) -> Command {
     request(tenant, sized(n, size), None, None)
 }
 
-fn release(tenant: &str, n: u8) -> Command {
+pub(super) fn release(tenant: &str, n: u8) -> Command {
     act(tenant, TenantAction::Unpin(PinRequestKey::Cid(cid(n))))
 }
 
-fn deploy(tenant: &str, host: &str, n: u8) -> Command {
+pub(super) fn deploy(tenant: &str, host: &str, n: u8) -> Command {
     act(
         tenant,
         TenantAction::Claim(ClaimCommand::Deploy(Deployment::new(
@@ -109,7 +109,7 @@ fn usage(cluster: &TestState, tenant: &str) -> (u64, u64, u64) {
     (pins, bytes, pending)
 }
 
-fn measure(cluster: &mut TestState, n: u8, bytes: u64) {
+pub(super) fn measure(cluster: &mut TestState, n: u8, bytes: u64) {
     if let Some(pin) = query::pin_by_cid(&cluster.model, &cid(n)).unwrap() {
         cluster.apply_ok(Command::RecordSizes {
             sizes: vec![(pin.seq, pin.rev, bytes).into()],
@@ -118,7 +118,7 @@ fn measure(cluster: &mut TestState, n: u8, bytes: u64) {
 }
 
 /// Ends the claims that wait for the copies of a successor.
-fn finish_updates(cluster: &mut TestState) {
+pub(super) fn finish_updates(cluster: &mut TestState) {
     while let Some(&to) = query::pending_updates(&cluster.model, None, 1)
         .unwrap()
         .first()
@@ -591,7 +591,7 @@ impl Wishes {
     }
 }
 
-fn small_quotas(settings: &mut TenantSettings) {
+pub(super) fn small_quotas(settings: &mut TenantSettings) {
     (settings.max_size, settings.max_pins, settings.max_pending) = (Some(70), Some(9), Some(3));
 }
 
