@@ -152,6 +152,7 @@ async fn failure(cluster: &Cluster, n: usize) -> String {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn available_cids_among_unavailable_ones_become_safe() {
     Internet::test((10, 10), |internet| {
         add_gone_providers(&internet.dht, 0..1500, 3);
@@ -175,19 +176,21 @@ fn available_cids_among_unavailable_ones_become_safe() {
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn live_provider_is_found_among_gone_ones() {
     Internet::test((3, 20), |internet| {
         add_gone_providers(&internet.dht, 0..10, 30);
         add_gone_providers(&internet.dht, 10..20, 150);
         with_peer(internet, 0..20, async |cluster| {
             pin_all(&cluster, 0..20).boxed().await;
-            // The seeds 1 to 4 need 31 to 301 seconds.
-            assert!(time_until_safe(&cluster, 20).await < Duration::from_secs(360));
+            // One provider among 150 has moved. The seeds 1 to 7 need 28 to 32 seconds.
+            assert!(time_until_safe(&cluster, 20).await < Duration::from_secs(90));
         });
     });
 }
 
 #[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn pins_arrive_after_outage_of_own_network() {
     Internet::test((3, 20), |internet| {
         let world = internet.world();

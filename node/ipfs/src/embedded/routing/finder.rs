@@ -46,7 +46,7 @@ const LOOKUP_FAILURE_TIME: Duration = Duration::from_secs(300);
 const LOOKUP_DELAY: Duration = Duration::from_secs(2);
 /// Number of attempts whose failures the node remembers.
 const FAILURES_MAX: usize = 4096;
-/// Maximum number of providers whose addresses one search looks up.
+/// Maximum number of providers whose addresses one search looks up. Shared results do not count.
 const ADDRESS_LOOKUPS_MAX: usize = 32;
 /// Number of HTTP providers that the node asks before a search, because they sent other blocks.
 const RECENT_HTTP_MAX: usize = 4;
@@ -188,6 +188,17 @@ impl Shared {
             .filter(is_promising)
             .cloned()
             .collect()
+    }
+
+    /// Returns whether an attempt would only take the result of a running or recent one.
+    fn is_shared(&self, provider: &Provider) -> bool {
+        let failures = self.failures.lock();
+        failures
+            .peek(provider)
+            .is_some_and(|last| match last.try_lock() {
+                Ok(ended) => ended.is_some_and(|(until, _)| Instant::now() < until),
+                Err(_) => true,
+            })
     }
 
     /// Connects to a provider at its addresses, or at those in the DHT if it has none.
@@ -338,9 +349,11 @@ impl<'a> Search<'a> {
         // The addresses in a record can be two days old.
         let may_look_up = self.finder.routing.uses_dht && self.lookups < ADDRESS_LOOKUPS_MAX;
         if may_look_up && !provider.addresses.is_empty() {
-            self.lookups += 1;
             let (id, addresses) = (provider.id.clone(), Vec::new());
-            self.attempt(None, Provider { id, addresses });
+            let lookup = Provider { id, addresses };
+            // Otherwise, each retry could spend its lookups on the same providers that are gone.
+            self.lookups += usize::from(!self.finder.is_shared(&lookup));
+            self.attempt(None, lookup);
         }
         self.attempt(Some(source), provider);
         true
