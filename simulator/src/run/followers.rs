@@ -44,9 +44,8 @@ const UPTIME_MAX_US: Micros = 80_000_000;
 const DOWNTIME_MAX_US: Micros = 8_000_000;
 /// Time by which the list in a view can be behind the selection.
 const VIEW_LAG_US: Micros = 3_000_000;
-/// Time limit for the followers after the recovery of the cluster. It covers the pauses of failed pins, and
-/// the 450 seconds of pins that a recovery without a quorum has lost.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit for the followers after the recovery of the cluster. It covers the pauses of failed pins.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[derive(Debug)]
 struct Follower {
