@@ -5,22 +5,62 @@
 
 use std::process::Command;
 
-use ipfs_cluster_sim::scenario::{Detection, Scenario};
+use ipfs_cluster_sim::{
+    interpose::SUPPORTED,
+    scenario::{Detection, Scenario, WorkLimits},
+};
 use libtest_mimic::{Arguments, Failed, Trial};
 
-/// Runs a scenario. Returns the output if a property is violated.
-fn run(scenario: &str, seed: u64, bug: Option<&str>) -> Result<(), String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))
+/// Number of seeds whose median must be within the `work_limits` of a scenario.
+const COST_SEEDS: usize = 5;
+
+/// Runs a scenario. Returns the output, as an error if a property is violated.
+fn run(scenario: &str, seed: u64, bug: Option<&str>) -> Result<String, String> {
+    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .args(["run", scenario, "--seed", &seed.to_string()])
         .args(bug.iter().flat_map(|name| ["--bug", name]))
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     if output.status.success() && text.trim_end().ends_with("ok") {
-        return Ok(());
+        return Ok(text.into_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
     Err(format!("{errors}{}", text.trim_end()))
+}
+
+fn passes(scenario: &str, seed: u64) -> Result<(), Failed> {
+    run(scenario, seed, None)?;
+    Ok(())
+}
+
+/// Tests the median of each count. Any change of the peers draws other random numbers, so the counts of
+/// one seed also change without a cause.
+fn median_is_within(scenario: &str, first_seed: u64, limits: &WorkLimits) -> Result<(), Failed> {
+    let mut outputs = Vec::new();
+    for seed in (first_seed..).take(COST_SEEDS) {
+        outputs.push(match run(scenario, seed, None) {
+            Err(output) if output.ends_with("VIOLATED work-limited") => output,
+            result => result?,
+        });
+    }
+    for (name, limit) in [
+        ("disk writes", limits.disk_writes),
+        ("disk syncs", limits.disk_syncs),
+        ("packets", limits.packets),
+    ] {
+        let mut counts = Vec::from_iter(outputs.iter().map(|output| {
+            let (before, _) = output
+                .split_once(&format!(" of at most {limit} {name}"))
+                .unwrap();
+            before.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
+        }));
+        counts.sort_unstable();
+        if counts[COST_SEEDS / 2] > limit {
+            return Err(format!("the median of {counts:?} {name} is above {limit}").into());
+        }
+    }
+    Ok(())
 }
 
 /// Tests that a seed detects the bug by its property, and that the same run succeeds without the
@@ -39,7 +79,7 @@ fn detects(
             return if seed == tested_seed {
                 Ok(())
             } else {
-                Ok(run(scenario, seed, None)?)
+                passes(scenario, seed)
             };
         }
     }
@@ -60,9 +100,17 @@ fn main() {
         }
         if scenario.random_fault_every.is_zero() {
             trials.push(Trial::test(name.clone(), move || {
-                Ok(run(&name, seed, None)?)
+                match &scenario.work_limits {
+                    Some(limits) => median_is_within(&name, seed, limits),
+                    None => passes(&name, seed),
+                }
             }));
         }
+    }
+    if !SUPPORTED {
+        let reason = "requires Linux x86-64 with glibc";
+        let ignore = |trial: Trial| trial.with_kind(reason).with_ignored_flag(true);
+        trials = trials.into_iter().map(ignore).collect();
     }
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }

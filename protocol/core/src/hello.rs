@@ -7,8 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::FEATURE_LEVEL_MAX,
     id::{ClusterId, Epoch, Incarnation},
+    mutation::announced_level,
 };
 
 /// Oldest supported version of the stream protocols.
@@ -52,7 +52,7 @@ impl Default for Hello {
             incarnation: None,
             wire_min: WIRE_VERSION_MIN,
             wire_max: WIRE_VERSION_MAX,
-            features: (1..=FEATURE_LEVEL_MAX).map(feature_bit).sum(),
+            features: (1..=announced_level()).map(feature_bit).sum(),
         }
     }
 }
@@ -179,7 +179,7 @@ impl Hello {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{codec, limits::HELLO_BYTES_MAX};
+    use crate::{codec, command::FEATURE_LEVEL_MAX, limits::HELLO_BYTES_MAX};
 
     fn of(cluster: u8, epoch: u64) -> Hello {
         Hello {

@@ -1,10 +1,12 @@
-//! Bugs that tests inject to prove that a check detects them.
+//! Bugs that tests inject to prove that a check detects them, and earlier versions that they imitate.
 //!
 //! Release builds contain none of these bugs: [`is_injected`] is `false` at compile time.
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Serialize};
+
+use crate::command::FEATURE_LEVEL_MAX;
 
 /// Bug that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,10 +60,29 @@ pub enum Mutation {
     UnpinIgnoresClaims,
     /// A follower of a catalog unpins without waiting for `--keep-removed`.
     FollowerUnpinsAtOnce,
+    /// The leader raises the feature level although a member lacks it.
+    LevelRaisedEarly,
 }
 
 thread_local! {
     static INJECTED: Cell<Option<Mutation>> = const { Cell::new(None) };
+    static LEVEL: Cell<u32> = const { Cell::new(FEATURE_LEVEL_MAX) };
+}
+
+/// Sets the [`announced_level`] of the calling thread. Has no effect in a release build.
+#[doc(hidden)]
+pub fn cap_level(level: u32) {
+    LEVEL.set(level);
+}
+
+/// Returns the highest feature level that this peer announces and proposes.
+#[doc(hidden)]
+#[must_use]
+pub fn announced_level() -> u32 {
+    match cfg!(debug_assertions) {
+        true => LEVEL.get(),
+        false => FEATURE_LEVEL_MAX,
+    }
 }
 
 /// Injects a bug into the code that the calling thread runs; `None` removes it. Has no effect in a

@@ -7,6 +7,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use ipfs_cluster_protocol::{command::FEATURE_LEVEL_MAX, mutation};
 use ipfs_cluster_runtime::env::{Env, LocalDiscovery};
 use tokio::{runtime::Runtime, task::JoinHandle, time::Instant};
 
@@ -74,6 +75,8 @@ pub struct Host {
     /// Error of the wall clock: offset and drift.
     wall_offset_ns: i64,
     wall_drift_ppm: i64,
+    /// Highest feature level of the current or next process run.
+    feature_level: u32,
 }
 
 impl fmt::Debug for Host {
@@ -95,6 +98,7 @@ impl Host {
             process: None,
             wall_offset_ns: 0,
             wall_drift_ppm: 0,
+            feature_level: FEATURE_LEVEL_MAX,
         }
     }
 
@@ -128,7 +132,17 @@ impl Host {
         self.wall_drift_ppm = drift_ppm;
     }
 
+    /// Lets the program act as an earlier version until its process run ends.
+    pub(crate) fn cap_feature_level(&mut self, level: u32) {
+        self.feature_level = level;
+    }
+
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
     fn enter(&self, at: Micros) {
+        mutation::cap_level(self.feature_level);
         let at = i64::try_from(at).unwrap_or(i64::MAX);
         // 1 ppm of a microsecond is 0.001 ns.
         let drift = at.saturating_mul(self.wall_drift_ppm) / 1_000;
@@ -248,6 +262,7 @@ impl Host {
         self.enter(now);
         self.program.release_handles();
         drop(process);
+        self.feature_level = FEATURE_LEVEL_MAX;
         let lost = self.disk.crash(kind, now);
         interpose::set_host(0, 0);
         world.note(format_args!(

@@ -17,8 +17,9 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{
-    command::{Command, FEATURE_LEVEL_MAX},
+    command::Command,
     id::PeerId,
+    mutation::announced_level,
     rpc::WriteError,
     state::{StateHeader, query},
 };
@@ -211,7 +212,7 @@ async fn commit_first_entries(running: &RunningRaft) -> Result<(), String> {
             labels: BTreeMap::new(),
         });
         // A new cluster has no member with an older version.
-        let level = FEATURE_LEVEL_MAX;
+        let level = announced_level();
         commands.push(Command::RaiseFeatureLevel { level });
     }
     for command in commands {

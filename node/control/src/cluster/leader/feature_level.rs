@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_protocol::{command::FEATURE_LEVEL_MAX, id::PeerId, state::StateHeader};
+use ipfs_cluster_protocol::{id::PeerId, mutation::announced_level, state::StateHeader};
 use tokio::time::Instant;
 
 use super::Leader;
@@ -23,14 +23,14 @@ pub async fn run(leader: Leader) {
         ticks.tick().await;
         let header = leader.read_state(|state| StateHeader::load(state)).await;
         let is_current = |header: &StateHeader| {
-            header.feature_level >= FEATURE_LEVEL_MAX && !header.is_hash_pending
+            header.feature_level >= announced_level() && !header.is_hash_pending
         };
         if header.is_ok_and(|header| is_current(&header)) {
             return std::future::pending().await;
         }
         if leader.is_leader() && leader.is_connected_to_all() {
             let deadline = Instant::now() + RETRY_INTERVAL;
-            let raised = leader.ensure_feature_level(FEATURE_LEVEL_MAX, deadline);
+            let raised = leader.ensure_feature_level(announced_level(), deadline);
             if let Err(e) = raised.await {
                 tracing::debug!(error = %e, "failed to raise feature level");
             }

@@ -30,6 +30,7 @@ use ipfs_cluster_protocol::{
     command::{Command, LEVEL_TENANTS, Session},
     hello,
     id::LogIndex,
+    mutation::{Mutation, is_injected},
     name::Name,
     records::RecordChange,
     rpc::{TenantWrite, WriteError, WriteRequest, Written},
@@ -291,13 +292,17 @@ impl Leader {
             return Ok(());
         };
         let net = &self.0.net;
-        for member in members.iter().filter(|m| m.peer != *net.local_peer()) {
-            let opened = timeout_at(deadline, net.open(&member.peer, Protocol::Rpc)).await;
-            let features = match opened {
-                Ok(Ok(stream)) => stream.hello.features,
-                _ => 0,
+        for member in &members {
+            let features = if member.peer == *net.local_peer() {
+                hello::Hello::default().features
+            } else {
+                match timeout_at(deadline, net.open(&member.peer, Protocol::Rpc)).await {
+                    Ok(Ok(stream)) => stream.hello.features,
+                    _ => 0,
+                }
             };
-            if features & hello::feature_bit(level) == 0 {
+            if features & hello::feature_bit(level) == 0 && !is_injected(Mutation::LevelRaisedEarly)
+            {
                 return Err(WriteError::invalid(format!(
                     "feature level {level} is not available: peer {} ({}) is unreachable or has an \
                      older version; start or upgrade the peer",
