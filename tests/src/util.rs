@@ -76,14 +76,8 @@ pub fn cores() -> usize {
 }
 
 /// Returns the memory of a process in bytes. `kind` is `VmRSS` for the current memory, or `VmHWM`
-/// for the peak. Systems other than Linux report the current memory for both.
+/// for the peak. Requires `/proc`.
 pub fn process_memory(pid: u32, kind: &str) -> u64 {
-    if cfg!(not(target_os = "linux")) {
-        let mut ps = Command::new("ps");
-        ps.args(["-o", "rss=", "-p", &pid.to_string()]);
-        let kibibytes = String::from_utf8(ps.output().unwrap().stdout).unwrap();
-        return kibibytes.trim().parse::<u64>().unwrap() * 1024;
-    }
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let mut values = status
         .lines()

@@ -111,6 +111,7 @@ fn import_large_file(mut write: impl FnMut(&Block)) -> Cid {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn archive_larger_than_memory_is_streamed() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(2)).await;

@@ -155,6 +155,7 @@ impl Gateway {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn follower_keeps_its_pins_and_names_the_lies_of_a_gateway() {
     run_test(async {
         let (gateway, mut follower) = (Gateway::start().await, Follower::default());

@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const IDLE_CONNECTIONS: usize = 10_000;
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "opens 10,000 connections")]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn hostile_clients_do_not_block_others() {
     run_test(async {
         let setup = Setup::with_peers(1)

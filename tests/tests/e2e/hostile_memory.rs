@@ -40,6 +40,7 @@ fn deep_upload() -> Vec<u8> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn deep_upload_takes_little_memory() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
@@ -108,6 +109,7 @@ async fn read_part(port: u16, path: &str, bytes: u64) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn wide_dag_takes_little_memory() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_rpc()).await;
