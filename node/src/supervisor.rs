@@ -123,13 +123,7 @@ async fn start_peer(
     options: StartOptions,
 ) -> Result<RunningPeer, StartError> {
     let mut unfinished = UnfinishedStart(None);
-    let started = Box::pin(peer::start_and_report(
-        config,
-        env,
-        options,
-        &mut unfinished.0,
-    ))
-    .await;
+    let started = peer::start_and_report(config, env, options, &mut unfinished.0).await;
     if let Some(consensus) = unfinished.0.take().filter(|_| started.is_err()) {
         consensus.shutdown().await;
     }

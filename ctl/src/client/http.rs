@@ -246,15 +246,18 @@ impl Client {
     }
 
     /// Sends a request with a content type.
-    pub(super) async fn send_with_type(
-        &self,
+    /// The box keeps the crates of the callers from compiling the transports again.
+    pub(super) fn send_with_type<'a>(
+        &'a self,
         method: Method,
-        path: &str,
-        content_type: Option<&str>,
+        path: &'a str,
+        content_type: Option<&'a str>,
         body: Body,
-    ) -> Result<ApiResponse, Error> {
-        let response = self.exchange(method, path, content_type, body).await?;
-        response.checked().await
+    ) -> BoxFuture<'a, Result<ApiResponse, Error>> {
+        Box::pin(async move {
+            let response = self.exchange(method, path, content_type, body).await?;
+            response.checked().await
+        })
     }
 
     /// Sends a request and waits for the headers of the response, which can be an error.

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, io, ops::Deref, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use ipfs_cluster_protocol::{
     command::{Command, SessionCommand},
     id::{Incarnation, LogIndex, PeerId},
@@ -218,67 +219,70 @@ impl Consensus {
     pub(super) async fn start(&self, identity: ClusterIdentity) -> Result<(), StorageError> {
         let members = &self.0.members;
         members.send_modify(|list| Arc::make_mut(list).set_identity(identity));
-        let started = Box::pin(self.start_raft(identity)).await;
+        let started = self.start_raft(identity).await;
         started.map_err(StorageError::io(self.0.data_dir.path()))
     }
 
-    async fn start_raft(&self, identity: ClusterIdentity) -> io::Result<()> {
-        let shared = &self.0.shared;
-        shared.sessions.set_incarnation(identity.incarnation);
-        let reset = shared.state_check.reset(&shared.state).await;
-        reset.map_err(io::Error::other)?;
-        let node_id = NodeId::new(shared.streams.local(), identity.incarnation);
-        let factory = NetworkFactory {
-            streams: shared.streams.clone(),
-            incarnation: identity.incarnation,
-            writers: RecentWriters::default(),
-            known_entries: KnownEntries::default(),
-        };
-        let config = Arc::new(raft::config().map_err(io::Error::other)?);
-        let machine = StateMachine {
-            store: shared.state.clone(),
-            local_peer: shared.streams.local(),
-            members: shared.members.clone(),
-            state_check: shared.state_check.clone(),
-            events: shared.events.clone(),
-            mirrors: shared.mirrors.clone(),
-        };
-        // The server must know the members before it accepts the first stream.
-        machine.publish_members().await?;
-        machine.load_records().await?;
-        let log = shared.log_store.clone();
-        let raft = Raft::new(node_id.clone(), config, factory.clone(), log, machine).await;
-        let raft = raft.map_err(io::Error::other)?;
-        let is_initialized = raft.is_initialized().await.map_err(io::Error::other)?;
-        if identity.incarnation == Incarnation(1) && !is_initialized {
-            let first = BTreeMap::from([(node_id.clone(), EmptyNode::new())]);
-            raft.initialize(first).await.map_err(io::Error::other)?;
-        }
-        let running = Arc::new(RunningRaft {
-            shared: shared.clone(),
-            proposer: Proposer::start(raft.clone(), shared.clone(), factory.writers.clone()),
-            raft,
-            node_id,
-            factory,
-            membership_change: Mutex::new(()),
-            membership_wakeup: Notify::new(),
-            leaving_until: parking_lot::Mutex::default(),
-            membership_checks: Semaphore::new(membership_check::CONCURRENT_CHECKS_MAX),
-        });
-        // A new cluster needs its first entries immediately.
-        running.membership_wakeup.notify_one();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(status::run(running.clone()));
-        tasks.spawn(status::wait_for_recovery(running.clone()));
-        tasks.spawn(election::run(running.clone()));
-        tasks.spawn(membership::run(running.clone()));
-        tasks.spawn(membership_check::run(running.clone()));
-        tasks.spawn(fence::watch_epochs(running.clone()));
-        tasks.spawn(compaction::run(running.clone()));
-        tasks.spawn(full_disk::run(running.clone()));
-        *self.0.tasks.lock() = tasks;
-        self.0.running.send_replace(Some(running));
-        Ok(())
+    /// The box keeps the crates of the callers from compiling openraft again.
+    fn start_raft(&self, identity: ClusterIdentity) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let shared = &self.0.shared;
+            shared.sessions.set_incarnation(identity.incarnation);
+            let reset = shared.state_check.reset(&shared.state).await;
+            reset.map_err(io::Error::other)?;
+            let node_id = NodeId::new(shared.streams.local(), identity.incarnation);
+            let factory = NetworkFactory {
+                streams: shared.streams.clone(),
+                incarnation: identity.incarnation,
+                writers: RecentWriters::default(),
+                known_entries: KnownEntries::default(),
+            };
+            let config = Arc::new(raft::config().map_err(io::Error::other)?);
+            let machine = StateMachine {
+                store: shared.state.clone(),
+                local_peer: shared.streams.local(),
+                members: shared.members.clone(),
+                state_check: shared.state_check.clone(),
+                events: shared.events.clone(),
+                mirrors: shared.mirrors.clone(),
+            };
+            // The server must know the members before it accepts the first stream.
+            machine.publish_members().await?;
+            machine.load_records().await?;
+            let log = shared.log_store.clone();
+            let raft = Raft::new(node_id.clone(), config, factory.clone(), log, machine).await;
+            let raft = raft.map_err(io::Error::other)?;
+            let is_initialized = raft.is_initialized().await.map_err(io::Error::other)?;
+            if identity.incarnation == Incarnation(1) && !is_initialized {
+                let first = BTreeMap::from([(node_id.clone(), EmptyNode::new())]);
+                raft.initialize(first).await.map_err(io::Error::other)?;
+            }
+            let running = Arc::new(RunningRaft {
+                shared: shared.clone(),
+                proposer: Proposer::start(raft.clone(), shared.clone(), factory.writers.clone()),
+                raft,
+                node_id,
+                factory,
+                membership_change: Mutex::new(()),
+                membership_wakeup: Notify::new(),
+                leaving_until: parking_lot::Mutex::default(),
+                membership_checks: Semaphore::new(membership_check::CONCURRENT_CHECKS_MAX),
+            });
+            // A new cluster needs its first entries immediately.
+            running.membership_wakeup.notify_one();
+            let mut tasks = JoinSet::new();
+            tasks.spawn(status::run(running.clone()));
+            tasks.spawn(status::wait_for_recovery(running.clone()));
+            tasks.spawn(election::run(running.clone()));
+            tasks.spawn(membership::run(running.clone()));
+            tasks.spawn(membership_check::run(running.clone()));
+            tasks.spawn(fence::watch_epochs(running.clone()));
+            tasks.spawn(compaction::run(running.clone()));
+            tasks.spawn(full_disk::run(running.clone()));
+            *self.0.tasks.lock() = tasks;
+            self.0.running.send_replace(Some(running));
+            Ok(())
+        })
     }
 
     /// Transfers the leadership if this peer leads. Returns when another peer leads or after

@@ -2,6 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
+use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +41,11 @@ impl Tasks {
 
     /// Starts a task that can be aborted at any await point.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, Box::pin(task));
+    }
+
+    /// Tokio compiles its tasks again for each type of future.
+    fn spawn_boxed(&mut self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.abortable.spawn(async move {
             task.await;
             name

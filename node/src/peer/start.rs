@@ -5,6 +5,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use ipfs_cluster_consensus::{Consensus, ConsensusConfig, RaftStatus, storage::DataDir};
 use ipfs_cluster_control::features::catalogs::Catalogs;
 use ipfs_cluster_control::{
@@ -81,7 +82,17 @@ pub async fn start(
 
 /// Starts a peer, and sets `opened` as soon as the consensus is open. After an error, its tasks keep
 /// the files open until its shutdown.
-pub(crate) async fn start_and_report(
+/// The box keeps the crates of the callers from compiling the peer again.
+pub(crate) fn start_and_report(
+    config: Config,
+    env: Env,
+    options: StartOptions,
+    opened: &mut Option<Consensus>,
+) -> BoxFuture<'_, Result<RunningPeer, StartError>> {
+    Box::pin(start_components(config, env, options, opened))
+}
+
+async fn start_components(
     config: Config,
     env: Env,
     options: StartOptions,

@@ -60,6 +60,16 @@ impl ReadQueue {
             // The caller may have been canceled.
             let _ = reply.send(out);
         });
+        self.enqueue(shared, queued).await?;
+        Ok(response.await.map_err(|_| ExecutorClosed)??)
+    }
+
+    /// Queues a read, and runs its batch if the read is the first one. Not generic, so all reads share the code.
+    async fn enqueue(
+        &self,
+        shared: &Arc<StoreState>,
+        queued: QueuedRead,
+    ) -> Result<(), ExecutorClosed> {
         let first = {
             let mut waiting = self.waiting.lock();
             waiting.push(queued);
@@ -73,7 +83,7 @@ impl ReadQueue {
             };
             self.executor.run(move || batch.run()).await?;
         }
-        Ok(response.await.map_err(|_| ExecutorClosed)??)
+        Ok(())
     }
 }
 

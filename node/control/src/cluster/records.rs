@@ -85,7 +85,7 @@ impl Cluster {
         self.check_writes_enabled()?;
         let request = Box::pin(self.within_limits(request)).await?;
         let deadline = Instant::now() + self.0.settings.write_timeout;
-        let written = match Box::pin(self.commit(request, deadline)).await {
+        let written = match self.commit(request, deadline).await {
             Ok(outcome) => outcome?,
             // A member lacks the feature level, or an older leader sends its rejection as text.
             Err(ClusterError::Invalid(reason)) => return Err(RequestError::Conflict(reason)),

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{RpcRequest, RpcResponse},
@@ -38,18 +38,21 @@ fn response_timeout(request: &RpcRequest) -> Duration {
 impl Cluster {
     /// Sends a request to a member, or handles it here if the member is this peer. The error is for
     /// users.
-    pub(crate) async fn call(
-        &self,
-        peer: &PeerId,
+    /// The box keeps the crates of the callers from compiling all handlers again.
+    pub(crate) fn call<'a>(
+        &'a self,
+        peer: &'a PeerId,
         request: RpcRequest,
-    ) -> Result<RpcResponse, String> {
-        if *peer != self.0.local_peer {
-            return call_remote(&self.0.net, peer, &request).await;
-        }
-        match Box::pin(self.respond(request)).await {
-            RpcResponse::Error(reason) => Err(reason),
-            response => Ok(response),
-        }
+    ) -> BoxFuture<'a, Result<RpcResponse, String>> {
+        Box::pin(async move {
+            if *peer != self.0.local_peer {
+                return call_remote(&self.0.net, peer, &request).await;
+            }
+            match Box::pin(self.respond(request)).await {
+                RpcResponse::Error(reason) => Err(reason),
+                response => Ok(response),
+            }
+        })
     }
 
     async fn respond(&self, request: RpcRequest) -> RpcResponse {

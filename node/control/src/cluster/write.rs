@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::{FutureExt as _, future::BoxFuture};
 use ipfs_cluster_consensus::CommandNumber;
 use ipfs_cluster_protocol::{
     command::Rejection,
@@ -42,7 +43,7 @@ impl Cluster {
     /// all other errors, the write has no effect.
     pub(crate) async fn write(&self, request: WriteRequest) -> Result<Written, ClusterError> {
         match self.is_limited() {
-            true => Box::pin(self.write_limited(request)).await,
+            true => self.write_limited(request).boxed().await,
             false => self.write_unlimited(request).await,
         }
     }
@@ -62,8 +63,7 @@ impl Cluster {
             self.0.ipfs.denylist().check_cid(&cid)?;
         }
         let deadline = Instant::now() + self.0.settings.write_timeout;
-        // Boxed, because the futures of the callers would contain this large future.
-        Box::pin(self.write_until(request, deadline)).await
+        self.write_until(request, deadline).await
     }
 
     /// Waits until this peer has published the changes of a log entry, but not for long.
@@ -94,57 +94,60 @@ impl Cluster {
     }
 
     /// Returns the result of a write, or its rejection because of a record or a limit.
+    /// The box keeps the crates of the callers from compiling the leader again.
     #[tracing::instrument(target = TARGET, name = "write", skip_all, fields(op = request.name()))]
-    pub(super) async fn commit(
+    pub(super) fn commit(
         &self,
         request: WriteRequest,
         deadline: Instant,
-    ) -> Result<Result<Written, Rejection>, ClusterError> {
-        let number = self.0.consensus.sessions().next();
-        let reported = match &request {
-            WriteRequest::Unpin { cid } => Some((*cid, true)),
-            request => request.pinned_cid().map(|cid| (cid, false)),
-        };
-        let mut attempts = Attempts::default();
-        let mut pause = RETRY_INTERVAL;
-        loop {
-            self.check_not_fenced().map_err(|e| attempts.reject(e))?;
-            let Some(leader) = self.wait_for_leader(deadline).await else {
-                return Err(attempts.time_out());
+    ) -> BoxFuture<'_, Result<Result<Written, Rejection>, ClusterError>> {
+        Box::pin(async move {
+            let number = self.0.consensus.sessions().next();
+            let reported = match &request {
+                WriteRequest::Unpin { cid } => Some((*cid, true)),
+                request => request.pinned_cid().map(|cid| (cid, false)),
             };
-            let (session, request) = (number.session(), request.clone());
-            let result = if leader == self.0.local_peer {
-                self.0.leader.execute(session, request, deadline).await
-            } else {
-                let replaced = self.wait_for_other_leader(&leader);
-                let forwarder = &self.0.forwarder;
-                let forwarded = forwarder.send(&leader, session, request, deadline, replaced);
-                let span = tracing::info_span!(
-                    target: TARGET, "forward", otel.kind = "client", %leader
-                );
-                forwarded.instrument(span).await
-            };
-            if let (Err(WriteError::Rejected(rejection)), None) = (&result, &attempts.unknown) {
-                return Ok(Err(rejection.clone()));
-            }
-            if let Some(result) = attempts.finish(result) {
-                let result = match result {
-                    Err(ClusterError::Unknown(_)) => {
-                        let earlier = self.earlier_result(&number, reported, deadline).await;
-                        earlier.map_or(result, Ok)
-                    }
-                    result => result,
+            let mut attempts = Attempts::default();
+            let mut pause = RETRY_INTERVAL;
+            loop {
+                self.check_not_fenced().map_err(|e| attempts.reject(e))?;
+                let Some(leader) = self.wait_for_leader(deadline).await else {
+                    return Err(attempts.time_out());
                 };
-                return result.map(Ok);
+                let (session, request) = (number.session(), request.clone());
+                let result = if leader == self.0.local_peer {
+                    self.0.leader.execute(session, request, deadline).await
+                } else {
+                    let replaced = self.wait_for_other_leader(&leader);
+                    let forwarder = &self.0.forwarder;
+                    let forwarded = forwarder.send(&leader, session, request, deadline, replaced);
+                    let span = tracing::info_span!(
+                        target: TARGET, "forward", otel.kind = "client", %leader
+                    );
+                    forwarded.instrument(span).await
+                };
+                if let (Err(WriteError::Rejected(rejection)), None) = (&result, &attempts.unknown) {
+                    return Ok(Err(rejection.clone()));
+                }
+                if let Some(result) = attempts.finish(result) {
+                    let result = match result {
+                        Err(ClusterError::Unknown(_)) => {
+                            let earlier = self.earlier_result(&number, reported, deadline).await;
+                            earlier.map_or(result, Ok)
+                        }
+                        result => result,
+                    };
+                    return result.map(Ok);
+                }
+                if Instant::now() + pause >= deadline {
+                    return Err(attempts.time_out());
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                let replaced = self.wait_for_other_leader(&leader);
+                let _ = tokio::time::timeout(pause - RETRY_INTERVAL, replaced).await;
+                pause = RETRY_INTERVAL_MAX.min(pause * 2);
             }
-            if Instant::now() + pause >= deadline {
-                return Err(attempts.time_out());
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            let replaced = self.wait_for_other_leader(&leader);
-            let _ = tokio::time::timeout(pause - RETRY_INTERVAL, replaced).await;
-            pause = RETRY_INTERVAL_MAX.min(pause * 2);
-        }
+        })
     }
 
     /// Returns the result of a write if an earlier attempt has succeeded. A leader may reject the

@@ -49,7 +49,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use ipfs_cluster_protocol::{
     content::{hash::check_supported, path::ContentPath},
     id::{Cid, PeerId},
@@ -245,70 +245,84 @@ pub async fn start_with(
     denylist: Denylist,
     env: &Env,
 ) -> Result<Arc<Embedded>, EmbeddedError> {
-    let (key, lock) = load_key(&config.directory, env).await?;
-    let store = BlockStore::open(config.directory.clone(), config.storage_max, env).await?;
-    let (swarm, event_loop) =
-        swarm::start(&key, &config.listen, &config.public, settings, env).await?;
-    let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
-    let routing = Routing::new(&config.public, swarm.clone(), env);
-    let finder = Finder::new(&config.public, &routing, &swarm, env);
-    let search_ahead = SearchAhead::new(finder.clone());
-    let finder = finder.map(|finder| Arc::new(finder) as _);
-    let bitswap = Bitswap::new(
-        store.clone(),
-        Arc::new(swarm.clone()),
-        finder,
-        denylist.clone(),
-    );
-    let (membership, dht_servers) = (Membership::new(wanted.is_some()), KnownServers::default());
-    let transfers = Transfers::new(
-        store.clone(),
-        bitswap.clone(),
-        Arc::new(swarm.clone()),
-        OriginGateways::new(env.connect.clone()).with_filter(swarm.address_filter()),
-        denylist.clone(),
-        membership.clone(),
-    );
-    let mut tasks = JoinSet::new();
-    tasks.spawn(event_loop.run(Some((bitswap.clone(), transfers.clone()))));
-    tasks.spawn(swarm.clone().traverse_nat(env.clone()));
-    let counted = store.clone();
-    tasks.spawn(async move { counted.count_blocks_with_retry().await });
-    let path = config.directory.join("dht-servers");
-    let known = dht_servers.clone();
-    tasks.spawn(known.run(swarm.clone(), path, membership.clone(), env.clone()));
-    let announcer = Announcer::open(
-        config.directory.join("announced"),
-        &config.public,
-        Arc::new(swarm.clone()),
-        pins.clone(),
-        membership.clone(),
-        denylist.clone(),
-        env,
-    );
-    let announcer = announcer.await;
-    tasks.spawn(announcer.clone().run());
-    let node = Arc::new(Embedded {
-        swarm,
-        bitswap,
-        store,
-        pins,
-        wanted,
-        pin_checks: PinChecks::default(),
-        announcer,
-        routing,
-        search_ahead,
-        transfers,
-        denylist,
-        membership,
-        dht_servers,
-        pin_timeout: config.pin_timeout,
-        gc_lock: Arc::default(),
-        tasks: Mutex::new(tasks),
-        _lock: lock,
-    });
-    node.start_upkeep();
-    Ok(node)
+    start_boxed(config, settings, wanted, denylist, env).await
+}
+
+/// The box keeps the crates of the callers from compiling the node again.
+fn start_boxed<'a>(
+    config: EmbeddedConfig,
+    settings: &'a SwarmSettings,
+    wanted: Option<Arc<dyn WantedPins>>,
+    denylist: Denylist,
+    env: &'a Env,
+) -> BoxFuture<'a, Result<Arc<Embedded>, EmbeddedError>> {
+    Box::pin(async move {
+        let (key, lock) = load_key(&config.directory, env).await?;
+        let store = BlockStore::open(config.directory.clone(), config.storage_max, env).await?;
+        let (swarm, event_loop) =
+            swarm::start(&key, &config.listen, &config.public, settings, env).await?;
+        let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
+        let routing = Routing::new(&config.public, swarm.clone(), env);
+        let finder = Finder::new(&config.public, &routing, &swarm, env);
+        let search_ahead = SearchAhead::new(finder.clone());
+        let finder = finder.map(|finder| Arc::new(finder) as _);
+        let bitswap = Bitswap::new(
+            store.clone(),
+            Arc::new(swarm.clone()),
+            finder,
+            denylist.clone(),
+        );
+        let (membership, dht_servers) =
+            (Membership::new(wanted.is_some()), KnownServers::default());
+        let transfers = Transfers::new(
+            store.clone(),
+            bitswap.clone(),
+            Arc::new(swarm.clone()),
+            OriginGateways::new(env.connect.clone()).with_filter(swarm.address_filter()),
+            denylist.clone(),
+            membership.clone(),
+        );
+        let mut tasks = JoinSet::new();
+        tasks.spawn(event_loop.run(Some((bitswap.clone(), transfers.clone()))));
+        tasks.spawn(swarm.clone().traverse_nat(env.clone()));
+        let counted = store.clone();
+        tasks.spawn(async move { counted.count_blocks_with_retry().await });
+        let path = config.directory.join("dht-servers");
+        let known = dht_servers.clone();
+        tasks.spawn(known.run(swarm.clone(), path, membership.clone(), env.clone()));
+        let announcer = Announcer::open(
+            config.directory.join("announced"),
+            &config.public,
+            Arc::new(swarm.clone()),
+            pins.clone(),
+            membership.clone(),
+            denylist.clone(),
+            env,
+        );
+        let announcer = announcer.await;
+        tasks.spawn(announcer.clone().run());
+        let node = Arc::new(Embedded {
+            swarm,
+            bitswap,
+            store,
+            pins,
+            wanted,
+            pin_checks: PinChecks::default(),
+            announcer,
+            routing,
+            search_ahead,
+            transfers,
+            denylist,
+            membership,
+            dht_servers,
+            pin_timeout: config.pin_timeout,
+            gc_lock: Arc::default(),
+            tasks: Mutex::new(tasks),
+            _lock: lock,
+        });
+        node.start_upkeep();
+        Ok(node)
+    })
 }
 
 /// Opens the directory of a node.

@@ -177,7 +177,7 @@ impl<'a> CopyCheck<'a> {
     async fn attempts(&self, pin: &Pin, peer: &PeerId) -> Option<PinAttempts> {
         let inner = &self.cluster.0;
         let request = RpcRequest::PinAttempts { seq: pin.seq };
-        let call = Box::pin(self.cluster.call(peer, request));
+        let call = self.cluster.call(peer, request);
         let response = if *peer == inner.local_peer {
             call.await
         } else if inner.silent_peers.current(&inner.net).contains(peer) {

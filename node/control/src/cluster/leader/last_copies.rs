@@ -363,7 +363,7 @@ impl Leader {
         let cluster = self.0.cluster.get()?.upgrade()?;
         let cluster = Cluster(cluster, None);
         let request = RpcRequest::HasPin { seq, rev };
-        match Box::pin(cluster.call(peer, request)).await {
+        match cluster.call(peer, request).await {
             Ok(RpcResponse::Bool(holds)) => Some(holds),
             _ => None,
         }

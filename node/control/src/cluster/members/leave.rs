@@ -100,7 +100,7 @@ impl Cluster {
         if !inner.consensus.resign_leadership(transfer_deadline).await {
             tracing::warn!("failed to transfer leadership");
         }
-        match Box::pin(self.write_until(WriteRequest::Leave, deadline)).await {
+        match self.write_until(WriteRequest::Leave, deadline).await {
             Ok(_) => Ok(()),
             Err(e) if self.was_removed() => {
                 tracing::info!(error = %e, "left cluster without confirmation");
