@@ -113,7 +113,7 @@ pub(crate) fn run_with_stdout(
     args: &[&str],
     vars: &[(&str, &str)],
 ) -> CommandOutput {
-    let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-ctl"))
+    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap())
         .env_clear()
         .envs(vars.iter().copied())
         .args(args)

@@ -1,9 +1,6 @@
 //! Hosts of the network: the tested node, and regions with round trips of 50 to 300 ms to it.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{process::Command, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use ipfs_cluster_ipfs::embedded::{self, Embedded, EmbeddedConfig, PublicNetwork, RoutingType};
@@ -32,6 +29,25 @@ pub(crate) const VOID: HostId = 99;
 /// Ranges that the tested node does not dial.
 pub(crate) const FILTERS: [&str; 1] = ["/ip4/192.168.0.0/ipcidr/16"];
 
+/// Variable that marks the process of a single test.
+const OWN_PROCESS: &str = "INTERNET_TEST_PROCESS";
+
+/// Runs the current test in a new process, whose heap contains nothing of other tests.
+fn repeat_in_own_process() {
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args([
+            "--exact",
+            std::thread::current().name().unwrap(),
+            "--nocapture",
+        ])
+        .env(OWN_PROCESS, "1")
+        .output()
+        .unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    print!("{printed}");
+    assert!(output.status.success() && printed.contains(" 1 passed;"));
+}
+
 pub(crate) fn address(host: HostId, port: usize) -> Multiaddr {
     format!("/ip4/{}/tcp/{port}", address_of(host))
         .parse()
@@ -58,8 +74,9 @@ pub(crate) struct Internet {
 impl Internet {
     /// Runs a test on its own network. The search for a provider takes a time in this range.
     pub(crate) fn test(search_seconds: (u64, u64), test: impl FnOnce(Self)) {
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::env::var_os(OWN_PROCESS).is_none() {
+            return repeat_in_own_process();
+        }
         let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
         let simulation = Simulation::new(seed, Trace::new(None));
         let mut world = simulation.world().lock();

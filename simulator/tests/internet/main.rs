@@ -1,6 +1,6 @@
 //! Runs the embedded IPFS node on a simulated network that resembles the public one, in virtual time.
 //!
-//! The tests measure the heap of the process, so they have their own program and run one at a time.
+//! The tests measure the heap of the process, so each test runs in its own process.
 //! The heap also contains the other ends of all connections. `--nocapture` shows the figures.
 
 #![recursion_limit = "256"]

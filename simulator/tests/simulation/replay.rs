@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// Runs a seed in its own process with its own environment. Returns the hash of the trace.
 fn trace_hash(seed: u64, process: u32) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))
+    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .args(["run", "no-faults", "--for", "1s", "--seed"])
         .arg(seed.to_string())
         .env("IRRELEVANT", "x".repeat(process as usize * 100))
@@ -28,7 +28,7 @@ fn processes() -> u32 {
 
 /// Returns the output of `replay`, which contains the first different event.
 fn first_difference(seed: u64) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))
+    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .args(["replay", "no-faults", "--for", "1s", "--seed"])
         .arg(seed.to_string())
         .output()
@@ -52,7 +52,7 @@ fn equal_seeds_give_equal_traces() {
 #[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn invalid_arguments_exit_with_2_and_reason() {
     let refused = |arguments: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))
+        let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
             .args(arguments)
             .output()
             .unwrap();
@@ -69,7 +69,7 @@ fn invalid_arguments_exit_with_2_and_reason() {
 fn closed_stdout_causes_no_error_output() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let output = Command::new(env!("CARGO_BIN_EXE_ipfs-cluster-sim"))
+    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .arg("show")
         .stdout(writer)
         .output()
