@@ -102,7 +102,7 @@ mod tests {
         symlink(&outside, top.join("link")).unwrap();
         fs::write(top.join("first"), "").unwrap();
         fs::hard_link(top.join("first"), top.join("second")).unwrap();
-        if chown(top, Some(USER), Some(USER)).is_err() {
+        if fs::metadata(top).unwrap().uid() != ROOT || chown(top, Some(USER), Some(USER)).is_err() {
             eprintln!("skipped, because only root can change owners");
             return;
         }
