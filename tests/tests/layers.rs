@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use ipfs_cluster_tests::util::repository;
+/// `.ci/run quick` compiles this file without Cargo, so it uses only the standard library.
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
 
 /// Paths, and the directories and files whose code may use them. Tests may use everything.
 const ALLOWED: &[(&[&str], &[&str])] = &[
