@@ -55,6 +55,32 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
+/// Sets the variable of a key. Returns an error that hides its source or shows a secret.
+fn bad_error(files: &Files, key: &(String, String, bool), text: &str) -> Option<String> {
+    let (_, variable, is_secret) = key;
+    let error = files.load(&vars(&[(variable, text)])).err()?;
+    // Some keys depend on each other. Their errors may name another key.
+    let is_named = error.contains(variable)
+        || error.contains("replication_factor")
+        || error.contains("TLS requires both")
+        || error.contains("tls.acme: orders require")
+        || error.contains("a libp2p host requires");
+    let shows_secret = *is_secret && text.len() >= 4 && error.contains(text);
+    (!is_named || shows_secret).then(|| format!("{variable}={text}: {error}"))
+}
+
+/// Random texts are rarely valid, and only valid ones reach the rules between keys.
+#[test]
+fn plausible_variable_loads_or_error_names_it() {
+    let (files, mut errors) = (Files::fresh(), Vec::new());
+    for key in keys() {
+        for text in ["", "t", "0", "1", "999", "1s", "9h", "a:b"] {
+            errors.extend(bad_error(&files, &key, text));
+        }
+    }
+    assert!(errors.is_empty(), "{errors:#?}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
@@ -73,18 +99,9 @@ proptest! {
 
     #[test]
     fn arbitrary_variable_loads_or_error_names_it(
-        (path, variable, secret) in select(keys()), text in "[ -~é]{0,20}",
+        key in select(keys()), text in "[ -~é]{0,20}",
     ) {
-        let files = Files::fresh();
-        if let Err(error) = files.load(&vars(&[(&variable, &text)])) {
-            // Some keys depend on each other. Their errors may name another key.
-            let named = error.contains(&variable)
-                || error.contains("replication_factor")
-                || error.contains("TLS requires both")
-                || error.contains("a libp2p host requires");
-            prop_assert!(named, "{path}: {error}");
-            prop_assert!(!secret || text.len() < 4 || !error.contains(&text), "{error}");
-        }
+        prop_assert_eq!(bad_error(&Files::fresh(), &key, &text), None);
     }
 
     #[test]
