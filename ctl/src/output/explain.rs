@@ -5,6 +5,7 @@ use std::{fmt::Write as _, time::Duration};
 use ipfs_cluster_protocol::{
     api::{
         explain::{ExplainedPeer, PinCandidate, PinCause, PinExplanation, ReplicaStatus},
+        failure::PinFailure,
         overview::ReplicaClass,
         time::Time,
     },
@@ -117,19 +118,16 @@ fn peers(explained: &PinExplanation, now: Timestamp) -> String {
     for peer in &explained.peers {
         let next = peer.next_attempt.and_then(Time::timestamp);
         // The providers have their own table.
-        let error = peer
-            .error
-            .as_deref()
-            .map(|error| match error.split_once("; found ") {
-                Some((error, _)) if peer.search.is_some() => error,
-                _ => error,
-            });
+        let error = peer.error.as_deref().map(|error| match peer.search {
+            Some(_) => PinFailure::parse(error).without_search().to_string(),
+            None => error.to_owned(),
+        });
         table.row([
             peer_label(&peer.id, &peer.name),
             state(peer, now),
             peer.attempts.map_or_else(unknown, |n| n.to_string()),
             peer.blocks.map_or_else(unknown, format_count),
-            error.map_or_else(unknown, printable),
+            error.as_deref().map_or_else(unknown, printable),
             next.map_or_else(unknown, |at| format!("in {}", span(now, at))),
         ]);
     }

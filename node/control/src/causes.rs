@@ -3,29 +3,24 @@
 //! The overview, `pin explain`, errors and `doctor` detect a cause in their own ways, but an
 //! operator must get the same advice from each of them.
 //!
-//! A step lists its alternatives with `, or `, and ends with its command. `without_quorum` relies
-//! on this form.
+//! A step ends with its command.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     id::Epoch,
     units::{format_size, format_span},
 };
 
-use crate::{monitor::Storage, tracker::ABOVE_QUOTA};
+use crate::monitor::Storage;
 
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
 
 /// Next step if too few peers can store a pin.
 pub(crate) const MAKE_ROOM: &str = "add a peer, free space, or lower the minimum factor";
-/// Next step if an operator paused the repair.
-pub(crate) const RESUME_REPAIR: &str = "resume it: ipfs-cluster-ctl repair resume";
-/// Next step if the repair waits because too many peers are down.
-pub(crate) const FORCE_REPAIR: &str =
-    "start these peers, or repair without them: ipfs-cluster-ctl repair resume --force";
 /// Next step if the configuration disables the repair.
 pub(crate) const ENABLE_REPAIR: &str = "set cluster.disable_repinning to false on all peers";
 /// Next step if the cluster does not accept the state of this peer.
@@ -35,29 +30,88 @@ pub const REJOIN: &str =
 /// Next step if a majority of the voters does not return.
 pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining peers and \
     continue with one of them: ipfs-cluster-service raft recover";
-/// Next step if no peer has the content of a pin any more.
-pub(crate) const RESTORE_CONTENT: &str = "connect an IPFS node that has the content, or add the \
-    original again with the same options: ipfs-cluster-ctl add FILE";
-/// Next step if no peer has a part of sharded content any more.
-pub(crate) const RESTORE_SHARDS: &str = "connect an IPFS node that has the content, or repeat the \
-    upload to /add?shard=true with the same parameters; ipfs-cluster-ctl add makes no shards";
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
-/// Commands of `ipfs-cluster-ctl` in steps that work without a quorum.
-const LOCAL_COMMANDS: [&str; 5] = ["overview", "pin explain", "pin ls", "status", "verify"];
-/// Starts of the alternatives that an operator executes on a machine.
-const LOCAL_ACTIONS: [&str; 5] = ["add the saved", "connect", "free", "raise", "start"];
+/// First alternative if no peer has the content of a pin.
+pub(crate) const CONNECT_PROVIDER: &str = "connect an IPFS node that has the content";
 
-/// Returns the part of a step that works without a quorum.
-pub(crate) fn without_quorum(step: &str) -> &str {
-    let is_local = |command: &str| LOCAL_COMMANDS.iter().any(|c| command.starts_with(c));
-    if step.split("ipfs-cluster-ctl ").skip(1).all(is_local) {
-        return step;
+/// Next step of the operator. A plain text converts to a step that needs no quorum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Step {
+    /// Alternative that works without a quorum.
+    local: Option<String>,
+    /// Alternative that changes the cluster.
+    write: Option<String>,
+}
+
+impl Step {
+    /// Returns a step that needs a quorum.
+    pub(crate) fn write(text: impl Into<String>) -> Self {
+        Self {
+            local: None,
+            write: Some(text.into()),
+        }
     }
-    let others = step.rsplit_once(", or ").map(|(others, _)| others);
-    let local = others.filter(|others| LOCAL_ACTIONS.iter().any(|a| others.starts_with(a)));
-    local.unwrap_or(RESTORE_QUORUM)
+
+    /// Returns a step whose second alternative needs a quorum.
+    pub(crate) fn either(local: impl Into<String>, write: impl Into<String>) -> Self {
+        Self {
+            local: Some(local.into()),
+            write: Some(write.into()),
+        }
+    }
+
+    pub(crate) fn without_quorum(self) -> Option<String> {
+        self.local
+    }
+}
+
+impl From<String> for Step {
+    fn from(text: String) -> Self {
+        Self {
+            local: Some(text),
+            write: None,
+        }
+    }
+}
+
+impl From<&str> for Step {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let alternatives = self.local.iter().chain(&self.write).map(String::as_str);
+        f.write_str(&Vec::from_iter(alternatives).join(", or "))
+    }
+}
+
+/// Returns the next step if no peer has the content of a pin any more.
+pub(crate) fn restore_content(is_sharded: bool) -> Step {
+    let upload = match is_sharded {
+        true => {
+            "repeat the upload to /add?shard=true with the same parameters; ipfs-cluster-ctl \
+             add makes no shards"
+        }
+        false => "add the original again with the same options: ipfs-cluster-ctl add FILE",
+    };
+    Step::either(CONNECT_PROVIDER, upload)
+}
+
+/// Returns the next step if an operator paused the repair.
+pub(crate) fn resume_repair() -> Step {
+    Step::write("resume it: ipfs-cluster-ctl repair resume")
+}
+
+/// Returns the next step if the repair waits because too many peers are down.
+pub(crate) fn force_repair() -> Step {
+    Step::either(
+        "start these peers",
+        "repair without them: ipfs-cluster-ctl repair resume --force",
+    )
 }
 
 /// Returns the next step if the configuration limits the free space of some peers.
@@ -65,38 +119,28 @@ pub(crate) fn raise_limit(key: &str, peers: &str) -> String {
     format!("raise {key} on {peers}")
 }
 
-/// Parts of the errors for a block whose links no IPFS node can follow. See `LinksError`.
-const UNREADABLE_LINKS: [&str; 5] = [
-    "no decoder registered",
-    "dag-pb: ",
-    "dag-cbor: ",
-    "dag-json: ",
-    "git-raw: ",
-];
-
-/// Returns the next step if a storage limit, a denylist or the content itself causes the error of a
-/// pin.
-pub(crate) fn step_for_pin_error(error: &str, peers: &str) -> Option<String> {
-    if error.contains(STORAGE_LIMIT_KEY) {
-        return Some(raise_limit(STORAGE_LIMIT_KEY, peers));
-    }
-    if UNREADABLE_LINKS.iter().any(|part| error.contains(part)) {
-        let step = "no IPFS node can follow the links of this block; pin corrected content, and \
-                    remove this pin: ipfs-cluster-ctl pin rm CID";
-        return Some(step.to_owned());
-    }
-    if error.starts_with("content is larger than max-size") {
-        let step = "pin the content with a higher --max-size, or remove the pin: ipfs-cluster-ctl \
-                    pin rm CID";
-        return Some(step.to_owned());
-    }
-    if error.starts_with(ABOVE_QUOTA) {
-        let step = "raise the quota of its tenant, or let the tenant remove the pin; find the tenant: ipfs-cluster-ctl pin ls CID";
-        return Some(step.to_owned());
-    }
-    let permit = "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl \
-                  deny rm PATH";
-    error.contains(" is denied by ").then(|| permit.to_owned())
+/// Returns the next step if a storage limit, a denylist or the content itself causes a failure.
+pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step> {
+    Some(match failure {
+        PinFailure::StoreFull(_) => raise_limit(STORAGE_LIMIT_KEY, peers).into(),
+        PinFailure::BadLinks(_) => Step::write(
+            "no IPFS node can follow the links of this block; pin corrected content, and remove \
+             this pin: ipfs-cluster-ctl pin rm CID",
+        ),
+        PinFailure::TooLarge(_) => Step::write(
+            "pin the content with a higher --max-size, or remove the pin: ipfs-cluster-ctl pin rm \
+             CID",
+        ),
+        PinFailure::AboveQuota(_) => Step::write(
+            "raise the quota of its tenant, or let the tenant remove the pin; find the tenant: \
+             ipfs-cluster-ctl pin ls CID",
+        ),
+        PinFailure::Denied { .. } => Step::write(
+            "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl deny \
+             rm PATH",
+        ),
+        PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
+    })
 }
 
 /// Description of a cause.
@@ -108,8 +152,22 @@ pub struct Cause {
     pub hint: String,
 }
 
-impl Cause {
-    pub(crate) fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+/// Cause whose step depends on the quorum.
+#[derive(Debug, Clone)]
+pub(crate) struct Finding {
+    /// Observation, in one sentence.
+    pub(crate) message: String,
+    pub(crate) hint: Step,
+}
+
+impl From<Cause> for Finding {
+    fn from(cause: Cause) -> Self {
+        Self::new(cause.message, cause.hint)
+    }
+}
+
+impl Finding {
+    pub(crate) fn new(message: impl Into<String>, hint: impl Into<Step>) -> Self {
         Self {
             message: message.into(),
             hint: hint.into(),
@@ -152,8 +210,11 @@ impl Cause {
             Some(key) => (format!("{message} below its limit"), raise_limit(key, peer)),
             None => (message, "free space".to_owned()),
         };
-        let drain = format!("{step}, or move its pins away: ipfs-cluster-ctl peers drain {peer}");
-        Self::new(message, if can_drain { drain } else { step })
+        let drain = format!("move its pins away: ipfs-cluster-ctl peers drain {peer}");
+        match can_drain {
+            true => Self::new(message, Step::either(step, drain)),
+            false => Self::new(message, step),
+        }
     }
 
     /// Describes a peer by the age of its last pass over all copies. A pause of the repair stops the
@@ -161,31 +222,34 @@ impl Cause {
     pub(crate) fn verification_overdue(peer: &str, age: Option<Duration>, is_paused: bool) -> Self {
         let since = age.map_or("yet".to_owned(), |age| format!("for {}", format_span(age)));
         let step = match is_paused {
-            true => "end the pause of the repair: ipfs-cluster-ctl repair resume".to_owned(),
-            false => format!("hash them now: ipfs-cluster-ctl verify --peer {peer} --wait"),
+            true => Step::write("end the pause of the repair: ipfs-cluster-ctl repair resume"),
+            false => format!("hash them now: ipfs-cluster-ctl verify --peer {peer} --wait").into(),
         };
         Self::new(
             format!("{peer} has not hashed all of its copies {since}"),
             step,
         )
     }
+}
 
+impl Cause {
     /// Describes a wrong clock, to the nearest second.
     #[must_use]
     pub fn clock_off(peer: &str, ahead_ms: i64) -> Self {
         let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let offset = format_span(Duration::from_secs((ahead_ms.unsigned_abs() + 500) / 1000));
-        Self::new(
-            format!("the clock of {peer} is {offset} {side} the others"),
-            format!("synchronize the clock of {peer} with NTP"),
-        )
+        Self {
+            message: format!("the clock of {peer} is {offset} {side} the others"),
+            hint: format!("synchronize the clock of {peer} with NTP"),
+        }
     }
 
     /// Describes a cluster that was recovered without this peer.
     #[must_use]
     pub fn fenced(local: Epoch, cluster: Epoch) -> Self {
         let message = format!("this peer is in epoch {local}, the cluster in epoch {cluster}");
-        Self::new(message, REJOIN)
+        let hint = REJOIN.to_owned();
+        Self { message, hint }
     }
 }
 

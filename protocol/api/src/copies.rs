@@ -6,7 +6,10 @@ use ipfs_cluster_core::id::Cid;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::status::{GlobalPinInfo, PinInfoShort, TrackerStatus};
+use super::{
+    status::{GlobalPinInfo, TrackerStatus},
+    tally::{CopyState, Tally},
+};
 
 /// Maximum time for which one request waits for copies.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -110,33 +113,27 @@ impl PinCopies {
     #[must_use]
     pub fn count(info: &GlobalPinInfo, factor_min: i32, goal: CopiesGoal) -> Self {
         use TrackerStatus::{
-            ClusterError, PinError, Pinned, Remote, Sharded, UnpinError, UnpinQueued, Unpinned,
-            Unpinning,
+            PinError, UnexpectedlyUnpinned, UnpinError, UnpinQueued, Unpinned, Unpinning,
         };
-        let count = |is: &dyn Fn(&PinInfoShort) -> bool| {
-            let peers = info.peer_map.values().filter(|peer| is(peer));
-            u32::try_from(peers.count()).unwrap_or(u32::MAX)
-        };
-        let with = |statuses: &[TrackerStatus]| count(&|peer| statuses.contains(&peer.status));
-        let (members, copies) = (count(&|_| true), with(&[Pinned]));
-        let holders = members - with(&[Remote, Sharded]);
-        let (up, failed) = (holders - with(&[ClusterError]), with(&[PinError]));
+        let mut statuses = info.peer_map.values().map(|peer| peer.status);
         let factor = u32::try_from(factor_min).ok().filter(|factor| *factor > 0);
-        let required = match (goal, factor) {
-            (CopiesGoal::Count(count), _) => count.get().min(members),
-            (CopiesGoal::Minimum, Some(factor)) => factor,
-            (CopiesGoal::All, _) => holders.max(factor.unwrap_or(0)),
-            _ => up.max(factor.unwrap_or(EVERYWHERE_MIN.min(holders))),
-        };
-        let required = required.max(1);
-        let has_tried = |peer: &PinInfoShort| peer.status == PinError && peer.attempt_count > 0;
+        let tally = Tally::of_statuses(factor, statuses.clone());
+        let (copies, required, holders) =
+            (tally.copies(), tally.required(goal), tally.holders.len());
+        let up = tally.count(|holder| holder.is_up);
+        let failed = tally.count(|holder| holder.copy == CopyState::Failed);
+        let in_vain = info.peer_map.values().filter(|peer| {
+            matches!(peer.status, PinError | UnexpectedlyUnpinned) && peer.attempt_count > 0
+        });
         let state = match () {
-            () if with(&[Unpinned, UnpinQueued, Unpinning, UnpinError]) > 0 => {
+            () if statuses
+                .any(|s| matches!(s, Unpinned | UnpinQueued | Unpinning | UnpinError)) =>
+            {
                 CopiesState::NotPinned
             }
             () if copies >= required => CopiesState::Enough,
             () if holders == 0 => CopiesState::Fetching,
-            () if count(&has_tried) == holders => CopiesState::Missing,
+            () if in_vain.count() == holders => CopiesState::Missing,
             () if up == 0 || failed > 0 && up - failed < required => CopiesState::Failing,
             () => CopiesState::Fetching,
         };

@@ -18,6 +18,8 @@ pub mod error;
 pub mod event;
 pub mod explain;
 pub mod export;
+#[doc(hidden)]
+pub mod failure;
 mod former_names;
 pub mod frames;
 pub mod health;
@@ -37,6 +39,8 @@ pub mod query;
 pub mod selection;
 pub mod site;
 pub mod status;
+#[doc(hidden)]
+pub mod tally;
 pub mod tenant;
 pub mod token;
 pub mod verify;

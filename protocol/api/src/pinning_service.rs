@@ -12,9 +12,11 @@ use ipfs_cluster_core::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    copies::CopiesGoal,
     error::{CidError, MultiaddrError, parse_cid, parse_multiaddr, truncate_for_error},
     query::Query,
     status::TrackerStatus,
+    tally::{CopyState, Holder, Tally},
     time::{Time, TimeError},
 };
 
@@ -60,26 +62,15 @@ impl RequestStatus {
         peers: impl IntoIterator<Item = TrackerStatus>,
         minimum: Option<u32>,
     ) -> Option<Self> {
-        let (mut copies, mut queued, mut others) = (0, 0, 0);
-        for status in peers {
-            match status {
-                TrackerStatus::Pinned => copies += 1,
-                TrackerStatus::PinQueued => queued += 1,
-                TrackerStatus::Pinning
-                | TrackerStatus::UnpinQueued
-                | TrackerStatus::Unpinning
-                | TrackerStatus::ClusterError
-                | TrackerStatus::PinError
-                | TrackerStatus::UnpinError
-                | TrackerStatus::UnexpectedlyUnpinned => others += 1,
-                _ => {}
-            }
-        }
-        let all = copies + queued + others;
+        let holders = peers
+            .into_iter()
+            .filter(|status| Holder::of(*status).is_some());
+        let tally = Tally::of_statuses(minimum, holders);
+        let goal = minimum.map_or(CopiesGoal::All, |_| CopiesGoal::Minimum);
         match () {
-            () if all == 0 => None,
-            () if copies >= minimum.unwrap_or(all) => Some(Self::Pinned),
-            () if queued > 0 => Some(Self::Queued),
+            () if tally.holders.is_empty() => None,
+            () if tally.copies() >= tally.required(goal) => Some(Self::Pinned),
+            () if tally.count(|holder| holder.copy == CopyState::Queued) > 0 => Some(Self::Queued),
             () => Some(Self::Pinning),
         }
     }

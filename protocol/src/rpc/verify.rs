@@ -48,3 +48,17 @@ impl DamageEvent {
         }
     }
 }
+
+/// Statement of a holder about its copy. Unlike a status, it rests on the stored bytes.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Confirmation {
+    /// All blocks have matched their hashes.
+    Hashed,
+    /// The holder stores nothing of the pin.
+    Absent,
+    /// The holder has not finished its read. A later request gets the result.
+    Reading,
+    /// The copy does not count for this reason, but its blocks may be the last ones.
+    Unknown(String),
+}

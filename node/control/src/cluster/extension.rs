@@ -11,7 +11,7 @@ use ipfs_cluster_runtime::{http::url::HttpUrl, metrics::Metric};
 use parking_lot::Mutex;
 
 use super::{Cluster, ClusterError};
-use crate::causes::Cause;
+use crate::causes::Finding;
 
 /// Services of the features for the cluster.
 #[async_trait]
@@ -34,18 +34,18 @@ pub(crate) trait Extension: Any + fmt::Debug + Send + Sync {
 
 /// Problems that the features of this peer report. The overview shows them as warnings.
 #[derive(Debug, Default)]
-pub(crate) struct ProblemBoard(Mutex<BTreeMap<ProblemCode, Cause>>);
+pub(crate) struct ProblemBoard(Mutex<BTreeMap<ProblemCode, Finding>>);
 
 impl ProblemBoard {
     /// Raises or updates a problem. `None` clears the problem.
-    pub(crate) fn set(&self, code: ProblemCode, cause: Option<Cause>) {
+    pub(crate) fn set(&self, code: ProblemCode, cause: Option<Finding>) {
         match cause {
             Some(cause) => self.0.lock().insert(code, cause),
             None => self.0.lock().remove(&code),
         };
     }
 
-    pub(super) fn list(&self) -> Vec<(ProblemCode, Cause)> {
+    pub(super) fn list(&self) -> Vec<(ProblemCode, Finding)> {
         self.0.lock().clone().into_iter().collect()
     }
 }

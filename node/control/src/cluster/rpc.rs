@@ -124,7 +124,7 @@ impl Cluster {
 }
 
 /// Returns the reason why [`Cluster::call`] did not return the expected response.
-pub(super) fn call_error(result: Result<RpcResponse, String>) -> String {
+pub(crate) fn call_error(result: Result<RpcResponse, String>) -> String {
     result
         .err()
         .unwrap_or_else(|| "unexpected response".to_owned())

@@ -25,7 +25,7 @@ use super::{
     sites::{NAME_CHAIN_MAX, find_site},
 };
 use crate::{
-    causes::Cause,
+    causes::{Finding, Step},
     cluster::{Cluster, ClusterError, RequestError, tenants::leaves_root},
 };
 
@@ -128,7 +128,7 @@ impl Targets<'_> {
     }
 
     /// Describes the sites or names whose content has a fault. `owners` are their labels and targets.
-    pub(super) async fn problem(&self, noun: &str, owners: &[(&str, &str)]) -> Option<Cause> {
+    pub(super) async fn problem(&self, noun: &str, owners: &[(&str, &str)]) -> Option<Finding> {
         let targets = Vec::from_iter(owners.iter().map(|(_, target)| *target));
         let pins = self.root_pins(&targets).await.ok()?.into_iter();
         // `None` stands for denied content.
@@ -160,7 +160,7 @@ impl Targets<'_> {
         let describe = |(fault, text, step)| Some((format!("{} {text}", subject(fault)?), step));
         let (message, step) = faults.into_iter().find_map(describe)?;
         let hint = format!("{step} the {noun}: ipfs-cluster-ctl {noun} ls");
-        Some(Cause::new(message, hint))
+        Some(Finding::new(message, Step::write(hint)))
     }
 
     /// Returns whether a target starts with a CID that has no recursive pin. Without `force`, this and

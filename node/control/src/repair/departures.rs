@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
     pin::Pin,
@@ -25,8 +26,6 @@ use crate::cluster::{Cluster, ClusterError, leader::last_copies::LastCopyCheck};
 const QUERY_TIME: Duration = Duration::from_secs(1);
 /// Timeout for the removal of a member.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Part of the error in the status of a pin with a denied block.
-const DENIED_ERROR: &str = " is denied by ";
 
 /// Pins that keep a member from leaving until an operator acts.
 #[derive(Debug)]
@@ -210,9 +209,9 @@ async fn remaining_pins(
                 _ => pins,
             })
         };
-        let error_at = |peer: &PeerId, pin: &Pin| {
+        let is_denied_at = |peer: &PeerId, pin: &Pin| {
             let error = tables.read(|t| Some(t.status(peer, pin.seq, Rev(0))?.1?.error.clone()));
-            error.unwrap_or_default()
+            error.is_some_and(|e| matches!(PinFailure::parse(&e), PinFailure::Denied { .. }))
         };
         let mut next = Some(PinSeq(0));
         while let Some(from) = next {
@@ -221,7 +220,7 @@ async fn remaining_pins(
             let pins = query::pins_or_tombstones(state, &page.items)?.into_iter();
             for pin in pins.filter_map(StoredPin::live) {
                 let is_denied = denylist.check_cid(&pin.spec.cid).is_err()
-                    || (staying.iter()).any(|peer| error_at(peer, &pin).contains(DENIED_ERROR));
+                    || (staying.iter()).any(|peer| is_denied_at(peer, &pin));
                 let (segment, offset) = pin.seq.segment_and_offset();
                 if !is_denied && !failing(own, segment).contains(offset) {
                     // The next attempt can fetch the copy of the member.

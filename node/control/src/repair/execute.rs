@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
     mutation::{Mutation, is_injected},
     pin::{Pin, PinPhase},
     repair::{PlanInput, Release, RepairStep, Urgency, release_command},
-    rpc::{RpcRequest, RpcResponse, WriteError},
+    rpc::{Confirmation, WriteError},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -121,9 +121,10 @@ async fn release_replicas(
     let responses = ask_holders(cluster, release).await;
     for (peer, holds) in release.holders.iter().zip(responses) {
         match holds {
-            Some(true) => confirmed.push(peer.clone()),
+            Confirmation::Hashed => confirmed.push(peer.clone()),
+            Confirmation::Absent => {}
             // The holder is still hashing. It would lose its copy only because it is slower.
-            None if urgency == Urgency::Surplus && reports_copy(cluster, peer, pin.seq) => return,
+            _ if urgency == Urgency::Surplus && reports_copy(cluster, peer, pin.seq) => return,
             _ => {}
         }
     }
@@ -147,22 +148,17 @@ async fn propose(cluster: &Cluster, command: Command) -> bool {
     }
 }
 
-/// Returns the response of each holder, or `None` if the holder is not certain. Queries all of them
-/// concurrently, because a confirmation soon becomes outdated.
-async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Option<bool>> {
+/// Returns the response of each holder. Queries all of them concurrently, because a confirmation
+/// soon becomes outdated.
+async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Confirmation> {
     if is_injected(Mutation::ReleaseOnGossip) {
-        return vec![Some(true); release.holders.len()];
+        return vec![Confirmation::Hashed; release.holders.len()];
     }
     let Release { seq, rev, .. } = *release;
     let queries = release.holders.iter().map(|peer| async move {
-        let response = cluster.call(peer, RpcRequest::HasPin { seq, rev });
-        match timeout(CONFIRMATION_AGE_MAX, response).await {
-            Ok(Ok(RpcResponse::Bool(holds))) => Some(holds),
-            failed => {
-                tracing::debug!(%peer, %seq, ?failed, "holder did not confirm pin");
-                None
-            }
-        }
+        let response = timeout(CONFIRMATION_AGE_MAX, cluster.ask_for_copy(peer, seq, rev)).await;
+        tracing::debug!(%peer, %seq, ?response, "asked holder for its copy");
+        response.unwrap_or(Confirmation::Reading)
     });
     join_all(queries).await
 }

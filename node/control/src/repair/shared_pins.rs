@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{
     pin::PinPhase,
     placement::Availability,
     repair::{CopyCheck, Departure, SharedPinChecks},
-    rpc::{RpcRequest, RpcResponse},
+    rpc::Confirmation,
     state::{Member, StateHeader, StateRead, StoreError},
     status::PhaseSet,
 };
@@ -210,9 +210,9 @@ fn pins_in_phase(cluster: &Cluster, peers: &Arc<BTreeMap<MemberNo, PeerId>>) -> 
 
 /// Returns whether the IPFS node of a member stores a pin, or `None` without a response.
 async fn ask(cluster: &Cluster, peer: Option<PeerId>, check: CopyCheck) -> Option<bool> {
-    let (peer, seq, rev) = (peer?, check.seq, Rev(0));
-    match cluster.call(&peer, RpcRequest::HasPin { seq, rev }).await {
-        Ok(RpcResponse::Bool(holds)) => Some(holds),
-        _ => None,
+    match cluster.ask_for_copy(&peer?, check.seq, Rev(0)).await {
+        Confirmation::Hashed => Some(true),
+        Confirmation::Absent => Some(false),
+        Confirmation::Reading | Confirmation::Unknown(_) => None,
     }
 }

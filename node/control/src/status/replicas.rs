@@ -15,8 +15,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ipfs_cluster_protocol::{
     api::{
-        copies::EVERYWHERE_MIN,
         overview::{PinClasses, ReplicaClass},
+        tally::Tally,
         time::Time,
     },
     id::{Boot, Incarnation, MemberNo, PeerId, PinSeq, Rev},
@@ -27,6 +27,7 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use roaring::RoaringBitmap;
 
+pub(crate) use self::classify::CopyCounts;
 use self::classify::{BlockCount, History, MemberBlock, classify, pins_with_fewer_replicas};
 use super::StatusTables;
 
@@ -35,15 +36,11 @@ const EVERYWHERE: u32 = u32::MAX;
 
 /// Returns the number of live replicas that a pin needs in a cluster with this number of members.
 pub(crate) fn minimum_replicas(holders: Holders, members: usize) -> u32 {
-    match holders {
-        Holders::NoPeer => 0,
-        Holders::Everywhere => everywhere_min(members),
-        Holders::Allocated { min, .. } => min,
-    }
+    Tally::new(holders, members, []).minimum()
 }
 
 fn everywhere_min(members: usize) -> u32 {
-    EVERYWHERE_MIN.min(u32::try_from(members).unwrap_or(u32::MAX))
+    minimum_replicas(Holders::Everywhere, members)
 }
 
 /// Availability of the members, as input of the classes.

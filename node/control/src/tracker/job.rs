@@ -20,13 +20,12 @@ use ipfs_cluster_ipfs::{
     size::measure,
 };
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     id::{Cid, MemberNo, PinSeq, Rev},
     pin::{PinMode, PinPhase, PinSpec, PinType},
-    placement::OptionError,
     reconcile::{Action, Desired, Observed, next_action},
     state::StateHeader,
     status::AttemptInfo,
-    units::format_count,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
@@ -35,7 +34,7 @@ use super::{
     JobContext, MeasuredSize, RemovalReport,
     admission::Rivals,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
-    tenant_pins::{ABOVE_QUOTA, WantedPin},
+    tenant_pins::WantedPin,
 };
 
 /// Interval between two checks whether a fetch without a block has to stop.
@@ -101,7 +100,7 @@ pub(super) enum JobResult {
     NotNeeded,
     Failed {
         phase: PinPhase,
-        error: String,
+        failure: PinFailure,
         /// The IPFS node did not respond.
         ipfs_unreachable: bool,
     },
@@ -109,9 +108,13 @@ pub(super) enum JobResult {
 
 impl JobResult {
     pub(super) fn failed(phase: PinPhase, error: String) -> Self {
+        Self::of_failure(phase, PinFailure::parse(&error))
+    }
+
+    fn of_failure(phase: PinPhase, failure: PinFailure) -> Self {
         Self::Failed {
             phase,
-            error,
+            failure,
             ipfs_unreachable: false,
         }
     }
@@ -119,7 +122,7 @@ impl JobResult {
     fn ipfs_failed(phase: PinPhase, e: &IpfsError) -> Self {
         Self::Failed {
             phase,
-            error: e.to_string(),
+            failure: failure_of(e),
             ipfs_unreachable: matches!(e, IpfsError::Unreachable(_)),
         }
     }
@@ -392,36 +395,38 @@ impl JobContext {
             Some(origins) => origins.last_error(),
             None => gateways.as_ref().and_then(GatewaySource::last_error),
         };
-        self.fetch_failed(&job, phase, spec, &e, of_origin)
+        self.fetch_failed(phase, spec, &e, of_origin)
     }
 
     /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
     /// the error names the providers.
     pub(super) fn fetch_failed(
         &self,
-        job: &Job,
         phase: PinPhase,
         spec: &PinSpec,
         e: &IpfsError,
         of_origin: Option<String>,
     ) -> JobResult {
-        let causes = match e {
-            IpfsError::Stalled(_) => {
-                let search = self.parts.ipfs.provider_search(&spec.cid);
-                [
-                    Some(e.to_string()),
-                    of_origin,
-                    search.map(|s| s.to_string()),
-                ]
+        let failure = match (e, failure_of(e), of_origin) {
+            (&IpfsError::Stalled(after), _, origin) => {
+                let search = self
+                    .parts
+                    .ipfs
+                    .provider_search(&spec.cid)
+                    .map(|s| s.to_string());
+                PinFailure::Stalled {
+                    after,
+                    origin,
+                    search,
+                }
             }
             // The errors of Kubo are long, and the status shows only the start.
-            IpfsError::Rejected(_) if !is_too_large(job, spec, e) => {
-                [of_origin, Some(e.to_string()), None]
+            (IpfsError::Rejected(_), PinFailure::Other(error), Some(origin)) => {
+                PinFailure::Other(format!("{origin}; {error}"))
             }
             _ => return JobResult::ipfs_failed(phase, e),
         };
-        let causes: Vec<String> = causes.into_iter().flatten().collect();
-        JobResult::failed(phase, causes.join("; "))
+        JobResult::of_failure(phase, failure)
     }
 
     /// Runs [`Self::fetch`], and copies the blocks from gateways for a node that cannot use them.
@@ -441,7 +446,7 @@ impl JobContext {
         };
         let copy = copy_dag(&*self.parts.ipfs, source, part, report);
         let fetch = || self.fetch(job, spec, mode);
-        with_copy(fetch, copy, |e| is_too_large(job, spec, e)).await
+        with_copy(fetch, copy, |e| failure_of(e).is_above_limit()).await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.
@@ -453,15 +458,15 @@ impl JobContext {
                 .fetch_max(progress.blocks, Ordering::Relaxed);
             received.bytes.fetch_max(progress.bytes, Ordering::Relaxed);
         };
-        if let Some((limit, error)) = unchecked_limit(job, spec) {
+        if let Some((limit, failure)) = unchecked_limit(job, spec) {
             // The size of a CID never changes, so a retry would fetch the same blocks in vain.
             let is_known = self.parts.tables.read_own(|own| {
                 let info = own.phases().get(job.seq).and_then(|(_, info)| info);
-                info.is_some_and(|info| info.error == error)
+                info.is_some_and(|info| PinFailure::parse(&info.error) == failure)
             });
             let source = ipfs.pin_source(spec.cid);
             if is_known || measure(&*source, spec.cid, mode, limit, &report).await? > limit {
-                return Err(IpfsError::Rejected(error));
+                return Err(IpfsError::rejected(failure));
             }
         }
         ipfs.pin(pin_request(spec, mode), Box::new(report)).await
@@ -532,27 +537,23 @@ impl JobContext {
 }
 
 /// Returns the size limit of a pin if the leader could not check it, and the error beyond the limit.
-fn unchecked_limit(job: &Job, spec: &PinSpec) -> Option<(u64, String)> {
+fn unchecked_limit(job: &Job, spec: &PinSpec) -> Option<(u64, PinFailure)> {
     if spec.size > 0 || spec.pin_type != PinType::Data {
         return None;
     }
     // With the number in the error, a larger quota leads to another attempt.
-    let quota = job.quota.map(|limit| {
-        (
-            limit,
-            format!("{ABOVE_QUOTA} of {} bytes", format_count(limit)),
-        )
-    });
+    let quota = job
+        .quota
+        .map(|limit| (limit, PinFailure::AboveQuota(limit)));
     quota.or_else(|| {
         spec.placement()
             .max_size
-            .map(|limit| (limit, OptionError::TooLarge(limit).to_string()))
+            .map(|limit| (limit, PinFailure::TooLarge(limit)))
     })
 }
 
-/// Returns whether an error means that the content of a pin exceeds its limit.
-fn is_too_large(job: &Job, spec: &PinSpec, e: &IpfsError) -> bool {
-    unchecked_limit(job, spec).is_some_and(|(_, error)| *e == IpfsError::Rejected(error))
+fn failure_of(error: &IpfsError) -> PinFailure {
+    PinFailure::parse(&error.to_string())
 }
 
 fn pin_request(spec: &PinSpec, mode: PinMode) -> NodePinRequest {

@@ -51,7 +51,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::owned_pins::owns_pins;
-pub(crate) use self::tenant_pins::ABOVE_QUOTA;
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};
 

@@ -20,8 +20,6 @@ use super::{
     queue::first_block_timeout,
 };
 
-/// Start of the error of a pin that exceeds the quota of its tenants.
-pub(crate) const ABOVE_QUOTA: &str = "content is larger than the remaining quota";
 /// Interval between two checks whether an attempt has to pass its place on.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -146,6 +146,6 @@ impl JobContext {
             true => PinPhase::PinError,
             false => PinPhase::PinQueued,
         };
-        self.fetch_failed(job, phase, spec, &IpfsError::Stalled(time), of_origin)
+        self.fetch_failed(phase, spec, &IpfsError::Stalled(time), of_origin)
     }
 }

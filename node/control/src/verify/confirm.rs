@@ -10,8 +10,9 @@ use ipfs_cluster_ipfs::{
     integrity::{BlockState, Repair},
 };
 use ipfs_cluster_protocol::{
-    id::{Cid, PinSeq, Rev},
+    id::{Cid, PeerId, PinSeq, Rev},
     pin::{Pin, PinPhase},
+    rpc::{Confirmation, RpcRequest, RpcResponse},
     state::query::{self, StoredPin},
 };
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{Cluster, ClusterError, rpc::call_error};
 
 /// Maximum number of concurrent checks.
 const CHECKS_MAX: usize = 32;
@@ -80,6 +81,15 @@ impl RunningChecks {
 }
 
 impl Cluster {
+    /// Asks a member to confirm its copy of a pin, as of the change `rev`.
+    pub(crate) async fn ask_for_copy(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Confirmation {
+        match self.call(peer, RpcRequest::HasPin { seq, rev }).await {
+            Ok(RpcResponse::Bool(true)) => Confirmation::Hashed,
+            Ok(RpcResponse::Bool(false)) => Confirmation::Absent,
+            failed => Confirmation::Unknown(call_error(failed)),
+        }
+    }
+
     /// Returns whether the IPFS node of this peer holds a whole copy of a pin, if the local state
     /// contains its change at `rev`. All blocks have then matched their hashes within the last hour.
     ///

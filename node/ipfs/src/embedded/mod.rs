@@ -102,7 +102,7 @@ const METADATA_BYTES_MAX: u64 = 64 * 1024;
 /// Name and version of the node, as other nodes, HTTP routers and gateways see them.
 pub const USER_AGENT: &str = concat!("ipfs-cluster-embedded/", env!("CARGO_PKG_VERSION"));
 /// Key of `service.json` for [`EmbeddedConfig::storage_max`].
-pub const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
+pub const STORAGE_LIMIT_KEY: &str = ipfs_cluster_protocol::api::failure::STORAGE_LIMIT_KEY;
 /// Number of pins that are read from the table at once.
 const PINS_PER_PAGE: usize = 1024;
 

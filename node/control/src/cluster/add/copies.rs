@@ -12,8 +12,10 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
+    api::tally::Tally,
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinPhase, PinSpec},
+    placement::Obstacle,
     rpc::{PinAttempts, RpcRequest, RpcResponse},
 };
 use parking_lot::Mutex;
@@ -63,12 +65,18 @@ pub(super) fn is_selected(pin: &Pin, peer: &PeerId) -> bool {
 
 impl Cluster {
     /// Returns the number of copies that an upload waits for.
-    pub(super) fn awaited_copies(&self, spec: &PinSpec) -> usize {
-        let members = self.0.consensus.members().borrow().members.len();
-        match spec.holders() {
-            Holders::Allocated { max: ..=1, .. } => 1,
-            _ => members.clamp(1, AWAITED_COPIES_MAX),
+    pub(super) async fn awaited_copies(&self, spec: &PinSpec) -> usize {
+        let mut members = self.0.consensus.members().borrow().members.len();
+        let rules = spec.placement().rules;
+        if !rules.is_empty()
+            && let Ok(candidates) = self.0.leader.candidates().await
+        {
+            let obstacles = candidates.obstacles(0, &rules);
+            members = obstacles
+                .filter(|(_, why)| *why != Some(Obstacle::Rule))
+                .count();
         }
+        (Tally::new(spec.holders(), members, []).maximum() as usize).clamp(1, AWAITED_COPIES_MAX)
     }
 }
 

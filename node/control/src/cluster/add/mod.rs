@@ -289,7 +289,7 @@ impl Cluster {
             copies: if is_local {
                 1
             } else {
-                self.awaited_copies(&spec)
+                self.awaited_copies(&spec).await
             },
             is_partial: false,
             destinations: Vec::new(),
@@ -488,7 +488,7 @@ impl ReplicatedUpload {
             async move {
                 let (pin, commit) = pinned?;
                 let copies = match self.raises && !self.params.local {
-                    true => self.cluster.awaited_copies(&pin.spec),
+                    true => self.cluster.awaited_copies(&pin.spec).await,
                     false => self.copies,
                 };
                 let single_copy = check.wait(&pin, intact, copies).await?;

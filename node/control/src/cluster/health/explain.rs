@@ -129,7 +129,7 @@ impl Cluster {
             && self.latest_problems().is_none_or(|(_, quorum)| quorum);
         let each = candidates.iter().map(|(m, why)| (m.peer.clone(), *why));
         let blocked: Vec<_> = each.filter_map(|(peer, why)| Some((peer, why?))).collect();
-        let is_lost = |pin: &Pin| self.0.replicas.is_lost(pin.seq);
+
         let labeled = candidates.iter().map(|(member, why)| (label(member), *why));
         let facts = Facts {
             cid,
@@ -138,7 +138,8 @@ impl Cluster {
             members: members.len(),
             voters: self.voters(&members, has_leader),
             has_leader,
-            was_lost: pin.as_ref().is_some_and(is_lost),
+            was_lost: pin.iter().any(|pin| self.0.replicas.is_lost(pin.seq)),
+            is_sharded: pin.iter().any(|pin| pin.spec.pin_type != PinType::Data),
             limit_hint: limit_hint(&self.0.monitor, &blocked, &members),
             holders,
             candidates: labeled.collect(),
@@ -153,8 +154,8 @@ impl Cluster {
             pin: pin.as_ref().map(ApiPin::from),
             size: pin.as_ref().map_or(0, |pin| pin.spec.size),
             class: explained.class,
-            replicas: facts.replicas(),
-            minimum: facts.minimum(),
+            replicas: facts.tally().copies(),
+            minimum: facts.tally().minimum(),
             cause: explained.cause,
             message: explained.message,
             hint: explained.hint,

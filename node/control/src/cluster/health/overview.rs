@@ -15,6 +15,7 @@ use std::{
 use ipfs_cluster_consensus::RaftStatus;
 use ipfs_cluster_protocol::{
     api::{
+        failure::PinFailure,
         health::RepairReport,
         overview::{
             ClusterHealth, ClusterStatus, Overview, OverviewPeer, PeerRole, PeerState, PinClasses,
@@ -481,7 +482,7 @@ impl Cluster {
     }
 
     /// Returns the latest error among some pins that cannot be fetched.
-    fn last_pin_error(&self) -> Option<String> {
+    fn last_pin_error(&self) -> Option<PinFailure> {
         let seqs = self
             .0
             .replicas
@@ -493,7 +494,7 @@ impl Cluster {
             });
             let failed = infos.filter(|info| info.attempts > 0 && !info.error.is_empty());
             let last = failed.max_by_key(|info| info.phase_since);
-            last.map(|info| info.error.clone())
+            last.map(|info| PinFailure::parse(&info.error))
         })
     }
 }

@@ -13,6 +13,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 use ipfs_cluster_consensus::events::{EventLog, ProblemEvent};
 use ipfs_cluster_protocol::{
     api::{
+        failure::PinFailure,
         health::{RepairPeer, RepairReport},
         overview::{Problem, ProblemCode, Severity},
         time::Time,
@@ -23,7 +24,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Cause},
+    causes::{self, Cause, Finding, Step},
     cluster::ClusterError,
     monitor::{CLOCK_OFFSET_MAX_MS, CertificateProblem, Storage},
     status::replicas::ReplicaCounts,
@@ -53,13 +54,13 @@ pub(super) struct Situation {
     /// Whether one of these pins is a part of sharded content.
     pub(super) has_lost_shard: bool,
     /// Last error of a pin that cannot be fetched.
-    pub(super) pin_error: Option<String>,
+    pub(super) pin_error: Option<PinFailure>,
     /// Report of the leader.
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.
     pub(super) paused_until: Option<Timestamp>,
     /// Problems that the features of this peer report.
-    pub(super) reported: Vec<(ProblemCode, Cause)>,
+    pub(super) reported: Vec<(ProblemCode, Finding)>,
 }
 
 /// State of a member.
@@ -208,11 +209,11 @@ impl Detector<'_> {
         severity: Severity,
         peer: Option<&PeerId>,
         since: Timestamp,
-        cause: Cause,
+        cause: Finding,
     ) {
         let hint = match self.situation.has_quorum {
-            true => cause.hint,
-            false => causes::without_quorum(&cause.hint).to_owned(),
+            true => Some(cause.hint.to_string()),
+            false => cause.hint.without_quorum(),
         };
         self.found.push(Problem {
             code,
@@ -220,12 +221,12 @@ impl Detector<'_> {
             peer: peer.cloned(),
             since: Time::from(since),
             message: cause.message,
-            hint,
+            hint: hint.unwrap_or_else(|| causes::RESTORE_QUORUM.to_owned()),
         });
     }
 
     /// Adds a problem of the cluster.
-    fn add_general(&mut self, code: ProblemCode, severity: Severity, cause: Cause) {
+    fn add_general(&mut self, code: ProblemCode, severity: Severity, cause: Finding) {
         let since = self.since(code, None);
         self.add(code, severity, None, since, cause);
     }
@@ -235,7 +236,7 @@ impl Detector<'_> {
         if let Some(entries_left) = situation.replay {
             let peer = situation.local_name.clone();
             let error = ClusterError::Recovering { peer, entries_left };
-            let cause = Cause::new(error.to_string(), self.wait_step());
+            let cause = Finding::new(error.to_string(), self.wait_step());
             self.add_general(ProblemCode::Recovering, Severity::Warning, cause);
         }
         if let Some((task, time)) = situation.stalled.first() {
@@ -244,11 +245,11 @@ impl Detector<'_> {
                 situation.local_name,
                 format_span(*time)
             );
-            let cause = Cause::new(message, "restart the peer and keep its log");
+            let cause = Finding::new(message, "restart the peer and keep its log");
             self.add_general(ProblemCode::TaskStalled, Severity::Critical, cause);
         }
         if let Some((local, cluster)) = situation.fenced {
-            let cause = Cause::fenced(local, cluster);
+            let cause = Cause::fenced(local, cluster).into();
             self.add_general(ProblemCode::Fenced, Severity::Critical, cause);
         }
     }
@@ -269,7 +270,7 @@ impl Detector<'_> {
         let Some(counts) = counts.filter(|_| !situation.members.is_empty()) else {
             let pins = pin_count(situation.pins);
             let message = format!("{local} knows {pins}, and has not counted the copies yet");
-            let cause = Cause::new(message, self.wait_step());
+            let cause = Finding::new(message, self.wait_step());
             return self.add_general(code, Severity::Warning, cause);
         };
         for member in &situation.members {
@@ -278,10 +279,10 @@ impl Detector<'_> {
             let has_pins = pins.is_some_and(|pins| pins.allocated > 0);
             let cause = if member.is_unknown {
                 let message = format!("{local} does not know whether {name} is up");
-                Cause::new(message, format!("start {name} if it does not run"))
+                Finding::new(message, format!("start {name} if it does not run"))
             } else if member.is_up && member.lacks_status && has_pins {
                 let message = format!("{name} has not reported the status of its pins yet");
-                Cause::new(message, self.wait_step())
+                Finding::new(message, self.wait_step())
             } else {
                 continue;
             };
@@ -295,7 +296,7 @@ impl Detector<'_> {
         if situation.has_quorum || situation.fenced.is_some() {
             return;
         }
-        let cause = Cause::quorum_lost(&situation.voters);
+        let cause = Finding::quorum_lost(&situation.voters);
         self.add_general(ProblemCode::QuorumLost, Severity::Critical, cause);
     }
 
@@ -312,7 +313,7 @@ impl Detector<'_> {
             let code = ProblemCode::IpfsUnreachable;
             let since = self.since(code, peer);
             let lasted = Duration::from_millis(self.situation.now.ms_since(since));
-            let cause = Cause::ipfs_unreachable(name, lasted, error);
+            let cause = Finding::ipfs_unreachable(name, lasted, error);
             self.add(code, Severity::Warning, peer, since, cause);
         }
         if member.lost_pins > 0 {
@@ -324,7 +325,7 @@ impl Detector<'_> {
             );
             let code = ProblemCode::ContentLost;
             let since = self.since(code, peer);
-            let cause = Cause::new(message, hint);
+            let cause = Finding::new(message, hint);
             self.add(code, Severity::Warning, peer, since, cause);
         }
         if let Some(storage) = member.storage.as_ref().filter(|s| s.is_short()) {
@@ -332,7 +333,7 @@ impl Detector<'_> {
                 other.is_up && other.storage.as_ref().is_some_and(|s| !s.is_short())
             };
             let can_drain = self.situation.members.iter().any(has_room);
-            let cause = Cause::disk_full(name, storage, can_drain);
+            let cause = Finding::disk_full(name, storage, can_drain);
             let code = ProblemCode::DiskFull;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, cause);
@@ -345,13 +346,13 @@ impl Detector<'_> {
                 .at
                 .map(|at| Duration::from_millis(now.ms_since(at)));
             let is_paused = paused_until.is_some_and(|until| until > now);
-            let cause = Cause::verification_overdue(name, age, is_paused);
+            let cause = Finding::verification_overdue(name, age, is_paused);
             let code = ProblemCode::VerificationOverdue;
             self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
         let ahead = member.clock_ahead_ms;
         if ahead.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
-            let cause = Cause::clock_off(name, ahead);
+            let cause = Cause::clock_off(name, ahead).into();
             let code = ProblemCode::ClockOff;
             let since = self.since(code, peer);
             self.add(code, Severity::Warning, peer, since, cause);
@@ -361,7 +362,7 @@ impl Detector<'_> {
     fn check_certificate(&mut self, member: &MemberSituation) {
         if let Some(CertificateProblem { message, hint }) = &member.certificate {
             let (code, peer) = (ProblemCode::Certificate, member.peer.as_ref());
-            let cause = Cause::new(format!("{}: {message}", member.name), hint);
+            let cause = Finding::new(format!("{}: {message}", member.name), hint.as_str());
             self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
     }
@@ -378,48 +379,54 @@ impl Detector<'_> {
         let pins = pins.map(|pins| pins.allocated);
         let mut reports = situation.repair.iter().flat_map(|repair| &repair.peers);
         let report = reports.find(|report| Some(&report.peer) == peer);
+        let start_or = |write: String| Step::either(format!("start {name}"), write);
         let remove = match has_last_copy {
             // The cluster refuses the removal.
-            true => format!("start {name}: it may have the last copy of pins"),
-            false => format!(
-                "start {name}, or remove it if it is lost for good: ipfs-cluster-ctl peers rm {name}"
-            ),
+            true => format!("start {name}: it may have the last copy of pins").into(),
+            false => start_or(format!(
+                "remove it if it is lost for good: ipfs-cluster-ctl peers rm {name}"
+            )),
         };
         if let Some(until) = member.awaited_until {
             let message = format!(
                 "{down}; the repair waits for it until {}",
                 clock_time(until)
             );
-            let hint = format!(
-                "start {name}, or end its maintenance: ipfs-cluster-ctl peers uncordon {name}"
+            let hint = start_or(format!(
+                "end its maintenance: ipfs-cluster-ctl peers uncordon {name}"
+            ));
+            self.add(
+                code,
+                Severity::Info,
+                peer,
+                since,
+                Finding::new(message, hint),
             );
-            self.add(code, Severity::Info, peer, since, Cause::new(message, hint));
             return;
         }
         let cause = match report {
             Some(report) if report.pins > 0 => match repair_start(report, situation.now) {
-                Some(wait) => Cause::new(
+                Some(wait) => Finding::new(
                     format!(
                         "{down}; repair of its {} starts in {}",
                         pin_count(report.pins),
                         format_span(wait)
                     ),
-                    format!(
-                        "start {name}, or postpone the repair: ipfs-cluster-ctl peers cordon \
-                         {name} --for 1h"
-                    ),
+                    start_or(format!(
+                        "postpone the repair: ipfs-cluster-ctl peers cordon {name} --for 1h"
+                    )),
                 ),
-                None => Cause::new(
+                None => Finding::new(
                     format!("{down}; {} left to repair", pins_are(report.pins)),
                     remove,
                 ),
             },
             _ => match pins.filter(|pins| *pins > 0) {
-                Some(pins) => Cause::new(
+                Some(pins) => Finding::new(
                     format!("{down}; it stores {}", pin_count(pins)),
                     format!("start {name}"),
                 ),
-                None => Cause::new(down, remove),
+                None => Finding::new(down, remove),
             },
         };
         self.add(code, Severity::Warning, peer, since, cause);
@@ -440,7 +447,7 @@ impl Detector<'_> {
                 "{} {lack} replicas, and no peer can store {it}",
                 pin_count(repair.stuck)
             );
-            let cause = Cause::new(message, causes::MAKE_ROOM);
+            let cause = Finding::new(message, causes::MAKE_ROOM);
             self.add_general(ProblemCode::NoTarget, Severity::Warning, cause);
         }
         let waiting = format!("{} waiting", pins_are(repair.urgent));
@@ -450,17 +457,17 @@ impl Detector<'_> {
             .filter(|until| *until > situation.now)
         {
             let message = format!("repair is paused until {}, {waiting}", clock_time(until));
-            let cause = Cause::new(message, causes::RESUME_REPAIR);
+            let cause = Finding::new(message, causes::resume_repair());
             self.add_general(code, Severity::Warning, cause);
         } else if !repair.enabled {
             let message = format!("repair is disabled in the configuration, {waiting}");
             let hint = causes::ENABLE_REPAIR;
-            self.add_general(code, Severity::Info, Cause::new(message, hint));
+            self.add_general(code, Severity::Info, Finding::new(message, hint));
         } else if !repair.paused.is_empty() && repair.paused_until.is_none() {
             let reason = self.with_names(&repair.paused);
             let message = format!("repair is paused, {waiting}: {reason}");
-            let hint = causes::FORCE_REPAIR;
-            self.add_general(code, Severity::Warning, Cause::new(message, hint));
+            let hint = causes::force_repair();
+            self.add_general(code, Severity::Warning, Finding::new(message, hint));
         }
     }
 

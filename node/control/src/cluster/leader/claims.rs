@@ -1,6 +1,7 @@
 //! Decides the writes that only a cluster with claims has.
 
 use ipfs_cluster_protocol::{
+    api::tally::{CopyState, Holder, Tally},
     claim::{Claim, ClaimCommand, Owner},
     codec,
     command::{Command, IfRev, LEVEL_CLAIMS, Session},
@@ -213,16 +214,25 @@ impl Leader {
         }
     }
 
-    /// Returns the number of the holders of a pin, and those of them that report a complete copy.
-    pub(crate) fn reported_copies(&self, pin: &Pin) -> (usize, Vec<PeerId>) {
-        let members = self.0.consensus.members();
-        let mut holders = Vec::from_iter(members.borrow().members.keys().cloned());
-        holders.retain(|peer| pin.is_held_by(peer));
-        let all = holders.len();
-        self.0.tables.read(|tables| {
-            let phase = |peer: &PeerId| Some(tables.status(peer, pin.seq, pin.rev)?.0);
-            holders.retain(|peer| phase(peer) == Some(PinPhase::Pinned));
-        });
-        (all, holders)
+    /// Returns the copies of a pin, and the holders that report a whole one.
+    pub(crate) fn reported_copies(&self, pin: &Pin) -> (Tally, Vec<PeerId>) {
+        let members = self.0.consensus.members().borrow().clone();
+        let mut tally = Tally::new(pin.spec.holders(), members.members.len(), []);
+        let mut whole = Vec::new();
+        for peer in members.members.keys().filter(|peer| pin.is_held_by(peer)) {
+            let phase = self
+                .0
+                .tables
+                .read(|tables| Some(tables.status(peer, pin.seq, pin.rev)?.0));
+            let copy = match phase {
+                Some(PinPhase::Pinned) => {
+                    whole.push(peer.clone());
+                    CopyState::Whole
+                }
+                _ => CopyState::Fetching,
+            };
+            tally.holders.push(Holder { is_up: true, copy });
+        }
+        (tally, whole)
     }
 }

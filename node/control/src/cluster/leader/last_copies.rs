@@ -3,7 +3,11 @@
 //! The status tables only select the peers to ask. A copy counts after its holder has confirmed it
 //! (`HasPin`), and while the holder is an available member, is allocated and still reports the copy.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
@@ -12,7 +16,7 @@ use ipfs_cluster_protocol::{
     pin::{Holders, Pin, PinPhase},
     placement::Availability,
     repair::SeqSet,
-    rpc::{RpcRequest, RpcResponse, WriteError},
+    rpc::{Confirmation, WriteError},
     state::{
         Member, PinSet, StateHeader, StateRead, StoreError,
         query::{self, StoredPin},
@@ -327,12 +331,13 @@ impl Leader {
                 // Each pin starts with another holder, so that they share the reads.
                 let in_turn = holders.iter().cycle().skip(index % holders.len().max(1));
                 for (number, peer) in in_turn.take(holders.len()) {
-                    if self.has_pin(peer, seq, open.pin.rev).await == Some(true) {
+                    if self.ask_for_copy(peer, seq, open.pin.rev).await == Confirmation::Hashed {
                         return Some((seq, Some(*number)));
                     }
                 }
                 let may_lack = holders.is_empty() && open.has_failed && !is_down;
-                let lacks = may_lack && self.has_pin(leaving, seq, Rev(0)).await == Some(false);
+                let lacks = may_lack
+                    && self.ask_for_copy(leaving, seq, Rev(0)).await == Confirmation::Absent;
                 lacks.then_some((seq, None))
             }
         };
@@ -357,15 +362,10 @@ impl Leader {
         safe
     }
 
-    /// Returns whether a member has a whole copy of a pin or nothing of it, or `None` if neither is
-    /// certain.
-    pub(super) async fn has_pin(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Option<bool> {
-        let cluster = self.0.cluster.get()?.upgrade()?;
-        let cluster = Cluster(cluster, None);
-        let request = RpcRequest::HasPin { seq, rev };
-        match cluster.call(peer, request).await {
-            Ok(RpcResponse::Bool(holds)) => Some(holds),
-            _ => None,
+    pub(super) async fn ask_for_copy(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Confirmation {
+        match self.0.cluster.get().and_then(Weak::upgrade) {
+            Some(cluster) => Cluster(cluster, None).ask_for_copy(peer, seq, rev).await,
+            None => Confirmation::Unknown("the peer stops".to_owned()),
         }
     }
 }

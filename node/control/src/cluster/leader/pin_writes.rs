@@ -241,8 +241,8 @@ impl Leader {
         // Holders that have failed to fetch the content can now get it from the upload.
         let retries = matches!(write, PinWrite::Upload(_) | PinWrite::Tenant(..))
             && current.as_ref().is_some_and(|pin| {
-                let (holders, complete) = self.reported_copies(pin);
-                complete.len() < holders
+                let (tally, whole) = self.reported_copies(pin);
+                whole.len() < tally.holders.len()
             });
         let if_rev = unchanged(current.as_ref());
         let command = write.command(spec.clone(), allocations.clone(), if_rev, retries);

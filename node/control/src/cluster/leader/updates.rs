@@ -8,11 +8,11 @@ use ipfs_cluster_protocol::{
     command::Command,
     id::Cid,
     pin::Pin,
+    rpc::Confirmation,
     state::{StateRead, query},
 };
 
 use super::Leader;
-use crate::status::replicas::minimum_replicas;
 
 /// Pause between two passes over the updates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,16 +50,20 @@ pub async fn run(leader: Leader) {
 impl Leader {
     /// Ends the updates to a pin if its minimum number of holders have hashed their copies.
     async fn finish_update(&self, pin: Pin) {
-        let (holders, reported) = self.reported_copies(&pin);
-        let needed = minimum_replicas(pin.spec.holders(), holders).max(1) as usize;
+        let (tally, reported) = self.reported_copies(&pin);
+        let needed = tally.minimum().max(1) as usize;
         if reported.len() < needed {
             return;
         }
         let answers = reported
             .iter()
-            .map(|peer| self.has_pin(peer, pin.seq, pin.rev));
-        let confirmed = join_all(answers).await.into_iter().flatten();
-        if confirmed.filter(|has_copy| *has_copy).count() < needed {
+            .map(|peer| self.ask_for_copy(peer, pin.seq, pin.rev));
+        let confirmed = join_all(answers).await.into_iter();
+        if confirmed
+            .filter(|copy| *copy == Confirmation::Hashed)
+            .count()
+            < needed
+        {
             return;
         }
         let (to, if_rev) = (pin.spec.cid, pin.rev);

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError},
-    status::{ReplicaIndex, StatusTables},
+    status::{ReplicaIndex, StatusTables, replicas::CopyCounts},
 };
 
 /// Number of pins whose requests are always read, so that their number is exact.
@@ -335,8 +335,7 @@ impl StatusSources {
     ) -> Result<RoaringBitmap, StoreError> {
         let everywhere = state.set_segment(PinSet::Everywhere, segment)?;
         let (mut all, mut queued) = (RoaringBitmap::new(), RoaringBitmap::new());
-        // At index n: the pins with more than n copies.
-        let mut copies: Vec<RoaringBitmap> = Vec::new();
+        let mut copies = CopyCounts::default();
         for column in &self.status_view.peers {
             let held = state.set_segment(PinSet::Allocated(column.member_no), segment)?;
             let held = held | &everywhere;
@@ -344,7 +343,7 @@ impl StatusSources {
             if column.ping_expired {
                 continue;
             }
-            let mut added = self.tables.read(|tables| {
+            let added = self.tables.read(|tables| {
                 let in_phase = |phase: PinPhase| {
                     let phases = PhaseSet::from_iter([phase]);
                     tables.phases_in_segment(&column.peer, &phases, segment) & &held
@@ -353,28 +352,18 @@ impl StatusSources {
                 queued |= &held - tables.known_pins(&column.peer, segment);
                 in_phase(PinPhase::Pinned)
             });
-            for pins in &mut copies {
-                let more = &*pins & &added;
-                *pins |= added;
-                added = more;
-            }
-            if !added.is_empty() {
-                copies.push(added);
-            }
+            copies.add(added);
         }
         let mut pinned = RoaringBitmap::new();
         let mut new = all.clone();
         let members = self.status_view.peers.len();
         for (minimum, pins) in self.replicas.pins_by_minimum(segment, members) {
-            let enough = usize::try_from(minimum.max(1) - 1).unwrap_or(usize::MAX);
-            if let Some(enough) = copies.get(enough) {
-                pinned |= &pins & enough;
-            }
+            pinned |= copies.with_at_least(minimum.max(1), &pins);
             new -= pins;
         }
         queued -= &pinned;
         let pinning = &all - &pinned - &queued;
-        pinned |= new & copies.first().unwrap_or(&RoaringBitmap::new());
+        pinned |= copies.with_at_least(1, &new);
         let mut found = RoaringBitmap::new();
         for status in statuses {
             match status {

@@ -19,7 +19,7 @@ use ipfs_cluster_runtime::metrics::Metric;
 use tokio::time::timeout;
 
 use crate::{
-    causes::Cause,
+    causes::Finding,
     cluster::{Cluster, ClusterError, RequestError},
 };
 
@@ -155,7 +155,7 @@ impl Cluster {
                 .find(|(_, is_public)| **is_public)
                 .map(|(api, _)| *api);
             let problem = public.filter(|_| !tenants.is_empty()).map(|api| {
-                Cause::new(format!("the cluster has tenants, but other machines reach the {api} without a login"), ADD_LOGIN)
+                Finding::new(format!("the cluster has tenants, but other machines reach the {api} without a login"), ADD_LOGIN)
             });
             self.problems().set(ProblemCode::OpenApi, problem);
             if tenants.is_empty() {

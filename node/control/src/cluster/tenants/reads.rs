@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ipfs_cluster_protocol::{
     api::{
+        failure::{ABOVE_QUOTA, PinFailure},
         pinning_service::{PinResults, PinStatus, RequestFilter},
         selection::PinConditions,
         status::{GlobalPinInfo, PinTypeFilter, StatusFilter},
@@ -20,16 +21,13 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 
-use crate::{
-    cluster::{
-        Cluster, ClusterError,
-        pins::{
-            pin_requests::{ListedRequest, RequestProgress},
-            status::StatusView,
-        },
-        selection::{EXAMINED_PINS_MAX, ListPage, ListPosition, PinList},
+use crate::cluster::{
+    Cluster, ClusterError,
+    pins::{
+        pin_requests::{ListedRequest, RequestProgress},
+        status::StatusView,
     },
-    tracker::ABOVE_QUOTA,
+    selection::{EXAMINED_PINS_MAX, ListPage, ListPosition, PinList},
 };
 
 /// Pin with the options of one client.
@@ -47,7 +45,7 @@ pub(in crate::cluster) fn hide_errors(info: &mut GlobalPinInfo) {
         .values_mut()
         .filter(|peer| !peer.error.is_empty())
     {
-        let is_quota = peer.error.starts_with(ABOVE_QUOTA);
+        let is_quota = matches!(PinFailure::parse(&peer.error), PinFailure::AboveQuota(_));
         let error = if is_quota {
             ABOVE_QUOTA
         } else {

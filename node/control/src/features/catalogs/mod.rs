@@ -36,7 +36,7 @@ use tokio::time::timeout;
 
 use super::names::Names;
 use crate::{
-    causes::Cause,
+    causes::{Finding, Step},
     cluster::{Cluster, ClusterError, RequestError},
 };
 
@@ -214,19 +214,22 @@ impl Catalogs {
 
     pub(super) fn report_problems(&self) {
         let table = self.table();
-        let first = |is_stale: bool, hint: &str| {
+        let first = |is_stale: bool, hint: Step| {
             table.values().find_map(|catalog| {
                 let problem = catalog.problem.as_ref()?;
                 let (name, cause) = (&catalog.name, describe_problem(problem));
                 let message = format!("followers of catalog {name} see an outdated list: {cause}");
                 (matches!(problem, CatalogProblem::Stale(_)) == is_stale)
-                    .then(|| Cause::new(message, hint))
+                    .then(|| Finding::new(message, hint.clone()))
             })
         };
         let problems = self.0.problems();
         let hint = "remove this cause and the other problems; the leader tries again by itself";
-        problems.set(ProblemCode::CatalogStale, first(true, hint));
+        problems.set(ProblemCode::CatalogStale, first(true, hint.into()));
         let hint = "divide the pins among several catalogs: ipfs-cluster-ctl catalog create --help";
-        problems.set(ProblemCode::CatalogTooLarge, first(false, hint));
+        problems.set(
+            ProblemCode::CatalogTooLarge,
+            first(false, Step::write(hint)),
+        );
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use self::{download::Download, files::Files};
-use crate::causes::Cause;
+use crate::causes::Finding;
 
 pub use crate::config::ListSource;
 
@@ -191,7 +191,7 @@ impl Subscriptions {
     }
 
     /// Describes the first list that needs an operator.
-    pub(crate) fn problem(&self, now: Timestamp) -> Option<Cause> {
+    pub(crate) fn problem(&self, now: Timestamp) -> Option<Finding> {
         self.sources.lock().iter().find_map(|(source, loaded)| {
             let is_recent = |at: Timestamp| now.ms_since(at) < OUTDATED_MS;
             if matches!(loaded.error, Some(UpdateError::Unreachable(_)))
@@ -202,7 +202,7 @@ impl Subscriptions {
             let (error, rules) = (loaded.error_text()?, loaded.rule_count());
             let message = format!("denylist {source} stays at {rules} rules: {error}");
             let hint = "correct the list, or remove it from cluster.denylists";
-            Some(Cause::new(message, hint))
+            Some(Finding::new(message, hint))
         })
     }
 }

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 
 use super::Names;
 use crate::{
-    causes::Cause,
+    causes::Finding,
     cluster::{ClusterError, RequestError},
     features::targets::Targets,
 };
@@ -40,7 +40,7 @@ impl Names {
     }
 
     /// Describes the most urgent problem of the keys, the records and their content.
-    pub(in crate::features) async fn problem(&self) -> Option<Cause> {
+    pub(in crate::features) async fn problem(&self) -> Option<Finding> {
         let renewal = self.parts().renewal_problem.lock().clone();
         if renewal.is_some() {
             return renewal;

@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** the peer only adds lines, and never replaces a file that it cannot read.
 
+use crate::causes::Step;
 use std::{
     fmt,
     path::{Path, PathBuf},
@@ -25,9 +26,13 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 const FILE: &str = "names.key";
 /// Maximum number of secrets.
 const SECRETS_MAX: usize = 64;
-/// Next step if no peer can decrypt a key.
-pub(super) const RESTORE_FILE: &str = "add the saved lines to names.key in the configuration \
-    directory of one peer, or import the key again: ipfs-cluster-ctl key import";
+/// Returns the next step if no peer can decrypt a key.
+pub(super) fn restore_file() -> Step {
+    Step::either(
+        "add the saved lines to names.key in the configuration directory of one peer",
+        "import the key again: ipfs-cluster-ctl key import",
+    )
+}
 
 /// Secrets of this peer.
 pub(crate) struct Keyring {

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::net::{KeyPair, private_key_from_file};
 
-use super::{Names, keyring::RESTORE_FILE};
+use super::{Names, keyring::restore_file};
 use crate::cluster::{ClusterError, RequestError};
 
 pub(super) fn check_label(label: &str) -> Result<(), RequestError> {
@@ -173,7 +173,7 @@ impl Names {
         let encoded = open().ok_or_else(|| {
             let label = &key.label;
             let message = format!("cannot decrypt key {label:?}: no peer has its names.key");
-            RequestError::Conflict(Reason::new(message, RESTORE_FILE))
+            RequestError::Conflict(Reason::new(message, restore_file().to_string()))
         })?;
         let pair = KeyPair::from_protobuf(&encoded).map_err(RequestError::invalid)?;
         Ok((pair, encoded))

@@ -44,7 +44,7 @@ pub use self::resolver::{Resolved, Resolver, SearchScope};
 use self::{dnslink::DnsLinks, keyring::Keyring, publisher::Publications};
 use super::{Features, catalogs::Catalogs, targets::Targets};
 use crate::{
-    causes::Cause,
+    causes::Finding,
     cluster::{Cluster, RequestError},
     config::{Config, IpfsConnector},
 };
@@ -67,7 +67,7 @@ pub struct NameParts {
     pub(crate) resolver: Resolver,
     publications: Publications,
     /// Problem of the keys and records that the last renewal has found.
-    renewal_problem: Mutex<Option<Cause>>,
+    renewal_problem: Mutex<Option<Finding>>,
 }
 
 impl NameParts {

@@ -16,8 +16,8 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{env::wall_clock, net::KeyPair};
 use tokio::time::timeout;
 
-use super::{LIFETIME, LIFETIME_MIN, Names, keyring::RESTORE_FILE, rest_after_pass};
-use crate::causes::Cause;
+use super::{LIFETIME, LIFETIME_MIN, Names, keyring::restore_file, rest_after_pass};
+use crate::causes::{Finding, Step};
 
 /// Maximum interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ fn describe(names: &[&Name]) -> Option<String> {
 }
 
 /// Describes the records of which less than a quarter of the validity remains.
-fn expiry_problem(names: &NameTable, now: Timestamp) -> Option<Cause> {
+fn expiry_problem(names: &NameTable, now: Timestamp) -> Option<Finding> {
     let ends_soon = |r: &NameRecord| r.valid_until.ms_since(now) <= r.lifetime_ms() / 4;
     let is_ending = |name: &&Name| name.record.as_ref().is_some_and(ends_soon);
     let mut ending: Vec<&Name> = names.values().filter(is_ending).collect();
@@ -68,7 +68,7 @@ fn expiry_problem(names: &NameTable, now: Timestamp) -> Option<Cause> {
              ipfs-cluster-ctl key import"
         }
     };
-    Some(Cause::new(message, hint))
+    Some(Finding::new(message, Step::write(hint)))
 }
 
 impl Names {
@@ -96,7 +96,7 @@ impl Names {
     }
 
     /// Copies the secrets that this peer lacks. Describes the keys that it cannot decrypt.
-    async fn check_keys(&self, names: &NameTable) -> Option<Cause> {
+    async fn check_keys(&self, names: &NameTable) -> Option<Finding> {
         names.values().find(|name| name.key.is_some())?;
         let is_locked = |name: &&Name| {
             let (key, keyring) = (name.key.as_ref(), &self.parts().keyring);
@@ -108,11 +108,11 @@ impl Names {
             Ok(false) => {
                 let key = describe(&locked())?;
                 let message = format!("no reachable peer has the names.key for key {key}");
-                Some(Cause::new(message, RESTORE_FILE))
+                Some(Finding::new(message, restore_file()))
             }
             Err(error) => {
                 let hint = "correct the file, or move it away to get a copy from the other peers";
-                Some(Cause::new(error.to_string(), hint))
+                Some(Finding::new(error.to_string(), hint))
             }
         }
     }

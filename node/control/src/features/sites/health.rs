@@ -27,7 +27,7 @@ use super::{
     redirects::Dialect,
 };
 use crate::{
-    causes::Cause,
+    causes::{Finding, Step},
     cluster::{ClusterError, RequestError},
     features::{
         Features,
@@ -295,7 +295,7 @@ impl Sites {
     }
 
     /// Describes the previews, or the other websites, with a problem that has no code of its own.
-    pub(in crate::features) async fn health_problem(&self, code: ProblemCode) -> Option<Cause> {
+    pub(in crate::features) async fn health_problem(&self, code: ProblemCode) -> Option<Finding> {
         let (all, https, noun) = (self.all(), &Features::of(&self.0).https, code.as_str());
         let sites = Vec::from_iter(all.iter().filter(|site| {
             site.preview.is_some() == (code == ProblemCode::Preview)
@@ -322,11 +322,11 @@ impl Sites {
         });
         let (host, problem) = failing.next()?;
         Some(match failing.count() {
-            0 => Cause::new(
+            0 => Finding::new(
                 format!("{noun} {host}: {}", problem.message),
-                problem.hint.replace('`', ""),
+                Step::write(problem.hint.replace('`', "")),
             ),
-            more => Cause::new(
+            more => Finding::new(
                 format!(
                     "{} {noun}s have problems, such as {host}: {}",
                     more + 1,

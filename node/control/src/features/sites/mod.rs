@@ -40,7 +40,7 @@ use super::{
     targets::{Faults, TARGET_TIMEOUT, Targets},
 };
 use crate::{
-    causes::Cause,
+    causes::Finding,
     cluster::{Cluster, ClusterError, RequestError},
 };
 
@@ -366,7 +366,7 @@ impl Sites {
     }
 
     /// Describes the websites whose content the gateways cannot serve.
-    pub(super) async fn problem(&self) -> Option<Cause> {
+    pub(super) async fn problem(&self) -> Option<Finding> {
         let sites = self.all();
         let owners = Vec::from_iter(sites.iter().map(|site| (&*site.host, &*site.target)));
         self.targets().problem("site", &owners).await

@@ -10,6 +10,35 @@ use roaring::RoaringBitmap;
 
 use super::{EVERYWHERE, MemberPins, everywhere_min};
 
+/// Numbers of copies of the pins in a block. Index n has the pins with more than n copies.
+#[derive(Debug, Default)]
+pub(crate) struct CopyCounts(Vec<RoaringBitmap>);
+
+impl CopyCounts {
+    /// Adds the copies of one member.
+    pub(crate) fn add(&mut self, mut added: RoaringBitmap) {
+        for pins in &mut self.0 {
+            let more = &*pins & &added;
+            *pins |= added;
+            added = more;
+        }
+        if !added.is_empty() {
+            self.0.push(added);
+        }
+    }
+
+    /// Returns those of the pins that have this number of copies, or more.
+    pub(crate) fn with_at_least(&self, copies: u32, pins: &RoaringBitmap) -> RoaringBitmap {
+        let Some(index) = copies.checked_sub(1) else {
+            return pins.clone();
+        };
+        self.0
+            .get(index as usize)
+            .map(|enough| pins & enough)
+            .unwrap_or_default()
+    }
+}
+
 /// Pins of a member in a block.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MemberBlock {
@@ -146,10 +175,7 @@ pub(super) fn classify(
         EVERYWHERE => everywhere_min(members.len()),
         minimum => minimum,
     };
-    let highest = by_minimum.keys().map(|of| minimum(*of)).max();
-    let highest = highest.map_or(1, |max| usize::try_from(max).unwrap_or(usize::MAX));
-    // At index n: the pins with more than n live replicas.
-    let mut live = vec![RoaringBitmap::new(); highest.clamp(1, members.len().max(1))];
+    let mut live = CopyCounts::default();
     // Pins that a member without a response may hold, pins that a live member may hold although its
     // status is unknown, and pins of members without a response.
     let (mut held_by_silent, mut uncertain, mut silent) = (
@@ -161,12 +187,7 @@ pub(super) fn classify(
     for member in members {
         unrecorded |= &member.allocated & &member.pinned;
         if member.is_live {
-            let held = &member.allocated & &member.pinned;
-            for n in (1..live.len()).rev() {
-                let more = &live[n - 1] & &held;
-                live[n] |= more;
-            }
-            live[0] |= held;
+            live.add(&member.allocated & &member.pinned);
             uncertain |= match member.is_known {
                 true => &member.allocated & &member.requeued,
                 false => member.allocated.clone(),
@@ -178,20 +199,14 @@ pub(super) fn classify(
     }
     let mut replicated = RoaringBitmap::new();
     for (of, pins) in by_minimum {
-        match usize::try_from(minimum(*of)).unwrap_or(usize::MAX) {
-            0 => replicated |= pins,
-            minimum => {
-                if let Some(enough) = live.get(minimum - 1) {
-                    replicated |= pins & enough;
-                }
-            }
-        }
+        replicated |= live.with_at_least(minimum(*of), pins);
     }
+    let readable = live.with_at_least(1, &all);
     let others = &all - &replicated;
-    let unavailable = (&others & &held_by_silent) - &live[0] - &uncertain;
-    let under_replicated = &others & &live[0] & &silent;
+    let unavailable = (&others & &held_by_silent) - &readable - &uncertain;
+    let under_replicated = &others & &readable & &silent;
     let pending = &others - &unavailable - &under_replicated;
-    let without_copy = &pending - &live[0] - &uncertain;
+    let without_copy = &pending - &readable - &uncertain;
     let lost = history.lost(&without_copy, members);
     let of_members = members.iter().map(|m| m.count(&unavailable)).collect();
     let live_members = members.iter().filter(|member| member.is_live);
@@ -203,7 +218,7 @@ pub(super) fn classify(
             under_replicated,
             unavailable | &lost,
         ],
-        stuck: (others & &live[0]).intersection_len(&failing),
+        stuck: (others & &readable).intersection_len(&failing),
         failing,
         without_copy: without_copy - &lost,
         lost,
@@ -231,4 +246,52 @@ pub(super) fn pins_with_fewer_replicas(
         once |= missing;
     }
     (once - changed) | (twice & changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_protocol::{
+        api::tally::{CopyState, Holder, Tally},
+        pin::Holders,
+    };
+    use proptest::{collection::vec, prelude::*, sample::select};
+
+    use super::*;
+
+    fn any_holder() -> impl Strategy<Value = Holder> {
+        use CopyState::{Failed, Fetching, Queued, Unknown, Whole};
+        let copy = select(vec![Whole, Queued, Fetching, Failed, Unknown]);
+        (any::<bool>(), copy).prop_map(|(is_up, copy)| Holder { is_up, copy })
+    }
+
+    proptest! {
+        #[test]
+        fn bitmaps_agree_with_tally_of_one_pin(
+            holders in vec(any_holder(), 1..5),
+            min in 0..5_u32,
+            has_lost_holder: bool,
+            had_copy: bool,
+        ) {
+            let pin_if = |is: bool| RoaringBitmap::from_iter(is.then_some(7));
+            let (rule, key) = match min {
+                0 => (Holders::Everywhere, EVERYWHERE),
+                _ => (Holders::Allocated { min, max: 4 }, min),
+            };
+            let members = Vec::from_iter(holders.iter().map(|holder| MemberBlock {
+                is_live: holder.is_up,
+                is_known: holder.copy != CopyState::Unknown,
+                allocated: pin_if(true),
+                pinned: pin_if(holder.copy == CopyState::Whole),
+                fetching: pin_if(holder.copy == CopyState::Fetching),
+                failing: pin_if(holder.copy == CopyState::Failed),
+                ..MemberBlock::default()
+            }));
+            let history = History { had_copy: pin_if(had_copy), ..History::default() };
+            let pins = BTreeMap::from([(key, pin_if(true))]);
+            let count = classify(&pins, &members, &pin_if(has_lost_holder), &history);
+            let mut tally = Tally::new(rule, holders.len(), holders);
+            (tally.has_lost_holder, tally.was_lost) = (has_lost_holder, count.lost.contains(7));
+            prop_assert!(count.classes[tally.class() as usize].contains(7), "{count:?}");
+        }
+    }
 }

@@ -362,7 +362,7 @@ impl Reconciler {
             }
             JobResult::Failed {
                 phase,
-                error,
+                failure,
                 ipfs_unreachable,
             } => {
                 let task = self.tasks.entry(seq).or_default();
@@ -382,11 +382,10 @@ impl Reconciler {
                     phase => phase,
                 };
                 let info = AttemptInfo {
-                    error,
+                    error: failure.status_text(),
                     attempts,
                     phase_since: wall_clock(),
                 };
-                let info = info.truncated();
                 let tables = &self.context.parts.tables;
                 tables.set_phase(seq, phase, Some(info.clone()));
                 self.schedule_retry(seq, attempts.max(1));

@@ -5,25 +5,22 @@ use std::time::Duration;
 use ipfs_cluster_protocol::{
     api::{
         explain::{PinCause, ReplicaStatus},
+        failure::PinFailure,
         overview::ReplicaClass,
+        tally::{CopyState, Holder, Tally},
     },
     id::Cid,
     pin::Holders,
-    placement::{Obstacle, OptionError},
+    placement::Obstacle,
     time::Timestamp,
     units::{format_count, format_span},
 };
 
 use crate::{
-    causes::{self, Cause, NAMED_PEERS_MAX, list},
+    causes::{self, Finding, NAMED_PEERS_MAX, Step, list},
     cluster::health::problems::clock_time,
     monitor::Storage,
-    status::replicas::minimum_replicas,
 };
-
-/// Next step if no IPFS node sends the content.
-const PROVIDE_CONTENT: &str =
-    "connect an IPFS node that has the content, or add it again: ipfs-cluster-ctl add FILE";
 
 /// Next step if the search for providers has failed.
 const CHECK_SEARCH: &str =
@@ -43,6 +40,8 @@ pub(super) struct Facts {
     pub(super) has_leader: bool,
     /// Whether the pin had lost all copies at the last count.
     pub(super) was_lost: bool,
+    /// Whether the pin is a part of sharded content.
+    pub(super) is_sharded: bool,
     /// Next step if the configuration of other peers leaves no space for the pin.
     pub(super) limit_hint: Option<String>,
     /// Peers that should store the content.
@@ -91,6 +90,18 @@ impl HolderFacts {
         )
     }
 
+    fn failure(&self) -> PinFailure {
+        PinFailure::parse(&self.error)
+    }
+
+    /// Returns the error of an origin during a stalled attempt.
+    fn origin_error(&self) -> Option<String> {
+        match self.failure() {
+            PinFailure::Stalled { origin, .. } => origin,
+            _ => None,
+        }
+    }
+
     fn is_fetching(&self) -> bool {
         let has_blocks = self.blocks.is_some_and(|blocks| blocks > 0);
         self.status == ReplicaStatus::Fetching && (has_blocks || self.failed == 0)
@@ -118,53 +129,32 @@ pub(super) struct Explained {
     pub(super) hint: String,
 }
 
-type Texts = (PinCause, String, String);
+type Texts = (PinCause, String, Step);
 
 impl Facts {
-    /// Returns the number of live replicas.
-    pub(super) fn replicas(&self) -> u32 {
-        let holders = self.holders.iter();
-        let live = holders.filter(|holder| holder.status == ReplicaStatus::Pinned);
-        u32::try_from(live.count()).unwrap_or(u32::MAX)
-    }
-
-    /// Returns the number of live replicas that the pin needs.
-    pub(super) fn minimum(&self) -> u32 {
-        self.rule
-            .map_or(0, |holders| minimum_replicas(holders, self.members))
-    }
-
-    fn class(&self) -> ReplicaClass {
-        let live = self.replicas();
-        let mut silent = self.holders.iter().filter(|holder| !holder.is_live());
-        let mut live_holders = self.holders.iter().filter(|holder| holder.is_live());
-        if live >= self.minimum() {
-            ReplicaClass::Replicated
-        } else if self.is_lost()
-            || live == 0
-                && live_holders.all(|holder| holder.is_known)
-                && silent
-                    .clone()
-                    .any(|holder| holder.has_replica || !holder.is_known)
-        {
-            ReplicaClass::Unavailable
-        } else if live > 0 && (self.has_lost_holder || silent.next().is_some()) {
-            ReplicaClass::UnderReplicated
-        } else {
-            ReplicaClass::Pending
+    pub(super) fn tally(&self) -> Tally {
+        let holders = self.holders.iter().map(|holder| Holder {
+            is_up: holder.is_live(),
+            copy: match (holder.has_replica, holder.is_known) {
+                (true, _) => CopyState::Whole,
+                (false, true) => CopyState::Fetching,
+                (false, false) => CopyState::Unknown,
+            },
+        });
+        Tally {
+            has_lost_holder: self.has_lost_holder,
+            was_lost: self.was_lost,
+            ..Tally::new(self.rule.unwrap_or(Holders::NoPeer), self.members, holders)
         }
-    }
-
-    fn is_lost(&self) -> bool {
-        self.was_lost && self.holders.iter().all(|holder| !holder.has_replica)
     }
 
     fn lost(&self) -> Option<Texts> {
         let message = "all copies are lost: the cluster had the content, and no peer has it now";
-        let step = |holder: &HolderFacts| causes::step_for_pin_error(&holder.error, &holder.name);
+        let step = |holder: &HolderFacts| causes::step_for_failure(&holder.failure(), &holder.name);
         let hint = self.holders.iter().find_map(step);
-        let hint = hint.unwrap_or_else(|| causes::RESTORE_CONTENT.to_owned());
-        self.is_lost()
+        let hint = hint.unwrap_or_else(|| causes::restore_content(self.is_sharded));
+        self.tally()
+            .is_lost()
             .then(|| (PinCause::Lost, message.to_owned(), hint))
     }
 
@@ -184,18 +174,21 @@ impl Facts {
     }
 
     fn too_large(&self) -> Option<Texts> {
-        let message = OptionError::TooLarge(self.max_size?).to_string();
+        let failure = PinFailure::TooLarge(self.max_size?);
         let hint = format!(
             "pin the content with a higher --max-size, or unpin it: ipfs-cluster-ctl pin rm {}",
             self.cid
         );
-        let is_rejected = self.lacking().iter().any(|holder| holder.error == message);
-        is_rejected.then_some((PinCause::TooLarge, message, hint))
+        let is_rejected = self
+            .lacking()
+            .iter()
+            .any(|holder| holder.failure() == failure);
+        is_rejected.then(|| (PinCause::TooLarge, failure.to_string(), Step::write(hint)))
     }
 
     fn rule_unmet(&self) -> Option<Texts> {
         let (message, hint) = self.unmet_rule.clone()?;
-        Some((PinCause::RuleUnmet, message, hint))
+        Some((PinCause::RuleUnmet, message, Step::write(hint)))
     }
 
     fn quorum_lost(&self) -> Option<Texts> {
@@ -203,7 +196,7 @@ impl Facts {
         if self.has_leader && 2 * up > self.voters.len() {
             return None;
         }
-        let Cause { message, hint } = Cause::quorum_lost(&self.voters);
+        let Finding { message, hint } = Finding::quorum_lost(&self.voters);
         Some((PinCause::QuorumLost, message, hint))
     }
 
@@ -217,7 +210,7 @@ impl Facts {
             .iter()
             .filter(|holder| holder.status != ReplicaStatus::Down);
         let able = able.count() + responding.count();
-        let minimum = self.minimum();
+        let minimum = self.tally().minimum();
         if able >= usize::try_from(minimum).unwrap_or(usize::MAX) {
             return None;
         }
@@ -246,7 +239,7 @@ impl Facts {
                 .to_owned(),
             down => format!("start {}", list(down, "or")),
         };
-        Some((PinCause::NoTarget, message, hint))
+        Some((PinCause::NoTarget, message, hint.into()))
     }
 
     fn silent_holder(&self) -> Option<Texts> {
@@ -257,11 +250,11 @@ impl Facts {
                 format!(" for {}", format_span(lasted))
             });
             let message = format!("{name}, which should store the content, is down{lasted}");
-            return Some((PinCause::PeerDown, message, format!("start {name}")));
+            return Some((PinCause::PeerDown, message, format!("start {name}").into()));
         }
         let holder = *self.with_status(ReplicaStatus::IpfsUnreachable).first()?;
-        let Cause { message, hint } =
-            Cause::ipfs_unreachable(&holder.name, Duration::ZERO, &holder.error);
+        let Finding { message, hint } =
+            Finding::ipfs_unreachable(&holder.name, Duration::ZERO, &holder.error);
         Some((PinCause::IpfsUnreachable, message, hint))
     }
 
@@ -276,7 +269,7 @@ impl Facts {
         });
         let (holder, storage) = lacking?;
         let can_drain = self.candidates.iter().any(|(_, why)| why.is_none());
-        let Cause { message, hint } = Cause::disk_full(&holder.name, storage, can_drain);
+        let Finding { message, hint } = Finding::disk_full(&holder.name, storage, can_drain);
         Some((PinCause::DiskFull, message, hint))
     }
 
@@ -285,20 +278,20 @@ impl Facts {
             RepairFacts::Active => return None,
             RepairFacts::PausedUntil(until) => (
                 format!("the repair is paused until {}", clock_time(*until)),
-                causes::RESUME_REPAIR,
+                causes::resume_repair(),
             ),
             RepairFacts::Paused(reason) => (
                 format!("the repair is paused: {reason}"),
-                causes::FORCE_REPAIR,
+                causes::force_repair(),
             ),
             RepairFacts::Disabled => (
                 "the configuration disables the repair".to_owned(),
-                causes::ENABLE_REPAIR,
+                causes::ENABLE_REPAIR.into(),
             ),
         };
         let message = format!("a peer with a replica was removed, and {state}");
         let has_lost = self.has_lost_holder;
-        has_lost.then(|| (PinCause::RepairPaused, message, hint.to_owned()))
+        has_lost.then_some((PinCause::RepairPaused, message, hint))
     }
 
     /// Returns the live peers that have no replica yet.
@@ -320,7 +313,7 @@ impl Facts {
         let blocks = |holder: &&HolderFacts| holder.blocks.unwrap_or(0);
         let most = lacking.iter().copied().max_by_key(blocks);
         let most = most.filter(|holder| blocks(holder) > 0);
-        let wait = "wait until the content has arrived".to_owned();
+        let wait = "wait until the content has arrived".into();
         if fetching.is_empty() && failed.is_empty() {
             let ahead = lacking.iter().filter_map(|holder| holder.pins_ahead).min();
             let names = names(&lacking);
@@ -337,9 +330,11 @@ impl Facts {
             };
             return (PinCause::Queued, message, wait);
         }
-        let step = |holder: &&HolderFacts| causes::step_for_pin_error(&holder.error, &holder.name);
+        let step =
+            |holder: &&HolderFacts| causes::step_for_failure(&holder.failure(), &holder.name);
         let provide = failed.iter().find_map(step);
-        let provide = provide.unwrap_or_else(|| PROVIDE_CONTENT.to_owned());
+        let add = "add it again: ipfs-cluster-ctl add FILE";
+        let provide = provide.unwrap_or_else(|| Step::either(causes::CONNECT_PROVIDER, add));
         match most {
             None if fetching.is_empty() => no_block(&failed, provide),
             Some(holder) if fetching.is_empty() => {
@@ -363,7 +358,7 @@ impl Facts {
                     "fetch"
                 };
                 let mut message = format!("{names} {verb} the content{progress}");
-                if let Some(cause) = failed.iter().find_map(|holder| stall_cause(&holder.error)) {
+                if let Some(cause) = failed.iter().find_map(|holder| holder.origin_error()) {
                     message = format!("{message}; the last attempt stalled: {cause}");
                 }
                 (PinCause::Fetching, message, wait)
@@ -373,18 +368,23 @@ impl Facts {
 }
 
 /// Describes the attempts of peers that have received no block.
-fn no_block(failed: &[&HolderFacts], provide: String) -> Texts {
+fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
     let names = names(failed);
-    let mut errors = failed.iter().map(|holder| holder.error.as_str());
-    let error = errors.find(|error| !error.is_empty() && !is_stall(error));
+    let others = failed
+        .iter()
+        .filter(|holder| !matches!(holder.failure(), PinFailure::Stalled { .. }));
+    let error = others
+        .map(|holder| &holder.error)
+        .find(|error| !error.is_empty());
     let searches = failed.iter().map(|holder| holder.search_error.as_ref());
     if let (None, Some([search, ..])) = (error, searches.collect::<Option<Vec<_>>>().as_deref()) {
         let message = format!("the search of {names} has failed: {search}");
-        return (PinCause::NoProvider, message, CHECK_SEARCH.to_owned());
+        return (PinCause::NoProvider, message, CHECK_SEARCH.into());
     }
-    let of_source = || failed.iter().find_map(|holder| stall_cause(&holder.error));
-    let reason = error
-        .or_else(of_source)
+    let of_source = || failed.iter().find_map(|holder| holder.origin_error());
+    let reason = error.cloned().or_else(of_source);
+    let reason = reason
+        .as_deref()
         .unwrap_or("no IPFS node in reach provides this content");
     let message = format!("{names} received no block: {reason}");
     (PinCause::NoProvider, message, provide)
@@ -392,40 +392,42 @@ fn no_block(failed: &[&HolderFacts], provide: String) -> Texts {
 
 /// Returns the first cause that applies, with a step that works in the state of the cluster.
 pub(super) fn explain(facts: &Facts) -> Explained {
-    let mut explained = first_cause(facts);
-    if let Some((_, _, restore)) = facts.quorum_lost() {
-        let step = causes::without_quorum(&explained.hint);
-        // Each step for an unmet rule changes the pin or the members.
-        explained.hint =
-            match step == causes::RESTORE_QUORUM || explained.cause == PinCause::RuleUnmet {
-                true => format!("restore the quorum of the voters first: {restore}"),
-                false => step.to_owned(),
-            };
+    let (cause, message, step) = first_cause(facts);
+    let hint = match facts.quorum_lost() {
+        None => step.to_string(),
+        Some((_, _, restore)) => step
+            .without_quorum()
+            .unwrap_or_else(|| format!("restore the quorum of the voters first: {restore}")),
+    };
+    Explained {
+        class: facts.rule.map(|_| facts.tally().class()),
+        cause,
+        message,
+        hint,
     }
-    explained
 }
 
-fn first_cause(facts: &Facts) -> Explained {
+fn first_cause(facts: &Facts) -> Texts {
     let Some(rule) = facts.rule else {
-        return Explained {
-            class: None,
-            cause: PinCause::NotPinned,
-            message: "the CID is not pinned".to_owned(),
-            hint: format!("pin it: ipfs-cluster-ctl pin add {}", facts.cid),
-        };
+        let step = Step::write(format!("pin it: ipfs-cluster-ctl pin add {}", facts.cid));
+        return (
+            PinCause::NotPinned,
+            "the CID is not pinned".to_owned(),
+            step,
+        );
     };
-    let class = facts.class();
+    let tally = facts.tally();
     let of_pin = facts.lost().or_else(|| facts.too_large());
     let of_pin = of_pin.or_else(|| facts.rule_unmet());
-    let (cause, message, hint) = of_pin.unwrap_or_else(|| match class {
+    of_pin.unwrap_or_else(|| match tally.class() {
         ReplicaClass::Replicated => {
-            let replicas = facts.replicas();
+            let replicas = tally.copies();
             let message = match (rule, replicas) {
                 (Holders::NoPeer, _) => "the parts of the content have their own pins".to_owned(),
                 (_, 1) => "1 peer has the content".to_owned(),
                 _ => format!("{replicas} peers have the content"),
             };
-            (PinCause::Replicated, message, String::new())
+            (PinCause::Replicated, message, "".into())
         }
         _ if facts.lacks_provider() => facts.disk_full().unwrap_or_else(|| facts.progress()),
         _ => facts
@@ -435,24 +437,7 @@ fn first_cause(facts: &Facts) -> Explained {
             .or_else(|| facts.disk_full())
             .or_else(|| facts.repair_paused())
             .unwrap_or_else(|| facts.progress()),
-    });
-    Explained {
-        class: Some(class),
-        cause,
-        message,
-        hint,
-    }
-}
-
-/// Returns whether an attempt ended because no block arrived. See `IpfsError::Stalled`.
-fn is_stall(error: &str) -> bool {
-    error.starts_with("no progress for ")
-}
-
-/// Returns the failure of an origin, which the error of a stall names before the result of the search.
-fn stall_cause(error: &str) -> Option<&str> {
-    let cause = error.split("; ").nth(1).filter(|_| is_stall(error));
-    cause.filter(|cause| !cause.starts_with("found "))
+    })
 }
 
 fn block_count(blocks: u64) -> String {

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 
 use super::PEERS_TIMEOUT;
 use crate::{
-    causes::{RESTORE_CONTENT, RESTORE_SHARDS},
+    causes::restore_content,
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
@@ -30,9 +30,6 @@ impl Cluster {
             && let Some(list) = spec.and_then(|spec| spec.related_cid)
         {
             explained = self.explain_parts(explained, list).await?;
-        }
-        if pin_type != PinType::Data && explained.hint == RESTORE_CONTENT {
-            RESTORE_SHARDS.clone_into(&mut explained.hint);
         }
         let read = move |state: &dyn StateRead| query::claims_page(state, &cid, None, CLAIMS_MAX);
         let claims = self.read_state(read).await?;
@@ -66,7 +63,7 @@ impl Cluster {
         }
         if part.cause == PinCause::NotPinned {
             part.class = Some(ReplicaClass::Unavailable);
-            RESTORE_SHARDS.clone_into(&mut part.hint);
+            part.hint = restore_content(true).to_string();
         }
         Ok(PinExplanation {
             message: format!("part {}: {}", part.cid, part.message),

@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
 
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
-    causes::{self, Cause, NAMED_PEERS_MAX},
+    causes::{self, Finding, NAMED_PEERS_MAX},
     status::replicas::ReplicaCounts,
 };
 
@@ -22,15 +22,13 @@ impl Detector<'_> {
         };
         let lost = counts.classes.lost;
         if lost > 0 {
-            let mut cause = lost_pins(lost, &situation.lost_pins);
+            let mut cause = lost_pins(lost, &situation.lost_pins, situation.has_lost_shard);
             // The last error may otherwise be that of a pin with a copy.
             let is_of_lost_pin = counts.lost_failing == counts.classes.failing;
             let error = situation.pin_error.as_ref().filter(|_| is_of_lost_pin);
-            let step = error.and_then(|e| causes::step_for_pin_error(e, "the failing peers"));
+            let step = error.and_then(|e| causes::step_for_failure(e, "the failing peers"));
             if let Some(step) = step {
                 cause.hint = step;
-            } else if situation.has_lost_shard && cause.hint == causes::RESTORE_CONTENT {
-                causes::RESTORE_SHARDS.clone_into(&mut cause.hint);
             }
             self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);
         }
@@ -70,13 +68,13 @@ impl Detector<'_> {
             }
         };
         let error = self.situation.pin_error.as_ref();
-        let step = error.and_then(|error| causes::step_for_pin_error(error, "the failing peers"));
+        let step = error.and_then(|error| causes::step_for_failure(error, "the failing peers"));
         let provide = "start an IPFS node that has the content, or list the pins: \
                        ipfs-cluster-ctl status --failing";
         let error = error.map_or(String::new(), |error| format!("; last error: {error}"));
-        let cause = Cause::new(
+        let cause = Finding::new(
             format!("{state}{error}"),
-            step.as_deref().unwrap_or(provide),
+            step.unwrap_or_else(|| provide.into()),
         );
         self.add_general(ProblemCode::PinsFailing, severity, cause);
     }
@@ -88,7 +86,7 @@ fn pins_have(pins: u64) -> String {
 }
 
 /// Describes a number of lost pins by the names and CIDs of the first ones.
-fn lost_pins(pins: u64, first: &[(String, Cid)]) -> Cause {
+fn lost_pins(pins: u64, first: &[(String, Cid)], has_shard: bool) -> Finding {
     let describe = |(name, cid): &(String, Cid)| {
         let printable = name.chars().filter(|c| !c.is_control());
         match printable.take(NAME_CHARS_MAX).collect::<String>().as_str() {
@@ -97,17 +95,18 @@ fn lost_pins(pins: u64, first: &[(String, Cid)]) -> Cause {
         }
     };
     let mut named: Vec<String> = first.iter().map(describe).collect();
-    let mut hint = causes::RESTORE_CONTENT;
+    let mut hint = causes::restore_content(has_shard);
     if pins > named.len() as u64 {
         named.push("…".to_owned());
         hint = "connect an IPFS node that has the content, or list the pins to add them again: \
-                ipfs-cluster-ctl pin ls --replicas unavailable";
+                ipfs-cluster-ctl pin ls --replicas unavailable"
+            .into();
     }
     let message = format!("{} lost all copies: {}", pins_have(pins), named.join(", "));
-    Cause::new(message, hint)
+    Finding::new(message, hint)
 }
 
-fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Cause {
+fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Finding {
     let names: Vec<&str> = holders.iter().map(|m| m.name.as_str()).collect();
     let named = names.iter().take(NAMED_PEERS_MAX).copied();
     let mut listed = named.collect::<Vec<_>>().join(", ");
@@ -118,19 +117,19 @@ fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Cause {
     let count = pin_count(pins);
     let list = "or list the pins: ipfs-cluster-ctl pin ls --replicas unavailable";
     match holders {
-        [] => Cause::new(
+        [] => Finding::new(
             format!("{count} cannot be read"),
             format!("start the peers, {list}"),
         ),
-        [one] if one.is_up => Cause::new(
+        [one] if one.is_up => Finding::new(
             format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
             format!("start the IPFS node of {listed}, {list}"),
         ),
-        [_] => Cause::new(
+        [_] => Finding::new(
             format!("{count} cannot be read: {listed}, which stores {them}, is down"),
             format!("start {listed}, {list}"),
         ),
-        _ => Cause::new(
+        _ => Finding::new(
             format!("{count} cannot be read: the peers that store {them} do not respond: {listed}"),
             format!("start these peers and their IPFS nodes, {list}"),
         ),

@@ -167,7 +167,7 @@ fn unavailable_pins_name_their_peer() {
         };
         s.members[1].is_up = false;
         s.counts = counts(classes, &[(1, MemberPins::default()), (2, pins)]);
-        s.pin_error = Some("no progress for 2m0s".to_owned());
+        s.pin_error = Some(PinFailure::parse("no progress for 2m0s"));
     });
     assert_eq!(
         found[0],
@@ -260,7 +260,7 @@ fn failing_copy_below_the_minimum_is_a_warning() {
         let mut counts = ReplicaCounts::default();
         (counts.classes.failing, counts.stuck) = (1, 1);
         s.counts = Some(Arc::new(counts));
-        s.pin_error = Some("/ipfs/x is denied by the cluster".to_owned());
+        s.pin_error = Some(PinFailure::parse("/ipfs/x is denied by the cluster"));
     });
     assert!(found[0].starts_with("warning pins_failing: 1 pin has too few copies"));
     assert!(found[0].contains("deny rm"), "{found:?}");
@@ -302,7 +302,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         ProblemCode::ClockOff => s.members[0].clock_ahead_ms = 60_000,
         ProblemCode::PinsFailing => {
             counts.classes.failing = 1;
-            s.pin_error = Some("/ipfs/x is denied by the cluster".to_owned());
+            s.pin_error = Some(PinFailure::parse("/ipfs/x is denied by the cluster"));
         }
         ProblemCode::Certificate => {
             let (message, hint) = (String::new(), "replace the file".to_owned());
@@ -317,7 +317,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::CatalogTooLarge
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
-            s.reported = vec![(code, Cause::new("", hint))];
+            s.reported = vec![(code, Finding::new("", Step::write(hint)))];
         }
         ProblemCode::StatusUnknown => s.members[1].is_unknown = true,
         ProblemCode::VerificationOverdue => {

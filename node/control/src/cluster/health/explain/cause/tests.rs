@@ -32,6 +32,7 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         voters: (1..=3).map(|n| (format!("peer{n}"), true)).collect(),
         has_leader: true,
         was_lost: false,
+        is_sharded: false,
         limit_hint: None,
         holders: vec![holder(1, statuses[0]), holder(2, statuses[1])],
         candidates: vec![("peer3".to_owned(), None)],
@@ -75,9 +76,9 @@ fn pin_with_its_minimum_is_replicated() {
     facts.holders.clear();
     assert!(text(&facts).starts_with("replicated replicated: the parts of the content"));
     facts.rule = Some(Holders::Everywhere);
-    assert_eq!(facts.minimum(), 2);
+    assert_eq!(facts.tally().minimum(), 2);
     facts.members = 1;
-    assert_eq!(facts.minimum(), 1);
+    assert_eq!(facts.tally().minimum(), 1);
 }
 
 #[test]
@@ -297,7 +298,7 @@ fn facts_with_cause(cause: PinCause) -> Facts {
         PinCause::NotPinned => facts.rule = None,
         PinCause::Lost => facts.was_lost = true,
         PinCause::TooLarge => {
-            first.error = OptionError::TooLarge(5).to_string();
+            first.error = PinFailure::TooLarge(5).to_string();
             facts.max_size = Some(5);
         }
         PinCause::RuleUnmet => facts.unmet_rule = Some((String::new(), "add a peer".to_owned())),
