@@ -7,20 +7,12 @@
 # IPFS_CLUSTER_IPFS selects the IPFS node: `embedded`, or `http` for the Kubo node in CLUSTER_IPFSHTTP_NODEMULTIADDRESS.
 #
 # IPFS_CLUSTER_PEERS contains the addresses of all peers, separated by commas, and CLUSTER_ANNOUNCEMULTIADDRESS that of
-# this peer. The first peer of the list forms a cluster, and the others join it.
+# this peer. The peers form a cluster as soon as all of them run.
 #
 # `entrypoint.sh cordon DURATION` prepares a restart of the peer. The next start ends the cordon.
 # `entrypoint.sh health` checks that the peer or the follower runs.
 set -eu
 cordoned=$IPFS_CLUSTER_PATH/cordoned-for-restart
-
-# Prints those of the given addresses whose peers belong to a cluster. Other peers serve no health checks yet.
-members() {
-    for address; do
-        host=${address#/*/}
-        wget -q -T 2 -O /dev/null "http://${host%%/*}:9098/health/live" 2>/dev/null && echo "$address"
-    done
-}
 
 # Prints the ID of this peer. After the loss of a volume, the cluster has two peers with the same name.
 peer_id() {
@@ -54,19 +46,7 @@ daemon)
     fi
     # A peer that an operator has removed does not join again.
     if [ -n "${IPFS_CLUSTER_PEERS-}" ] && [ ! -e "$IPFS_CLUSTER_PATH/removed.json" ]; then
-        others=$(echo "$IPFS_CLUSTER_PEERS" | tr , '\n' | grep -vxF "$CLUSTER_ANNOUNCEMULTIADDRESS") || true
-        # A peer without this directory has not joined a cluster yet.
-        if [ ! -e "$IPFS_CLUSTER_PATH/state/log" ]; then
-            # shellcheck disable=SC2086 # one argument per address
-            while joined=$(members $others)
-                [ -z "$joined" ] && [ "${IPFS_CLUSTER_PEERS%%,*}" != "$CLUSTER_ANNOUNCEMULTIADDRESS" ]; do
-                sleep 1
-            done
-            others=$joined
-        fi
-        if [ -n "$others" ]; then
-            set -- "$@" --bootstrap "$(echo "$others" | paste -s -d , -)"
-        fi
+        set -- "$@" --bootstrap "$IPFS_CLUSTER_PEERS"
     fi
     if [ -e "$cordoned" ]; then
         {

@@ -34,7 +34,7 @@ impl Client {
         loop {
             let next_request = Instant::now() + REQUEST_INTERVAL.min(remaining());
             let wait = remaining().min(wait_max).min(WAIT_MAX);
-            let copies = self.request_copies(&[cid], goal, wait).await?.pop();
+            let copies = self.request_copies(&[cid], goal, wait, None).await?.pop();
             let copies = copies.ok_or_else(|| Error::Decode("empty list of copies".to_owned()))?;
             if copies.state.ends_wait() || remaining().is_zero() {
                 return Ok(copies);
@@ -46,7 +46,27 @@ impl Client {
     /// Returns the current copies of pins, including all earlier writes of this client. By default,
     /// a peer accepts about 40 CIDs in a request.
     pub async fn copies(&self, cids: &[Cid], goal: CopiesGoal) -> Result<Vec<PinCopies>, Error> {
-        self.request_copies(cids, goal, Duration::ZERO).await
+        self.request_copies(cids, goal, Duration::ZERO, None).await
+    }
+
+    /// Like [`Self::copies`], but only copies suffice that their peers have hashed within `age`. A pin
+    /// whose copies an older peer only reports has the state [`CopiesState::Unknown`].
+    #[doc(hidden)]
+    pub async fn hashed_copies(
+        &self,
+        cids: &[Cid],
+        goal: CopiesGoal,
+        age: Duration,
+    ) -> Result<Vec<PinCopies>, Error> {
+        let mut pins = self
+            .request_copies(cids, goal, Duration::ZERO, Some(age))
+            .await?;
+        for pin in &mut pins {
+            if pin.state == CopiesState::Enough && pin.hashing.is_none() {
+                pin.state = CopiesState::Unknown;
+            }
+        }
+        Ok(pins)
     }
 
     async fn request_copies(
@@ -54,12 +74,16 @@ impl Client {
         cids: &[Cid],
         goal: CopiesGoal,
         wait: Duration,
+        age: Option<Duration>,
     ) -> Result<Vec<PinCopies>, Error> {
         if cids.is_empty() {
             return Ok(Vec::new());
         }
         let (index, wait, list) = (self.last_index(), wait.as_millis(), join(cids));
-        let path = format!("/copies?goal={goal}&wait={wait}ms&min-index={index}&cids={list}");
+        let age = age.map_or(String::new(), |age| {
+            format!("&hashed-within={}ms", age.as_millis())
+        });
+        let path = format!("/copies?goal={goal}&wait={wait}ms{age}&min-index={index}&cids={list}");
         match self.get_stream(Method::GET, &path).await {
             Err(e) if e.is_unsupported() => {}
             copies => return copies?.try_collect().await,

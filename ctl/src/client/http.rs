@@ -40,6 +40,8 @@ use super::{
 const INDEX_HEADER: &str = "X-Cluster-Index";
 /// Header `User-Agent` of all requests.
 const USER_AGENT: &str = concat!("ipfs-cluster-ctl/", env!("CARGO_PKG_VERSION"));
+/// Time that each target has for a check, unless the options set a timeout.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of redirects that a request follows.
 const REDIRECTS_MAX: usize = 9;
 
@@ -172,6 +174,29 @@ impl Client {
         let servers = self.0.servers.iter().enumerate();
         let reached = self.0.reached.load(Ordering::Relaxed);
         servers.clone().skip(reached).chain(servers.take(reached))
+    }
+
+    /// Runs a read that must end. A target that does not finish it in time passes it to the next one.
+    #[doc(hidden)]
+    pub async fn checking<T>(
+        &self,
+        read: impl AsyncFn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let limit = self.timeout().unwrap_or(CHECK_TIMEOUT);
+        let mut result = Err(Error::Timeout(limit));
+        for (index, _) in self.servers() {
+            self.0.reached.store(index, Ordering::Relaxed);
+            result = tokio::time::timeout(limit, read(self))
+                .await
+                .unwrap_or(Err(Error::Timeout(limit)));
+            if !matches!(
+                result,
+                Err(Error::Timeout(_) | Error::Http { .. } | Error::Api { code: 502.., .. })
+            ) {
+                break;
+            }
+        }
+        result
     }
 
     /// Opens a separate connection to the first reachable target.

@@ -1,15 +1,19 @@
 //! `overview`: shows the state of the cluster, once or repeatedly.
 
+use ipfs_cluster_ctl::client::Client;
 use std::{io::IsTerminal, time::Duration};
 
 use ipfs_cluster_protocol::api::overview::{ClusterStatus, Overview};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::CommandContext;
 use crate::{
     exit::{CommandError, ExitReason},
     output::{self, Encoding, Text},
 };
+
+/// Time without a response after which `--watch --check` fails.
+const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OverviewArgs {
@@ -33,7 +37,7 @@ impl CommandContext {
         let finds_problem =
             |overview: &Overview| args.check && overview.status != ClusterStatus::Ok;
         // The first request fails like that of any command.
-        let first = self.client.overview().await?;
+        let first = self.client.checking(Client::overview).await?;
         let Some(seconds) = args.watch else {
             self.encoding.print(&first)?;
             if !first.problems.is_empty() {
@@ -48,7 +52,7 @@ impl CommandContext {
         let mut ticks = interval(Duration::from_secs(seconds));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
-        let mut current = Ok(first);
+        let (mut current, mut responded_at) = (Ok(first), Instant::now());
         loop {
             match &current {
                 Ok(overview) => {
@@ -64,7 +68,14 @@ impl CommandContext {
                 Err(e) => eprintln!("{e}"),
             }
             ticks.tick().await;
-            current = self.client.overview().await;
+            current = self.client.checking(Client::overview).await;
+            match current {
+                Ok(_) => responded_at = Instant::now(),
+                Err(e) if args.check && responded_at.elapsed() >= SILENCE_MAX => {
+                    return Err(e.into());
+                }
+                Err(_) => {}
+            }
         }
     }
 }

@@ -222,6 +222,7 @@ impl CommandContext {
             encoding: self.encoding,
             tenant: self.tenant.clone(),
             is_tenant: false.into(),
+            started_at: self.started_at,
         }
     }
 

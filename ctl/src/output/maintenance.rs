@@ -224,6 +224,7 @@ fn render_repair(status: &RepairStatus<'_>, now: Duration) -> String {
         let name = peer_label(&peer.peer, &peer.name);
         let cause = match peer.state.as_str() {
             "grace" => "down",
+            "store_broken" => "store broken",
             state => state,
         };
         table.row([
@@ -249,7 +250,7 @@ fn progress(peer: &RepairPeer, report: &RepairReport, now: Duration) -> String {
         "paused".to_owned()
     } else if peer.state == "grace" && !report.enabled {
         "not repaired".to_owned()
-    } else if peer.state == "grace" {
+    } else if peer.state == "grace" || peer.repair_at != Time::ZERO {
         format!("starts in {}", format_span(until_time(peer.repair_at, now)))
     } else if peer.no_target >= peer.pins {
         "waits for a target".to_owned()

@@ -17,6 +17,7 @@
 //!  raft::compaction       length of the log
 //!  peer_streams           streams to and from the other peers
 //!  state_check            comparison of the state with the other members
+//!  history                detection of old snapshots and copies of a machine
 //!  fence                  rejection of writes after a recovery without this peer
 //!  recovery               recovery without a quorum, on a stopped peer
 //! ```
@@ -29,6 +30,7 @@
 pub mod events;
 mod fence;
 mod files;
+mod history;
 mod membership;
 mod mirrors;
 mod peer_streams;
@@ -90,6 +92,8 @@ use crate::{
     tokens::TokenList,
 };
 
+#[doc(hidden)]
+pub use self::membership::{formation::Survey, inquiry::COPIED_IDENTITY};
 pub use self::{
     fence::Fenced,
     membership::admission::JoinError,
@@ -126,6 +130,7 @@ struct Inner {
     lifecycle: tokio::sync::Mutex<()>,
     /// Running Raft instance, if the peer is a member of a cluster.
     running: watch::Sender<Option<Arc<RunningRaft>>>,
+    intent: watch::Sender<membership::formation::Intent>,
     /// Tasks of the running Raft instance. Dropping the set aborts them.
     tasks: Mutex<JoinSet<()>>,
     /// Tasks that accept streams from the start of the peer to its end.
@@ -378,7 +383,8 @@ impl Consensus {
         let members = streams.members();
         let applied = *files.state.applied().borrow();
         let running = watch::Sender::new(None);
-        let accept_tasks = raft::server::start(&*streams, &running.subscribe());
+        let intent = watch::Sender::default();
+        let accept_tasks = raft::server::start(&*streams, &running.subscribe(), intent.subscribe());
         let consensus = Self(Arc::new(Inner {
             shared: Arc::new(Shared {
                 config,
@@ -402,6 +408,7 @@ impl Consensus {
             }),
             lifecycle: tokio::sync::Mutex::new(()),
             running,
+            intent,
             tasks: Mutex::default(),
             accept_tasks: Mutex::new(accept_tasks),
         }));

@@ -19,6 +19,14 @@ pub trait PeerStreams: Send + Sync + 'static {
     /// Opens a stream. The call has its own time limit.
     fn open(&self, peer: &PeerId, protocol: Protocol)
     -> BoxFuture<'static, io::Result<PeerStream>>;
+    /// Opens a stream on each existing connection to a peer. The futures have no time limit.
+    fn open_each(
+        &self,
+        _peer: &PeerId,
+        _protocol: Protocol,
+    ) -> Vec<BoxFuture<'static, Option<PeerStream>>> {
+        Vec::new()
+    }
     /// Starts to open streams for the next calls of `open`.
     fn open_early(&self, peer: &PeerId, protocols: &[Protocol]);
     /// Connects to a member. Returns `false` as soon as its known addresses have failed.
@@ -58,6 +66,14 @@ impl PeerStreams for Net {
                 .await
                 .map_err(io::Error::other)
         })
+    }
+
+    fn open_each(
+        &self,
+        peer: &PeerId,
+        protocol: Protocol,
+    ) -> Vec<BoxFuture<'static, Option<PeerStream>>> {
+        Self::open_each(self, peer, protocol)
     }
 
     fn open_early(&self, peer: &PeerId, protocols: &[Protocol]) {

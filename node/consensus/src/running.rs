@@ -24,6 +24,7 @@ use tracing::warn;
 
 use super::{
     Consensus, Shared, fence,
+    history::{self, History},
     membership::{self, membership_check},
     raft::{
         self, NodeId, Raft,
@@ -64,6 +65,7 @@ pub(super) struct RunningRaft {
     pub(super) node_id: NodeId,
     pub(super) factory: NetworkFactory,
     pub(super) proposer: Proposer,
+    pub(super) history: Arc<History>,
     /// Held during a change of the members, so that changes do not overlap.
     pub(super) membership_change: Mutex<()>,
     /// Wakes the membership task before its next check.
@@ -263,6 +265,7 @@ impl Consensus {
                 raft,
                 node_id,
                 factory,
+                history: Arc::new(History::new()),
                 membership_change: Mutex::new(()),
                 membership_wakeup: Notify::new(),
                 leaving_until: parking_lot::Mutex::default(),
@@ -273,6 +276,7 @@ impl Consensus {
             let mut tasks = JoinSet::new();
             tasks.spawn(status::run(running.clone()));
             tasks.spawn(status::wait_for_recovery(running.clone()));
+            tasks.spawn(history::run(running.clone()));
             tasks.spawn(election::run(running.clone()));
             tasks.spawn(membership::run(running.clone()));
             tasks.spawn(membership_check::run(running.clone()));

@@ -76,6 +76,10 @@ impl StateCheck {
         }
     }
 
+    pub(super) fn differing(&self) -> BTreeSet<PeerId> {
+        self.0.state_hashes.lock().differing()
+    }
+
     /// Waits until the state of this peer differs from the majority. The peer must then stop.
     pub async fn wait_for_divergence(&self) -> StateDiverged {
         wait_for_value(self.0.diverged.subscribe()).await

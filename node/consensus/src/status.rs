@@ -189,6 +189,7 @@ pub(super) async fn run(running: Arc<RunningRaft>) {
 pub(super) async fn wait_for_recovery(running: Arc<RunningRaft>) {
     let recovered = is_injected(Mutation::ReadBeforeRecovery)
         || running.raft.wait_for_recovery(None).await.is_ok();
+    running.history.wait_until_accepted().await;
     if recovered {
         running.status.send_modify(|s| s.recovering = false);
     }

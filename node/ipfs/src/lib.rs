@@ -326,6 +326,25 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// reports.
     fn set_damage_checked(&self, _reports: u64) {}
 
+    /// Fails with [`IpfsError::Rejected`] if the store accepts no blocks although it has space. The
+    /// call is cheap as long as writes succeed.
+    #[doc(hidden)]
+    async fn check_writes(&self) -> Result<(), IpfsError> {
+        Ok(())
+    }
+
+    /// Returns whether the node confirms that it does not store a block.
+    #[doc(hidden)]
+    async fn lacks_block(&self, _cid: Cid) -> bool {
+        false
+    }
+
+    /// Returns whether the node has entry points of a DHT, and reaches none of its servers.
+    #[doc(hidden)]
+    fn is_outside_dht(&self) -> bool {
+        false
+    }
+
     /// Lists all direct and recursive pins.
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError>;
 

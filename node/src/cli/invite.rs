@@ -32,6 +32,14 @@ impl CommandContext {
         eprintln!(
             "The commands contain the cluster secret, with which anyone can join the cluster."
         );
+        for tag in config
+            .allocate_by
+            .iter()
+            .filter_map(|name| name.strip_prefix("tag:"))
+            .filter(|tag| *tag != "group")
+        {
+            eprintln!("The new peer gets no pins until its informer.tags.tags contains {tag:?}.");
+        }
         if is_local {
             eprintln!(
                 "The peer only listens on this machine; set cluster.listen_multiaddress to \
@@ -70,6 +78,16 @@ fn reachable(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, bool) {
     (others, is_only_local)
 }
 
+fn shell_word(text: &str) -> String {
+    match text
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b"-./:_".contains(&b))
+    {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// Returns the commands that create and start the new peer. With the Debian package, its unit starts
 /// the peer.
 fn commands(config: &Config, addresses: &[Multiaddr], has_unit: bool) -> String {
@@ -82,7 +100,10 @@ fn commands(config: &Config, addresses: &[Multiaddr], has_unit: bool) -> String 
     };
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let addresses = addresses.join(",");
-    let init = format!("ipfs-cluster-service init{ipfs}");
+    let shared = config.shared_variables().into_iter();
+    let shared =
+        String::from_iter(shared.map(|(name, value)| format!("{name}={} ", shell_word(&value))));
+    let init = format!("{shared}ipfs-cluster-service init{ipfs}");
     if !has_unit {
         return format!("{secret}{init}\nipfs-cluster-service daemon --bootstrap {addresses}");
     }

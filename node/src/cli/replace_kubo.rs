@@ -3,7 +3,7 @@
 //! While the peer runs, the command only copies. With a stopped peer, it copies the rest, checks each
 //! pin and then switches, so that the peer is down only briefly.
 //!
-//! **Invariants:** the command never changes Kubo. It calls Kubo dispensable only after it has found
+//! **Invariants:** the command never changes Kubo. It calls Kubo dispensable only after it has hashed
 //! every block of every pin in the new store.
 
 mod expected;

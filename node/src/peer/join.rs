@@ -1,14 +1,14 @@
 //! Joins the cluster of the bootstrap peers, or forms a new cluster.
 
+mod search;
+
 use std::{
-    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use futures::future::join_all;
 use ipfs_cluster_consensus::{Consensus, JoinError};
 use ipfs_cluster_control::config;
 use ipfs_cluster_protocol::{
@@ -19,19 +19,18 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{
     env::{Disk, Env, SerialExecutor},
     member_watch::ClusterIdentity,
-    net::{DialError, Net, Protocol, StreamOpenError, peerstore},
+    net::{Net, Protocol, StreamOpenError, peerstore},
 };
 use multiaddr::Multiaddr;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use self::search::Search;
 use super::{StartError, start::StartOptions};
 
 /// Time after which joining fails. A supervisor can then start the peer again.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which a peer without its state no longer tries to join its cluster again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time that known peers have to respond to a peer that was not a member of a cluster yet.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the peer dials unreachable bootstrap peers again.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -49,16 +48,16 @@ pub(super) struct Peerstore {
     disk: Arc<dyn Disk>,
     executor: SerialExecutor,
     /// Further peers in the configuration.
-    configured: Vec<Multiaddr>,
+    configured: Vec<PeerId>,
 }
 
 impl Peerstore {
-    pub(super) fn new(config: &config::Cluster, env: &Env) -> Self {
+    pub(super) fn new(config: &config::Config, env: &Env) -> Self {
         Self {
-            path: config.peerstore_file.clone(),
+            path: config.cluster.peerstore_file.clone(),
             disk: env.disk.clone(),
             executor: env.executors.serial_executor("peerstore"),
-            configured: config.peer_addresses.clone(),
+            configured: config.listed_peers(),
         }
     }
 
@@ -87,7 +86,7 @@ impl Peerstore {
             Ok(KnownCluster { peers, cluster })
         };
         let mut known = self.access(read).await;
-        known.peers.extend(peerstore::peers_of(&self.configured));
+        known.peers.extend(self.configured.iter().cloned());
         known.peers.retain(|peer| peer != local_peer);
         known
     }
@@ -123,16 +122,26 @@ pub(super) async fn join_or_form(
         peerstore.note_cluster(consensus, identity).await;
         return Ok(identity);
     }
-    if !options.bootstrap.is_empty() {
-        let deadline = Instant::now() + JOIN_TIMEOUT;
-        let via = dial_bootstrap(net, &options.bootstrap, deadline).await?;
-        let identity = consensus.join_cluster(&via, deadline).await?;
+    let known = peerstore.known_cluster(net.local_peer()).await;
+    let has_lost_log = consensus.has_lost_log().await.map_err(JoinError::from)?;
+    let mut search = Search::new(
+        consensus,
+        net,
+        &options.bootstrap,
+        known.cluster.is_none() && !has_lost_log,
+    );
+    search.dial().await?;
+    let joined = match known.cluster {
+        _ if options.start_empty && !search.only_joins() => None,
+        // The peerstore may list a cluster that the peer has left.
+        _ if search.has_bootstrap_peers() => search.run(&peerstore.configured).await?,
+        // The attempt to form a cluster fails, and describes the next steps.
+        _ if known.peers.is_empty() && has_lost_log => None,
+        Some(cluster) => Some(rejoin(consensus, cluster, &known.peers).await?),
+        None => search.run(&known.peers).await?,
+    };
+    if let Some(identity) = joined {
         peerstore.note_members(identity, &options.bootstrap).await;
-        return Ok(identity);
-    }
-    if !options.start_empty
-        && let Some(identity) = join_known_peers(consensus, net, peerstore).await?
-    {
         return Ok(identity);
     }
     let identity = consensus.form_cluster().await?;
@@ -140,50 +149,27 @@ pub(super) async fn join_or_form(
     Ok(identity)
 }
 
-/// Joins the cluster of the known peers. Returns `None` if this peer may form a new cluster, because
-/// neither the peer itself nor its known peers belong to one.
-///
-/// A member that lost its state would otherwise form a second cluster, and accept writes that the
-/// first one never sees.
-async fn join_known_peers(
+/// Joins the former cluster of a member that has lost its state. A second cluster would accept writes that
+/// the first one never sees.
+async fn rejoin(
     consensus: &Consensus,
-    net: &Net,
-    peerstore: &Peerstore,
-) -> Result<Option<ClusterIdentity>, StartError> {
-    let known = peerstore.known_cluster(net.local_peer()).await;
-    let former = known.cluster;
-    let Some(cluster) = former.or(cluster_of(net, &known.peers).await) else {
-        return Ok(None);
-    };
+    cluster: ClusterId,
+    peers: &[PeerId],
+) -> Result<ClusterIdentity, StartError> {
     let no_state = |reason: String| StartError::NoState { cluster, reason };
-    if known.peers.is_empty() {
-        if consensus.has_lost_log().await.map_err(JoinError::from)? {
-            // The attempt to form a cluster fails, and describes the next steps.
-            return Ok(None);
-        }
+    if peers.is_empty() {
         return Err(no_state("the cluster had no other member".to_owned()));
     }
-    tracing::warn!(%cluster, peers = ?known.peers, "joining cluster of known peers without state");
-    let deadline = Instant::now() + REJOIN_TIMEOUT;
-    let joined = match former {
-        Some(_) => consensus.rejoin_cluster(&known.peers, deadline).await,
-        None => consensus.join_cluster(&known.peers, deadline).await,
-    };
-    joined.map(Some).map_err(|e| no_state(e.to_string()))
-}
-
-/// Returns the cluster of the first peers that respond, or `None` if none of them belongs to one.
-async fn cluster_of(net: &Net, peers: &[PeerId]) -> Option<ClusterId> {
-    let responses = peers.iter().map(|peer| async move {
-        let opened = timeout(CONTACT_TIMEOUT, net.open(peer, Protocol::Join)).await;
-        opened.ok()?.ok()?.hello.cluster
-    });
-    join_all(responses).await.into_iter().flatten().next()
+    tracing::warn!(%cluster, ?peers, "joining cluster of known peers without state");
+    let joined = consensus
+        .rejoin_cluster(peers, Instant::now() + REJOIN_TIMEOUT)
+        .await;
+    joined.map_err(|e| no_state(e.to_string()))
 }
 
 /// Checks whether the bootstrap peers belong to another cluster. Returns an error text if this peer
 /// is also the only member of its cluster: its operator would wait for other peers in vain. In a
-/// larger cluster, the network layer only logs the rejected connection.
+/// larger cluster, the peer reports a problem.
 pub(super) async fn find_other_cluster(
     consensus: &Consensus,
     net: &Net,
@@ -225,8 +211,13 @@ pub(super) async fn find_other_cluster(
 
 /// Returns why a peer rejects this one, or `None` if it does not. Fails without a response.
 async fn rejection(net: &Net, address: &Multiaddr) -> Result<Option<HelloError>, String> {
-    let peer = net.dial(address.clone()).await;
-    let peer = peer.map_err(|e| e.to_string())?;
+    let peer = net
+        .peer_at(address.clone())
+        .await
+        .map_err(|e| e.to_string())?;
+    let Some(peer) = peer.filter(|peer| peer != net.local_peer()) else {
+        return Ok(None);
+    };
     match net.open(&peer, Protocol::Join).await {
         Ok(_) => Ok(None),
         Err(
@@ -242,36 +233,4 @@ async fn is_only_member(consensus: &Consensus) -> bool {
     // The list is empty until the state is loaded.
     let known = members.wait_for(|list| !list.members.is_empty()).await;
     known.is_ok_and(|list| list.members.len() == 1)
-}
-
-/// Returns the reachable bootstrap peers.
-async fn dial_bootstrap(
-    net: &Net,
-    bootstrap: &[Multiaddr],
-    deadline: Instant,
-) -> Result<Vec<PeerId>, StartError> {
-    loop {
-        let mut found = BTreeSet::new();
-        let mut failed = None;
-        for address in bootstrap {
-            match net.dial(address.clone()).await {
-                Ok(peer) => drop(found.insert(peer)),
-                Err(e) => {
-                    tracing::warn!(%address, error = %e, "failed to reach bootstrap address");
-                    failed = Some(e);
-                }
-            }
-        }
-        match failed {
-            Some(e) if found.is_empty() => {
-                if Instant::now() + DIAL_RETRY_DELAY >= deadline
-                    || matches!(e, DialError::WrongSecret { .. } | DialError::BadAddress(_))
-                {
-                    return Err(StartError::Bootstrap(e));
-                }
-                sleep(DIAL_RETRY_DELAY).await;
-            }
-            _ => return Ok(found.into_iter().collect()),
-        }
-    }
 }

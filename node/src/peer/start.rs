@@ -98,6 +98,10 @@ async fn start_components(
     options: StartOptions,
     opened: &mut Option<Consensus>,
 ) -> Result<RunningPeer, StartError> {
+    config
+        .check_first_start(&env)
+        .await
+        .map_err(StartError::Config)?;
     let env = env.with_reserves(data_directories(&config));
     let data_disk = DataDisk::of(&config);
     match &data_disk {
@@ -119,6 +123,7 @@ async fn start_components(
     };
     let consensus = Consensus::open(consensus, env.clone(), Arc::new(net.clone())).await?;
     *opened = Some(consensus.clone());
+    consensus.set_cluster_name(config.go_keys.cluster_name.clone());
     let wanted = AllocatedPins {
         consensus: consensus.clone(),
         local_peer: net.local_peer().clone(),
@@ -134,7 +139,7 @@ async fn start_components(
     }
     let (failed, failures) = mpsc::channel(1);
     watch_bootstrap_peers(&mut workers, &consensus, &net, &options.bootstrap, &failed);
-    let peerstore = join::Peerstore::new(&config.cluster, &env);
+    let peerstore = join::Peerstore::new(&config, &env);
     let identity = join::join_or_form(&consensus, &net, &options, &peerstore).await?;
     tracing::info!(
         cluster = %identity.cluster, epoch = %identity.epoch,
@@ -283,6 +288,16 @@ impl Components {
         workers.spawn("members", self.clone().follow_members());
         workers.spawn("pin count", self.cluster.clone().run_pin_counter());
         workers.spawn("observer", self.cluster.clone().run_observer());
+        workers.spawn(
+            "membership checks",
+            self.cluster.clone().run_membership_checks(&self.config),
+        );
+        workers.spawn(
+            "notifications",
+            self.cluster
+                .clone()
+                .run_notifications(&self.config, &self.env),
+        );
         workers.spawn("stall checks", self.cluster.clone().run_stall_checks());
         workers.spawn("announcements", self.cluster.clone().run_announcements());
         workers.spawn("epoch alert", self.cluster.clone().run_epoch_alert());
@@ -328,6 +343,10 @@ impl Components {
         monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_tracker(inbox, &mut workers);
         self.start_verification(&mut workers);
+        workers.spawn(
+            "own checks",
+            self.cluster.clone().run_own_checks(self.config.clone()),
+        );
         workers.spawn("replica index", self.cluster.clone().run_replica_index());
         let repair = repair::run(
             self.cluster.clone(),

@@ -106,6 +106,9 @@ pub struct PinCopies {
     pub required: u32,
     /// Reason for the lack of copies. Empty if none is known.
     pub error: String,
+    /// Number of copies that their peers still read. Only present if `copies` counts hashed copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hashing: Option<u32>,
 }
 
 impl PinCopies {
@@ -150,6 +153,7 @@ impl PinCopies {
             copies,
             required,
             error,
+            hashing: None,
         }
     }
 }

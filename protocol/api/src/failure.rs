@@ -14,6 +14,8 @@ use super::time::{format_go_duration, parse_go_duration};
 pub const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 /// Text of [`PinFailure::AboveQuota`] without its number.
 pub const ABOVE_QUOTA: &str = "content is larger than the remaining quota";
+/// Name of the denylist that applies on all peers.
+pub const CLUSTER_LIST: &str = "the denylist of the cluster";
 const TOO_LARGE: &str = "content is larger than max-size";
 const STALLED: &str = "no progress for ";
 const SEARCH: &str = "; found ";
@@ -86,6 +88,13 @@ impl PinFailure {
     #[must_use]
     pub fn is_above_limit(&self) -> bool {
         matches!(self, Self::TooLarge(_) | Self::AboveQuota(_))
+    }
+
+    /// Returns whether any other peer would fail in the same way.
+    #[must_use]
+    pub fn concerns_all_peers(&self) -> bool {
+        self.is_above_limit()
+            || matches!(self, Self::Denied { list, .. } if list.starts_with(CLUSTER_LIST))
     }
 
     /// Returns the failure without the result of its search.

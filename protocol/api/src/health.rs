@@ -41,7 +41,7 @@ pub struct RepairReport {
 pub struct RepairPeer {
     /// Peer ID.
     pub peer: PeerId,
-    /// `down`, `grace`, `draining` or `removed`.
+    /// `down`, `grace`, `store_broken`, `draining` or `removed`.
     pub state: String,
     /// Start of this state.
     pub since: Time,

@@ -419,6 +419,28 @@ pub enum ProblemCode {
     CatalogTooLarge,
     /// Visitors of a preview get an error.
     Preview,
+    /// The IPFS node of a peer accepts no writes.
+    IpfsUnwritable,
+    /// Two peers use the same IPFS node.
+    SharedStore,
+    /// Pins wait on a peer that makes no progress.
+    QueueStalled,
+    /// The embedded node of a peer reaches no server of the DHT.
+    DhtUnreachable,
+    /// A part of sharded content has no pin.
+    ShardsMissing,
+    /// A peer has repaired damage within the last day.
+    DamageRepaired,
+    /// A peer meets another cluster with the same secret.
+    OtherCluster,
+    /// Members have different pins after the same writes.
+    HistoryDiffers,
+    /// Members have different values of a key that should agree.
+    SettingsDiffer,
+    /// A key of Go IPFS Cluster about trust or the place of data has no effect.
+    IgnoredKey,
+    /// A peer fails to send a notification.
+    Notifications,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -426,7 +448,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 36] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -452,6 +474,17 @@ impl ProblemCode {
         Self::CatalogStale,
         Self::CatalogTooLarge,
         Self::Preview,
+        Self::IpfsUnwritable,
+        Self::SharedStore,
+        Self::QueueStalled,
+        Self::DhtUnreachable,
+        Self::ShardsMissing,
+        Self::DamageRepaired,
+        Self::OtherCluster,
+        Self::HistoryDiffers,
+        Self::SettingsDiffer,
+        Self::IgnoredKey,
+        Self::Notifications,
     ];
 
     /// Returns the name in the API.
@@ -481,6 +514,17 @@ impl ProblemCode {
             Self::CatalogStale => "catalog_stale",
             Self::CatalogTooLarge => "catalog_too_large",
             Self::Preview => "preview",
+            Self::IpfsUnwritable => "ipfs_unwritable",
+            Self::SharedStore => "shared_store",
+            Self::QueueStalled => "queue_stalled",
+            Self::DhtUnreachable => "dht_unreachable",
+            Self::ShardsMissing => "shards_missing",
+            Self::DamageRepaired => "damage_repaired",
+            Self::OtherCluster => "other_cluster",
+            Self::HistoryDiffers => "history_differs",
+            Self::SettingsDiffer => "settings_differ",
+            Self::IgnoredKey => "ignored_key",
+            Self::Notifications => "notifications",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

@@ -53,8 +53,15 @@ pub const LEVEL_TENANTS: u32 = 12;
 pub const LEVEL_PREVIEWS: u32 = 13;
 /// Feature level from which the cluster publishes catalogs for followers.
 pub const LEVEL_CATALOGS: u32 = 14;
+/// Feature level from which pins grow to their maximum number of copies.
+#[doc(hidden)]
+pub const LEVEL_GROWTH: u32 = 15;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = Kind::LEVEL_MAX;
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_GROWTH {
+    Kind::LEVEL_MAX
+} else {
+    LEVEL_GROWTH
+};
 
 /// Format of the body of a log entry, on disk and between peers.
 pub const ENTRY_FORMAT: Format = Format(2);
@@ -422,6 +429,18 @@ pub enum Command {
     Claim(ClaimCommand),
     /// Acts for the tenant with this name.
     Tenant(String, TenantAction),
+    /// Adds holders to a pin, and raises its number of copies up to the maximum factor.
+    AddCopies {
+        /// Number of the pin.
+        #[serde(rename = "q")]
+        seq: PinSeq,
+        /// Revision of the pin for which the leader selected the peers.
+        #[serde(rename = "i")]
+        if_rev: Rev,
+        /// New holders.
+        #[serde(rename = "p")]
+        peers: Vec<PeerId>,
+    },
 }
 
 /// Maintenance of a member.
@@ -490,6 +509,7 @@ impl Command {
             Self::AddRequest { .. } | Self::RemoveRequest { .. } => LEVEL_REQUESTS,
             Self::RecordSizes { .. } => LEVEL_SIZES,
             Self::RecordCopies { .. } => LEVEL_COPIES,
+            Self::AddCopies { .. } => LEVEL_GROWTH,
             Self::SetMaintenance { .. }
             | Self::SetRepairPause { .. }
             | Self::RemoveExpiredPins { .. }

@@ -62,6 +62,8 @@ pub enum Mutation {
     FollowerUnpinsAtOnce,
     /// The leader raises the feature level although a member lacks it.
     LevelRaisedEarly,
+    /// A peer does not check its IPFS node between the periodic comparisons.
+    StoreUnchecked,
 }
 
 thread_local! {

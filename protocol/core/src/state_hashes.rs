@@ -36,7 +36,8 @@ pub struct StateHash {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "state of this peer differs from {} at log entry {index} (hash {local_hash:016x} instead of \
-     {majority_hash:016x}): the disk or the memory is faulty, or the versions are incompatible; run \
+     {majority_hash:016x}): a peer has returned from an old snapshot of its machine, the disk or the \
+     memory is faulty, or the versions are incompatible; save the pins of this peer with `state export`, run \
      `ipfs-cluster-service state cleanup`, then start this peer with `daemon --bootstrap` and the address \
      of another peer to copy its state",
     list(.majority)
@@ -129,6 +130,18 @@ impl StateHashes {
             }
         }
         Ok(())
+    }
+
+    /// Returns the members whose latest comparable hash differs, also if they are no majority.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn differing(&self) -> BTreeSet<PeerId> {
+        let differs = |theirs: &StateHash| Some(self.hash_at(theirs.index)? != theirs.hash);
+        let found = self
+            .members
+            .iter()
+            .filter(|(_, hashes)| hashes.iter().rev().find_map(differs) == Some(true));
+        found.map(|(peer, _)| peer.clone()).collect()
     }
 
     /// Returns the hash of this peer after an entry, if known. Entries without commands do not

@@ -101,6 +101,17 @@ impl Sample {
             RpcRequest::NameSecrets(vec![SealingSecret([7; 32])]),
             RpcRequest::Announcements,
             RpcRequest::DhtServers,
+            RpcRequest::HashCopy {
+                seq: PinSeq(self.number),
+                rev: Rev(1),
+                age_ms: self.number,
+            },
+            RpcRequest::Notices(Box::new(Notices {
+                from: self.peer(),
+                urls: (self.text.clone(), String::new()),
+                problems: Vec::new(),
+                sent: Vec::new(),
+            })),
             RpcRequest::Announcement { cid: self.cid() },
             RpcRequest::Acme(AcmeRequest::Certificate {
                 directory: self.text.clone(),
@@ -152,6 +163,8 @@ impl Sample {
                 error: self.text.clone(),
             })),
             RpcResponse::DhtServers(vec![self.text.clone()]),
+            RpcResponse::Confirmation(Confirmation::Unknown(self.text.clone())),
+            RpcResponse::Notices(Vec::new(), true),
             RpcResponse::Certificate(SharedCertificate {
                 pem: self.maybe(SecretPem(self.text.clone())),
                 ..SharedCertificate::default()
@@ -388,6 +401,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
         RpcRequest::NameSecrets(_) | RpcRequest::Verify { .. } | RpcRequest::Damage { .. } => {}
         RpcRequest::Announcements | RpcRequest::DhtServers => {}
+        RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
@@ -396,7 +410,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) | RpcResponse::NameSecrets(_) => {}
         RpcResponse::Announcement(_) | RpcResponse::Certificate(_) | RpcResponse::Balance(_) => {}
         RpcResponse::Announcements(_) | RpcResponse::DhtServers(_) => {}
-        RpcResponse::Verification(_) => {}
+        RpcResponse::Verification(_) | RpcResponse::Confirmation(_) | RpcResponse::Notices(..) => {}
     }
     match w {
         WriteRequest::Pin { .. } | WriteRequest::Update { .. } | WriteRequest::Unpin { .. } => {}

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::RpcResponse;
 use crate::{
     id::{Cid, LogIndex},
     time::Timestamp,
@@ -61,4 +62,17 @@ pub enum Confirmation {
     Reading,
     /// The copy does not count for this reason, but its blocks may be the last ones.
     Unknown(String),
+}
+
+impl Confirmation {
+    /// Returns the response to `HasPin`.
+    #[must_use]
+    pub fn into_bool(self) -> RpcResponse {
+        match self {
+            Self::Hashed => RpcResponse::Bool(true),
+            Self::Absent => RpcResponse::Bool(false),
+            Self::Reading => RpcResponse::Error("the copy is not hashed yet".to_owned()),
+            Self::Unknown(reason) => RpcResponse::Error(reason),
+        }
+    }
 }

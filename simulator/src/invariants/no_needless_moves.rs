@@ -1,7 +1,7 @@
 //! Repair moves pins only from peers that are down, draining or removed, and not cordoned.
-//! The check pauses during a balance.
+//! The check pauses during a balance. It skips pins that grow, and those whose holders have failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId, PinSeq, Rev},
@@ -38,6 +38,8 @@ pub(super) struct NoNeedlessMoves {
     pins: BTreeMap<PinSeq, Pin>,
     /// Time of the last request for a claim on each shared CID.
     claimed_at: BTreeMap<Cid, Micros>,
+    broken_stores: BTreeSet<PeerId>,
+    failing: BTreeSet<PinSeq>,
 }
 
 impl NoNeedlessMoves {
@@ -57,7 +59,8 @@ impl NoNeedlessMoves {
         let now = Timestamp(interpose::wall_clock_ms(view.at) + CORDON_SLACK_MS);
         let stays = |peer: &PeerId| {
             let mut known = [self.members.get(peer), members.get(peer)].into_iter();
-            known.all(|member| member.is_some_and(|member| keeps_pins(member, now)))
+            !self.broken_stores.contains(peer)
+                && known.all(|member| member.is_some_and(|member| keeps_pins(member, now)))
         };
         let is_balancing = view.state_header.balance_since.is_some();
         self.expects_balance &= self.was_balancing || !is_balancing;
@@ -73,7 +76,9 @@ impl NoNeedlessMoves {
                 continue;
             }
             let is_new = |peer: &&PeerId| !before.allocations.contains(*peer);
-            let lacks_none = before.allocations.len() >= before.target_copies as usize;
+            let lacks_none = before.allocations.len()
+                >= pin.target_copies.max(before.target_copies) as usize
+                && !self.failing.contains(&pin.seq);
             if let Some(peer) = pin.allocations.iter().find(is_new)
                 && lacks_none
                 && before.allocations.iter().all(stays)
@@ -107,6 +112,14 @@ impl Invariant for NoNeedlessMoves {
             Observation::State { view, .. } => self.sample(view),
             Observation::ClaimRequested { cid, at } => {
                 self.claimed_at.insert(*cid, *at);
+                Ok(())
+            }
+            Observation::StoreBroken(peer) => {
+                self.broken_stores.insert(peer.clone());
+                Ok(())
+            }
+            Observation::PinsFailing(seqs) => {
+                self.failing.extend(seqs);
                 Ok(())
             }
             Observation::BalanceRequested => {

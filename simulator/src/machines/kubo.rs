@@ -107,6 +107,10 @@ impl RunningNode {
         }
     }
 
+    pub(crate) fn fault(&self) -> IpfsFault {
+        self.lock().fault
+    }
+
     /// Sets the fault of the responses.
     pub fn set_fault(&self, fault: IpfsFault) {
         self.lock().fault = fault;
@@ -209,7 +213,10 @@ async fn forward(client: ByteStream, server: ByteStream, running: RunningNode) {
     let forward_responses = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         while let Ok(len @ 1..) = responses.read(&mut buffer).await {
-            let fault = running.lock().fault;
+            while running.fault() == IpfsFault::Hung {
+                tokio::time::sleep(SLOW).await;
+            }
+            let fault = running.fault();
             match fault {
                 IpfsFault::Slow => tokio::time::sleep(SLOW).await,
                 IpfsFault::Corrupting => corrupt(&mut buffer[..len]),

@@ -358,12 +358,13 @@ impl PeerProgram {
         A: std::str::FromStr<Err: std::fmt::Display>,
     {
         let first = &self.cluster.initial_peers;
-        let early = self.run_number == 1 && first.contains(&self.host);
+        let one_list = self.cluster.peer_config.one_list;
+        let early = !one_list && self.run_number == 1 && first.contains(&self.host);
         let via = if early { first.get(..1) } else { None };
         let others = via
             .unwrap_or(first)
             .iter()
-            .filter(|host| **host != self.host);
+            .filter(|host| one_list || **host != self.host);
         let addresses = others.filter_map(|host| self.cluster.address(*host));
         let parsed = addresses.map(|text| text.parse().map_err(|e| format!("{text}: {e}")));
         parsed.collect()

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Run, violated};
 use crate::{
-    disk::{BlockDamage, Crash, DiskFaults},
+    disk::{BlockDamage, Crash, DiskFaults, SimDisk},
     history::RequestKind,
     invariants::Violation,
     network::Link,
@@ -92,6 +92,12 @@ impl Run {
             }
             Fault::SyncError { peer, count } => {
                 let peers = self.set_disk_faults(peer, |disk| disk.failing_syncs = *count);
+                observed.extend(
+                    peers
+                        .iter()
+                        .filter_map(|peer| self.cluster.id(*peer))
+                        .map(Observation::StoreBroken),
+                );
                 format!("the next {count} syncs of peers {peers:?} fail")
             }
             Fault::Clock {
@@ -116,21 +122,43 @@ impl Run {
                     observed.push(Observation::PinsLost { peer });
                 }
                 self.set_ipfs_fault(peer, *fault)?;
+                self.note_broken_store(peer)?;
                 format!("Kubo node of peer {peer}: {fault:?}")
             }
             Fault::Wipe { peer } => {
                 let mut peers = self.resolve(peer);
                 peers.retain(|peer| !self.is_required_voter(*peer));
-                self.exclude_last_copies(&self.embedded(&peers));
-                self.stop(&peers, Crash::PowerLoss);
-                for peer in &peers {
-                    if let Some(host) = self.sim.host(*peer) {
-                        host.disk().wipe();
-                    }
-                    observed.push(Observation::DiskLost { peer: *peer });
-                }
-                self.start(&peers)?;
+                self.replace_disks(&peers, SimDisk::wipe)?;
                 format!("peers {peers:?} restart with an empty disk")
+            }
+            Fault::ReadOnlyStore { peer, on } => {
+                let peers = self.resolve(peer);
+                for peer in &peers {
+                    self.set_read_only(*peer, *on);
+                    self.note_broken_store(*peer)?;
+                }
+                format!("stores of peers {peers:?} are read-only: {on}")
+            }
+            Fault::Snapshot { peer } => {
+                let peers = self.resolve(peer);
+                for host in peers.iter().filter_map(|peer| self.sim.host(*peer)) {
+                    host.disk().take_snapshot(self.sim.now());
+                }
+                format!("operators take snapshots of peers {peers:?}")
+            }
+            Fault::Rollback { peer } => {
+                let mut peers = self.resolve(peer);
+                let is_fair =
+                    self.is_calm() && self.observer.statuses(&self.active_peers).is_some();
+                peers.retain(|peer| is_fair && !self.is_required_voter(*peer));
+                self.replace_disks(&peers, SimDisk::roll_back)?;
+                format!("peers {peers:?} return to their snapshots")
+            }
+            Fault::CountCopies => {
+                if let Some(message) = self.find_missing_copy(true) {
+                    return Err(violated("broken-stores-replaced", message));
+                }
+                "each pin has its copies in working stores".to_owned()
             }
             Fault::AddPeer => {
                 let joins = self.joiners.pop_front();
@@ -419,6 +447,19 @@ impl Run {
         Ok(())
     }
 
+    /// Restarts peers with disks that have lost data.
+    fn replace_disks(&mut self, peers: &[HostId], change: fn(&SimDisk)) -> Result<(), Violation> {
+        self.exclude_last_copies(&self.embedded(peers));
+        self.stop(peers, Crash::PowerLoss);
+        for peer in peers {
+            if let Some(host) = self.sim.host(*peer) {
+                change(host.disk());
+            }
+            self.observe(Observation::DiskLost { peer: *peer })?;
+        }
+        self.start(peers)
+    }
+
     fn stop(&mut self, peers: &[HostId], kind: Crash) {
         for peer in peers {
             self.sim.crash_host(*peer, kind, kind == Crash::PowerLoss);
@@ -433,6 +474,18 @@ impl Run {
 
     /// Restores links, disks, clocks and Kubo nodes, and starts all stopped hosts.
     pub(super) fn end_all_faults(&mut self) -> Result<(), Violation> {
+        for peer in 1..=self.observer.peers().len() {
+            self.set_read_only(peer, false);
+        }
+        self.end_faults_of_machines()?;
+        for peer in self.kubos.keys().copied().collect::<Vec<_>>() {
+            self.set_ipfs_fault(peer, IpfsFault::None)?;
+        }
+        Ok(())
+    }
+
+    /// Ends all faults except those of the IPFS nodes.
+    pub(super) fn end_faults_of_machines(&mut self) -> Result<(), Violation> {
         let without_loss = |link: Link| Link {
             loss_ppm: 0,
             reset_ppm: 0,
@@ -467,11 +520,7 @@ impl Run {
         if let Some((_, gateway)) = &self.gateway {
             gateway.end_faults();
         }
-        self.start(&peers)?;
-        for peer in self.kubos.keys().copied().collect::<Vec<_>>() {
-            self.set_ipfs_fault(peer, IpfsFault::None)?;
-        }
-        Ok(())
+        self.start(&peers)
     }
 
     pub(super) fn start(&mut self, hosts: &[HostId]) -> Result<(), Violation> {

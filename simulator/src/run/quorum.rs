@@ -42,6 +42,7 @@ impl QuorumWatch {
             Fault::Crash { .. }
             | Fault::Shutdown { .. }
             | Fault::Wipe { .. }
+            | Fault::Rollback { .. }
             | Fault::DamageBlocks { .. } => {}
             _ => return,
         }
@@ -50,12 +51,16 @@ impl QuorumWatch {
 }
 
 impl Run {
-    /// Starts the check before a removal, if the cluster can keep its quorum.
-    pub(super) fn watch_quorum(&mut self) {
-        let is_calm = !self.quorum.has_partition
+    pub(super) fn is_calm(&self) -> bool {
+        !self.quorum.has_partition
             && !self.quorum.is_impaired
             && self.wiped_peers.is_empty()
-            && self.leaving_members().is_empty();
+            && self.leaving_members().is_empty()
+    }
+
+    /// Starts the check before a removal, if the cluster can keep its quorum.
+    pub(super) fn watch_quorum(&mut self) {
+        let is_calm = self.is_calm();
         let Some(status) = self.observer.latest_status(&self.active_peers) else {
             return;
         };

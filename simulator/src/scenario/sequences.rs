@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{Fault, Scenario, Target, TimedFault};
+use super::{Fault, IpfsFault, Scenario, Target, TimedFault};
 use crate::{
     disk::{BlockDamage, Crash},
     world::{HostId, Rng},
@@ -141,7 +141,7 @@ impl Sequences<'_> {
     fn add_sequence(&mut self) {
         let mut factors = self.scenario.workload.replication.iter();
         let has_siblings = factors.any(|(_, max)| *max != 1);
-        match self.rng.in_range(0, 11) {
+        match self.rng.in_range(0, 14) {
             0..=3 if has_siblings => self.silent_damage(),
             0 | 7 | 8 => self.upload_after_crash(),
             1 | 5 => self.removal_of_lost_peer(),
@@ -149,6 +149,8 @@ impl Sequences<'_> {
             6 => self.departure_of_two(),
             9 => self.restarts_during_sharded_upload(),
             10 => self.departure_with_denied_content(),
+            12 | 13 => self.broken_store(),
+            14 => self.return_to_snapshot(),
             _ => self.disk_loss_after_upload(),
         }
         self.then(LATER, Fault::CollectGarbage { peer: Target::All });
@@ -173,6 +175,44 @@ impl Sequences<'_> {
             3 => self.then(SOON, Fault::Repin { files: 8 }),
             _ => self.depart(SOON, other),
         }
+    }
+
+    /// Breaks the IPFS node of a running peer between two uploads. The fault may last until the end.
+    fn broken_store(&mut self) {
+        let (mut broken, other) = self.two_peers();
+        let kubos = Vec::from_iter(self.scenario.peers_with_kubo());
+        broken = self.rng.pick(&kubos).copied().unwrap_or(broken);
+        let peer = || Target::Peer(broken);
+        let ipfs = |fault| Fault::Ipfs {
+            peer: peer(),
+            fault,
+        };
+        let read_only = |on| Fault::ReadOnlyStore { peer: peer(), on };
+        let (start, end) = match self.rng.in_range(0, if kubos.is_empty() { 0 } else { 3 }) {
+            0 => (read_only(true), read_only(false)),
+            1 if !std::mem::replace(&mut self.has_wiped, true) => {
+                (ipfs(IpfsFault::RepoLost), ipfs(IpfsFault::None))
+            }
+            2 => (ipfs(IpfsFault::Hung), ipfs(IpfsFault::None)),
+            _ => (ipfs(IpfsFault::Down), ipfs(IpfsFault::None)),
+        };
+        self.upload(SOON, other, false);
+        self.then(SETTLED, start);
+        self.upload(SOON, other, false);
+        if !self.one_in(3) {
+            self.then(LATER, end);
+        }
+    }
+
+    fn return_to_snapshot(&mut self) {
+        let (restored, other) = self.two_peers();
+        let peer = Target::Peer(restored);
+        self.then(SOON, Fault::Snapshot { peer: peer.clone() });
+        self.upload(SOON, other, false);
+        if self.one_in(2) {
+            self.restart(SETTLED, restored);
+        }
+        self.then(LATER, Fault::Rollback { peer });
     }
 
     /// Removes a peer before the cluster notices the crash of another one.

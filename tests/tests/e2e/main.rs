@@ -10,6 +10,7 @@ mod claims;
 mod client;
 mod conformance;
 mod content;
+mod copied_machines;
 mod crash_content;
 mod dag_import;
 mod damage;
@@ -23,6 +24,7 @@ mod events;
 mod explain;
 mod export;
 mod followers;
+mod formation;
 mod full_disk;
 mod handwritten;
 mod hints;
@@ -40,6 +42,7 @@ mod loss;
 mod maintenance;
 mod membership;
 mod names;
+mod notifications;
 mod operations;
 mod origins;
 mod other_cluster;
@@ -64,6 +67,7 @@ mod sizes;
 mod slow_links;
 mod startup_errors;
 mod stored_data;
+mod stores;
 mod tenants;
 mod timing;
 mod traces;
@@ -102,4 +106,10 @@ async fn get(peer: &Peer, path: &str) -> serde_json::Value {
     let response = peer.request("GET", path).await.unwrap();
     assert_eq!(response.status, 200, "{path}: {response:?}");
     response.json().unwrap()
+}
+
+/// Waits until a peer reports a problem.
+async fn until_problem(peer: &Peer, code: &str) {
+    peer.wait_for_ctl(&["--enc", "json", "overview"], &format!("\"{code}\""))
+        .await;
 }

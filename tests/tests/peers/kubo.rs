@@ -41,6 +41,14 @@ impl KuboDaemon {
         Self::start(|config| config["Routing"]["Type"] = json!("none"))
     }
 
+    /// Starts a node without connections, with its RPC at this address.
+    pub(crate) fn at(address: &str) -> Self {
+        Self::start(|config| {
+            config["Routing"]["Type"] = json!("none");
+            config["Addresses"]["API"] = json!(address);
+        })
+    }
+
     /// Starts a node that other nodes reach only over WebSocket.
     pub(crate) fn with_websocket() -> Self {
         Self::start(|config| {

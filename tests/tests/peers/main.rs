@@ -29,6 +29,7 @@ mod origins;
 mod pebble;
 mod public_network;
 mod replace_kubo;
+mod stores;
 mod tenants;
 mod unixfs_importer;
 mod uploads;
@@ -174,6 +175,17 @@ const TESTS: &[(&str, &str, fn())] = &[
         "damaged_copy_on_kubo_is_repaired",
         KUBO,
         verify::repair_kubo,
+    ),
+    (
+        "pins_of_dead_kubo_get_other_holders",
+        KUBO,
+        stores::one_of_three_dies,
+    ),
+    ("empty_kubo_counts_as_no_copy", KUBO, stores::returns_empty),
+    (
+        "upload_replaces_damaged_block_of_kubo",
+        KUBO,
+        stores::upload_over_damaged_block,
     ),
     ("file_cids_match_kubo", PYTHON, libkubo::compare_file_cids),
     (

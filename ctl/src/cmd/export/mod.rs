@@ -132,7 +132,7 @@ struct ExportReport {
     new: Written,
     #[serde(flatten)]
     incomplete: IncompletePins,
-    #[serde(skip)]
+    /// Whether the export contains archives that this run has not hashed.
     has_earlier_archives: bool,
     #[serde(skip)]
     elapsed: String,

@@ -24,6 +24,8 @@ use crate::{
 const CIDS_BYTES_MAX: usize = 2560;
 /// Number of concurrent requests.
 const CONCURRENT_QUERIES: usize = 16;
+/// Number of concurrent requests that let peers hash copies.
+pub(super) const CONCURRENT_HASH_QUERIES: usize = 6;
 /// Minimum time between two checks of all open pins.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of pins in [`Copies::not_found`].
@@ -38,7 +40,7 @@ pub(super) struct Copies {
     pub(super) fetching: u64,
     /// Number of pins whose content no peer could fetch.
     pub(super) missing: u64,
-    /// Sharded pins whose copies an older peer cannot count.
+    /// Pins whose copies an older peer cannot count or hash.
     pub(super) unchecked: u64,
     /// Pins whose content no peer could fetch, up to a maximum number.
     pub(super) not_found: Vec<MissingPin>,
@@ -68,22 +70,50 @@ pub(super) struct MissingPin {
 }
 
 impl CommandContext {
-    /// Checks the copies of different pins until no pin is being fetched, or until a time. With `retries`, a
+    /// Returns the copies of pins as soon as their peers have hashed them.
+    pub(super) async fn wait_for_hashes(
+        &self,
+        mut cids: Vec<Cid>,
+    ) -> Result<Vec<PinCopies>, Error> {
+        let mut done = Vec::new();
+        loop {
+            let mut pins = self
+                .client
+                .hashed_copies(&cids, CopiesGoal::Minimum, self.started_at.elapsed())
+                .await?;
+            let is_open =
+                |pin: &mut PinCopies| pin.state != CopiesState::Enough && pin.hashing > Some(0);
+            cids = pins.extract_if(.., is_open).map(|pin| pin.cid).collect();
+            done.append(&mut pins);
+            if cids.is_empty() {
+                return Ok(done);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Checks the copies of different pins until no pin is being fetched, or until a time. For a verdict, the peers
+    /// hash their copies, and a
     /// failed pin gets another attempt before it counts as not found.
     pub(super) async fn check_copies(
         &self,
         all: &[Box<[u8]>],
         until: Option<Instant>,
-        retries: bool,
+        for_verdict: bool,
     ) -> Result<Copies, CommandError> {
         let bar = progress_bar("{spinner} {human_pos} of {human_len} pins are safe {elapsed}");
         bar.set_length(all.len() as u64);
         let (mut safe, mut open) = (Copies::default(), all.to_vec());
-        let mut retried = retries.then(HashSet::new);
+        // Peers forget their hashes after an hour, so a second request would read a large import again.
+        let mut unhashed = HashSet::from_iter(all.iter().filter(|_| for_verdict).map(|cid| &**cid));
+
+        let mut retried = for_verdict.then(HashSet::new);
         loop {
             let started_at = Instant::now();
             let is_whole = open.len() == all.len();
-            let round = self.check_round(&open, &mut safe, &mut retried).await?;
+            let round = self
+                .check_round(&open, &mut safe, &mut retried, &mut unhashed)
+                .await?;
             let mut copies = round.unsafe_pins;
             open = round.open;
             bar.set_position(safe.safe);
@@ -91,8 +121,10 @@ impl CommandContext {
             // A safe pin may have been removed since, or have lost its peer.
             if copies.fetching == 0 && !is_whole {
                 (safe, open) = (Copies::default(), all.to_vec());
+
                 continue;
             }
+
             if copies.fetching == 0 || until.is_some_and(|until| Instant::now() >= until) {
                 bar.finish_and_clear();
                 copies.safe = safe.safe;
@@ -113,18 +145,38 @@ impl CommandContext {
         cids: &[Box<[u8]>],
         safe: &mut Copies,
         retried: &mut Option<HashSet<Box<[u8]>>>,
+        unhashed: &mut HashSet<&[u8]>,
     ) -> Result<Round, CommandError> {
-        let queries = stream::iter(chunks_of_cids(cids))
-            .map(async |cids| self.client.copies(&cids, CopiesGoal::All).await);
-        let mut queries = std::pin::pin!(queries.buffer_unordered(CONCURRENT_QUERIES));
+        let (new, hashed): (Cids, Cids) = cids
+            .iter()
+            .cloned()
+            .partition(|cid| unhashed.contains(&**cid));
+        let chunks = chunks_of_cids(&new).map(|cids| (cids, true));
+        let chunks = chunks.chain(chunks_of_cids(&hashed).map(|cids| (cids, false)));
+        let queries = stream::iter(chunks).map(async |(cids, hashes)| match hashes {
+            true => {
+                self.client
+                    .hashed_copies(&cids, CopiesGoal::All, self.started_at.elapsed())
+                    .await
+            }
+            false => self.client.copies(&cids, CopiesGoal::All).await,
+        });
+        let concurrency = if new.is_empty() {
+            CONCURRENT_QUERIES
+        } else {
+            CONCURRENT_HASH_QUERIES
+        };
+        let mut queries = std::pin::pin!(queries.buffer_unordered(concurrency));
         let mut round = Round::default();
         while let Some(pins) = queries.try_next().await? {
             for mut pin in pins {
+                let cid = pin.cid.0.to_bytes().into_boxed_slice();
                 if pin.state == CopiesState::Enough {
+                    unhashed.remove(&*cid);
                     safe.add(pin);
                     continue;
                 }
-                let cid = pin.cid.0.to_bytes().into_boxed_slice();
+
                 if matches!(pin.state, CopiesState::Missing | CopiesState::Failing)
                     && retried.as_mut().is_some_and(|all| all.insert(cid.clone()))
                 {

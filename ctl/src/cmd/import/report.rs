@@ -94,11 +94,6 @@ impl ImportReport {
         let Some(copies) = &self.copies else {
             return steps;
         };
-        if self.complete == Some(true) && self.unchanged + self.raised > 0 {
-            steps.push(
-                "to hash the copies that existed before, run `ipfs-cluster-ctl verify --wait`",
-            );
-        }
         if self.other_labels > 0 {
             steps.push("keep a list of the source for the other names and metadata");
         }
@@ -157,10 +152,12 @@ impl ImportReport {
     }
 }
 
-fn copies_text(copies: &Copies) -> String {
+fn copies_text(copies: &Copies, is_hashed: bool) -> String {
+    let state = if is_hashed { "safe" } else { "reported" };
     let [safe, fetching, missing] =
         [copies.safe, copies.fetching, copies.missing].map(format_count);
-    let mut text = format!("copies: {safe} safe, {fetching} still fetching, {missing} not found\n");
+    let mut text =
+        format!("copies: {safe} {state}, {fetching} still fetching, {missing} not found\n");
     let groups = copies.pins_by_copies.iter().rev().map(|(copies, pins)| {
         count_if_any(
             *pins,
@@ -171,7 +168,7 @@ fn copies_text(copies: &Copies) -> String {
         let _ = writeln!(text, "pins now: {groups}");
     }
     if copies.unchecked > 0 {
-        let _ = writeln!(text, "sharded pins not checked: {}", copies.unchecked);
+        let _ = writeln!(text, "pins not checked: {}", copies.unchecked);
     }
     for pin in &copies.not_found {
         let line = format!("not found: {} {}: {}", pin.cid, pin.name, pin.error);
@@ -194,7 +191,11 @@ impl Text for ImportReport {
             "{pins} pins: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
         );
         text.push_str(&self.source_text());
-        text.extend(self.copies.as_ref().map(copies_text));
+        text.extend(
+            self.copies
+                .as_ref()
+                .map(|copies| copies_text(copies, self.complete.is_some())),
+        );
         for gap in &self.gaps {
             let _ = writeln!(text, "incomplete: {}", printable(&gap.problem));
         }

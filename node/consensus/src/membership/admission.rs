@@ -11,17 +11,22 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use ipfs_cluster_protocol::{
+    codec,
     command::Command,
     id::{Incarnation, PeerId},
     join::{AdmittedMember, JoinRequest, JoinResponse, JoiningPeer, MemberAddresses},
-    limits::{LEARNERS_MAX, VOTERS_MAX},
+    limits::{FRAME_BYTES_MAX, LEARNERS_MAX, VOTERS_MAX},
     state::query,
 };
 use ipfs_cluster_runtime::net::{PeerStream, Protocol};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::info;
 
-use super::membership_check;
+use super::{
+    formation::Intent,
+    inquiry::{self, COPIED_IDENTITY},
+    membership_check,
+};
 use crate::{
     peer_streams::{PeerStreams, transfer_timeout},
     running::RunningRaft,
@@ -57,10 +62,17 @@ pub enum JoinError {
 /// Responds to a request to join. `running` is `None` while this peer is not a member of a cluster.
 pub(crate) async fn serve(
     running: Option<Arc<RunningRaft>>,
+    intent: Intent,
     mut stream: PeerStream,
 ) -> io::Result<()> {
     let exchange = async {
-        let request = stream.recv_msg_timeout(transfer_timeout(0)).await?;
+        let Some(frame) = timeout(transfer_timeout(0), stream.recv()).await?? else {
+            return Ok(());
+        };
+        if let Ok(inquiry) = codec::decode(&frame, FRAME_BYTES_MAX) {
+            return inquiry::respond(running.as_deref(), &intent, &mut stream, inquiry).await;
+        }
+        let request = codec::decode(&frame, FRAME_BYTES_MAX).map_err(io::Error::other)?;
         let response = match &running {
             Some(running) => {
                 respond(running, stream.peer.clone(), stream.incarnation(), request).await
@@ -84,7 +96,10 @@ async fn respond(
     match request {
         JoinRequest::Admit(request) => forward_to_leader(running, peer, request).await,
         JoinRequest::ForwardAdmit { peer, request } if from_member => {
-            admit_as_leader(running, peer, request).await
+            match refuse_copy(running, &peer).await {
+                Some(refusal) => refusal,
+                None => admit_as_leader(running, peer, request).await,
+            }
         }
         JoinRequest::ForwardAdmit { .. } => JoinResponse::Rejected {
             reason: "only members forward join requests".into(),
@@ -98,12 +113,28 @@ async fn respond(
     }
 }
 
+/// Refuses a peer with the identity of a running member, which a new incarnation would stop.
+async fn refuse_copy(running: &RunningRaft, peer: &PeerId) -> Option<JoinResponse> {
+    match inquiry::is_running(running, peer).await {
+        Some(false) => None,
+        Some(true) => Some(JoinResponse::Rejected {
+            reason: COPIED_IDENTITY.to_owned(),
+        }),
+        None => Some(retry_later(
+            "an earlier process of this peer is still connected",
+        )),
+    }
+}
+
 /// Forwards a join request to the leader, or admits the peer if this peer leads.
 async fn forward_to_leader(
     running: &RunningRaft,
     peer: PeerId,
     request: JoiningPeer,
 ) -> JoinResponse {
+    if let Some(refusal) = refuse_copy(running, &peer).await {
+        return refusal;
+    }
     let leader = match running.leader() {
         Some(leader) if leader == running.node_id => {
             return admit_as_leader(running, peer, request).await;

@@ -207,6 +207,7 @@ impl Consensus {
             .await;
         stored.map_err(|e| JoinError::Start(e.to_string()))?;
         self.0.data_dir.set_identity(&self.0.env, identity).await?;
+        self.0.intent.send_modify(|intent| intent.listed = None);
         self.start(identity)
             .await
             .map_err(|e| JoinError::Start(e.to_string()))

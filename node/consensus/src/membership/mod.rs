@@ -6,6 +6,8 @@
 //! peer.
 
 pub(super) mod admission;
+pub(super) mod formation;
+pub(super) mod inquiry;
 pub(super) mod join;
 pub(super) mod membership_check;
 pub(super) mod plan;

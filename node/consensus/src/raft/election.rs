@@ -201,7 +201,7 @@ async fn replace_lost_leader(running: &RunningRaft, view: &LeaderView) {
     let (own, streams) = (&running.node_id, &*running.streams);
     // openraft elects a single voter.
     let may_elect = voters.all.contains(own) && voters.all.len() > 1;
-    if !may_elect {
+    if !may_elect || !running.history.may_lead(view.last_log_id) {
         return;
     }
     let others = voters.all.iter();

@@ -137,6 +137,9 @@ pub(super) fn config() -> Result<openraft::Config, openraft::ConfigError> {
         election_timeout_min: ELECTION_TIMEOUT_MS.start,
         election_timeout_max: ELECTION_TIMEOUT_MS.end,
         enable_pre_vote: Some(true),
+        // `history` permits elections, and makes a member harmless that has lost the end of its log.
+        enable_elect: false,
+        allow_log_reversion: Some(true),
         // `compaction` triggers snapshots and purges by the size of the log.
         snapshot_policy: SnapshotPolicy::Never,
         replication_lag_threshold: u64::MAX,

@@ -29,7 +29,7 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    NodeId, Raft, TypeConfig, Vote,
+    LogId, NodeId, Raft, TypeConfig, Vote,
     election::LeaderView,
     state_machine::{SnapshotData, snapshot_meta},
     wire::{
@@ -38,7 +38,8 @@ use super::{
     },
 };
 use crate::{
-    membership::{admission, membership_check},
+    history::{Committed, History},
+    membership::{admission, formation::Intent, membership_check},
     peer_streams::{PeerStreams, transfer_timeout},
     running::RunningRaft,
     storage::{Chunk, StateStore},
@@ -60,6 +61,9 @@ struct RaftServer {
     state: StateStore,
     node_id: NodeId,
     streams: Arc<dyn PeerStreams>,
+    history: Arc<History>,
+    /// Position of this peer at the start of the stream.
+    committed: Committed,
 }
 
 fn invalid(e: impl ToString) -> io::Error {
@@ -73,6 +77,8 @@ impl RaftServer {
             state: running.state.clone(),
             node_id: running.node_id.clone(),
             streams: running.streams.clone(),
+            history: running.history.clone(),
+            committed: Committed::of(&running.raft),
         }
     }
 
@@ -82,12 +88,24 @@ impl RaftServer {
         if node.peer() != peer || node.incarnation() != from {
             return Err(invalid(format!("{peer}#{from} sent a vote of {node}")));
         }
+        if self.history.differs(node) {
+            return Err(invalid(format!("{node} has another history")));
+        }
         let (term, own) = (
             vote.leader_id.term,
             self.raft.metrics().borrow_watched().current_term,
         );
         if term.saturating_sub(own) > TERM_JUMP_MAX {
             return Err(invalid(format!("term {term} is too far beyond {own}")));
+        }
+        Ok(())
+    }
+
+    /// Checks that a leader does not replace committed entries. openraft would skip them, and continue.
+    fn check_entries(&self, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> io::Result<()> {
+        if ids.any(|id| self.committed.contradicts(vote.leader_id.term, id)) {
+            self.history.set_differs(&vote.leader_id.voted_for);
+            return Err(invalid("the leader lacks committed entries"));
         }
         Ok(())
     }
@@ -107,6 +125,8 @@ impl RaftServer {
                     decode_message::<AppendRequest>(&frame?, own).map_err(invalid)?;
                 let request = append.into_request().map_err(invalid)?;
                 server.check_vote(&request.vote, &peer, from)?;
+                let ids = request.entries.iter().map(|entry| entry.log_id);
+                server.check_entries(&request.vote, ids.chain(request.prev_log_id))?;
                 Ok::<_, io::Error>(request)
             })
             .take_while(|request| {
@@ -181,6 +201,9 @@ impl RaftServer {
     /// Responds to a vote request. Ignores openraft's leader lease if this peer has lost the
     /// leader.
     async fn vote(&self, mut request: VoteRequest<TypeConfig>, pre_vote: bool) -> RaftResponse {
+        if !self.history.may_lead(request.last_log_id) {
+            return RaftResponse::Failed("another member may have later entries".to_owned());
+        }
         let view = LeaderView::load(&self.raft).await;
         let response = match view {
             Some(view) if pre_vote && view.is_lost(&self.node_id, &*self.streams).await => {
@@ -237,6 +260,7 @@ impl RaftServer {
             meta: snapshot_meta(&received.position)?,
             snapshot: SnapshotData::Received(Box::new(received)),
         };
+        self.check_entries(&vote, snapshot.meta.last_log_id.into_iter())?;
         let response = self.raft.install_full_snapshot(vote, snapshot).await;
         Ok(WireVote::from(&response.map_err(io::Error::other)?.vote))
     }
@@ -274,7 +298,11 @@ pub(crate) async fn read_index(raft: &Raft) -> Option<u64> {
 pub(crate) type RunningWatch = watch::Receiver<Option<Arc<RunningRaft>>>;
 
 /// Accepts the streams of all Raft protocols. Dropping the set stops the server.
-pub(crate) fn start(streams: &dyn PeerStreams, running: &RunningWatch) -> JoinSet<()> {
+pub(crate) fn start(
+    streams: &dyn PeerStreams,
+    running: &RunningWatch,
+    intent: watch::Receiver<Intent>,
+) -> JoinSet<()> {
     let append = streams.accept(Protocol::RaftAppend);
     let requests = streams.accept(Protocol::Raft);
     let snapshots = streams.accept(Protocol::RaftSnapshot);
@@ -291,7 +319,7 @@ pub(crate) fn start(streams: &dyn PeerStreams, running: &RunningWatch) -> JoinSe
     tasks.spawn(serve_streams(
         joins,
         admission::CONCURRENT_ADMISSIONS_MAX,
-        move |stream| admission::serve(running.borrow().clone(), stream),
+        move |stream| admission::serve(running.borrow().clone(), intent.borrow().clone(), stream),
     ));
     tasks
 }

@@ -65,7 +65,7 @@ pub use self::{
 use self::{
     extension::{Extension, ProblemBoard},
     forward::Forwarder,
-    health::{overview, replicas, stalls},
+    health::{notify, overview, replicas, stalls},
     leader::Leader,
     members::balance,
 };
@@ -137,6 +137,7 @@ struct Inner {
     observer: overview::Observer,
     stalls: stalls::StallDetector,
     problems: ProblemBoard,
+    notifier: notify::Notifier,
     verifier: Verifier,
     tenants: tenants::TenantStatus,
 }
@@ -165,6 +166,7 @@ impl Cluster {
                 observer: overview::Observer::default(),
                 stalls: stalls::StallDetector::default(),
                 problems: ProblemBoard::default(),
+                notifier: notify::Notifier::default(),
                 verifier: Verifier::default(),
                 tenants: tenants::TenantStatus::default(),
                 parts,

@@ -63,8 +63,10 @@ impl Cluster {
     async fn try_respond(&self, request: RpcRequest) -> Result<RpcResponse, ClusterError> {
         Ok(match request {
             RpcRequest::Id => RpcResponse::Id(Box::new(self.id().await)),
-            RpcRequest::HasPin { seq, rev } => {
-                RpcResponse::Bool(self.confirm_copy(seq, rev).await?)
+            RpcRequest::HasPin { seq, rev } => self.confirm_copy(seq, rev, None).await?.into_bool(),
+            RpcRequest::HashCopy { seq, rev, age_ms } => {
+                let age = Some(Duration::from_millis(age_ms));
+                RpcResponse::Confirmation(self.confirm_copy(seq, rev, age).await?)
             }
             RpcRequest::CheckConnection { peer } => {
                 let response = call_remote(&self.0.net, &peer, &RpcRequest::Id).await;
@@ -118,6 +120,7 @@ impl Cluster {
                 self.events().record_damage(&peer, events, wall_clock());
                 RpcResponse::Bool(true)
             }
+            RpcRequest::Notices(notices) => self.0.notifier.respond(*notices),
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         })
     }

@@ -37,6 +37,11 @@ pub(super) fn http_url(value: &str) -> Check {
     require(valid, "use a URL such as http://127.0.0.1:4318")
 }
 
+pub(super) fn hook_url(value: &Option<super::Secret<String>>) -> Check {
+    let valid = value.iter().all(|url| HttpUrl::parse(url.expose()).is_ok());
+    require(valid, "use a URL such as https://ntfy.sh/TOPIC")
+}
+
 /// Accepts only URLs that are safe as the start of a link.
 pub(super) fn gateway_url(value: &str) -> Check {
     let host = ["https://", "http://"]

@@ -176,7 +176,7 @@ impl Document {
                     open.extend(value.as_object().map(|inner| (path, inner)));
                 } else if let Some(reason) = go_keys::reason_without_effect(&path) {
                     without_effect.entry(reason).or_default().push(path);
-                } else if !is_key(&section, name) {
+                } else if !is_key(&section, name) && path != go_keys::INIT_PEERSET {
                     unknown.push(path);
                 }
             }

@@ -16,6 +16,7 @@ pub mod identity;
 pub mod init;
 mod sections;
 pub mod settings;
+pub(crate) mod shared;
 pub mod source;
 pub mod switch;
 #[cfg(test)]
@@ -43,8 +44,8 @@ pub use self::{
     identity::Identity,
     sections::{
         Allocator, Api, ApiServer, Cluster, ConnectionManager, Console, DiskInformer, DiskMetric,
-        EmbeddedIpfs, KuboConnector, Metrics, Monitor, PinQueueInformer, Proxy, Raft, Repair,
-        TagsInformer, Tls, TraceExport, Tracker,
+        EmbeddedIpfs, KuboConnector, Metrics, Monitor, Notifications, PinQueueInformer, Proxy,
+        Raft, Repair, TagsInformer, Tls, TraceExport, Tracker,
     },
     values::{ListSource, PreSharedKey, Secret, SecretBytes},
 };
@@ -99,6 +100,10 @@ pub struct Config {
     pub repair: Repair,
     /// Section `console`.
     pub console: Console,
+    /// Section `notifications`.
+    pub notifications: Notifications,
+    #[doc(hidden)]
+    pub go_keys: go_keys::GoKeys,
 }
 
 /// IPFS node of a peer.
@@ -251,6 +256,7 @@ fn with_variables(
     vars: &EnvVars,
 ) -> Result<LoadedConfig, ConfigError> {
     document.apply_variables(vars);
+    go_keys::apply_variables(&mut document, vars);
     let identity = Identity::load(dir, disk, vars)?;
     let host = init::host_name(disk, vars);
     let mut loaded = LoadedConfig::read(&document, dir, identity, host)?;
@@ -276,6 +282,17 @@ impl LoadedConfig {
         let reader = Reader { document, dir };
         let mut config = reader.config(identity, host, &mut warnings)?;
         reader.apply_tls(&mut config, &mut warnings)?;
+        config
+            .cluster
+            .peer_addresses
+            .append(&mut config.go_keys.addresses);
+        warnings.extend(
+            config
+                .go_keys
+                .ignored
+                .iter()
+                .map(|(key, step)| format!("{key} has no effect: {step}")),
+        );
         if config.cluster.disable_repinning {
             warnings.push(
                 "cluster.disable_repinning is true: pins on lost peers are not copied to other \
@@ -338,6 +355,8 @@ impl Reader<'_> {
             tracing: self.section("observations.tracing")?,
             repair: self.section("repair")?,
             console: self.section("console")?,
+            notifications: self.section("notifications")?,
+            go_keys: go_keys::GoKeys::read(self.document)?,
         })
     }
 

@@ -74,6 +74,7 @@ macro_rules! key_name {
 macro_rules! section {
     (
         $(#[doc = $about:literal])*
+        $(@$attribute:ident)?
         pub struct $section:ident {
             $(
                 $(#[doc = $help:literal])*
@@ -83,6 +84,7 @@ macro_rules! section {
     ) => {
         $(#[doc = $about])*
         #[derive(Debug, Clone)]
+        $(#[$attribute])?
         #[allow(clippy::struct_excessive_bools, reason = "each is a key of the section")]
         pub struct $section {
             $($(#[doc = $help])* pub $key: $type,)*
@@ -149,7 +151,7 @@ section! {
         follower_mode: bool = false,
         /// File with the addresses of known peers, one per line.
         peerstore_file: PathBuf = "peerstore",
-        /// Addresses of peers to connect to, ending in /p2p/PEER.
+        /// Addresses of other peers, ending in /p2p/PEER. New peers that list each other form one cluster.
         peer_addresses: Vec<Multiaddr> = [],
         /// Files, directories and URLs with rules for content that the peer refuses. Later lists
         /// override earlier ones.
@@ -515,7 +517,7 @@ section! {
 section! {
     /// Repair of pins that lack copies.
     pub struct Repair {
-        /// Time after which the pins of an unavailable peer are copied to other peers.
+        /// Time after which the pins of an unavailable peer or IPFS node are copied to other peers.
         grace: Duration = "5m0s",
         /// Maximum number of pins copied per second. With 0, the pace follows what the peers finish.
         pins_per_second: f64 = 0.0 => not_negative,
@@ -527,6 +529,19 @@ section! {
     pub struct Console {
         /// Public URL of a gateway for links to content. Without it, the console copies `ipfs://` links.
         gateway: String = "" => gateway_url,
+    }
+}
+
+section! {
+    /// [Messages](operations.md#notifications) about problems. Use the same values on all peers.
+    @non_exhaustive
+    pub struct Notifications {
+        /// URL of an ntfy topic or a Slack-compatible hook. It gets a message when a problem begins and ends.
+        url: Option<Secret<String>> = "" => hook_url,
+        /// URL that gets a GET request in each interval, so that a service can notice silence.
+        heartbeat_url: Option<Secret<String>> = "" => hook_url,
+        /// Interval of these requests.
+        heartbeat_interval: Duration = "1m0s" => positive,
     }
 }
 
@@ -608,6 +623,7 @@ pub(super) const SECTIONS: &[SectionInfo] = &[
     always::<Metrics>("observations.metrics", "CLUSTER_METRICS"),
     always::<TraceExport>("observations.tracing", "CLUSTER_TRACING"),
     always::<Repair>("repair", "CLUSTER_REPAIR"),
+    always::<Notifications>("notifications", "CLUSTER_NOTIFICATIONS"),
     always::<Console>("console", "CLUSTER_CONSOLE"),
 ];
 

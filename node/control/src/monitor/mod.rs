@@ -13,6 +13,7 @@
 
 mod ipfs_peering;
 mod publish;
+mod report;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -43,14 +44,17 @@ use ipfs_cluster_runtime::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch},
     time::{Instant, sleep_until},
 };
 
 pub(crate) use self::publish::gateway_url;
 pub use self::publish::{CertificateProblem, Ping, Settings};
 pub use self::publish::{Sampler, pin_sizes, start_publishing};
-pub(crate) use self::storage::Storage;
+pub(crate) use self::{
+    report::{OwnProblem, PeerReport, StoreFault},
+    storage::Storage,
+};
 
 /// Name of the metric that shows that a peer is alive.
 pub const PING: &str = "ping";
@@ -130,6 +134,8 @@ struct MemberMetrics {
     /// Time at which the monitor started to listen to the member.
     since: Instant,
     latest: BTreeMap<String, ReceivedMetric>,
+    reported: report::Reported,
+    has_other_history: bool,
 }
 
 impl MemberMetrics {
@@ -180,6 +186,8 @@ struct Shared {
     version: AtomicU64,
     /// Notified when the value of another member's ping changes.
     pings_changed: Notify,
+    own_report: watch::Sender<PeerReport>,
+    own_store: watch::Sender<Option<PeerId>>,
 }
 
 impl Shared {
@@ -208,6 +216,8 @@ impl Monitor {
             state: Mutex::default(),
             version: AtomicU64::new(0),
             pings_changed: Notify::new(),
+            own_report: watch::Sender::default(),
+            own_store: watch::Sender::default(),
         }))
     }
 
@@ -221,6 +231,8 @@ impl Monitor {
             member.or_insert_with(|| MemberMetrics {
                 since: Instant::now(),
                 latest: BTreeMap::new(),
+                reported: report::Reported::default(),
+                has_other_history: false,
             });
         }
         drop(state);
@@ -251,6 +263,12 @@ impl Monitor {
                 true
             }
         };
+        if is_new_value && metric.name == PING {
+            let store = member.reported.update(&metric.value);
+            if metric.peer == self.0.local_peer && *self.0.own_store.borrow() != store {
+                self.0.own_store.send_replace(store);
+            }
+        }
         let received = ReceivedMetric::new(metric);
         let key = received.alert_key();
         member.latest.insert(key.1.clone(), received);

@@ -44,7 +44,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{Monitor, PING, REPO_SIZE, ipfs_peering};
+use super::{Monitor, PING, PeerReport, REPO_SIZE, ipfs_peering};
 use crate::{
     cluster::Cluster,
     config::{DiskInformer, DiskMetric, PinQueueInformer, TagsInformer},
@@ -68,7 +68,8 @@ const NEW_PEER_DELAY: Duration = Duration::from_millis(500);
 const NEW_PEER_REPEAT_DELAY: Duration = Duration::from_secs(3);
 
 /// Starts the tasks that publish the metrics of this peer and connect its IPFS node to the others.
-pub fn start_publishing(sampler: Sampler, net: &Net, monitor: &Monitor, workers: &mut Tasks) {
+pub fn start_publishing(mut sampler: Sampler, net: &Net, monitor: &Monitor, workers: &mut Tasks) {
+    sampler.report = monitor.0.own_report.subscribe();
     let peering = ipfs_peering::run(sampler.ipfs.clone(), monitor.clone());
     workers.spawn("ipfs peering", peering);
     let settings = &sampler.settings;
@@ -104,9 +105,10 @@ async fn publish(
     while !is_known_member(&monitor) && Instant::now() < wait_until {
         sleep_until(Instant::now() + PUBLISH_INTERVAL_MIN).await;
     }
-    let mut verified = sampler.verified.clone();
+    let (mut verified, mut report) = (sampler.verified.clone(), sampler.report.clone());
     loop {
         verified.mark_unchanged();
+        report.mark_unchanged();
         let metrics = sampler.sample(kind).await;
         let failed = metrics.iter().any(|metric| !metric.valid);
         for metric in &metrics {
@@ -116,13 +118,19 @@ async fn publish(
         if let Err(e) = net.publish(Topic::Metrics, body).await {
             tracing::trace!(error = %e, "failed to publish metrics");
         }
-        let interval = if failed { ttl / 4 } else { ttl / 2 };
+        let lacks_node = kind == MetricKind::Ping && monitor.0.own_store.borrow().is_none();
+        let interval = if failed || lacks_node {
+            ttl / 4
+        } else {
+            ttl / 2
+        };
         let interval = interval.max(PUBLISH_INTERVAL_MIN);
         tokio::select! {
             biased;
             is_running = timer.wait(interval) => if !is_running { return },
             // The overview shows the end of a verification at once.
             Ok(()) = verified.changed(), if kind == MetricKind::Ping => {}
+            Ok(()) = report.changed(), if kind == MetricKind::Ping => {}
         }
     }
 }
@@ -238,6 +246,7 @@ pub struct Sampler {
     stored_bytes: Mutex<Option<u64>>,
     certificate_problem: Box<dyn Fn() -> Option<CertificateProblem> + Send + Sync>,
     verified: watch::Receiver<Option<LastVerified>>,
+    report: watch::Receiver<PeerReport>,
 }
 
 impl fmt::Debug for Sampler {
@@ -268,6 +277,7 @@ impl Sampler {
             stored_bytes: Mutex::default(),
             certificate_problem: Box::new(|| None),
             verified: watch::channel(None).1,
+            report: watch::channel(PeerReport::default()).1,
         }
     }
 
@@ -346,7 +356,9 @@ impl Sampler {
         }
         ping.storage_max = Some(self.storage_max.load(Ordering::Relaxed)).filter(|max| *max > 0);
         ping.storage_limit_key = self.storage_limit_key.lock().map(str::to_owned);
-        self.metric(PING, ping.to_json(), 0, self.settings.ping_ttl)
+        let mut report = self.report.borrow().clone();
+        ping.ipfs_error = ping.ipfs_error.or(report.read_error.take());
+        self.metric(PING, ping.to_json_with(report), 0, self.settings.ping_ttl)
     }
 
     /// Reads the capacity of the IPFS repository, which the next ping contains.
@@ -498,6 +510,18 @@ impl Ping {
     /// Encodes the ping. Omits long addresses and cuts a long error.
     #[must_use]
     pub fn to_json(&self) -> String {
+        self.to_json_with(PeerReport::default())
+    }
+
+    fn to_json_with(&self, report: PeerReport) -> String {
+        #[derive(Serialize)]
+        struct Both {
+            #[serde(flatten)]
+            ping: Ping,
+            #[serde(flatten)]
+            report: PeerReport,
+        }
+
         let mut ping = self.clone();
         ping.ipfs_addresses
             .retain(|address| address.len() <= PING_TEXT_BYTES_MAX);
@@ -506,7 +530,7 @@ impl Ping {
             let cut = error.floor_char_boundary(PING_TEXT_BYTES_MAX);
             error.truncate(cut);
         }
-        serde_json::to_string(&ping).unwrap_or_default()
+        serde_json::to_string(&Both { ping, report }).unwrap_or_default()
     }
 
     /// Parses the value of a metric. Returns `None` if it is not a ping.

@@ -13,7 +13,7 @@ use super::{Repairer, Round};
 use crate::cluster::{ClusterError, health::hints::name_of, members::balance::difference_percent};
 
 /// Maximum number of pages per round, so that a count of all pins does not delay a repair.
-const PAGES_PER_ROUND: usize = 128;
+pub(super) const PAGES_PER_ROUND: usize = 128;
 
 impl Repairer {
     /// Continues the balance if one runs, and publishes its progress.
@@ -28,6 +28,8 @@ impl Repairer {
             "the repair is paused".to_owned()
         } else if !found.missing.is_empty() {
             found.missing.join(", ")
+        } else if self.growth.is_running() {
+            "pins first grow to their maximum".to_owned()
         } else {
             balance.take_if(|balance| *balance.capacities() != found.capacities);
             let balance = balance.get_or_insert_with(|| Balance::new(found.capacities));

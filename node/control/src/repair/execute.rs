@@ -33,7 +33,7 @@ const YIELDING_PAUSE: Duration = Duration::from_millis(6);
 const RELEASE_TIME: Duration = Duration::from_secs(3);
 /// Maximum age of a confirmation that permits the release of other copies. The next round queries
 /// slower peers again.
-const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
+pub(super) const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 
 impl Repairer {
     /// Executes the steps of a plan for `pins`. Returns the number of pins with new replicas.
@@ -88,9 +88,14 @@ fn reserve_space(
     command: &Command,
     pins: &BTreeMap<PinSeq, &Pin>,
 ) -> Option<(PinSeq, u64, Vec<PeerId>)> {
-    let Command::SetAllocations {
+    let (Command::SetAllocations {
         seq, allocations, ..
-    } = command
+    }
+    | Command::AddCopies {
+        seq,
+        peers: allocations,
+        ..
+    }) = command
     else {
         return None;
     };
@@ -128,11 +133,28 @@ async fn release_replicas(
             _ => {}
         }
     }
-    if let Some(command) = release_command(pin, input, &confirmed) {
+    if let Some(command) = release_command(pin, input, &confirmed)
+        && !unpins_kept_copy(cluster, pin, &command)
+    {
         tracing::debug!(?command, "releasing replicas");
         let _members = cluster.leader().hold_members().await;
         propose(cluster, command).await;
     }
+}
+
+/// Returns whether a released peer uses the IPFS node of a peer that keeps the pin.
+fn unpins_kept_copy(cluster: &Cluster, pin: &Pin, release: &Command) -> bool {
+    let Command::SetAllocations {
+        allocations: kept, ..
+    } = release
+    else {
+        return false;
+    };
+    let mut released = pin.allocations.iter().filter(|peer| !kept.contains(peer));
+    released.any(|peer| {
+        kept.iter()
+            .any(|kept| cluster.monitor().have_same_store(peer, kept))
+    })
 }
 
 /// Returns whether the command was applied.
@@ -163,7 +185,7 @@ async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Confirmation> 
     join_all(queries).await
 }
 
-fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
+pub(super) fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
     let tables = cluster.status_tables();
     tables.read(|t| matches!(t.status(peer, seq, Rev(0)), Some((PinPhase::Pinned, _))))
 }

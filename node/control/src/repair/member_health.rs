@@ -110,6 +110,24 @@ fn is_awaited(member: &Member, now: Timestamp) -> bool {
     member.is_awaited(now) && !is_injected(Mutation::CordonIgnoredByRepair)
 }
 
+/// Lets the repair treat a member with a broken store like one that is down. Such a member still
+/// reports, so its fault is no sign of a broken network.
+pub(super) fn add_store_faults(
+    cluster: &Cluster,
+    members: &[Member],
+    health: &mut [MemberHealth],
+    now: Timestamp,
+) {
+    for (member, health) in members.iter().zip(health) {
+        if let Some((_, lasted)) = cluster.monitor().store_fault(&member.peer)
+            && !is_awaited(member, now)
+        {
+            health.ignored_by_guard |= health.connected && health.down_for_ms.is_none();
+            health.down_for_ms = health.down_for_ms.max(Some(millis(lasted)));
+        }
+    }
+}
+
 /// Returns whether one of the `probing` members reaches the peer.
 async fn is_reachable(cluster: &Cluster, peer: &PeerId, probing: &[&PeerId]) -> bool {
     let probes = probing.iter().map(|member| {

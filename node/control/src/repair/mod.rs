@@ -12,6 +12,8 @@ mod alerts;
 mod balance;
 mod departures;
 mod execute;
+mod failing;
+mod growth;
 mod member_health;
 mod pace;
 mod progress;
@@ -45,7 +47,9 @@ use tokio::{
 use self::{
     alerts::Alerts,
     departures::Departures,
-    member_health::{Downtimes, update_availability, update_labels},
+    failing::FailingPins,
+    growth::Growth,
+    member_health::{Downtimes, add_store_faults, update_availability, update_labels},
     pace::Pace,
     progress::{Progress, causes, count_pins},
     shared_pins::SharedPins,
@@ -127,6 +131,8 @@ struct Repairer {
     pause_reason: String,
     shared_pins: SharedPins,
     departures: Departures,
+    failing: FailingPins,
+    growth: Growth,
     progress: Progress,
     alerts: Alerts,
     /// Running balance and its start.
@@ -150,6 +156,7 @@ struct Round {
     paused_until: Option<Timestamp>,
     /// Start of the running balance.
     balance_since: Option<Timestamp>,
+    feature_level: u32,
 }
 
 impl Repairer {
@@ -167,6 +174,8 @@ impl Repairer {
             pause_reason: String::new(),
             shared_pins: SharedPins::default(),
             departures: Departures::default(),
+            failing: FailingPins::default(),
+            growth: Growth::default(),
             progress: Progress::default(),
             alerts: Alerts::default(),
             balance: None,
@@ -197,6 +206,10 @@ impl Repairer {
         } else {
             self.has_work = false;
         }
+        if self.pause_reason.is_empty() {
+            self.replace_failing_holders(&round).await?;
+            self.grow_pins(&round).await?;
+        }
         self.balance_pins(&round).await?;
         for member in round.removed.iter().filter(|member| member.needs_cleanup) {
             let member = member.number;
@@ -222,13 +235,19 @@ impl Repairer {
         self.downtimes.update(&members, now);
         let net = self.cluster.net();
         let is_connected = |peer: &PeerId| peer == net.local_peer() || net.is_connected(peer);
-        let downtimes = &self.downtimes;
+        let mut health = self
+            .downtimes
+            .member_health(&members, self.enabled, now, is_connected);
+        if self.enabled {
+            add_store_faults(&self.cluster, &members, &mut health, now);
+        }
         Ok(Round {
             now,
-            health: downtimes.member_health(&members, self.enabled, now, is_connected),
+            health,
             members,
             removed,
             balance_since: header.balance_since,
+            feature_level: header.feature_level,
             paused_until: header.repair_paused_until.filter(|until| now < *until),
         })
     }

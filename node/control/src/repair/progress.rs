@@ -57,7 +57,7 @@ impl Cause {
     }
 }
 
-/// Returns the members that are down, draining or removed. `health` contains the current members in
+/// Returns the members whose pins need other members. `health` contains the current members in
 /// the same order.
 pub(super) fn causes(
     members: &[Member],
@@ -83,7 +83,16 @@ pub(super) fn causes(
                 cause
             }
             (None, _) if member.is_draining() => cause("draining", Time::ZERO),
-            (None, _) => continue,
+            (None, Some(broken)) => {
+                let since = Timestamp(now.0.saturating_sub(broken));
+                let mut cause = cause("store_broken", since.into());
+                cause.is_active = broken >= grace_ms;
+                if !cause.is_active {
+                    cause.peer.repair_at = since.plus_ms(grace_ms).into();
+                }
+                cause
+            }
+            (None, None) => continue,
         });
     }
     let removed = removed.iter().filter(|member| member.pins_to_replace > 0);

@@ -21,11 +21,11 @@ use ipfs_cluster_protocol::{
     },
     id::{Boot, Incarnation, MemberNo, PeerId, PinSeq, Rev},
     pin::{Holders, PinPhase},
-    state::{PinSet, StateRead, StoreError},
+    state::{PinSet, StateRead, StoreError, query::Replicas},
     time::Timestamp,
 };
 use parking_lot::Mutex;
-use roaring::RoaringBitmap;
+use roaring::{RoaringBitmap, RoaringTreemap};
 
 pub(crate) use self::classify::CopyCounts;
 use self::classify::{BlockCount, History, MemberBlock, classify, pins_with_fewer_replicas};
@@ -100,6 +100,8 @@ pub struct ReplicaIndex(Arc<Mutex<Index>>);
 #[derive(Debug, Default)]
 struct Index {
     blocks: BTreeMap<u64, Block>,
+    /// Pins with fewer copies than their maximum, by their number of copies.
+    below_maximum: BTreeMap<u32, RoaringTreemap>,
     /// Sum of all blocks, as soon as each of them was counted.
     counts: Option<Arc<ReplicaCounts>>,
 }
@@ -255,6 +257,59 @@ impl ReplicaIndex {
     /// Removes all pins, before a scan adds them again.
     pub(crate) fn clear(&self) {
         *self.0.lock() = Index::default();
+    }
+
+    /// Returns the pins that may grow in a cluster with this number of stores, the fewest copies first.
+    pub(crate) fn growable_pins(&self, stores: usize) -> Vec<RoaringTreemap> {
+        let index = self.0.lock();
+        let groups = index
+            .below_maximum
+            .iter()
+            .filter(|(copies, _)| (**copies as usize) < stores);
+        groups.map(|(_, pins)| pins.clone()).collect()
+    }
+
+    /// Returns the pins that one holder fails to fetch, and another one may have.
+    pub(crate) fn failing_pins_with_copy(&self) -> RoaringTreemap {
+        self.collect(|block| {
+            let (_, count) = block.count.as_ref()?;
+            Some(&count.failing - &count.without_copy - &count.lost)
+        })
+    }
+
+    /// Returns the pins that no peer stores.
+    pub(crate) fn sharded_roots(&self) -> RoaringTreemap {
+        self.collect(|block| block.by_minimum.get(&0).cloned())
+    }
+
+    fn collect(&self, select: impl Fn(&Block) -> Option<RoaringBitmap>) -> RoaringTreemap {
+        let mut pins = RoaringTreemap::new();
+        for (segment, block) in &self.0.lock().blocks {
+            pins.extend(
+                select(block)
+                    .into_iter()
+                    .flatten()
+                    .map(|low| PinSeq::from_segment(*segment, low).0),
+            );
+        }
+        pins
+    }
+
+    /// Records changed pins. `None` stands for a removed pin.
+    pub(crate) fn record(&self, pins: &[(PinSeq, Option<Replicas>)]) {
+        self.update(
+            pins.iter()
+                .map(|(seq, pin)| (*seq, pin.map(|pin| (pin.holders, pin.has_size)))),
+        );
+        let groups = &mut self.0.lock().below_maximum;
+        for (seq, pin) in pins {
+            groups.retain(|_, pins| !pins.remove(seq.0) || !pins.is_empty());
+            if let Some(pin) = pin
+                && matches!(pin.holders, Holders::Allocated { max, .. } if pin.target_copies < max)
+            {
+                groups.entry(pin.target_copies).or_default().insert(seq.0);
+            }
+        }
     }
 
     /// Records the holders of changed pins, and whether their size is known. `None` stands for a

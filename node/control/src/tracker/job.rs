@@ -441,6 +441,7 @@ impl JobContext {
         let mut part = DagPart::new(spec.cid, depth);
         part.bytes_max = unchecked_limit(job, spec).map_or(u64::MAX, |(limit, _)| limit);
         let report = |done: PinProgress| {
+            self.counters.steps.fetch_add(1, Ordering::Relaxed);
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
@@ -452,7 +453,9 @@ impl JobContext {
     /// Fetches and pins the content, unless the content exceeds its limit.
     async fn fetch(&self, job: &Job, spec: &PinSpec, mode: PinMode) -> Result<(), IpfsError> {
         let (ipfs, received) = (&self.parts.ipfs, job.received.clone());
+        let counters = self.counters.clone();
         let report = move |progress: PinProgress| {
+            counters.steps.fetch_add(1, Ordering::Relaxed);
             received
                 .blocks
                 .fetch_max(progress.blocks, Ordering::Relaxed);

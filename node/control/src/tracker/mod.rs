@@ -68,6 +68,8 @@ enum TrackerRequest {
     RecoverAll(oneshot::Sender<Vec<Cid>>),
     /// Returns the progress with one pin.
     Attempts(PinSeq, oneshot::Sender<PinAttempts>),
+    /// Compares the pins with the IPFS node now.
+    Compare,
 }
 
 /// Number of waiting and running jobs.
@@ -86,6 +88,8 @@ pub struct Load {
 struct PinCounters {
     started: AtomicU64,
     failed: AtomicU64,
+    /// Number of ended jobs and of reports of progress.
+    steps: AtomicU64,
 }
 
 /// Handle of the tracker. Cheap to clone.
@@ -150,6 +154,16 @@ impl Tracker {
         let request = TrackerRequest::Attempts(seq, tx);
         self.requests.send(request).await.ok()?;
         rx.await.ok()
+    }
+
+    /// Compares the pins with an IPFS node that may have lost them.
+    pub(crate) async fn compare(&self) {
+        let _ = self.requests.send(TrackerRequest::Compare).await;
+    }
+
+    /// Returns a number that changes while jobs make progress.
+    pub(crate) fn steps(&self) -> u64 {
+        self.counters.steps.load(Ordering::Relaxed)
     }
 
     /// Returns the number of pin requests to the IPFS node since the start, and of failed ones.

@@ -8,7 +8,7 @@ mod requests;
 use std::{
     collections::{BTreeMap, HashMap},
     future::ready,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -284,6 +284,9 @@ impl Reconciler {
             return;
         };
         self.active_jobs.remove(job.priority);
+        if job.place.is_none() {
+            self.context.counters.steps.fetch_add(1, Ordering::Relaxed);
+        }
         if job.place.is_none() || !matches!(ended, Ok((_, JobResult::BlocksMissing))) {
             self.admission.leave(seq);
         }

@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
     pin::{Pin, PinPhase},
     rpc::{Confirmation, RpcRequest, RpcResponse},
     state::query::{self, StoredPin},
+    time::millis,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -22,7 +23,10 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use crate::cluster::{Cluster, ClusterError, rpc::call_error};
+use crate::{
+    cluster::{Cluster, ClusterError, rpc::call_error},
+    monitor::StoreFault,
+};
 
 /// Maximum number of concurrent checks.
 const CHECKS_MAX: usize = 32;
@@ -83,46 +87,76 @@ impl RunningChecks {
 impl Cluster {
     /// Asks a member to confirm its copy of a pin, as of the change `rev`.
     pub(crate) async fn ask_for_copy(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Confirmation {
-        match self.call(peer, RpcRequest::HasPin { seq, rev }).await {
+        self.ask_for_recent_copy(peer, seq, rev, None).await
+    }
+
+    /// Like [`Self::ask_for_copy`], with another maximum age of the hash than one hour.
+    pub(crate) async fn ask_for_recent_copy(
+        &self,
+        peer: &PeerId,
+        seq: PinSeq,
+        rev: Rev,
+        age: Option<Duration>,
+    ) -> Confirmation {
+        if let Some(fault) = self.monitor().uncounted_store(peer)
+            && fault != StoreFault::Unreachable
+        {
+            return Confirmation::Unknown(fault.describe());
+        }
+        let request = match age.map(millis) {
+            Some(age_ms) => RpcRequest::HashCopy { seq, rev, age_ms },
+            None => RpcRequest::HasPin { seq, rev },
+        };
+        match self.call(peer, request).await {
+            Ok(RpcResponse::Confirmation(confirmation)) => confirmation,
             Ok(RpcResponse::Bool(true)) => Confirmation::Hashed,
             Ok(RpcResponse::Bool(false)) => Confirmation::Absent,
             failed => Confirmation::Unknown(call_error(failed)),
         }
     }
 
-    /// Returns whether the IPFS node of this peer holds a whole copy of a pin, if the local state
-    /// contains its change at `rev`. All blocks have then matched their hashes within the last hour.
-    ///
-    /// # Errors
-    /// Returns an error if the copy is damaged, partial or not hashed yet. The copy then does not count, but
-    /// its blocks may be the last ones.
-    pub(crate) async fn confirm_copy(&self, seq: PinSeq, rev: Rev) -> Result<bool, ClusterError> {
+    /// Responds to [`Self::ask_for_recent_copy`].
+    pub(crate) async fn confirm_copy(
+        &self,
+        seq: PinSeq,
+        rev: Rev,
+        age: Option<Duration>,
+    ) -> Result<Confirmation, ClusterError> {
+        let since = age.and_then(|age| Instant::now().checked_sub(age));
         let stored = self.read_state(move |state| query::stored(state, seq));
         let pin = stored.await?.and_then(StoredPin::live);
         let Some(pin) = pin.filter(|pin| pin.rev >= rev) else {
-            return Ok(false);
+            return Ok(Confirmation::Absent);
         };
         let cid = pin.spec.cid;
         let mode = self.ipfs().pin_mode(cid).await?;
         if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
+            if self.own_phase(seq) == Some(PinPhase::Pinned) {
+                // The tracker does not know the loss yet.
+                self.tracker().recover(cid).await;
+            }
             return match self.ipfs().stored_blocks().read(&[cid]).await?[..] {
-                [BlockState::Missing] => Ok(false),
-                _ => Err(IpfsError::Rejected(format!("{cid} has blocks, but no pin")).into()),
+                [BlockState::Missing] => Ok(Confirmation::Absent),
+                _ => Ok(Confirmation::Unknown(format!(
+                    "{cid} has blocks, but no pin"
+                ))),
             };
         }
         let found = if self.ledger().is_damaged(seq) {
             Ok(Some("its repair has not ended".to_owned()))
-        } else if self.ledger().is_hashed(seq) {
+        } else if self.ledger().is_hashed(seq, since) {
             self.lost_since_hash(cid).await
+        } else if let Some(found) = self.check_copy(pin, since).await {
+            found
         } else {
-            self.check_copy(pin).await
+            return Ok(Confirmation::Reading);
         };
         match found {
-            Ok(None) => Ok(true),
-            Ok(Some(damage)) => {
-                Err(IpfsError::Rejected(format!("pin {cid} is incomplete: {damage}")).into())
-            }
-            Err(IpfsError::NotPinned) => Ok(false),
+            Ok(None) => Ok(Confirmation::Hashed),
+            Ok(Some(damage)) => Ok(Confirmation::Unknown(format!(
+                "pin {cid} is incomplete: {damage}"
+            ))),
+            Err(IpfsError::NotPinned) => Ok(Confirmation::Absent),
             Err(e) => Err(e.into()),
         }
     }
@@ -135,7 +169,12 @@ impl Cluster {
         let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
         let is_pinned = |pin: &Pin| self.own_phase(pin.seq) == Some(PinPhase::Pinned);
         if let Some(pin) = pin.await?.filter(is_pinned) {
-            match self.check_copy(pin).await {
+            let unknown = || {
+                IpfsError::Rejected(format!(
+                    "pin {cid} is not hashed yet; `ipfs-cluster-ctl verify CID` waits"
+                ))
+            };
+            match self.check_copy(pin, None).await.ok_or_else(unknown)? {
                 Ok(Some(_)) => return Ok(true),
                 Ok(None) | Err(IpfsError::NotPinned) => {}
                 Err(e) => return Err(e.into()),
@@ -145,7 +184,7 @@ impl Cluster {
     }
 
     /// Returns the phase of a pin on this peer.
-    pub(super) fn own_phase(&self, seq: PinSeq) -> Option<PinPhase> {
+    pub(crate) fn own_phase(&self, seq: PinSeq) -> Option<PinPhase> {
         let tables = self.status_tables();
         tables.read_own(|own| own.phases().get(seq).map(|(phase, _)| phase))
     }
@@ -161,32 +200,32 @@ impl Cluster {
         Ok(missing)
     }
 
-    /// Hashes a copy, or joins its running check.
-    async fn check_copy(&self, pin: Pin) -> Found {
-        let cid = pin.spec.cid;
-        let unknown = |cause| IpfsError::Rejected(format!("pin {cid} is not hashed yet: {cause}"));
-        let (started_at, mut result) = self.start_check(pin).map_err(unknown)?;
-        let ended = result.wait_for(Option::is_some);
-        match timeout_at(started_at + RESULT_TIMEOUT, ended).await {
-            Ok(Ok(found)) => found.clone().unwrap_or(Err(unknown("the check failed"))),
-            Ok(Err(_)) => Err(unknown("the peer stops")),
-            Err(_) => Err(unknown(
-                "the peer still reads it; `ipfs-cluster-ctl verify CID` waits",
-            )),
-        }
+    /// Hashes a copy, or joins its running check. Returns `None` if no read that started after `since`
+    /// ends in time.
+    async fn check_copy(&self, pin: Pin, since: Option<Instant>) -> Option<Found> {
+        // Clients leave some checks to the repair.
+        let checks_max = since.map_or(CHECKS_MAX, |_| CHECKS_MAX * 3 / 4);
+        let (started_at, mut result) = self.start_check(pin, checks_max)?;
+        let ended = timeout_at(
+            started_at + RESULT_TIMEOUT,
+            result.wait_for(Option::is_some),
+        );
+        let found = ended.await.ok()?.ok()?.clone()?;
+        (found != Ok(None) || Some(started_at) >= since).then_some(found)
     }
 
     fn start_check(
         &self,
         pin: Pin,
-    ) -> Result<(Instant, watch::Receiver<Option<Found>>), &'static str> {
+        checks_max: usize,
+    ) -> Option<(Instant, watch::Receiver<Option<Found>>)> {
         let mut checks = self.verifier().checks.0.lock();
-        let checks = checks.as_mut().ok_or("the peer is not ready")?;
+        let checks = checks.as_mut()?;
         let keeps_failed = checks.len() < FAILED_CHECKS_MAX;
         checks.retain(|_, check| check.is_running() || (keeps_failed && check.has_failed()));
         let running = checks.values().filter(|check| check.is_running()).count();
-        if running >= CHECKS_MAX && !checks.contains_key(&pin.seq) {
-            return Err("the peer reads other copies");
+        if running >= checks_max && !checks.contains_key(&pin.seq) {
+            return None;
         }
         let check = checks.entry(pin.seq).or_insert_with(|| {
             let (sender, result) = watch::channel(None);
@@ -200,7 +239,7 @@ impl Cluster {
                 _task: task,
             }
         });
-        Ok((check.started_at, check.result.clone()))
+        Some((check.started_at, check.result.clone()))
     }
 
     async fn hash_copy(&self, pin: &Pin) -> Found {

@@ -29,6 +29,8 @@ use super::events::EventQueue;
 const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
 /// Time in which hashed copies share a bitmap.
 const PERIOD: Duration = Duration::from_secs(300);
+/// Maximum number of periods.
+const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
 
@@ -41,18 +43,30 @@ pub(crate) struct CopyLedger {
     pub(super) events: EventQueue,
     /// Number of bytes that were hashed since the start.
     pub(crate) hashed_bytes: AtomicU64,
+    /// Number of blocks that walks through copies have replaced since the start.
+    pub(super) repaired_blocks: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Sets {
-    /// Whole copies, by the time at which their hashes expire. The last entry is the current period.
-    hashed: VecDeque<(Instant, RoaringTreemap)>,
+    hashed: VecDeque<Period>,
+    /// Latest time since which a client wants hashes. It ends the current period.
+    wanted_since: Option<Instant>,
     /// Copies that are being hashed, and whose pins have not changed since.
     unchanged: RoaringTreemap,
     damaged: RoaringTreemap,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
+}
+
+/// Whole copies whose hashes expire together.
+#[derive(Debug)]
+struct Period {
+    /// Start of the first read.
+    start: Instant,
+    expiry: Instant,
+    seqs: RoaringTreemap,
 }
 
 /// Walk through a copy, whose result the ledger records.
@@ -87,11 +101,14 @@ impl CopyLedger {
         }
     }
 
-    /// Returns whether a copy was whole within the last hour, and after the last change of its pin.
-    pub(super) fn is_hashed(&self, seq: PinSeq) -> bool {
-        let sets = self.sets.lock();
+    /// Returns whether a copy was whole within the last hour, after the last change of its pin, and after
+    /// `since`.
+    pub(super) fn is_hashed(&self, seq: PinSeq, since: Option<Instant>) -> bool {
+        let mut sets = self.sets.lock();
+        sets.wanted_since = sets.wanted_since.max(since);
         let mut periods = sets.hashed.iter();
-        periods.any(|(expiry, seqs)| Instant::now() < *expiry && seqs.contains(seq.0))
+        periods
+            .any(|p| Instant::now() < p.expiry && Some(p.start) >= since && p.seqs.contains(seq.0))
     }
 
     /// Records that the node starts to hash all blocks of a copy.
@@ -109,28 +126,36 @@ impl CopyLedger {
             return;
         }
         let now = Instant::now();
-        sets.hashed.retain(|(expiry, _)| now < *expiry);
-        if 2 * read_time > HASH_AGE_MAX {
-            let only = [seq.0].into_iter().collect();
-            return sets.hashed.push_front((now + 2 * read_time, only));
+        sets.hashed.retain(|period| now < period.expiry);
+        let start = now.checked_sub(read_time).unwrap_or(now);
+        let expiry = now + HASH_AGE_MAX.max(2 * read_time);
+        let wanted = sets.wanted_since.filter(|wanted| *wanted <= start);
+        let fits = |p: &&mut Period| {
+            (wanted..=Some(start)).contains(&Some(p.start))
+                && p.expiry <= expiry
+                && expiry - p.expiry < PERIOD
+        };
+        if let Some(period) = sets.hashed.iter_mut().rfind(fits) {
+            period.seqs.insert(seq.0);
+            return;
         }
-        let latest = now + HASH_AGE_MAX;
-        let is_current =
-            |(expiry, _): &(Instant, _)| *expiry <= latest && latest - *expiry < PERIOD;
-        if !sets.hashed.back().is_some_and(is_current) {
-            sets.hashed.push_back((latest, RoaringTreemap::new()));
+        if sets.hashed.len() >= PERIODS_MAX {
+            sets.hashed.pop_front();
         }
-        if let Some((_, seqs)) = sets.hashed.back_mut() {
-            seqs.insert(seq.0);
-        }
+        let seqs = [seq.0].into_iter().collect();
+        sets.hashed.push_back(Period {
+            start,
+            expiry,
+            seqs,
+        });
     }
 
     /// Requires a new hash of a copy, because its pin changed or the node lost blocks.
     pub(crate) fn forget_hash(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
         sets.unchanged.remove(seq.0);
-        for (_, seqs) in &mut sets.hashed {
-            seqs.remove(seq.0);
+        for period in &mut sets.hashed {
+            period.seqs.remove(seq.0);
         }
     }
 
@@ -220,6 +245,9 @@ impl Hashing<'_> {
             ledger, seq, spec, ..
         } = *self;
         let report = self.walk.run().await?;
+        ledger
+            .repaired_blocks
+            .fetch_add(report.repaired, Ordering::Relaxed);
         let was_damaged = ledger.is_damaged(seq);
         let new_damage = report.damage.as_ref();
         let new_damage = new_damage.filter(|_| !self.is_known && !was_damaged);
@@ -265,7 +293,9 @@ mod tests {
             hash(&ledger, seq);
             tokio::time::advance(Duration::from_secs(60)).await;
         }
-        let hashed: Vec<u64> = (0..200).filter(|n| ledger.is_hashed(PinSeq(*n))).collect();
+        let hashed: Vec<u64> = (0..200)
+            .filter(|n| ledger.is_hashed(PinSeq(*n), None))
+            .collect();
         assert_eq!(hashed, (145..200).collect::<Vec<_>>());
         assert_eq!(ledger.sets.lock().hashed.len(), 12);
     }
@@ -277,9 +307,9 @@ mod tests {
         ledger.set_hashed(huge, 3 * HASH_AGE_MAX);
         hash(&ledger, 2);
         tokio::time::advance(5 * HASH_AGE_MAX).await;
-        assert!(ledger.is_hashed(huge) && !ledger.is_hashed(PinSeq(2)));
+        assert!(ledger.is_hashed(huge, None) && !ledger.is_hashed(PinSeq(2), None));
         tokio::time::advance(HASH_AGE_MAX).await;
-        assert!(!ledger.is_hashed(huge));
+        assert!(!ledger.is_hashed(huge, None));
     }
 
     #[tokio::test]
@@ -287,10 +317,30 @@ mod tests {
         let (ledger, seq) = (CopyLedger::default(), PinSeq(7));
         hash(&ledger, 7);
         ledger.forget_hash(seq);
-        assert!(!ledger.is_hashed(seq));
+        assert!(!ledger.is_hashed(seq, None));
         ledger.start_hashing(seq);
         ledger.forget_hash(seq);
         ledger.set_hashed(seq, Duration::ZERO);
-        assert!(!ledger.is_hashed(seq), "the read began before the change");
+        assert!(
+            !ledger.is_hashed(seq, None),
+            "the read began before the change"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn verdict_needs_a_read_after_its_start() {
+        let (ledger, seq, second) = (CopyLedger::default(), PinSeq(1), Duration::from_secs(1));
+        let hash = async |read_time| {
+            ledger.start_hashing(seq);
+            tokio::time::advance(second).await;
+            ledger.set_hashed(seq, read_time);
+        };
+        hash(second).await;
+        let since = Some(Instant::now());
+        assert!(ledger.is_hashed(seq, None) && !ledger.is_hashed(seq, since));
+        hash(2 * second).await;
+        assert!(!ledger.is_hashed(seq, since));
+        hash(second).await;
+        assert!(ledger.is_hashed(seq, since));
     }
 }

@@ -14,6 +14,7 @@ mod events;
 mod ledger;
 mod pass;
 mod passes;
+mod repairs;
 mod selection;
 
 use std::{path::PathBuf, time::Duration};

@@ -12,6 +12,7 @@ use futures::{
 };
 use ipfs_cluster_protocol::{
     api::{
+        overview::ProblemCode,
         query::Query,
         verify::{PeerVerification, VerifySelection, VerifyState},
     },
@@ -33,6 +34,7 @@ use tokio::{
 use super::{
     Settings,
     pass::{Pass, PassRecord, Throttle},
+    repairs::Repairs,
     selection::Position,
 };
 use crate::cluster::{Cluster, ClusterError};
@@ -99,6 +101,8 @@ pub(super) struct Saved {
     times: Times,
     passes: Vec<PassRecord>,
     damaged: Vec<u64>,
+    #[serde(default)]
+    repairs: Repairs,
 }
 
 #[derive(Debug)]
@@ -116,6 +120,7 @@ struct State {
     damage_reports: u64,
     /// Passes, the oldest first.
     entries: Vec<Entry>,
+    repairs: Repairs,
 }
 
 /// Passes of this peer.
@@ -209,8 +214,26 @@ impl Passes {
             times: saved.times,
             damage_reports: 0,
             entries: entries.collect(),
+            repairs: saved.repairs,
         });
         file
+    }
+
+    /// Schedules a pass, because damage may concern any copy.
+    pub(crate) fn set_suspect(&self) {
+        let _ = self.with(|state| state.times.is_suspect = true);
+    }
+
+    fn report_repairs(&self, cluster: &Cluster) {
+        let problem = self.with(|state| {
+            state.repairs.update(cluster.ledger(), wall_clock());
+            state
+                .repairs
+                .problem(&cluster.settings().peer_name, state.times.verified_at)
+        });
+        cluster
+            .monitor()
+            .report_problem(ProblemCode::DamageRepaired, problem.ok().flatten());
     }
 
     fn update_last_verified(&self) {
@@ -360,8 +383,10 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 tracing::debug!(%error, "failed to schedule verification");
             }
             passes.update_last_verified();
+            passes.report_repairs(cluster);
             let saved = passes.with(|state| Saved {
                 times: state.times,
+                repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
             });

@@ -13,6 +13,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
+use ipfs_cluster_protocol::api::failure::CLUSTER_LIST;
 use std::{future::pending, sync::Arc};
 
 use ipfs_cluster_protocol::{
@@ -30,9 +31,6 @@ pub use self::{
     rules::RuleList,
     subject::{Subject, clean_path, format_rule, former_rules, parse_rule},
 };
-
-/// Name of the rules of the cluster in errors.
-const CLUSTER_LIST: &str = "the denylist of the cluster";
 
 /// Text of the error for a path that selects an entry of a directory by its position.
 pub const ENTRY_BY_POSITION: &str = "denylists cannot check a path through Links/N/Hash of a \

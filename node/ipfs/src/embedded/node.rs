@@ -107,6 +107,18 @@ impl IpfsNode for Embedded {
         Arc::new(verify::OwnBlocks::of(self))
     }
 
+    async fn check_writes(&self) -> Result<(), IpfsError> {
+        Ok(self.store.check_writes(self.pins.write_errors()).await?)
+    }
+
+    async fn lacks_block(&self, cid: Cid) -> bool {
+        self.store.is_indexed() && self.has_block(cid).await == Ok(false)
+    }
+
+    fn is_outside_dht(&self) -> bool {
+        self.swarm.is_outside_dht()
+    }
+
     fn damage_reports(&self) -> watch::Receiver<u64> {
         self.store.damage().reports()
     }

@@ -77,8 +77,10 @@ impl DagCheck {
                     let new = links.into_iter().filter(|cid| seen.insert(cid.to_bytes()));
                     pending.extend(new);
                 }
-                Some(Err(bad_block)) => {
-                    bad_blocks.push(bad_block);
+                Some(Err((_, error @ IpfsError::Unreachable(_)))) => return Err(error),
+                Some(Err((cid, error))) => {
+                    let error = error.to_string();
+                    bad_blocks.push(BadBlock { cid, error });
                     if bad_blocks.len() >= self.bad_blocks_max {
                         return Ok(bad_blocks);
                     }
@@ -92,9 +94,9 @@ impl DagCheck {
     }
 
     /// Reads a block. Returns those of its links that must be read, too.
-    async fn check_block(&self, cid: Cid) -> Result<Vec<Cid>, BadBlock> {
+    async fn check_block(&self, cid: Cid) -> Result<Vec<Cid>, (Cid, IpfsError)> {
         let links = self.store.links(&cid).await;
-        let links = links.map_err(|error| BadBlock { cid, error })?;
+        let links = links.map_err(|error| (cid, error))?;
         let is_followed = match self.depth {
             PinDepth::Root => false,
             PinDepth::Links => cid == self.root,
@@ -109,19 +111,13 @@ impl DagCheck {
         let is_leaf = |cid: &Cid| self.depth == PinDepth::Links || self.store.is_leaf(cid);
         let (leaves, nodes): (Vec<Cid>, Vec<Cid>) = links.into_iter().partition(is_leaf);
         let sizes = self.store.block_sizes(leaves.clone()).await;
-        let sizes = sizes.map_err(|error| BadBlock {
-            cid,
-            error: error.to_string(),
-        })?;
+        let sizes = sizes.map_err(|error| (cid, error.into()))?;
         match leaves
             .into_iter()
             .zip(sizes)
             .find(|(_, size)| size.is_none())
         {
-            Some((cid, _)) => Err(BadBlock {
-                cid,
-                error: format!("block {cid} is missing"),
-            }),
+            Some((cid, _)) => Err((cid, IpfsError::NotFound(format!("block {cid} is missing")))),
             None => Ok(nodes),
         }
     }

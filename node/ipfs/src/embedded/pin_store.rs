@@ -284,6 +284,10 @@ impl PinStore {
         }
     }
 
+    pub(super) fn write_errors(&self) -> &WriteErrors {
+        &self.0.write_errors
+    }
+
     /// Waits for earlier changes, closes the files and releases the lock of the directory.
     pub(super) async fn close(&self) {
         // A closed executor runs no jobs.

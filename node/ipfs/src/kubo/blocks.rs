@@ -1,5 +1,6 @@
 //! Uploads blocks with `block/put`, reads them with `block/get`, and resolves paths.
 
+use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
@@ -22,6 +23,9 @@ use crate::{BlockSource, IpfsError, Upload, denylist::Subject};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
 const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
+
+/// Number of uploaded blocks that are read back concurrently.
+const CONCURRENT_CHECKS: usize = 8;
 
 /// Line of `block/put`.
 #[derive(Deserialize)]
@@ -81,28 +85,11 @@ impl BlockFormat {
 #[async_trait]
 impl Upload for Kubo {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
-        let mut rest = blocks.as_slice();
-        while let Some(first) = rest.first() {
-            if inline_data(&first.cid).is_some() {
-                rest = &rest[1..];
-                continue;
-            }
-            let format = BlockFormat::from_cid(&first.cid)?;
-            let n = match self.single_block_puts.load(Ordering::Relaxed) {
-                true => 1,
-                false => block_put_batch(format, rest)?,
-            };
-            let stored = match self.post_batch(format, &rest[..n]).await {
-                Err(IpfsError::Rejected(_)) if n > 1 => self.post_batch(format, &rest[..1]).await?,
-                stored => stored?,
-            };
-            if stored < n {
-                // js-ipfs accepts one block and at most 1 MiB per request.
-                self.single_block_puts.store(true, Ordering::Relaxed);
-            }
-            rest = &rest[stored..];
-        }
-        Ok(())
+        self.write_check.observe(self.send_blocks(&blocks).await)?;
+        let blocks = stream::iter(blocks).map(Ok);
+        blocks
+            .try_for_each_concurrent(CONCURRENT_CHECKS, |block| self.check_stored(block))
+            .await
     }
 
     fn complete(self: Box<Self>) {}
@@ -151,6 +138,31 @@ impl BlockSource for Kubo {
 }
 
 impl Kubo {
+    pub(super) async fn send_blocks(&self, blocks: &[Block]) -> Result<(), IpfsError> {
+        let mut rest = blocks;
+        while let Some(first) = rest.first() {
+            if inline_data(&first.cid).is_some() {
+                rest = &rest[1..];
+                continue;
+            }
+            let format = BlockFormat::from_cid(&first.cid)?;
+            let n = match self.single_block_puts.load(Ordering::Relaxed) {
+                true => 1,
+                false => block_put_batch(format, rest)?,
+            };
+            let stored = match self.post_batch(format, &rest[..n]).await {
+                Err(IpfsError::Rejected(_)) if n > 1 => self.post_batch(format, &rest[..1]).await?,
+                stored => stored?,
+            };
+            if stored < n {
+                // js-ipfs accepts one block and at most 1 MiB per request.
+                self.single_block_puts.store(true, Ordering::Relaxed);
+            }
+            rest = &rest[stored..];
+        }
+        Ok(())
+    }
+
     /// Sends blocks of one format. Returns how many of the first blocks the node stored.
     async fn post_batch(&self, format: BlockFormat, blocks: &[Block]) -> Result<usize, IpfsError> {
         let (content_type, body) = multipart(blocks.iter().map(|block| &block.data[..]));

@@ -7,12 +7,16 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use ipfs_cluster_protocol::{
-    content::hash::{check_supported, inline_data},
+    content::{
+        Block,
+        hash::{check_supported, inline_data},
+    },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, DAG_PENDING_MAX},
 };
-use serde::Deserialize;
-use tokio::time::Instant;
+use serde::{Deserialize, de::IgnoredAny};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 use super::{Kubo, rpc::Command};
 use crate::{
@@ -22,6 +26,8 @@ use crate::{
 
 /// Number of concurrent requests for one read.
 const CONCURRENT_READS: usize = 4;
+/// Time for which an upload waits for the removal of a corrupt block.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Line of `refs`.
 #[derive(Deserialize)]
@@ -88,7 +94,33 @@ impl StoredBlocks for Kubo {
 }
 
 impl Kubo {
-    async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
+    /// Reads an uploaded block back, because Kubo keeps an existing file. Replaces a corrupt one.
+    pub(super) async fn check_stored(&self, block: Block) -> Result<(), IpfsError> {
+        let cid = block.cid;
+        // The pin notices a block that a garbage collection has removed since.
+        if let BlockState::Whole(_) | BlockState::Missing = self.read_stored(&cid).await? {
+            return Ok(());
+        }
+        let removal = async {
+            let command = Command::new("block/rm").with_argument("arg", cid);
+            let _ = self
+                .rpc
+                .post_json::<IgnoredAny>(command, DISCARD_TIMEOUT)
+                .await;
+            self.discard(&cid).await
+        };
+        let _ = timeout(DISCARD_TIMEOUT, removal).await;
+        self.send_blocks(&[block]).await?;
+        let BlockState::Whole(_) = self.read_stored(&cid).await? else {
+            return Err(IpfsError::Rejected(format!(
+                "Kubo keeps a damaged copy of block {cid}; run `ipfs repo verify --drop`, then upload again"
+            )));
+        };
+        tracing::warn!(%cid, "replaced corrupt block");
+        Ok(())
+    }
+
+    pub(super) async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
         check_supported(cid)?;
         if let Some(data) = inline_data(cid) {
             return Ok(BlockState::Whole(Bytes::copy_from_slice(data)));

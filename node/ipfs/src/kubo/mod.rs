@@ -11,6 +11,7 @@ mod records;
 mod rpc;
 #[cfg(test)]
 mod tests;
+mod write_check;
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +36,9 @@ use tokio::{sync::OnceCell, time::Instant};
 use self::rpc::{Command, JsonLines, RpcClient};
 use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
-    RepoStat, Upload, denylist::Denylist, integrity::StoredBlocks,
+    RepoStat, Upload,
+    denylist::Denylist,
+    integrity::{BlockState, StoredBlocks},
 };
 
 pub use self::{inventory::NetworkUse, rpc::RequestDurations};
@@ -78,6 +81,7 @@ pub struct Kubo {
     single_block_puts: Arc<AtomicBool>,
     /// Held while the node searches its repository for corrupt blocks.
     discarding: Arc<tokio::sync::Mutex<()>>,
+    write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
 }
 
@@ -221,6 +225,7 @@ impl Kubo {
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
             discarding: Arc::default(),
+            write_check: Arc::default(),
             denylist: Denylist::default(),
         }
     }
@@ -409,10 +414,10 @@ impl IpfsNode for Kubo {
             Err(_) if Instant::now() >= deadline => {
                 return Err(IpfsError::Stalled(self.timeouts.pin));
             }
-            response => response.map_err(pin_error)?,
+            response => self.write_check.observe(response).map_err(pin_error)?,
         };
         let pinned = self.wait_for_pin(response.lines(), &mut progress).await;
-        pinned.map_err(pin_error)
+        self.write_check.observe(pinned).map_err(pin_error)
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
@@ -432,8 +437,19 @@ impl IpfsNode for Kubo {
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
         let recursive = self.pins_of_mode(PinMode::Recursive).await?;
-        let direct = self.pins_of_mode(PinMode::Direct).await?;
+        // Kubo holds a read lock until a list is read, and a waiting pin blocks the next list.
+        let node = self.clone();
+        let direct =
+            stream::once(async move { node.pins_of_mode(PinMode::Direct).await }).try_flatten();
         Ok(recursive.chain(direct).boxed())
+    }
+
+    async fn check_writes(&self) -> Result<(), IpfsError> {
+        self.write_check.run(self).await
+    }
+
+    async fn lacks_block(&self, cid: Cid) -> bool {
+        self.read_stored(&cid).await == Ok(BlockState::Missing)
     }
 
     async fn repo_stat(&self) -> Result<RepoStat, IpfsError> {

@@ -474,6 +474,16 @@ async fn pins_are_listed_with_or_without_streaming() {
 }
 
 #[tokio::test]
+async fn second_pin_list_waits_for_the_first() {
+    let server = ScriptedServer::new(|_| recorded("pin-ls-recursive-stream"));
+    let mut pins = kubo(&server).pins().await.unwrap();
+    pins.try_next().await.unwrap();
+    assert_eq!(server.targets().len(), 1);
+    pins.try_collect::<Vec<_>>().await.unwrap();
+    assert_eq!(server.targets().len(), 2);
+}
+
+#[tokio::test]
 async fn interrupted_pin_list_ends_in_error() {
     let line = format!("{{\"Cid\":\"{ROOT}\",\"Type\":\"recursive\"}}\n");
     let kubo = scripted_kubo(move |got| match got.target.contains("type=direct") {

@@ -100,9 +100,9 @@ impl EventLoop {
                 self.dialer
                     .connect(&mut self.swarm, &book, peer, Some(reply));
             }
-            SwarmCommand::Open(peer, proto, reply) => {
+            SwarmCommand::Open(peer, newer, proto, reply) => {
                 let streams = &mut self.swarm.behaviour_mut().streams;
-                streams.open(peer, proto.as_list(), reply);
+                streams.open_on(newer, peer, proto.as_list(), reply);
             }
             SwarmCommand::Dial(address, reply) => self.dialer.dial(&mut self.swarm, address, reply),
             SwarmCommand::Publish(topic, body, reply) => {

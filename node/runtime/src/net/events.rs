@@ -72,6 +72,11 @@ impl EventLoop {
             } => {
                 self.on_dial_failed(connection_id, peer_id, &error);
             }
+            SwarmEvent::IncomingConnection { .. } => {
+                self.shared
+                    .accepted_connections
+                    .fetch_add(1, Ordering::Relaxed);
+            }
             SwarmEvent::IncomingConnectionError {
                 send_back_addr,
                 error: ListenError::Transport(libp2p::TransportError::Other(error)),

@@ -22,6 +22,7 @@ mod gossip;
 mod header_check;
 mod hello;
 mod http_host;
+mod identities;
 mod key_pair;
 mod liveness;
 mod local_search;
@@ -88,8 +89,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 enum SwarmCommand {
     /// Connects to a peer, unless a connection exists.
     Connect(libp2p::PeerId, oneshot::Sender<Result<(), DialError>>),
-    /// Opens a stream to a connected peer.
-    Open(libp2p::PeerId, Protocol, streams::StreamReply<Protocol>),
+    /// Opens a stream on the connection to a peer that has this number of newer ones.
+    Open(
+        libp2p::PeerId,
+        usize,
+        Protocol,
+        streams::StreamReply<Protocol>,
+    ),
     Dial(
         Multiaddr,
         oneshot::Sender<Result<libp2p::PeerId, DialError>>,
@@ -184,7 +190,7 @@ impl Net {
                 .await
                 .unwrap_or(Err(DialError::Stopped))?;
             let opened = self
-                .send_command(|reply| SwarmCommand::Open(target, proto, reply))
+                .send_command(|reply| SwarmCommand::Open(target, 0, proto, reply))
                 .await;
             let failed = |reason: String| StreamOpenError::Failed {
                 peer: peer.clone(),

@@ -33,6 +33,8 @@ use crate::member_watch::{MemberList, MemberPublisher};
 
 /// Maximum number of peers whose rejection is remembered, so that it is logged only once.
 const LOGGED_PEERS_MAX: usize = 1024;
+/// Maximum number of remembered peers of other clusters.
+const OTHER_CLUSTERS_MAX: usize = 32;
 
 pub(super) struct NetState {
     pub(super) local: PeerId,
@@ -59,6 +61,9 @@ pub(super) struct NetState {
     pub(super) early_streams: EarlyStreams,
     pub(super) acceptors: Mutex<BTreeMap<Protocol, mpsc::Sender<PeerStream>>>,
     pub(super) subscribers: Mutex<BTreeMap<Topic, mpsc::Sender<GossipMessage>>>,
+    /// Peers of other clusters, with the time of their last handshake.
+    pub(super) other_clusters: Mutex<BTreeMap<PeerId, (ClusterId, Instant)>>,
+    pub(super) accepted_connections: AtomicU64,
     pub(super) gossip_published: AtomicU64,
     pub(super) gossip_delivered: AtomicU64,
     pub(super) gossip_dropped: Mutex<BTreeMap<Topic, u64>>,
@@ -86,6 +91,8 @@ impl NetState {
             early_streams: EarlyStreams::default(),
             acceptors: Mutex::default(),
             subscribers: Mutex::default(),
+            other_clusters: Mutex::default(),
+            accepted_connections: AtomicU64::new(0),
             gossip_published: AtomicU64::new(0),
             gossip_delivered: AtomicU64::new(0),
             gossip_dropped: Mutex::default(),
@@ -106,11 +113,19 @@ impl NetState {
         });
     }
 
-    /// Records the epoch in the `Hello` of another peer of the same cluster.
+    /// Records the cluster and the epoch in the `Hello` of another peer.
     pub(super) fn record_hello(&self, peer: &PeerId, theirs: &Hello) {
         let cluster = self.members().identity.map(|identity| identity.cluster);
         if cluster.is_some() && theirs.cluster == cluster {
             self.record_epoch(peer, theirs.epoch);
+        }
+        let mut others = self.other_clusters.lock();
+        others.remove(peer);
+        if let Some((own, other)) = cluster.zip(theirs.cluster)
+            && own != other
+            && others.len() < OTHER_CLUSTERS_MAX
+        {
+            others.insert(peer.clone(), (other, Instant::now()));
         }
     }
 

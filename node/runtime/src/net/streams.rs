@@ -106,7 +106,22 @@ impl<P: StreamProtocol> Behaviour<P> {
     /// Opens a stream on the newest connection to the peer. After a network failure, an older
     /// connection may be dead.
     pub fn open(&mut self, peer_id: PeerId, protocols: &'static [P], reply: StreamReply<P>) {
-        let Some(connection) = self.connections.get(&peer_id).and_then(|c| c.last()) else {
+        self.open_on(0, peer_id, protocols, reply);
+    }
+
+    /// Opens a stream on the connection that has this number of newer ones.
+    pub(super) fn open_on(
+        &mut self,
+        newer: usize,
+        peer_id: PeerId,
+        protocols: &'static [P],
+        reply: StreamReply<P>,
+    ) {
+        let Some(connection) = self
+            .connections
+            .get(&peer_id)
+            .and_then(|c| c.iter().nth_back(newer))
+        else {
             let _ = reply.send(Err(StreamError::NotConnected));
             return;
         };

@@ -292,6 +292,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/health/cluster" Read => Ok(health::cluster(r).await);
         "healthCluster", "Check whether the cluster has a critical problem",
         json::<ClusterHealth>(), reports_failure();
+    POST "/health/notify" Admin => ok(&r.cluster.test_notifications().await?);
+        "healthNotify", "Send a test to the URLs for notifications, and list their keys",
+        json::<Vec<String>>(), errors(&[400, 503]);
     GET "/health/graph" Read, like_go => ok(&r.cluster.graph().await);
         "graph", "Return the connections between all peers", json::<ConnectGraph>();
     GET "/health/alerts" Read, like_go => ok(&r.cluster.alerts().await);

@@ -40,6 +40,8 @@ parameters! {
         "goal", Text, "Required copies: `minimum` for the minimum replication factor, `all` for all \
             peers of the pin, `reachable` for those that are up, or a number. Default: minimum.";
         "wait", Text, "Maximum time to wait for the copies, at most 30s. Default: 0s.";
+        "hashed-within", Text, "Duration such as `10m`. Copies then suffice only if their peers have \
+            hashed them within this time. The request starts the reads.";
     }
     ALLOCATIONS {
         "filter", Text, "Pin types, separated by commas, or `all`.";

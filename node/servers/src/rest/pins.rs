@@ -31,6 +31,8 @@ use crate::{
 
 /// Number of CIDs whose status is queried concurrently.
 const CONCURRENT_STATUS_QUERIES: usize = 64;
+/// Number of pins of a request that the peers hash concurrently.
+const CONCURRENT_HASHES: usize = 4;
 
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     let position = request.wait_for_consistency().await?;
@@ -75,6 +77,10 @@ pub(super) async fn copies(request: ApiRequest) -> Result<Response, ApiError> {
     };
     let invalid = || ApiError::bad_request("parameter wait invalid: use a duration of at most 30s");
     let deadline = Instant::now() + wait.ok_or_else(invalid)?;
+    let age = Some(query.get("hashed-within")).filter(|text| !text.is_empty());
+    let invalid = |_| ApiError::bad_request("parameter hashed-within invalid: use a duration");
+    let age = age.map(parse_go_duration).transpose().map_err(invalid)?;
+    let received_at = Instant::now();
     let cids = match query.get("cids") {
         "" => return Err(ApiError::bad_request("parameter cids is required")),
         cids => listed_cids(&cluster, cids).await?,
@@ -82,9 +88,16 @@ pub(super) async fn copies(request: ApiRequest) -> Result<Response, ApiError> {
     let position = request.wait_for_consistency().await?;
     let copies = stream::iter(cids).map(move |cid| {
         let cluster = cluster.clone();
-        async move { cluster.wait_for_copies(cid, goal, deadline).await }
+        let age = age.map(|age| age.saturating_add(received_at.elapsed()));
+        async move {
+            cluster
+                .wait_for_hashed_copies(cid, goal, age, deadline)
+                .await
+        }
     });
-    let copies = copies.buffered(CONCURRENT_STATUS_QUERIES).boxed();
+    let copies = copies
+        .buffered(age.map_or(CONCURRENT_STATUS_QUERIES, |_| CONCURRENT_HASHES))
+        .boxed();
     Ok(with_position(response::json_lines(copies).await, position))
 }
 

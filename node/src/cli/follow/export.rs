@@ -275,6 +275,11 @@ pub(super) async fn write(
     let origin = format!("/ipns/{} on {node}", format_name(&config.address.key));
     let last_listed = check_continues(dir, &origin)?;
     let _lock = lock(dir)?;
+    if dir.join(MANIFEST).exists() {
+        eprintln!(
+            "note: earlier archives are not hashed again; `ipfs-cluster-ctl export --check` does this"
+        );
+    }
     let list = List::write(follower, dir, origin).await?;
     let new = write_blocks(dir, &list, &*follower.local_blocks(), last_listed).await?;
     let (pins, incomplete) = (list.records.summary.pins, finish(dir, &list).await?);

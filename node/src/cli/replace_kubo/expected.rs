@@ -41,7 +41,8 @@ impl CommandContext {
             let page = page.await.map_err(failed)?;
             for pin in page.items.iter().filter(|pin| pin.is_held_by(&me)) {
                 let (cid, name) = (pin.spec.cid, printable(&pin.spec.name));
-                if node.pin_record(&cid).await.map_err(failed)?.is_none() {
+                let record = node.pin_record(&cid).await.map_err(failed)?;
+                if !record.is_some_and(|record| record.mode.covers(pin.spec.mode)) {
                     println!("not copied: {cid} {name:?}: the cluster expects it on this peer");
                     lacking += 1;
                 }

@@ -24,7 +24,7 @@ const FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 pub(super) struct Transfer<'a> {
     pub(super) kubo: &'a Kubo,
     pub(super) node: &'a Embedded,
-    /// Whether the peer is stopped. The transfer then also checks the pins of earlier runs.
+    /// Whether the peer is stopped. The transfer then also hashes the pins of earlier runs.
     pub(super) is_final: bool,
     /// Whether this command has created the store. Another one may have own pins and old damage.
     pub(super) is_own_store: bool,
@@ -79,7 +79,7 @@ impl Transfer<'_> {
             Some(old) if old.mode == PinMode::Recursive && pin.mode == PinMode::Direct => {
                 node.unpin(pin.cid).await?;
             }
-            Some(_) if self.is_own_store && node.pin_local(pin.clone()).await? => return Ok(()),
+
             _ => {}
         }
         let part = DagPart::new(pin.cid, PinDepth::new(pin.mode, false));

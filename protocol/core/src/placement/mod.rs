@@ -29,7 +29,7 @@ mod spread;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::{
     obstacle::Obstacle,
@@ -307,6 +307,7 @@ pub struct Candidates {
     allocate_by: Vec<String>,
     members: BTreeMap<PeerId, Candidate>,
     fills: BTreeMap<PeerId, Fill>,
+    broken_stores: BTreeSet<PeerId>,
 }
 
 /// Name of the metric whose weight is the free space. A peer without free space stores no new pins.
@@ -325,6 +326,7 @@ impl Candidates {
             allocate_by,
             members: BTreeMap::new(),
             fills: BTreeMap::new(),
+            broken_stores: BTreeSet::new(),
         }
     }
 
@@ -336,6 +338,12 @@ impl Candidates {
     /// Sets the fill of a member. It applies regardless of the metrics in `allocate_by`.
     pub fn set_fill(&mut self, peer: PeerId, fill: Fill) {
         self.fills.insert(peer, fill);
+    }
+
+    /// Gives a member the obstacle [`Obstacle::BrokenStore`].
+    #[doc(hidden)]
+    pub fn set_broken_store(&mut self, peer: PeerId) {
+        self.broken_stores.insert(peer);
     }
 
     fn fill(&self, peer: &PeerId) -> Fill {

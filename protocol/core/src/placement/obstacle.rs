@@ -20,6 +20,8 @@ pub enum Obstacle {
     NoFreeSpace,
     /// The rules of the pin do not permit the tags of the peer.
     Rule,
+    /// The IPFS node of the peer does not respond, accepts no writes, or belongs to another peer.
+    BrokenStore,
 }
 
 impl Obstacle {
@@ -33,6 +35,7 @@ impl Obstacle {
             Self::NoMetrics => "no metrics",
             Self::NoFreeSpace => "no free space",
             Self::Rule => "excluded by rule",
+            Self::BrokenStore => "no working store",
         }
     }
 
@@ -46,6 +49,7 @@ impl Obstacle {
             Self::NoMetrics => "reports no metrics",
             Self::NoFreeSpace => "has no free space",
             Self::Rule => "is excluded by a rule",
+            Self::BrokenStore => "has no working IPFS node",
         }
     }
 }
@@ -82,6 +86,9 @@ impl Candidates {
             Availability::Cordoned => return Some(Obstacle::Cordoned),
             Availability::Draining => return Some(Obstacle::Draining),
             Availability::Down => return Some(Obstacle::Down),
+        }
+        if self.broken_stores.contains(&candidate.peer) {
+            return Some(Obstacle::BrokenStore);
         }
         if self.fill(&candidate.peer) == Fill::Full {
             return Some(Obstacle::NoFreeSpace);

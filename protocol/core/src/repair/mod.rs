@@ -26,6 +26,7 @@
 //! likely the network than the peers, and moving their data would make it worse. An operator can
 //! exclude the members that are down from this check.
 
+mod additions;
 mod balance;
 mod impact;
 mod queue;
@@ -45,6 +46,8 @@ use crate::{
     placement::{self, Candidates, PlacementRequest, Reserved, Rules},
 };
 
+#[doc(hidden)]
+pub use self::additions::{plan_growth, plan_replacements};
 pub use self::{
     balance::{Balance, BalanceEstimate, Capacities, FillLevels, Moved},
     impact::{DrainEstimate, remaining_peers},

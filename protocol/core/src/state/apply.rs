@@ -230,8 +230,11 @@ impl EntryRun<'_> {
         self.header.rev = rev;
         self.sessions.record(session, rev);
         self.changes.extend(changed.into_iter().map(|seq| {
-            let is_move =
-                matches!(command, Command::SetAllocations { seq: moved, .. } if *moved == seq);
+            let is_move = match command {
+                Command::SetAllocations { seq: moved, .. }
+                | Command::AddCopies { seq: moved, .. } => *moved == seq,
+                _ => false,
+            };
             PinChange { seq, rev, is_move }
         }));
         Ok(Outcome::Applied { rev })
@@ -317,6 +320,9 @@ impl EntryRun<'_> {
                 allocations,
                 confirmed_holders,
             } => return context.set_allocations(*seq, *if_rev, allocations, confirmed_holders),
+            Command::AddCopies { seq, if_rev, peers } => {
+                return context.add_copies(*seq, *if_rev, peers);
+            }
             Command::RemoveExpired { seq, if_rev } => return context.expire(*seq, *if_rev),
             Command::AddRequest {
                 id,

@@ -351,8 +351,35 @@ impl CommandContext<'_> {
             }
         }
         let mut new = row.clone();
-        new.rev = self.rev;
         new.released.extend(left_out);
+        self.write_allocations(seq, row, new, allocations)
+    }
+
+    pub(crate) fn add_copies(
+        &mut self,
+        seq: PinSeq,
+        if_rev: Rev,
+        peers: &[PeerId],
+    ) -> Result<Vec<PinSeq>, CommandError> {
+        let row = self.live_pin(seq, if_rev)?;
+        let Holders::Allocated { max, .. } = row.spec.holders() else {
+            return Err(Rejection::NotPlaceable.into());
+        };
+        let added = difference(self.members.resolve(peers)?, &row.allocations);
+        let mut new = row.clone();
+        new.target_copies = max.min(row.target_copies.saturating_add(count(added.len())));
+        let allocations = [&row.allocations[..], &added].concat();
+        self.write_allocations(seq, row, new, allocations)
+    }
+
+    fn write_allocations(
+        &mut self,
+        seq: PinSeq,
+        row: LiveRow,
+        mut new: LiveRow,
+        allocations: Vec<MemberNo>,
+    ) -> Result<Vec<PinSeq>, CommandError> {
+        new.rev = self.rev;
         new.released = difference(new.released, &allocations);
         new.released.retain(|no| self.members.is_present(*no));
         let holders = self.members.labels(&allocations).join(", ");

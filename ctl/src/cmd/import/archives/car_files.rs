@@ -142,7 +142,7 @@ impl CommandContext {
             let chunk = chunk.iter().flat_map(|cid| Cid::from_bytes(cid));
             let chunk = Vec::from_iter(chunk.map(|cid| Subtree { cid, depth: None }));
             let mut wanted = Vec::new();
-            for (root, presence) in chunk.iter().zip(presence(&self.client, &chunk).await?) {
+            for (root, presence) in chunk.iter().zip(presence(self, &chunk).await?) {
                 let is_held = presence == Presence::Held;
                 match walk.check(&uploader.archives, *root).await {
                     Ok(bytes) => wanted.push(((*root, is_held), bytes)),

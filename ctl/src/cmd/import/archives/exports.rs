@@ -107,7 +107,7 @@ impl PinImport<'_> {
     /// Returns `false` after an interruption.
     async fn import(&mut self, pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
         let roots = Vec::from_iter(pins.iter().map(|exported| Subtree::of(&exported.pin)));
-        let present = presence(&self.context.client, &roots).await?;
+        let present = presence(self.context, &roots).await?;
         let mut groups = BTreeMap::<Placement, Vec<_>>::new();
         for ((exported, root), presence) in pins.into_iter().zip(roots).zip(present) {
             let mut bytes = 0;

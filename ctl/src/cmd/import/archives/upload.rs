@@ -13,7 +13,7 @@ use ipfs_cluster_ctl::files::archives::{
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams},
-        copies::{CopiesGoal, CopiesState},
+        copies::CopiesState,
         pin::PinOptions,
     },
     content::{
@@ -25,7 +25,12 @@ use ipfs_cluster_protocol::{
 };
 use tokio_util::io::StreamReader;
 
-use crate::cmd::{bulk::CONCURRENT_LOOKUPS, import::copies::chunks_of_cids, status::progress_bar};
+use crate::cmd::{
+    CommandContext,
+    bulk::CONCURRENT_LOOKUPS,
+    import::copies::{CONCURRENT_HASH_QUERIES, chunks_of_cids},
+    status::progress_bar,
+};
 
 /// Maximum number of pins in an upload.
 pub(super) const UPLOAD_PINS_MAX: usize = 1000;
@@ -37,7 +42,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 /// State of a pin in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// The pin has its copies.
+    /// The pin has its copies, and their peers have hashed them.
     Held,
     /// Only the root block is pinned.
     Direct,
@@ -45,11 +50,17 @@ pub(super) enum Presence {
 }
 
 /// Returns the presence of each subtree.
-pub(super) async fn presence(client: &Client, roots: &[Subtree]) -> Result<Vec<Presence>, Error> {
+pub(super) async fn presence(
+    context: &CommandContext,
+    roots: &[Subtree],
+) -> Result<Vec<Presence>, Error> {
+    let client = &context.client;
     let cids = Vec::from_iter(roots.iter().map(|root| root.cid.to_bytes().into()));
-    let queries = stream::iter(chunks_of_cids(&cids))
-        .map(async |cids| client.copies(&cids, CopiesGoal::Minimum).await);
-    let copies: Vec<_> = queries.buffered(CONCURRENT_LOOKUPS).try_concat().await?;
+    let queries = stream::iter(chunks_of_cids(&cids)).map(|cids| context.wait_for_hashes(cids));
+    let copies: Vec<_> = queries
+        .buffered(CONCURRENT_HASH_QUERIES)
+        .try_concat()
+        .await?;
     let states: HashMap<Cid, _> = copies.into_iter().map(|c| (c.cid, c.state)).collect();
     let lookups = stream::iter(roots).map(async |root| {
         let state = states.get(&root.cid).copied();

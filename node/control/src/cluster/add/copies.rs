@@ -51,7 +51,7 @@ impl fmt::Display for SingleCopy {
         match self.pin {
             Some(cid) => write!(
                 f,
-                "; keep the original until `ipfs-cluster-ctl status {cid}` shows a second copy"
+                "; keep the original until `ipfs-cluster-ctl verify {cid}` finds a second copy"
             ),
             None => Ok(()),
         }

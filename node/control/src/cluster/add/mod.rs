@@ -300,11 +300,15 @@ impl Cluster {
         Ok(upload)
     }
 
-    /// Returns the members with a recent ping.
+    /// Returns the members with a recent ping and a working store. If no store works, returns the others
+    /// for their errors.
     async fn available_members(&self) -> Result<Vec<PeerId>, ClusterError> {
         let members = self.members().await?.into_iter().map(|m| m.peer);
         let expired = self.0.monitor.expired_pings();
-        Ok(members.filter(|p| !expired.contains(p)).collect())
+        let live = members.filter(|p| !expired.contains(p));
+        let (working, broken): (Vec<_>, Vec<_>) =
+            live.partition(|p| self.0.monitor.store_fault(p).is_none());
+        Ok(if working.is_empty() { broken } else { working })
     }
 }
 

@@ -250,7 +250,11 @@ impl Cluster {
         let ping = monitor.last_ping(peer);
         let is_up = monitor.availability(member) != Availability::Down;
         let reachability = ping.as_ref().and_then(|ping| ping.reachability);
-        let ipfs_error = ping.and_then(|ping| ping.ipfs_error).filter(|_| is_up);
+        let fault = monitor.uncounted_store(peer).filter(|_| is_up);
+        let ipfs_error = fault.map(|fault| {
+            ping.and_then(|ping| ping.ipfs_error)
+                .unwrap_or_else(|| fault.describe())
+        });
         let (status, since) = match (is_up, &ipfs_error) {
             (false, _) => (ReplicaStatus::Down, member.down_since),
             (true, Some(_)) => (ReplicaStatus::IpfsUnreachable, None),

@@ -3,10 +3,14 @@
 mod explain;
 pub(crate) mod hints;
 mod history;
+mod membership;
 mod metrics;
+pub(super) mod notify;
 pub(super) mod overview;
+mod own_checks;
 mod problems;
 pub(super) mod replicas;
+mod shards;
 pub(super) mod stalls;
 
 use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};

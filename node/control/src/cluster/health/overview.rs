@@ -246,6 +246,10 @@ impl Cluster {
         Some((codes.collect(), latest.quorum))
     }
 
+    pub(super) async fn recent_problems(&self) -> Vec<Problem> {
+        self.observe(2 * OBSERVE_INTERVAL).await.problems.clone()
+    }
+
     /// Returns a recent observation. Clients often ask just after a start or a change of pins.
     async fn observe_for_client(&self) -> Arc<Observation> {
         let counter = &self.0.replica_counter;
@@ -429,6 +433,8 @@ impl Cluster {
                 .and_then(|ping| ping.certificate_problem.clone()),
             verified: ping.as_ref().and_then(|ping| ping.verified),
             ipfs_error: ping.and_then(|ping| ping.ipfs_error),
+            store_fault: monitor.store_fault(&member.peer).map(|(fault, _)| fault),
+            report: monitor.report_of(&member.peer),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
             lacks_status: self.0.tables.read(|tables| tables.as_of(&member.peer)) == Rev(0),
             storage: monitor.storage(&member.peer).filter(|_| is_up),

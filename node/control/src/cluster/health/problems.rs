@@ -5,6 +5,7 @@
 //! endpoints, the events, the metrics and the log use the same problems.
 
 mod pins;
+mod reports;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +27,7 @@ use ipfs_cluster_protocol::{
 use crate::{
     causes::{self, Cause, Finding, Step},
     cluster::ClusterError,
-    monitor::{CLOCK_OFFSET_MAX_MS, CertificateProblem, Storage},
+    monitor::{CLOCK_OFFSET_MAX_MS, CertificateProblem, PeerReport, Storage, StoreFault},
     status::replicas::ReplicaCounts,
     verify::LastVerified,
 };
@@ -75,6 +76,8 @@ pub(super) struct MemberSituation {
     /// End of a cordon during which the repair waits for the member.
     pub(super) awaited_until: Option<Timestamp>,
     pub(super) ipfs_error: Option<String>,
+    pub(super) store_fault: Option<StoreFault>,
+    pub(super) report: PeerReport,
     pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
@@ -87,9 +90,9 @@ pub(super) struct MemberSituation {
 }
 
 /// Identity of a problem.
-type ProblemKey = (ProblemCode, Option<PeerId>);
+pub(super) type ProblemKey = (ProblemCode, Option<PeerId>);
 
-fn key(problem: &Problem) -> ProblemKey {
+pub(super) fn key(problem: &Problem) -> ProblemKey {
     (problem.code, problem.peer.clone())
 }
 
@@ -180,6 +183,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
         detector.check_member(member);
         detector.check_certificate(member);
     }
+    detector.check_reports();
     detector.check_knowledge();
     detector.check_pins();
     detector.check_repair();

@@ -182,7 +182,7 @@ impl ReplicaCounter {
 
     async fn update_replica_index(&self, changed: &ChangeSet) -> Result<(), ClusterError> {
         let index = &self.index;
-        let entry = |pin: query::Replicas| (pin.holders, pin.has_size);
+
         if changed.everything {
             index.clear();
             let mut next = Some(PinSeq(0));
@@ -190,7 +190,7 @@ impl ReplicaCounter {
                 let read = move |state: &dyn StateRead| query::replicas_page(state, from, PAGE_MAX);
                 let page = self.state.read(read).await?;
                 let pins = page.items.into_iter();
-                index.update(pins.map(|(seq, pin)| (seq, Some(entry(pin)))));
+                index.record(&Vec::from_iter(pins.map(|(seq, pin)| (seq, Some(pin)))));
                 next = page.next;
             }
         }
@@ -199,10 +199,10 @@ impl ReplicaCounter {
             let page: Vec<PinSeq> = seqs.by_ref().take(PAGE_MAX).collect();
             let read = move |state: &dyn StateRead| {
                 let pins = page.into_iter();
-                pins.map(|seq| Ok((seq, query::replicas(state, seq)?.map(entry))))
+                pins.map(|seq| Ok((seq, query::replicas(state, seq)?)))
                     .collect::<Result<Vec<_>, _>>()
             };
-            index.update(self.state.read(read).await?);
+            index.record(&self.state.read(read).await?);
         }
         Ok(())
     }
@@ -234,9 +234,7 @@ impl ReplicaCounter {
         let present = members.into_iter().map(|member| ReplicaMember {
             number: member.number,
             is_live: monitor.availability(&member) != Availability::Down
-                && monitor
-                    .last_ping(&member.peer)
-                    .is_none_or(|ping| ping.ipfs_error.is_none()),
+                && monitor.uncounted_store(&member.peer).is_none(),
             peer: member.peer,
         });
         Ok(ReplicaMembers {

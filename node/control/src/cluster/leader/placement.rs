@@ -136,6 +136,9 @@ impl Leader {
             if let Some(storage) = monitor.storage(&peer) {
                 candidates.set_fill(peer.clone(), storage.fill());
             }
+            if monitor.store_fault(&peer).is_some() {
+                candidates.set_broken_store(peer.clone());
+            }
             let free_space = monitor.current_metric(FREE_SPACE, &peer);
             let metric_time = free_space.map(|received| received.arrived);
             metric_times.extend(metric_time.map(|at| (peer.clone(), at)));

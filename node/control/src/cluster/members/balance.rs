@@ -171,6 +171,10 @@ impl Cluster {
                 found
                     .missing
                     .push(describe(peer, Obstacle::Down.predicate()));
+            } else if self.0.monitor.store_fault(peer).is_some() {
+                found
+                    .missing
+                    .push(describe(peer, Obstacle::BrokenStore.predicate()));
             } else {
                 queries.push(async move { (peer, self.capacity(peer).await) });
             }

@@ -2,10 +2,17 @@
 
 use std::time::Duration;
 
+use futures::future::{BoxFuture, join_all};
 use ipfs_cluster_protocol::{
-    api::copies::{CopiesGoal, CopiesState, PinCopies},
+    api::{
+        copies::{CopiesGoal, CopiesState, PinCopies},
+        status::{GlobalPinInfo, PinInfoShort, TrackerStatus},
+    },
+    command::LEVEL_GROWTH,
     id::Cid,
-    pin::PinType,
+    pin::{Pin, PinType},
+    rpc::Confirmation,
+    state::StateHeader,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep_until};
@@ -19,6 +26,18 @@ use crate::cluster::{
 const COUNT_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(200));
 
+#[derive(Debug, Clone, Copy)]
+struct Goal {
+    copies: CopiesGoal,
+    /// Time of the request, and the maximum age of the hashes at that time.
+    hashes: Option<(Instant, Duration)>,
+}
+
+/// Takes a reported copy out of the count.
+fn discount(shown: &mut PinInfoShort, status: TrackerStatus, error: String) {
+    (shown.status, shown.error, shown.attempt_count) = (status, error, 0);
+}
+
 impl Cluster {
     /// Returns the copies of a pin when they suffice, when waiting is in vain, or at the deadline.
     /// Sharded content has enough copies when all of its parts have.
@@ -26,6 +45,29 @@ impl Cluster {
         &self,
         cid: Cid,
         goal: CopiesGoal,
+        deadline: Instant,
+    ) -> Result<PinCopies, ClusterError> {
+        self.wait_for_hashed_copies(cid, goal, None, deadline).await
+    }
+
+    /// Like [`Self::wait_for_copies`]. With an age, only those copies suffice that their peers have hashed
+    /// within this time.
+    #[doc(hidden)]
+    pub fn wait_for_hashed_copies(
+        &self,
+        cid: Cid,
+        copies: CopiesGoal,
+        age: Option<Duration>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<PinCopies, ClusterError>> {
+        let hashes = age.map(|age| (Instant::now(), age));
+        Box::pin(self.wait_for_goal(cid, Goal { copies, hashes }, deadline))
+    }
+
+    async fn wait_for_goal(
+        &self,
+        cid: Cid,
+        goal: Goal,
         deadline: Instant,
     ) -> Result<PinCopies, ClusterError> {
         let spec = self.seen_pin(cid).await?.map(|seen| seen.pin.spec);
@@ -49,7 +91,7 @@ impl Cluster {
     async fn wait_for_shards(
         &self,
         list: Cid,
-        goal: CopiesGoal,
+        goal: Goal,
         deadline: Instant,
     ) -> Result<PinCopies, ClusterError> {
         let mut worst = self.wait_for_part(list, goal, deadline).await?;
@@ -75,7 +117,7 @@ impl Cluster {
     async fn wait_for_part(
         &self,
         cid: Cid,
-        goal: CopiesGoal,
+        goal: Goal,
         deadline: Instant,
     ) -> Result<PinCopies, ClusterError> {
         let mut interval = COUNT_INTERVALS.0;
@@ -89,18 +131,16 @@ impl Cluster {
         }
     }
 
-    async fn count_pin_copies(
-        &self,
-        cid: Cid,
-        goal: CopiesGoal,
-    ) -> Result<PinCopies, ClusterError> {
+    async fn count_pin_copies(&self, cid: Cid, goal: Goal) -> Result<PinCopies, ClusterError> {
         let view = self.status_view(false).await?;
-        let seen = self.seen_pin(cid).await?;
-        Ok(self.0.tables.read(|tables| {
-            let Some(SeenPin { pin, is_shared }) = seen else {
-                let info = view.unpinned_status(cid, None, tables, wall_clock());
-                return PinCopies::count(&info, -1, goal);
-            };
+        let Some(SeenPin { pin, is_shared }) = self.seen_pin(cid).await? else {
+            let info = self
+                .0
+                .tables
+                .read(|tables| view.unpinned_status(cid, None, tables, wall_clock()));
+            return Ok(PinCopies::count(&info, -1, goal.copies));
+        };
+        let mut info = self.0.tables.read(|tables| {
             let mut info = view.pin_status(&pin, tables);
             if is_shared {
                 hide_errors(&mut info);
@@ -111,7 +151,65 @@ impl Cluster {
                     shown.attempt_count = attempt.attempts.into();
                 }
             }
-            PinCopies::count(&info, pin.spec.replication.min(), goal)
-        }))
+            info
+        });
+        for (peer, shown) in info
+            .peer_map
+            .iter_mut()
+            .filter(|(peer, _)| pin.is_held_by(peer))
+        {
+            if let Some(fault) = self.0.monitor.uncounted_store(peer) {
+                discount(shown, TrackerStatus::ClusterError, fault.describe());
+            }
+        }
+        let count =
+            |info: &GlobalPinInfo| PinCopies::count(info, pin.spec.replication.min(), goal.copies);
+        let mut copies = count(&info);
+        if let Some((at, age)) = goal.hashes
+            && copies.state == CopiesState::Enough
+        {
+            let reading = self
+                .keep_hashed_copies(&pin, &mut info, age.saturating_add(at.elapsed()))
+                .await;
+            copies = count(&info);
+            copies.hashing = Some(reading);
+        }
+        Ok(copies)
+    }
+
+    /// Lets the holders hash their copies. Returns the number of those that have not finished.
+    async fn keep_hashed_copies(&self, pin: &Pin, info: &mut GlobalPinInfo, age: Duration) -> u32 {
+        let level = self
+            .read_state(StateHeader::load)
+            .await
+            .map(|header| header.feature_level);
+        // Older members confirm with a hash of the last hour.
+        let age = Some(age).filter(|_| !level.is_ok_and(|level| level < LEVEL_GROWTH));
+        let mut queries = Vec::new();
+        for (peer, shown) in &mut info.peer_map {
+            if shown.status == TrackerStatus::Pinned {
+                queries.push(async move {
+                    (
+                        self.ask_for_recent_copy(peer, pin.seq, pin.rev, age).await,
+                        shown,
+                    )
+                });
+            }
+        }
+        let mut reading = 0;
+        for (confirmation, shown) in join_all(queries).await {
+            let error = match confirmation {
+                Confirmation::Hashed => continue,
+                Confirmation::Reading => {
+                    reading += 1;
+                    shown.status = TrackerStatus::Pinning;
+                    continue;
+                }
+                Confirmation::Unknown(reason) if !self.is_limited() => reason,
+                _ => "a peer does not confirm its copy".to_owned(),
+            };
+            discount(shown, TrackerStatus::PinError, error);
+        }
+        reading
     }
 }

@@ -46,6 +46,7 @@ impl Reconciler {
                 let _ = reply.send(failed.into_iter().map(|(_, _, cid)| cid).collect());
                 self.content_checks.request();
             }
+            TrackerRequest::Compare => self.comparison.next_at = Instant::now(),
             TrackerRequest::Attempts(seq, reply) => {
                 let mut attempts = self.attempts(seq);
                 if let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await {

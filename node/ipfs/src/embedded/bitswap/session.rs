@@ -193,7 +193,9 @@ impl Session {
         let is_damaged = match stored {
             Ok(Some(data)) => return Ok(data),
             Ok(None) => false,
-            Err(error @ (StoreError::Corrupt { .. } | StoreError::Io { .. })) => {
+            Err(error @ (StoreError::Corrupt { .. } | StoreError::Io { .. }))
+                if !error.is_machine_limit() =>
+            {
                 tracing::error!(%error, "fetching corrupt block again");
                 true
             }

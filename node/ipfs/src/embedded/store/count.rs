@@ -72,7 +72,7 @@ impl BlockStore {
             for number in numbers {
                 let job = partition.clone();
                 let indexed = partition.executor.run(move || job.packs.index_pack(number));
-                indexed.await?;
+                indexed.await??;
             }
             Ok::<_, StoreError>((
                 partition.packs.block_bytes(),

@@ -174,6 +174,25 @@ impl BlockFiles {
         }
     }
 
+    /// Checks that the directories of a partition exist on a writable file system. With `writes`, also
+    /// syncs a new file in each of them.
+    pub(super) fn check_writes(&self, partition: usize, writes: bool) -> Result<(), StoreError> {
+        let format = self.root.join("format");
+        self.disk
+            .open(&format, OpenMode::ReadWrite)
+            .map_err(|e| StoreError::io(&format, &e))?;
+        for dir in [self.packs(partition), self.tmp()] {
+            if writes || !self.disk.exists(&dir) {
+                let path = dir.join(format!("probe-{partition}"));
+                let written = self.disk.write_atomic(&path, b"probe");
+                written
+                    .and_then(|()| self.disk.remove_file(&path))
+                    .map_err(|e| StoreError::io(&dir, &e))?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn shards(&self) -> Result<Vec<String>, StoreError> {
         let dir = self.blocks();
         let list = self.disk.list(&dir);

@@ -29,7 +29,7 @@ impl BlockStore {
         let permit = self.0.hash_reads.clone().acquire_owned().await;
         let store = self.0.clone();
         let read = self.read_executor().run(move || store.hash_blocks(cids));
-        let blocks = read.await?;
+        let blocks = read.await??;
         drop(permit);
         let mut states = Vec::with_capacity(blocks.len());
         for (cid, state, has_corrupt_header) in blocks {
@@ -38,6 +38,7 @@ impl BlockStore {
                 BlockState::Corrupt => match self.quarantine(cid).await {
                     Ok(Some(data)) => BlockState::Whole(data),
                     Err(StoreError::Closed) => return Err(StoreError::Closed),
+                    Err(error) if error.is_machine_limit() => return Err(error),
                     Ok(None) | Err(_) => BlockState::Corrupt,
                 },
                 state => state,
@@ -89,7 +90,7 @@ impl BlockStore {
 
 impl BlockStoreShared {
     /// Returns the states of the first blocks, and whether their records have corrupt headers.
-    fn hash_blocks(&self, cids: Vec<Cid>) -> Vec<(Cid, BlockState, bool)> {
+    fn hash_blocks(&self, cids: Vec<Cid>) -> Result<Vec<(Cid, BlockState, bool)>, StoreError> {
         let (mut blocks, mut bytes) = (Vec::new(), 0);
         for cid in cids {
             let inline = inline_data(&cid).map(Bytes::copy_from_slice);
@@ -99,6 +100,7 @@ impl BlockStoreShared {
                     BlockState::of(&cid, data)
                 }
                 Ok(None) => BlockState::Missing,
+                Err(error) if error.is_machine_limit() => return Err(error),
                 Err(error) => BlockState::Unreadable(error.to_string()),
             };
             let has_corrupt_header = match &state {
@@ -115,7 +117,7 @@ impl BlockStoreShared {
             _ => None,
         });
         self.leaves.record(LeafKey::of_blocks(whole));
-        blocks
+        Ok(blocks)
     }
 
     fn has_corrupt_header(&self, cid: &Cid, data: &[u8]) -> bool {
@@ -136,7 +138,9 @@ impl BlockStoreShared {
             }
             Ok(Some(data)) => Some(data),
             // An error that does not concern the stored bytes also prevents their replacement.
-            Err(error) if self.find_sizes(&[*cid]).is_err() => return Err(error),
+            Err(error) if error.is_machine_limit() || self.find_sizes(&[*cid]).is_err() => {
+                return Err(error);
+            }
             Err(_) => None,
         };
         self.damage.report_corrupt(*cid);

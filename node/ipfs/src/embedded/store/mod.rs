@@ -18,6 +18,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod verified;
+mod write_errors;
 mod writes;
 
 use std::{
@@ -58,17 +59,17 @@ use self::{
 use super::gc_guard::{GcGuard, cid_key};
 use crate::IpfsError;
 
-pub(super) use self::{damage::Damage, scan::BlockGroup};
+pub(super) use self::{damage::Damage, scan::BlockGroup, write_errors::WriteErrors};
 
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
 const READ_EXECUTORS: usize = 2;
 /// Maximum number of lookups of a block. A lookup is repeated if its pack lost blocks.
 const LOOKUPS_MAX: usize = 3;
+/// `ENOMEM`, `ENFILE` and `EMFILE`, which have the same numbers on Linux and macOS.
+const MACHINE_LIMITS: [i32; 3] = [12, 23, 24];
 /// Time for which the store reports no free space after the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(60);
-/// Minimum interval between two log lines about failed writes.
-const WRITE_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Handle of the store. Cheap to clone.
 #[derive(Clone)]
@@ -184,6 +185,11 @@ impl BlockStore {
         self.0.leaves.is_recent(cid)
     }
 
+    /// Returns whether lookups no longer wait for the start.
+    pub(super) fn is_indexed(&self) -> bool {
+        *self.0.indexed.borrow()
+    }
+
     pub(super) fn removals(&self) -> u64 {
         self.0.removals.load(Ordering::Acquire)
     }
@@ -263,14 +269,14 @@ impl BlockStore {
     }
 
     /// Returns the links of a stored block.
-    pub(super) async fn links(&self, cid: &Cid) -> Result<Vec<Cid>, String> {
-        let block = self.get(cid).await.map_err(|e| e.to_string())?;
-        let block = block.ok_or_else(|| format!("block {cid} is missing"))?;
+    pub(super) async fn links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
+        let block = self.get(cid).await?;
+        let block = block.ok_or_else(|| IpfsError::NotFound(format!("block {cid} is missing")))?;
         match links(cid, &block) {
             Ok(links) => Ok(links),
             // The node cannot pin blocks below such a block.
             Err(LinksError::Codec(_)) => Ok(vec![]),
-            Err(error) => Err(format!("{cid}: {error}")),
+            Err(error) => Err(IpfsError::Rejected(format!("{cid}: {error}"))),
         }
     }
 
@@ -464,12 +470,23 @@ impl From<StoreError> for IpfsError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Closed => Self::Unreachable(error.to_string()),
+            _ if error.is_machine_limit() => Self::Unreachable(error.to_string()),
             _ => Self::rejected(error),
         }
     }
 }
 
 impl StoreError {
+    /// Returns whether file descriptors or memory were short, which says nothing about the disk.
+    pub(super) fn is_machine_limit(&self) -> bool {
+        let Self::Io { text, .. } = self else {
+            return false;
+        };
+        MACHINE_LIMITS
+            .iter()
+            .any(|code| text.contains(&format!("(os error {code})")))
+    }
+
     pub(super) fn io(path: &Path, error: &io::Error) -> Self {
         let (path, text) = (path.to_path_buf(), error.to_string());
         match error.kind() {
@@ -478,25 +495,6 @@ impl StoreError {
                 Self::DiskFull { path, text }
             }
             _ => Self::Io { path, text },
-        }
-    }
-}
-
-/// Logs failed writes, so that a full or read-only disk is visible on its peer.
-#[derive(Debug, Default)]
-pub(super) struct WriteErrors {
-    last_log: Mutex<Option<Instant>>,
-    last_error: Mutex<Option<Instant>>,
-}
-
-impl WriteErrors {
-    /// Logs an error unless another one was logged within [`WRITE_ERROR_LOG_INTERVAL`].
-    pub(super) fn report(&self, error: &StoreError) {
-        *self.last_error.lock() = Some(Instant::now());
-        let mut last = self.last_log.lock();
-        if last.is_none_or(|at| at.elapsed() >= WRITE_ERROR_LOG_INTERVAL) {
-            *last = Some(Instant::now());
-            tracing::error!(%error, "failed to write to IPFS store");
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak, atomic::Ordering},
-    time::Duration,
 };
 
 use futures::{
@@ -40,12 +39,6 @@ impl BlockStore {
             self.0.write_errors.report(error);
         }
         stored
-    }
-
-    /// Returns whether a write has failed within this time.
-    pub(in super::super) fn has_failed_within(&self, time: Duration) -> bool {
-        let last = *self.0.write_errors.last_error.lock();
-        last.is_some_and(|at| at.elapsed() < time)
     }
 
     async fn store_blocks(&self, blocks: Vec<Block>) -> Result<(), StoreError> {

@@ -18,12 +18,15 @@ pub struct Replicas {
     pub holders: Holders,
     /// Whether the size is known. Only an upload or a complete copy reveals the size.
     pub has_size: bool,
+    /// Number of copies that the repair keeps.
+    pub target_copies: u32,
 }
 
 fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
     row.live().map(|row| Replicas {
         holders: row.spec.holders(),
         has_size: row.spec.size > 0,
+        target_copies: row.target_copies,
     })
 }
 

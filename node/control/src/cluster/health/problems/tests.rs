@@ -315,6 +315,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::Preview
         | ProblemCode::CatalogStale
         | ProblemCode::CatalogTooLarge
+        | ProblemCode::ShardsMissing
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";
             s.reported = vec![(code, Finding::new("", Step::write(hint)))];
@@ -323,6 +324,25 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         ProblemCode::VerificationOverdue => {
             let (at, is_overdue) = (None, true);
             s.members[0].verified = Some(LastVerified { at, is_overdue });
+        }
+        ProblemCode::SharedStore => {
+            s.members[1].store_fault = s.members[0].peer.clone().map(StoreFault::Shared)
+        }
+        ProblemCode::SettingsDiffer => {
+            s.members[0].report.settings =
+                Some([("cluster.repair.grace".into(), "1s".into())].into());
+            s.members[1].report.settings = Some([].into());
+        }
+        ProblemCode::IpfsUnwritable
+        | ProblemCode::QueueStalled
+        | ProblemCode::DhtUnreachable
+        | ProblemCode::DamageRepaired
+        | ProblemCode::OtherCluster
+        | ProblemCode::HistoryDiffers
+        | ProblemCode::IgnoredKey
+        | ProblemCode::Notifications => {
+            let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
+            s.members[0].report.problems.insert(code, own);
         }
         ProblemCode::Unknown => {}
     }

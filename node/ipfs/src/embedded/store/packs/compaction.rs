@@ -126,7 +126,7 @@ impl Packs {
         drop(index);
         self.damage.report();
         if self.disk.exists(&self.path(number)) {
-            self.index_pack(number);
+            self.index_pack(number)?;
         }
         Ok(false)
     }

@@ -10,6 +10,8 @@ impl Packs {
     /// Returns the numbers of the existing packs, and makes their file names durable. The caller
     /// passes each of them to [`Self::index_pack`] before it uses other methods.
     pub(in super::super) fn list(&self) -> Result<Vec<u32>, StoreError> {
+        // An earlier attempt may have indexed some packs.
+        *self.index.write() = super::PackIndex::default();
         let failed = |e| StoreError::io(&self.dir, &e);
         // An earlier process may have died before it synced a new file name.
         self.disk.sync_dir(&self.dir).map_err(failed)?;
@@ -27,11 +29,15 @@ impl Packs {
 
     /// Adds the blocks of a pack to the index, and makes them durable. An unreadable pack keeps its
     /// file.
-    pub(in super::super) fn index_pack(&self, number: u32) {
-        if let Err(error) = self.try_index_pack(number) {
-            let hint = "check the disk; the next start reads the pack again";
-            tracing::error!(%error, hint, "failed to read pack");
-            self.damage.report();
+    pub(in super::super) fn index_pack(&self, number: u32) -> Result<(), StoreError> {
+        match self.try_index_pack(number) {
+            Err(error) if !error.is_machine_limit() => {
+                let hint = "check the disk; the next start reads the pack again";
+                tracing::error!(%error, hint, "failed to read pack");
+                self.damage.report();
+                Ok(())
+            }
+            result => result,
         }
     }
 

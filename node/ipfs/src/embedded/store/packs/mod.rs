@@ -361,7 +361,11 @@ impl Packs {
     fn append(&self, records: &[Record]) -> Result<(), StoreError> {
         let had_open_pack = self.open.lock().is_some();
         match self.append_to_open(records) {
-            Err(_) if had_open_pack => self.append_to_open(records),
+            Err(error) if had_open_pack => {
+                let hint = "check the disk";
+                tracing::error!(%error, hint, "failed to write or sync pack, starting a new one");
+                self.append_to_open(records)
+            }
             result => result,
         }
     }

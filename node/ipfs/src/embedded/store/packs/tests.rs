@@ -31,7 +31,7 @@ fn blocks(n: u8, len: usize) -> Vec<KeyedBlock> {
 fn load_on(disk: Arc<dyn Disk>, dir: &Path) -> Packs {
     let packs = Packs::new(disk, dir.to_path_buf(), Arc::default());
     for number in packs.list().unwrap() {
-        packs.index_pack(number);
+        packs.index_pack(number).unwrap();
     }
     packs
 }

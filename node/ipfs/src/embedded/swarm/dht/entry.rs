@@ -122,6 +122,10 @@ fn sample(addresses: &[String]) -> Vec<(PeerId, Multiaddr)> {
 }
 
 impl IpfsSwarm {
+    pub(in crate::embedded) fn is_outside_dht(&self) -> bool {
+        !self.bootstrap.is_empty() && !*self.shared.is_joined.borrow()
+    }
+
     /// Returns an address of the servers with the latest responses. Members of earlier versions can
     /// use only those of TCP.
     fn latest_servers(&self) -> Vec<String> {

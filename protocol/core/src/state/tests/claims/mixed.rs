@@ -123,8 +123,15 @@ fn maintain(state: &mut TestState, n: u8) {
     let pin = query::pin_by_cid(&state.model, &cid(n)).unwrap();
     state.run(Command::RecordCopies {
         as_of: StateHeader::load(&state.model).unwrap().rev,
-        seqs: Vec::from_iter(pin.map(|pin| pin.seq)),
+        seqs: Vec::from_iter(pin.as_ref().map(|pin| pin.seq)),
     });
+    if let Some(pin) = pin {
+        state.run(Command::AddCopies {
+            seq: pin.seq,
+            if_rev: pin.rev,
+            peers: vec![peer(n), peer(4)],
+        });
+    }
     finish_updates(state);
     let pins = query::expired(&state.model, Timestamp(state.clock), 100).unwrap();
     state.run(Command::RemoveExpiredPins { pins });

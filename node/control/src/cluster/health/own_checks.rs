@@ -1,0 +1,187 @@
+//! Checks of this peer on itself: does its store work, and does it make progress?
+//!
+//! The results go into the [report](crate::monitor::PeerReport) of the peer.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_protocol::{
+    api::overview::{ProblemCode, Severity},
+    id::PinSeq,
+    mutation::{Mutation, is_injected},
+    pin::{Pin, PinPhase},
+    state::query,
+    status::PhaseSet,
+    units::format_span,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{cluster::Cluster, config::Config, monitor::OwnProblem};
+
+/// Minimum time without a response after which a store hangs.
+const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
+/// Time without a block and without the end of a job after which the queue stands.
+const QUEUE_STALLED_AFTER: Duration = Duration::from_secs(180);
+/// Time that a node has to join the DHT.
+const DHT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between two checks of the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Waits for a check, and reports if it hangs. A second check would only add to the queue.
+async fn watched<T>(
+    check: impl Future<Output = T>,
+    interval: Duration,
+    report: impl FnOnce(Option<String>),
+) -> T {
+    let (mut check, limit) = (pin!(check), HUNG_AFTER_MIN.max(2 * interval));
+    if let Ok(result) = timeout(limit, &mut check).await {
+        return result;
+    }
+    report(Some(format!(
+        "no response of the store within {}",
+        format_span(limit)
+    )));
+    check.await
+}
+
+impl Cluster {
+    /// Runs the checks until the peer stops. Starts after the recovery.
+    #[doc(hidden)]
+    pub fn run_own_checks(self, config: Arc<Config>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if is_injected(Mutation::StoreUnchecked) {
+                return std::future::pending().await;
+            }
+            let interval = config.cluster.monitor_ping_interval;
+            tokio::join!(
+                self.follow_store(),
+                self.check_reads(interval),
+                self.check_writes(interval),
+                self.check_progress(),
+                self.check_shards(),
+            );
+        })
+    }
+
+    /// Compares all pins with a node that has returned or changed its ID, because it may be empty.
+    async fn follow_store(&self) {
+        let mut store = self.0.monitor.own_store();
+        // The tracker compares the pins at its start.
+        let _ = store.wait_for(Option::is_some).await.map(drop);
+        while store.changed().await.is_ok() {
+            let id = store.borrow_and_update().clone();
+            if let Some(id) = id {
+                tracing::info!(%id, "IPFS node has returned, comparing pins");
+                self.0.tracker.compare().await;
+            }
+        }
+    }
+
+    /// Looks up one pin in each interval. This finds a node that hangs or is empty, but keeps its ID.
+    async fn check_reads(&self, interval: Duration) {
+        let report = |error| self.0.monitor.report(|report| report.read_error = error);
+        let mut next = PinSeq(0);
+        loop {
+            sleep(interval).await;
+            let pin = self.next_own_pin(next).await;
+            next = pin.as_ref().map_or(PinSeq(0), |pin| pin.seq.next());
+            let started_at = Instant::now();
+            let error = watched(self.look_up(pin), interval, report).await.err();
+            // The ping itself notices a node that refuses connections, and its return.
+            let hangs = started_at.elapsed() >= HUNG_AFTER_MIN;
+            report(error.filter(|_| hangs).map(|e| e.to_string()));
+        }
+    }
+
+    async fn next_own_pin(&self, from: PinSeq) -> Option<Pin> {
+        let pinned = PhaseSet::from([PinPhase::Pinned]);
+        let first = |from| {
+            self.0
+                .tables
+                .read_own(|own| own.phases().pins_in_phases(&pinned, from, 1).pop())
+        };
+        let seq = first(from).or_else(|| first(PinSeq(0)))?;
+        self.read_state(move |state| query::live_pins(state, &[seq]))
+            .await
+            .ok()?
+            .pop()
+    }
+
+    async fn look_up(&self, pin: Option<Pin>) -> Result<(), IpfsError> {
+        let cid = pin
+            .as_ref()
+            .map_or(self.0.settings.placeholder_cid, |pin| pin.spec.cid);
+        let is_pinned = self.0.ipfs.pin_mode(cid).await?.is_some();
+        let Some(Pin { seq, spec, .. }) = pin else {
+            return Ok(());
+        };
+        if !is_pinned {
+            self.0.tracker.compare().await;
+        } else if self.0.ipfs.lacks_block(cid).await
+            && self.own_phase(seq) == Some(PinPhase::Pinned)
+        {
+            self.ledger()
+                .report_damage(&spec, "the IPFS node lost the root block");
+            self.ledger().add_damaged(&[seq.0].into_iter().collect());
+            self.0.verifier.passes.set_suspect();
+        }
+        Ok(())
+    }
+
+    async fn check_writes(&self, interval: Duration) {
+        let name = &self.0.settings.peer_name;
+        let report = |error: Option<String>| {
+            let problem = error.map(|error| {
+                let message = format!("the IPFS node of {name} accepts no writes: {error}");
+                let hint = format!("check the disk of {name}, its mount and its permissions");
+                OwnProblem::new(Severity::Warning, message, hint)
+            });
+            self.0
+                .monitor
+                .report_problem(ProblemCode::IpfsUnwritable, problem);
+        };
+        loop {
+            match watched(self.0.ipfs.check_writes(), interval, report).await {
+                Ok(()) => report(None),
+                Err(IpfsError::Rejected(error)) => report(Some(error)),
+                Err(_) => {}
+            }
+            sleep(interval).await;
+        }
+    }
+
+    async fn check_progress(&self) {
+        let (name, tracker, monitor) =
+            (&self.0.settings.peer_name, &self.0.tracker, &self.0.monitor);
+        let (mut steps, mut moved_at, mut in_dht_at) = (0, Instant::now(), Instant::now());
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let has_moved = std::mem::replace(&mut steps, tracker.steps()) != steps;
+            let has_cause = monitor.store_fault(&self.0.local_peer).is_some();
+            if has_moved || has_cause || tracker.load().runnable == 0 {
+                moved_at = Instant::now();
+            }
+            let stalled = (moved_at.elapsed() >= QUEUE_STALLED_AFTER).then(|| {
+                let message = format!("pins wait on {name}, and its IPFS node makes no progress");
+                let hint =
+                    format!("check the disk and the log of {name}, or restart its IPFS node");
+                OwnProblem::new(Severity::Warning, message, hint)
+            });
+            monitor.report_problem(ProblemCode::QueueStalled, stalled);
+            if !self.0.ipfs.is_outside_dht() {
+                in_dht_at = Instant::now();
+            }
+            let outside = (in_dht_at.elapsed() >= DHT_TIMEOUT).then(|| {
+                let message =
+                    format!("{name} reaches no server of the DHT, also none of Bootstrap");
+                let hint = format!(
+                    "set Routing.Type to none for a private cluster, or test the entry points on \
+                     {name}: ipfs-cluster-service doctor"
+                );
+                OwnProblem::new(Severity::Warning, message, hint)
+            });
+            monitor.report_problem(ProblemCode::DhtUnreachable, outside);
+        }
+    }
+}
