@@ -533,7 +533,7 @@ section! {
 }
 
 section! {
-    /// [Messages](operations.md#notifications) about problems. Use the same values on all peers.
+    /// [Messages](operations.md#get-notifications) about problems. Use the same values on all peers.
     @non_exhaustive
     pub struct Notifications {
         /// URL of an ntfy topic or a Slack-compatible hook. It gets a message when a problem begins and ends.
