@@ -185,6 +185,7 @@ pub(crate) async fn run(running: Arc<RunningRaft>) {
     let history = &running.history;
     let (mut members, mut findings) = (running.members.subscribe(), history.findings.subscribe());
     let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
+    let mut behind_since = None;
     loop {
         let list = members.borrow_and_update().members.clone().into_iter();
         let others = list.filter(|(peer, _)| peer != running.node_id.peer());
@@ -208,6 +209,23 @@ pub(crate) async fn run(running: Arc<RunningRaft>) {
 
         let may_lead = history.may_lead(last_entry(&running.raft).await);
         running.raft.runtime_config().elect(may_lead);
+        if may_lead {
+            behind_since = None;
+        } else if behind_since.get_or_insert_with(Instant::now).elapsed() >= RETRY_DELAY_MAX {
+            behind_since = None;
+            let found = history.findings.borrow();
+            let member = found
+                .applied
+                .iter()
+                .max_by_key(|(_, at)| **at)
+                .map(|(id, _)| id.peer().as_str());
+            let hint = "keep this member running; if it is lost for good, a restart of the others continues without its last writes";
+            tracing::warn!(
+                member,
+                hint,
+                "waiting for committed entries before elections"
+            );
+        }
         tokio::select! {
             biased;
             _ = members.changed() => {}
@@ -291,18 +309,30 @@ async fn exchange(running: &RunningRaft, member: &NodeId) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether a member has applied other entries. Stops an only voter that lacks entries of this peer.
+pub(crate) async fn finds_difference(running: &RunningRaft, peer: &PeerId) -> bool {
+    let Some(incarnation) = running.members.borrow().members.get(peer).copied() else {
+        return false;
+    };
+    let member = NodeId::new(peer.clone(), incarnation);
+    // Older versions do not respond.
+    let _ = exchange(running, &member).await;
+    running.history.differs(&member)
+}
+
 pub(crate) async fn respond(
     running: &RunningRaft,
     peer: &PeerId,
     incarnation: Option<Incarnation>,
     theirs: Claim,
 ) -> io::Result<Claim> {
-    let known = running.members.borrow().members.get(peer).copied();
-    let known = known
-        .filter(|_| known == incarnation)
-        .ok_or(io::ErrorKind::PermissionDenied)?;
-    let member = NodeId::new(peer.clone(), known);
-    let is_copy = inquiry::is_copy(running, peer, theirs.process).await;
+    // A snapshot can be older than the admission of the sender, so unknown members count, too.
+    let member = NodeId::new(
+        peer.clone(),
+        incarnation.ok_or(io::ErrorKind::PermissionDenied)?,
+    );
+    let is_known = running.members.borrow().members.get(peer).copied() == incarnation;
+    let is_copy = is_known && inquiry::is_copy(running, peer, theirs.process).await;
     if !is_copy {
         compare(running, &member, theirs).await?;
     }

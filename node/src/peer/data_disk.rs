@@ -32,8 +32,6 @@ const NEW_DISK_FILE: &str = "new-disk";
 const COPY_FILE: &str = "copy-of-kubo";
 /// File in the configuration directory of a peer that has used Kubo after its embedded node.
 const KUBO_FILE: &str = "used-kubo";
-/// Name of [`DataDir::OWNED_PINS`] in earlier versions.
-const FORMER_OWNED_PINS: &str = "ledger";
 /// File that the stores of all versions contain.
 const FORMAT_FILE: &str = "format";
 /// Maximum size of an ID in bytes.
@@ -182,8 +180,7 @@ impl DataDisk {
     /// Returns whether the last start used Kubo, and no operator has accepted the store since.
     fn follows_kubo(&self, disk: &dyn Disk) -> bool {
         let state = self.config_dir.join(DataDir::NAME);
-        let owned_pins = [DataDir::OWNED_PINS, FORMER_OWNED_PINS];
-        let has_run = owned_pins.iter().any(|name| disk.exists(&state.join(name)));
+        let has_run = DataDir::has_run(disk, &state);
         let has_store = disk.exists(&self.store.join(FORMAT_FILE));
         has_run
             && (!has_store || disk.exists(&self.config_dir.join(KUBO_FILE)))

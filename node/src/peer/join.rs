@@ -49,6 +49,7 @@ pub(super) struct Peerstore {
     executor: SerialExecutor,
     /// Further peers in the configuration.
     configured: Vec<PeerId>,
+    config_dir: PathBuf,
 }
 
 impl Peerstore {
@@ -58,6 +59,7 @@ impl Peerstore {
             disk: env.disk.clone(),
             executor: env.executors.serial_executor("peerstore"),
             configured: config.listed_peers(),
+            config_dir: config.dir.clone(),
         }
     }
 
@@ -75,6 +77,12 @@ impl Peerstore {
                 tracing::warn!(%file, %error, "failed to access peerstore");
                 T::default()
             })
+    }
+
+    async fn has_go_state(&self) -> bool {
+        let dir = self.config_dir.clone();
+        self.access(move |disk, _| Ok(!config::find_go_state(&dir, disk).is_empty()))
+            .await
     }
 
     async fn known_cluster(&self, local_peer: &PeerId) -> KnownCluster {
@@ -131,8 +139,12 @@ pub(super) async fn join_or_form(
         known.cluster.is_none() && !has_lost_log,
     );
     search.dial().await?;
+    // Each migrated peer has `start_empty`, which then only dismisses the state of Go IPFS Cluster.
+    let founds_alone = options.start_empty
+        && !(search.has_bootstrap_peers()
+            && (search.expects_cluster().await? || peerstore.has_go_state().await));
     let joined = match known.cluster {
-        _ if options.start_empty && !search.only_joins() => None,
+        _ if founds_alone => None,
         // The peerstore may list a cluster that the peer has left.
         _ if search.has_bootstrap_peers() => search.run(&peerstore.configured).await?,
         // The attempt to form a cluster fails, and describes the next steps.

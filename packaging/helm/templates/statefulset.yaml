@@ -73,9 +73,9 @@ spec:
               value: $(CLUSTER_API_BASICAUTHCREDENTIALS)
             - name: CLUSTER_ANNOUNCEMULTIADDRESS
               value: /dns4/$(CLUSTER_PEERNAME).{{ $name }}-peers.{{ .Release.Namespace }}.svc/tcp/9096
-            # The same peers for any number of replicas, so that a change does not restart them.
+            # At most three peers, so that further replicas do not restart them.
             - name: IPFS_CLUSTER_PEERS
-              value: {{ printf $address "0" }},{{ printf $address "1" }},{{ printf $address "2" }}
+              value: {{ range $n := until (int (min 3 .Values.replicas)) }}{{ if $n }},{{ end }}{{ printf $address (toString $n) }}{{ end }}
             {{- $defaults := dict
               "CLUSTER_MDNSINTERVAL" "0s"
               "CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/9094"

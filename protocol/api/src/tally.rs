@@ -93,7 +93,8 @@ impl Tally {
             min,
             max: min,
         });
-        let members = Vec::from_iter(statuses.into_iter().map(Holder::of));
+        let mut members = Vec::from_iter(statuses.into_iter().map(Holder::of));
+        members.retain(|holder| holder.is_some() || minimum.is_some());
         Self::new(rule, members.len(), members.into_iter().flatten())
     }
 

@@ -132,7 +132,7 @@ impl StateHashes {
         Ok(())
     }
 
-    /// Returns the members whose latest comparable hash differs, also if they are no majority.
+    /// Returns the members whose latest comparable hash differs, also if they are not a majority.
     #[doc(hidden)]
     #[must_use]
     pub fn differing(&self) -> BTreeSet<PeerId> {

@@ -140,7 +140,7 @@ impl Run {
         })
     }
 
-    /// Returns whether a peer stores a pin. Bits that nobody has read since they flipped do not count.
+    /// Returns whether a peer stores a pin. Bits that no peer has read since they flipped do not count.
     fn has_copy(&self, peer: HostId, pin: &Pin) -> bool {
         let cid = pin.spec.cid;
         let pins = self

@@ -126,3 +126,17 @@ fn only_peer_with_lost_writes_keeps_them() {
         );
     });
 }
+
+#[test]
+fn snapshot_before_a_join_removes_no_member() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let snapshot = take_snapshot(&mut cluster, 0).await;
+        cluster.add().await;
+        let cid = write(&cluster, 0, 2).await;
+        roll_back(&mut cluster.peers[0], &snapshot);
+        assert_eq!(cluster.start_until_exit(0).await, Some(1));
+        assert!(cluster.peers[0].log_tail().contains("old snapshot"));
+        cluster.peers[1].wait_for_ctl(&["pin", "ls"], &cid).await;
+    });
+}

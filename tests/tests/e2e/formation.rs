@@ -224,3 +224,20 @@ fn invite_carries_settings_and_overview_compares_them() {
         assert_eq!(new["allocator"], old["allocator"]);
     });
 }
+
+#[test]
+fn start_empty_prefers_the_listed_cluster() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut peers, addresses) = new_peers(dir.path(), 3);
+        std::fs::create_dir(peers[0].dir.join("raft")).unwrap();
+        std::fs::write(peers[0].dir.join("raft/raft.db"), "state of Go").unwrap();
+        peers[0].spawn_with(&addresses, &["--start-empty"]);
+        until_waiting_for(&peers[0], &addresses[2]).await;
+        for peer in &mut peers[1..] {
+            peer.spawn_with(&addresses, &["--start-empty"]);
+            peer.wait_ready().await;
+        }
+        until_one_cluster(&mut peers).await;
+    });
+}

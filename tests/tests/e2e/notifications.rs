@@ -13,7 +13,7 @@ use crate::{get, id, run_test};
 const LIMIT: Duration = Duration::from_secs(90);
 
 #[test]
-fn each_problem_is_told_once_without_quorum() {
+fn each_problem_is_sent_once_without_quorum() {
     run_test(async {
         let received = Arc::<Mutex<Vec<String>>>::default();
         let texts = received.clone();

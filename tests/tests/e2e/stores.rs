@@ -155,13 +155,13 @@ fn root_without_shards_is_a_problem() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &mut cluster.peers[0];
-        let root = add(
+        add(
             peer,
             "shard=true&shard-size=1000000",
             &random_bytes(2_000_000),
         )
         .await;
-        let pin = get(peer, &format!("/allocations/{root}")).await;
+        let pin = get(peer, "/allocations?filter=meta-pin").await;
         peer.stop().await;
         let file = peer.dir.join("root.json");
         fs::write(&file, pin.to_string()).unwrap();

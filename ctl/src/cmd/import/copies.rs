@@ -92,16 +92,16 @@ impl CommandContext {
         }
     }
 
-    /// Checks the copies of different pins until no pin is being fetched, or until a time. For a verdict, the peers
-    /// hash their copies, and a
-    /// failed pin gets another attempt before it counts as not found.
+    /// Checks the copies of different pins until no pin is being fetched, or until a time. For a verdict,
+    /// the peers hash their copies, and a failed pin gets another attempt before it counts as not found.
     pub(super) async fn check_copies(
         &self,
         all: &[Box<[u8]>],
         until: Option<Instant>,
         for_verdict: bool,
     ) -> Result<Copies, CommandError> {
-        let bar = progress_bar("{spinner} {human_pos} of {human_len} pins are safe {elapsed}");
+        let bar =
+            progress_bar("{spinner} {human_pos} of {human_len} pins have their copies {elapsed}");
         bar.set_length(all.len() as u64);
         let (mut safe, mut open) = (Copies::default(), all.to_vec());
         // Peers forget their hashes after an hour, so a second request would read a large import again.

@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of peers that a survey asks.
 const PEERS_MAX: usize = 1024;
 
-/// What a peer tells those that look for a cluster.
+/// Response to peers that look for a cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Intent {
     /// Name of the cluster in a configuration of Go IPFS Cluster.
@@ -40,7 +40,7 @@ pub enum Survey {
     Join(PeerId),
     /// The asking peer founds the cluster.
     Found,
-    /// These peers have to act first, each with a description.
+    /// Peers that have to act first, each with a description.
     Wait(BTreeMap<PeerId, String>),
 }
 
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_that_nobody_lists_never_founds() {
+    fn unlisted_peer_never_founds() {
         assert_eq!(founder(&[&[1], &[2], &[1]], 0), Some(1));
     }
 }

@@ -1,4 +1,4 @@
-//! Questions to a process that need no leader. They use the streams of joining peers.
+//! Requests to a process that need no leader. They use the streams of joining peers.
 //!
 //! Peers of older versions close the stream.
 

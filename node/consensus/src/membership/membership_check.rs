@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::admission::{retry_later, send_request};
-use crate::{raft::election::LeaderView, running::RunningRaft, status::Role};
+use crate::{history, raft::election::LeaderView, running::RunningRaft, status::Role};
 
 /// Interval of the requests.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,20 +50,28 @@ pub(crate) async fn run(running: Arc<RunningRaft>) {
             continue;
         };
         queried.insert(peer.clone());
-        let request = send_request(&*running.streams, &peer, &JoinRequest::CheckMembership);
-        match timeout(REQUEST_TIMEOUT, request).await {
-            Ok(Ok(JoinResponse::Membership { is_member: false })) => {
-                warn!(reported_by = %peer, "this peer was removed from the cluster");
-                running.members.send_modify(|list| {
-                    Arc::make_mut(list).members.remove(own);
-                });
-                return;
-            }
-            Ok(Ok(response)) => debug!(%peer, ?response, "checked membership"),
-            Ok(Err(e)) => debug!(%peer, error = %e, "failed to check membership"),
-            Err(_) => debug!(%peer, error = "timeout", "failed to check membership"),
+        // A member that has returned to an old snapshot may not know this peer.
+        if reports_removal(&running, &peer).await
+            && !history::finds_difference(&running, &peer).await
+            && reports_removal(&running, &peer).await
+        {
+            warn!(reported_by = %peer, "this peer was removed from the cluster");
+            running.members.send_modify(|list| {
+                Arc::make_mut(list).members.remove(own);
+            });
+            return;
         }
     }
+}
+
+async fn reports_removal(running: &RunningRaft, peer: &PeerId) -> bool {
+    let request = send_request(&*running.streams, peer, &JoinRequest::CheckMembership);
+    let response = timeout(REQUEST_TIMEOUT, request).await;
+    debug!(%peer, ?response, "checked membership");
+    matches!(
+        response,
+        Ok(Ok(JoinResponse::Membership { is_member: false }))
+    )
 }
 
 async fn may_be_removed(running: &RunningRaft) -> bool {
@@ -123,6 +131,9 @@ pub(crate) async fn respond(
 ) -> JoinResponse {
     if running.fenced().is_some() {
         return retry_later("this peer is fenced");
+    }
+    if running.failure.borrow().is_some() {
+        return retry_later("this peer stops");
     }
     if incarnation.is_none() {
         return retry_later("the request contains no incarnation");

@@ -58,6 +58,14 @@ impl DataDir {
     /// State file.
     pub const STATE: &'static str = "state.redb";
 
+    /// Returns whether a peer has run in a data directory. `state import` writes only the other files.
+    #[doc(hidden)]
+    pub fn has_run(disk: &dyn Disk, path: &Path) -> bool {
+        [Self::OWNED_PINS, former_formats::OWNED_PINS]
+            .iter()
+            .any(|name| disk.exists(&path.join(name)))
+    }
+
     /// Opens and locks the data directory inside `config_dir`. Creates a missing directory, and
     /// converts those of earlier versions.
     pub async fn open(env: &Env, config_dir: &Path) -> Result<Self, StorageError> {

@@ -47,7 +47,7 @@ const FORMAT_1: u32 = 1;
 /// Log file of both formats.
 const FORMER_LOG: &str = "raft.redb";
 /// Name of the file with the owned pins.
-const OWNED_PINS: &str = "ledger";
+pub(super) const OWNED_PINS: &str = "ledger";
 /// Suffix of new files before they replace the old ones.
 const NEW: &str = "converted";
 /// Suffix of old files with the name of a new one.

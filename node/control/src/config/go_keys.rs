@@ -54,7 +54,7 @@ const TRUSTED_PEERS: &str = "consensus.crdt.trusted_peers";
 const CLUSTER_NAME: &str = "consensus.crdt.cluster_name";
 const ONLY_UNTRUSTED: &str = "cluster.pin_only_on_untrusted_peers";
 /// Keys that move the state of Go IPFS Cluster to another directory.
-const FOLDERS: [&str; 5] = [
+const DIRECTORY_KEYS: [&str; 5] = [
     "consensus.raft.data_folder",
     "datastore.pebble.folder",
     "datastore.leveldb.folder",
@@ -84,7 +84,7 @@ fn variable(path: &str) -> String {
 pub(super) fn apply_variables(document: &mut Document, vars: &EnvVars) {
     for path in [INIT_PEERSET, TRUSTED_PEERS, CLUSTER_NAME, ONLY_UNTRUSTED]
         .into_iter()
-        .chain(FOLDERS)
+        .chain(DIRECTORY_KEYS)
     {
         let section = path
             .rsplit_once('.')
@@ -130,10 +130,10 @@ impl GoKeys {
             ignored.push((ONLY_UNTRUSTED, "each member stores pins; remove the key, and keep pins off a peer with `ipfs-cluster-ctl \
                  peers drain`"));
         }
-        let step = "the state is in the directory `state` next to service.json; import the pins of Go IPFS \
-                    Cluster with `state import`, mount the intended disk there, then remove the key";
+        let step = "the state is in the directory `state` next to service.json; remove the key, and move the \
+                    whole directory of the peer to the intended disk";
         ignored.extend(
-            FOLDERS
+            DIRECTORY_KEYS
                 .into_iter()
                 .filter(|path| document.get(path).is_some())
                 .map(|path| (path, step)),
@@ -176,15 +176,12 @@ impl Config {
         let Some((key, step)) = self.go_keys.ignored.first() else {
             return Ok(());
         };
-        // `state import` writes the other files of the state.
-        let (disk, path) = (
-            env.disk.clone(),
-            self.dir.join(DataDir::NAME).join(DataDir::OWNED_PINS),
-        );
+
+        let (disk, path) = (env.disk.clone(), self.dir.join(DataDir::NAME));
         match env
             .executors
             .serial_executor("config")
-            .run(move || disk.exists(&path))
+            .run(move || DataDir::has_run(&*disk, &path))
             .await
         {
             Ok(true) => Ok(()),

@@ -47,7 +47,7 @@ impl OwnProblem {
     }
 }
 
-/// Reason why a member is no holder although it runs.
+/// Reason why a member is not a holder although it runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StoreFault {
     Unreachable,

@@ -1,6 +1,6 @@
 //! Gives a pin another holder if one peer has failed to fetch it for the grace period.
 //!
-//! A member has to confirm its copy first. Content that nobody has would fail on each further peer.
+//! A member has to confirm its copy first. Content that no member has would fail on each further peer.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -111,7 +111,7 @@ fn is_awaited(member: &Member, now: Timestamp) -> bool {
 }
 
 /// Lets the repair treat a member with a broken store like one that is down. Such a member still
-/// reports, so its fault is no sign of a broken network.
+/// reports, so its fault is not a sign of a broken network.
 pub(super) fn add_store_faults(
     cluster: &Cluster,
     members: &[Member],

@@ -52,6 +52,8 @@ struct Sets {
     hashed: VecDeque<Period>,
     /// Latest time since which a client wants hashes. It ends the current period.
     wanted_since: Option<Instant>,
+    /// Last request of such a client. Expired periods stay while it asks.
+    wanted_at: Option<Instant>,
     /// Copies that are being hashed, and whose pins have not changed since.
     unchanged: RoaringTreemap,
     damaged: RoaringTreemap,
@@ -101,14 +103,19 @@ impl CopyLedger {
         }
     }
 
-    /// Returns whether a copy was whole within the last hour, after the last change of its pin, and after
+    /// Returns whether a copy was whole after the last change of its pin: within the last hour, or else after
     /// `since`.
     pub(super) fn is_hashed(&self, seq: PinSeq, since: Option<Instant>) -> bool {
         let mut sets = self.sets.lock();
         sets.wanted_since = sets.wanted_since.max(since);
+        if since.is_some() {
+            sets.wanted_at = Some(Instant::now());
+        }
         let mut periods = sets.hashed.iter();
-        periods
-            .any(|p| Instant::now() < p.expiry && Some(p.start) >= since && p.seqs.contains(seq.0))
+        periods.any(|p| {
+            since.map_or(Instant::now() < p.expiry, |since| p.start >= since)
+                && p.seqs.contains(seq.0)
+        })
     }
 
     /// Records that the node starts to hash all blocks of a copy.
@@ -126,7 +133,9 @@ impl CopyLedger {
             return;
         }
         let now = Instant::now();
-        sets.hashed.retain(|period| now < period.expiry);
+        if sets.wanted_at.is_none_or(|at| now - at >= HASH_AGE_MAX) {
+            sets.hashed.retain(|period| now < period.expiry);
+        }
         let start = now.checked_sub(read_time).unwrap_or(now);
         let expiry = now + HASH_AGE_MAX.max(2 * read_time);
         let wanted = sets.wanted_since.filter(|wanted| *wanted <= start);

@@ -516,7 +516,7 @@ async fn block_put_sends_blocks_and_checks_cids() {
     })
     .into();
     let server = replay(&[("block/put", "block-put-two")]);
-    kubo(&server).block_put(blocks.clone()).await.unwrap();
+    kubo(&server).send_blocks(&blocks).await.unwrap();
     let got = server.requests();
     assert_eq!(got.len(), 1);
     assert_eq!(
@@ -572,9 +572,9 @@ async fn block_put_falls_back_to_single_blocks() {
     for (refuse_several, requests) in [(false, 3), (true, 4)] {
         let server = serve(refuse_several);
         let kubo = kubo(&server);
-        kubo.block_put(blocks.to_vec()).await.unwrap();
+        kubo.send_blocks(&blocks).await.unwrap();
         assert_eq!(server.requests().len(), requests);
-        kubo.block_put(blocks.to_vec()).await.unwrap();
+        kubo.send_blocks(&blocks).await.unwrap();
         assert_eq!(
             server.requests().len(),
             requests + 3,

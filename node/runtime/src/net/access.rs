@@ -43,16 +43,16 @@ impl CallerRole {
 ///
 /// `/libp2p-http` has no `Hello`. The cluster secret and the authentication of HTTP protect it.
 const fn is_allowed(proto: Protocol, caller: CallerRole) -> bool {
-    use CallerRole::{AdmittingMember, Joining, Member, UnknownMember};
+    use CallerRole::{AdmittingMember, Member, UnknownMember};
     match proto {
         Protocol::RaftAppend | Protocol::Raft | Protocol::RaftSnapshot => {
             matches!(caller, Member | AdmittingMember | UnknownMember)
         }
-        Protocol::Join => matches!(caller, Member | Joining | UnknownMember),
+
         Protocol::Forward | Protocol::Rpc | Protocol::StatusPull | Protocol::Blocks => {
             matches!(caller, Member)
         }
-        Protocol::Http => true,
+        Protocol::Join | Protocol::Http => true,
     }
 }
 

@@ -62,8 +62,17 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether the operator expects a running cluster at the bootstrap addresses.
-    pub(super) fn only_joins(&self) -> bool {
+    fn only_joins(&self) -> bool {
         self.has_bootstrap_peers() && !self.lists_itself
+    }
+
+    /// Returns whether the bootstrap peers have a cluster, or should have one.
+    pub(super) async fn expects_cluster(&self) -> Result<bool, JoinError> {
+        Ok(self.only_joins()
+            || matches!(
+                self.consensus.survey(&self.reached, false).await?,
+                Survey::Join(_)
+            ))
     }
 
     /// Finds the peers at the bootstrap addresses.

@@ -121,13 +121,6 @@ impl Replay {
         }
     }
 
-    /// Plays one exchange.
-    pub(crate) async fn only(&mut self, name: &str, cluster: &Cluster) {
-        self.records.retain(|r| r.name == name);
-        self.next(cluster).await;
-        assert!(self.failures.is_empty(), "{}", self.failures.join("\n"));
-    }
-
     /// Sends one request that must succeed, without comparing the response.
     pub(crate) async fn send_unchecked(&mut self, name: &str, cluster: &Cluster) {
         let record = self.records.iter().find(|r| r.name == name).unwrap();

@@ -216,7 +216,7 @@ async fn start_with_node_down() -> Cluster {
     let address = format!("/ip4/127.0.0.1/tcp/{}", free_port());
     let cluster = Cluster::start(plain(3).with_ipfs_node(0, &address)).await;
     let mut before = Replay::new("rest-plain", Api::Rest, &cluster).await;
-    before.only("add-simple", &cluster).await;
+    before.send_unchecked("add-simple", &cluster).await;
     cluster
 }
 

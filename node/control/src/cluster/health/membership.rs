@@ -16,7 +16,7 @@ use crate::{causes::list, cluster::Cluster, config::Config, monitor::OwnProblem}
 
 /// Interval between two updates of the problems.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval of the handshakes with peers that are no members.
+/// Interval of the handshakes with peers that are not members.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// Maximum number of these peers of each kind: listed ones, and connected ones.
 const PROBED_PEERS_MAX: usize = 32;

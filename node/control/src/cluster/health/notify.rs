@@ -66,9 +66,24 @@ struct State {
     failure: Option<(Instant, String)>,
     /// Whether this peer sends the heartbeat.
     beats: bool,
+    /// Error of the last heartbeat. The other members then send it, too.
+    beat_error: Option<String>,
 }
 
 impl State {
+    /// Returns the key of a URL that fails, and the error.
+    fn error(&self) -> Option<(&str, &String)> {
+        let beat = self
+            .beat_error
+            .as_ref()
+            .filter(|_| self.beats)
+            .map(|error| (HEARTBEAT_KEY, error));
+        self.failure
+            .as_ref()
+            .map(|(_, error)| (URL_KEY, error))
+            .or(beat)
+    }
+
     fn can_send(&self) -> bool {
         self.round_at.is_some_and(|at| at.elapsed() < RETRY_DELAY)
             && self
@@ -92,7 +107,10 @@ impl Notifier {
                 .views
                 .insert(theirs.from, (Instant::now(), theirs.problems));
         }
-        RpcResponse::Notices(state.outbox.sent(), heartbeat == theirs.urls.1)
+        RpcResponse::Notices(
+            state.outbox.sent(),
+            heartbeat == theirs.urls.1 && state.beat_error.is_none(),
+        )
     }
 }
 
@@ -146,12 +164,16 @@ impl Cluster {
             let is_due = |state: &State| state.beats && state.can_send() && state.failure.is_none();
             if !is_due(&self.0.notifier.state.lock()) {
                 sleep(ROUND_INTERVAL / 4).await;
-            } else if let Err(error) = hooks.beat().await {
-                tracing::warn!(error, "failed to send heartbeat");
-                sleep(interval.min(RETRY_DELAY)).await;
-            } else {
-                sleep(interval).await;
+                continue;
             }
+            let error = hooks.beat().await.err();
+            let pause = if error.is_some() {
+                interval.min(RETRY_DELAY)
+            } else {
+                interval
+            };
+            self.0.notifier.state.lock().beat_error = error;
+            sleep(pause).await;
         }
     }
 
@@ -170,9 +192,9 @@ impl Cluster {
                     Err(error) => state.lock().failure = Some((Instant::now(), error)),
                 }
             }
-            let problem = state.lock().failure.as_ref().map(|(_, error)| {
+            let problem = state.lock().error().map(|(key, error)| {
                 let message = format!(
-                    "{} fails to send to {URL_KEY}: {error}",
+                    "{} fails to send to {key}: {error}",
                     self.0.settings.peer_name
                 );
                 OwnProblem::new(

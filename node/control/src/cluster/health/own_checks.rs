@@ -87,7 +87,7 @@ impl Cluster {
             let pin = self.next_own_pin(next).await;
             next = pin.as_ref().map_or(PinSeq(0), |pin| pin.seq.next());
             let started_at = Instant::now();
-            let error = watched(self.look_up(pin), interval, report).await.err();
+            let error = watched(self.check_pin(pin), interval, report).await.err();
             // The ping itself notices a node that refuses connections, and its return.
             let hangs = started_at.elapsed() >= HUNG_AFTER_MIN;
             report(error.filter(|_| hangs).map(|e| e.to_string()));
@@ -108,7 +108,7 @@ impl Cluster {
             .pop()
     }
 
-    async fn look_up(&self, pin: Option<Pin>) -> Result<(), IpfsError> {
+    async fn check_pin(&self, pin: Option<Pin>) -> Result<(), IpfsError> {
         let cid = pin
             .as_ref()
             .map_or(self.0.settings.placeholder_cid, |pin| pin.spec.cid);

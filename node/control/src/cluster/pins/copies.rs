@@ -165,8 +165,10 @@ impl Cluster {
         let count =
             |info: &GlobalPinInfo| PinCopies::count(info, pin.spec.replication.min(), goal.copies);
         let mut copies = count(&info);
+        // Older members confirm with any hash of the last hour.
         if let Some((at, age)) = goal.hashes
             && copies.state == CopiesState::Enough
+            && self.read_state(StateHeader::load).await?.feature_level >= LEVEL_GROWTH
         {
             let reading = self
                 .keep_hashed_copies(&pin, &mut info, age.saturating_add(at.elapsed()))
@@ -179,18 +181,13 @@ impl Cluster {
 
     /// Lets the holders hash their copies. Returns the number of those that have not finished.
     async fn keep_hashed_copies(&self, pin: &Pin, info: &mut GlobalPinInfo, age: Duration) -> u32 {
-        let level = self
-            .read_state(StateHeader::load)
-            .await
-            .map(|header| header.feature_level);
-        // Older members confirm with a hash of the last hour.
-        let age = Some(age).filter(|_| !level.is_ok_and(|level| level < LEVEL_GROWTH));
         let mut queries = Vec::new();
         for (peer, shown) in &mut info.peer_map {
             if shown.status == TrackerStatus::Pinned {
                 queries.push(async move {
                     (
-                        self.ask_for_recent_copy(peer, pin.seq, pin.rev, age).await,
+                        self.ask_for_recent_copy(peer, pin.seq, pin.rev, Some(age))
+                            .await,
                         shown,
                     )
                 });

@@ -96,11 +96,10 @@ impl Hooks {
         let Some(url) = &self.urls.heartbeat_url else {
             return Ok(false);
         };
-        check(
-            &HttpUrl::parse(url.expose())?
-                .get(&self.env.connect, &HeaderMap::new(), TIMEOUT)
-                .await?,
-        )
+        let url = HttpUrl::parse(url.expose())?;
+        let response = url.get(&self.env.connect, &HeaderMap::new(), TIMEOUT).await;
+        // The error of a redirect quotes its target.
+        check(&response.map_err(|e| e.split('"').step_by(2).collect::<Vec<_>>().join("…"))?)
     }
 
     pub(super) async fn send_test(&self) -> Result<bool, String> {
