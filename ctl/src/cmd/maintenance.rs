@@ -186,7 +186,7 @@ impl CommandContext {
             let name = printable(&name);
             match last_copies.map(format_count) {
                 Some(pins) => eprintln!(
-                    "{name} does not respond, and no running peer has {pins} of its pins\nnext: start it, or accept the loss with `peers rm --no-drain`"
+                    "{name} or its IPFS node does not respond, and no running peer has {pins} of its pins\nnext: start it, or accept the loss with `peers rm --no-drain`"
                 ),
                 None => eprintln!(
                     "{name} has not responded, and the copies are not counted yet\nnext: try again in a minute"
@@ -305,11 +305,16 @@ impl CommandContext {
         }
     }
 
+    /// Returns whether a peer and its IPFS node respond.
     async fn is_up(&self, id: &PeerId) -> Result<bool, CommandError> {
-        let peers = self.client.overview().await?.peers;
-        Ok(peers
-            .iter()
-            .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Up)))
+        let overview = self.client.overview().await?;
+        let lacks_node =
+            |p: &Problem| p.code == ProblemCode::IpfsUnreachable && p.peer.as_ref() == Some(id);
+        Ok(!overview.problems.iter().any(lacks_node)
+            && overview
+                .peers
+                .iter()
+                .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Up)))
     }
 
     /// Returns the name of a peer, or its ID if it has no name.

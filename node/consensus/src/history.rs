@@ -91,8 +91,8 @@ pub(crate) struct Claim {
     process: u64,
     /// Whether the receiver has applied other entries than the sender.
     differs: bool,
-    /// Whether an older process has the identity of the receiver.
-    is_copy: bool,
+    /// Whether an older process has the identity of the receiver. `None` if the receiver has to ask again.
+    is_copy: Option<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -281,7 +281,7 @@ async fn own_claim(running: &RunningRaft, member: &NodeId) -> Claim {
         applied: Committed::of(&running.raft).applied,
         process: running.history.process,
         differs: running.history.differs(member),
-        is_copy: false,
+        is_copy: Some(false),
     }
 }
 
@@ -289,7 +289,7 @@ async fn exchange(running: &RunningRaft, member: &NodeId) -> io::Result<()> {
     let mut stream = running.streams.open(member.peer(), Protocol::Join).await?;
     let own = own_claim(running, member).await;
     let theirs: Claim = inquiry::ask(&mut stream, &Inquiry::History(own)).await?;
-    if theirs.is_copy {
+    if theirs.is_copy == Some(true) {
         stop(running, COPIED_IDENTITY.to_owned());
     }
     compare(running, member, theirs).await?;
@@ -306,7 +306,10 @@ async fn exchange(running: &RunningRaft, member: &NodeId) -> io::Result<()> {
             found.tail = found.tail.max(theirs.last);
         }
     });
-    Ok(())
+    theirs
+        .is_copy
+        .map(drop)
+        .ok_or(io::ErrorKind::TimedOut.into())
 }
 
 /// Returns whether a member has applied other entries. Stops an only voter that lacks entries of this peer.
@@ -332,8 +335,11 @@ pub(crate) async fn respond(
         incarnation.ok_or(io::ErrorKind::PermissionDenied)?,
     );
     let is_known = running.members.borrow().members.get(peer).copied() == incarnation;
-    let is_copy = is_known && inquiry::is_copy(running, peer, theirs.process).await;
-    if !is_copy {
+    let is_copy = match is_known {
+        true => inquiry::is_copy(running, peer, theirs.process).await,
+        false => Some(false),
+    };
+    if is_copy != Some(true) {
         compare(running, &member, theirs).await?;
     }
     Ok(Claim {
@@ -378,7 +384,7 @@ async fn compare(running: &RunningRaft, member: &NodeId, theirs: Claim) -> io::R
     Ok(())
 }
 
-fn stop(running: &RunningRaft, reason: String) {
+pub(crate) fn stop(running: &RunningRaft, reason: String) {
     running
         .history
         .findings

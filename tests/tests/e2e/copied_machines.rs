@@ -1,8 +1,8 @@
 //! Clones and old snapshots of the machine of a member.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, cluster::loopback_env, random_bytes};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, cluster::loopback_env, random_bytes, wait_until};
 use tempfile::TempDir;
 
 use crate::{add, run_test, until_problem};
@@ -138,5 +138,39 @@ fn snapshot_before_a_join_removes_no_member() {
         assert_eq!(cluster.start_until_exit(0).await, Some(1));
         assert!(cluster.peers[0].log_tail().contains("old snapshot"));
         cluster.peers[1].wait_for_ctl(&["pin", "ls"], &cid).await;
+    });
+}
+
+#[test]
+fn clone_stops_when_frozen_original_continues() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3).without_relays()).await;
+        let snapshot = take_snapshot(&mut cluster, 2).await;
+        cluster.wait_until_connected().await;
+        let pid = cluster.peers[2].pid().to_string();
+        let signal = |name| {
+            assert!(
+                Command::new("kill")
+                    .args([name, &pid])
+                    .status()
+                    .unwrap()
+                    .success()
+            )
+        };
+        signal("-STOP");
+        let mut clone = Peer::existing("clone", snapshot.path(), loopback_env("clone"));
+        let earlier = clone.log().len();
+        clone.spawn(&[]);
+        wait_until("recovery", Duration::from_secs(60), || async {
+            clone.log()[earlier..]
+                .contains("recovered state")
+                .then_some(())
+                .ok_or(clone.log_tail())
+        })
+        .await;
+        signal("-CONT");
+        assert_eq!(clone.wait_for_exit().await, Some(1));
+        assert!(clone.log_tail().contains("keep the old directory"));
+        write(&cluster, 0, 3).await;
     });
 }

@@ -120,6 +120,24 @@ fn rules_apply_to_all_kinds_of_requests() {
 }
 
 #[test]
+fn upload_awaits_no_copy_that_rules_forbid() {
+    run_test(async {
+        let cluster = two_regions().await;
+        let sent = http::upload(
+            cluster.peers[1].rest_port(),
+            "/add?on=region=us",
+            b"content",
+        )
+        .await;
+        let text = http::ok(sent).unwrap().text();
+        assert!(
+            text.contains(&id(&cluster, 0)) && !text.contains("warning"),
+            "{text}"
+        );
+    });
+}
+
+#[test]
 fn drain_and_changed_tags_keep_rules() {
     run_test(async {
         let mut cluster = two_regions().await;

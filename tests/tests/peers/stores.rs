@@ -33,6 +33,9 @@ pub(crate) fn one_of_three_dies() {
                 data,
             ));
         }
+        let single = query.replace("replication=2", "replication=1");
+        let last = http::add(cluster.peers[0].rest_port(), &single, b"last copy").await;
+        cluster.wait_for_status(1, &last, "pinned", 1).await;
         drop(nodes.remove(0));
         for node in &nodes {
             wait_until("all pins", Duration::from_secs(90), || async {
@@ -59,6 +62,13 @@ pub(crate) fn one_of_three_dies() {
                         == *data
                 );
             }
+        }
+        for flag in ["--dry-run", "--wait"] {
+            let (code, out, err) = cluster.peers[1].ctl(&["peers", "rm", "peer1", flag]);
+            assert!(
+                code == 4 && err.contains("IPFS node does not respond"),
+                "{out}{err}"
+            );
         }
     });
 }

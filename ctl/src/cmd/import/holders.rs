@@ -18,7 +18,8 @@ impl CommandContext {
         until: Option<Instant>,
         account: &mut Account,
     ) -> Result<Copies, CommandError> {
-        let next = "start the peer, or remove it with `ipfs-cluster-ctl peers rm`";
+        let next =
+            "start the peer and its IPFS node, or remove the peer with `ipfs-cluster-ctl peers rm`";
         for peer in self.silent_holders(cids).await? {
             eprintln!("warning: {} does not respond; {next}", printable(&peer));
         }

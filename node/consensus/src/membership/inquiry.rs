@@ -2,7 +2,7 @@
 //!
 //! Peers of older versions close the stream.
 
-use std::{io, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{id::PeerId, time::millis};
@@ -22,7 +22,8 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Next step for a peer with the identity of another one.
 #[doc(hidden)]
 pub const COPIED_IDENTITY: &str = "another running peer has the same identity.json; on a copied machine, \
-    move the directory of the peer away, and create a new one with the commands of `ipfs-cluster-service invite`";
+    move the directory of the peer away, and create a new one with the commands of `ipfs-cluster-service invite`; \
+    keep the old directory if this copy has ever been ready, because it may hold the only blocks of uploads";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Inquiry {
@@ -32,6 +33,8 @@ pub(crate) enum Inquiry {
     History(Claim),
     /// Requests the number of the process and its age in milliseconds.
     Process,
+    /// Tells the process with this number that an older one has its identity.
+    Copy(u64),
 }
 
 pub(crate) async fn ask<T: DeserializeOwned>(
@@ -63,6 +66,16 @@ pub(super) async fn respond(
                 .send_msg(&(history.process, millis(history.started_at.elapsed())))
                 .await?;
         }
+        (Inquiry::Copy(process), Some(running)) => {
+            let sender = running.members.borrow().members.get(&stream.peer).copied();
+            if process == running.history.process
+                && sender.is_some()
+                && sender == stream.incarnation()
+            {
+                history::stop(running, COPIED_IDENTITY.to_owned());
+            }
+            stream.send_msg(&()).await?;
+        }
         (_, None) => {}
     }
     Ok(())
@@ -80,25 +93,39 @@ pub(super) async fn is_running(running: &RunningRaft, peer: &PeerId) -> Option<b
     timeout(PROCESS_TIMEOUT, found).await.ok()
 }
 
-/// Returns whether another process of a member is older than this one.
-pub(crate) async fn is_copy(running: &RunningRaft, peer: &PeerId, process: u64) -> bool {
-    let mut responses = FuturesUnordered::new();
+/// Sends an inquiry on each connection to a peer. Returns the responses, and whether a connection was silent.
+async fn ask_each<T: DeserializeOwned>(
+    running: &RunningRaft,
+    peer: &PeerId,
+    inquiry: &Inquiry,
+) -> (Vec<T>, bool) {
+    let mut queries = FuturesUnordered::new();
     for stream in running.streams.open_each(peer, Protocol::Join) {
-        responses.push(async {
-            ask::<(u64, u64)>(&mut stream.await?, &Inquiry::Process)
-                .await
-                .ok()
-        });
+        queries.push(async { ask::<T>(&mut stream.await?, inquiry).await.ok() });
     }
-    let (mut own_age, mut other_age) = (None, None);
-    let _ = timeout(PROCESS_TIMEOUT, async {
-        while let Some(response) = responses.next().await {
-            match response {
-                Some((number, age)) if number == process => own_age = Some(age),
-                other => other_age = other_age.max(other.map(|(_, age)| age)),
-            }
+    let mut responses = Vec::new();
+    let all = async {
+        while let Some(response) = queries.next().await {
+            responses.extend(response);
         }
-    })
-    .await;
-    own_age.is_some() && other_age > own_age
+    };
+    let is_silent = timeout(PROCESS_TIMEOUT, all).await.is_err();
+    (responses, is_silent)
+}
+
+/// Returns whether another process of a member is older than this one, or `None` while another one may be frozen.
+/// Stops the younger processes.
+pub(crate) async fn is_copy(running: &RunningRaft, peer: &PeerId, process: u64) -> Option<bool> {
+    let (ages, is_silent) = ask_each::<(u64, u64)>(running, peer, &Inquiry::Process).await;
+    let mut ages = BTreeMap::from_iter(ages);
+    let Some(own) = ages.remove(&process) else {
+        return Some(false);
+    };
+    if ages.values().any(|age| *age > own) {
+        return Some(true);
+    }
+    for younger in ages.into_keys() {
+        ask_each::<()>(running, peer, &Inquiry::Copy(younger)).await;
+    }
+    (!is_silent).then_some(false)
 }

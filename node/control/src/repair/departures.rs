@@ -93,6 +93,9 @@ impl Repairer {
         let (cluster, number) = (&self.cluster, member.number);
         let allocated = remaining_pins(cluster, member, members, PinSet::Allocated(number)).await?;
         if allocated.may_move {
+            self.departures
+                .obstacles
+                .extend(dead_store(cluster, member).map(|found| (number, found)));
             self.shared_pins.postpone(number);
             return Ok(false);
         }
@@ -171,6 +174,22 @@ impl Repairer {
         self.departures.checks.insert((number, is_lost), check);
         Ok(())
     }
+}
+
+/// Returns the pins that only the IPFS node of a member has, if this node does not respond.
+fn dead_store(cluster: &Cluster, member: &Member) -> Option<Obstacle> {
+    let fault = cluster.monitor().uncounted_store(&member.peer)?;
+    let pins = cluster
+        .replicas()
+        .counts()?
+        .members
+        .get(&member.peer)?
+        .unavailable;
+    let text = format!(
+        "{}, and may have the last copies; repair it, or lose them with `ipfs-cluster-ctl peers rm --no-drain`",
+        fault.describe()
+    );
+    (pins > 0).then_some(Obstacle { pins, text })
 }
 
 /// Examines the pins in a set that still need a member. Reads only bitmaps while pins move.

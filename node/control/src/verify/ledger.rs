@@ -321,6 +321,17 @@ mod tests {
         assert!(!ledger.is_hashed(huge, None));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn hashes_stay_while_a_verdict_is_open() {
+        let (ledger, since) = (CopyLedger::default(), Some(Instant::now()));
+        for shard in 0..10 {
+            hash(&ledger, shard);
+            assert!(ledger.is_hashed(PinSeq(0), since));
+            tokio::time::advance(HASH_AGE_MAX / 2).await;
+        }
+        assert!(!ledger.is_hashed(PinSeq(0), None));
+    }
+
     #[tokio::test]
     async fn change_of_pin_requires_new_hash() {
         let (ledger, seq) = (CopyLedger::default(), PinSeq(7));

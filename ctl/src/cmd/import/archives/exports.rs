@@ -177,7 +177,7 @@ impl PinImport<'_> {
             .inspect_err(|error| {
                 if error.to_string().contains("not enough peers") {
                     let line = format!(
-                        "pins have the factors {min} to {max}; --rmin and --rmax replace them"
+                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --rmin and --rmax replace them"
                     );
                     self.uploader.bar.suspend(|| eprintln!("{line}"));
                 }

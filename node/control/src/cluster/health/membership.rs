@@ -70,8 +70,8 @@ impl Cluster {
 
     async fn report_divisions(&self) {
         let (name, monitor) = (&self.0.settings.peer_name, &self.0.monitor);
-        let merge = "stop the peers of one side, save their pins with `ipfs-cluster-service state export`, run \
-                     `state cleanup`, join them with `daemon --bootstrap ADDRESS`, and import the saved pins";
+        let merge = "keep a side that has a quorum; stop the other peers, save their pins with `ipfs-cluster-service state export`, run \
+                     `state cleanup`, join them with `daemon --bootstrap ADDRESS`, and add the pins with `ipfs-cluster-ctl import`";
         loop {
             let others = self.0.net.other_clusters(3 * PROBE_INTERVAL);
             let problem = (!others.is_empty()).then(|| {

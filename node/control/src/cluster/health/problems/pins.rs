@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
     causes::{self, Finding, NAMED_PEERS_MAX},
+    monitor::StoreFault,
     status::replicas::ReplicaCounts,
 };
 
@@ -121,6 +122,20 @@ fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Finding {
             format!("{count} cannot be read"),
             format!("start the peers, {list}"),
         ),
+        [one]
+            if matches!(
+                one.store_fault,
+                Some(StoreFault::Shared(_) | StoreFault::OtherHistory)
+            ) =>
+        {
+            Finding::new(
+                format!(
+                    "the copies on {listed} do not count, and {} no other",
+                    pins_have(pins)
+                ),
+                format!("solve the other problem of {listed}, {list}"),
+            )
+        }
         [one] if one.is_up => Finding::new(
             format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
             format!("start the IPFS node of {listed}, {list}"),

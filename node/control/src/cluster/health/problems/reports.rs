@@ -26,7 +26,7 @@ impl Detector<'_> {
                     format!(
                         "{name} and {first} report the same IPFS node, whose copies count once"
                     ),
-                    format!("give {name} an IPFS node with its own disk and its own ID"),
+                    "give the newer peer an IPFS node with its own disk and its own ID",
                 );
                 self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
             }
