@@ -20,6 +20,7 @@ pub trait PeerStreams: Send + Sync + 'static {
     fn open(&self, peer: &PeerId, protocol: Protocol)
     -> BoxFuture<'static, io::Result<PeerStream>>;
     /// Opens a stream on each existing connection to a peer. The futures have no time limit.
+    #[doc(hidden)]
     fn open_each(
         &self,
         _peer: &PeerId,

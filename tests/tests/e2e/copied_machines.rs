@@ -148,7 +148,7 @@ fn clone_stops_when_frozen_original_continues() {
         let snapshot = take_snapshot(&mut cluster, 2).await;
         cluster.wait_until_connected().await;
         let pid = cluster.peers[2].pid().to_string();
-        let signal = |name| {
+        let signal = |name: &str| {
             assert!(
                 Command::new("kill")
                     .args([name, &pid])

@@ -22,7 +22,7 @@ use super::{
     dialer::{DialBackoff, Dialer},
     error::PublishError,
     gossip::{self, MessageSigner, Payload},
-    key_pair::to_libp2p_id,
+    key_pair::{from_libp2p_id, to_libp2p_id},
     local_search::LocalSearch,
     peerstore::PeerstoreWriter,
     protocols::Topic,
@@ -37,6 +37,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 const ADDRESS_RECORD_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay of the address record after a change or a new connection.
 const ADDRESS_RECORD_DELAY: Duration = Duration::from_secs(1);
+/// Time that a connected member has to send its subscriptions.
+const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for closing the connections at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -160,9 +162,26 @@ impl EventLoop {
         self.swarm.behaviour().connections.members()
     }
 
+    /// Gossipsub sends its subscriptions only on the first connection. A member that still had one to an
+    /// earlier process of this peer would never receive its gossip.
+    fn disconnect_unsubscribed(&mut self) {
+        let peers = self.swarm.behaviour().gossip.all_peers();
+        let silent =
+            peers.filter(|(peer, topics)| topics.is_empty() && self.members().contains(peer));
+        for peer in Vec::from_iter(silent.map(|(peer, _)| *peer)) {
+            let since = from_libp2p_id(&peer)
+                .and_then(|id| self.shared.connected.borrow().get(&id).copied());
+            if since.is_some_and(|at| at.elapsed() >= SUBSCRIPTION_TIMEOUT) {
+                tracing::debug!(%peer, "reconnecting to member without subscriptions");
+                let _ = self.swarm.disconnect_peer_id(peer);
+            }
+        }
+    }
+
     fn on_tick(&mut self) {
         self.shared.early_streams.close_expired();
         self.dial_missing_peers();
+        self.disconnect_unsubscribed();
         self.local_search.update(&self.shared.own_addresses.lock());
         if Instant::now() >= self.next_address_record {
             self.next_address_record = Instant::now() + ADDRESS_RECORD_INTERVAL;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{connected, pair, peer_knowing, set_identity, unite, until, within};
-use crate::net::{GossipMessage, Net, PublishError, Topic};
+use super::{config, connected, env, pair, peer_knowing, set_identity, unite, until, within};
+use crate::net::{GossipMessage, KeyPair, Net, PublishError, Topic, start};
 
 /// Publishes a message as soon as another peer subscribes to the topic.
 async fn publish(net: &Net, topic: Topic, body: &str) {
@@ -90,4 +90,28 @@ async fn publish_fails_when_oversized_or_without_cluster() {
     a.members().send_replace(Default::default());
     let none = a.publish(Topic::Status, vec![]).await;
     assert_eq!(none, Err(PublishError::NoCluster));
+}
+
+#[tokio::test]
+async fn gossip_continues_after_overlapping_restart() {
+    // The peer with the smaller ID would take the second connection for a simultaneous dial.
+    let mut pairs = [(); 2].map(|()| KeyPair::generate());
+    pairs.sort_by_key(KeyPair::peer_id);
+    let [keys, larger] = pairs;
+    let a = start(config(&larger), &env()).await.unwrap();
+    let mut processes = Vec::new();
+    for _ in 0..2 {
+        let b = start(config(&keys), &env()).await.unwrap();
+        b.dial(a.listen_addresses().remove(0)).await.unwrap();
+        unite(&[&a, &b]);
+        processes.push(b);
+        publish(&processes[0], Topic::Status, "first").await;
+    }
+    processes[0].shutdown().await;
+    let mut metrics = a.subscribe(Topic::Metrics);
+    publish(&processes[1], Topic::Metrics, "second").await;
+    assert_eq!(
+        within("a metric", metrics.recv()).await,
+        Some(message(&processes[1], "second"))
+    );
 }
