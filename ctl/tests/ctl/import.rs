@@ -92,8 +92,14 @@ fn weaker_pin_on_old_peer_is_not_safe() {
     let path = file.path().to_str().unwrap();
     let import = |copies| server.run(&["import", "--rmin", copies, "--rmax", copies, path]);
     let (same, more) = (import("1"), import("2"));
-    assert!(same.code == 0 && same.out.contains(" 1 safe"), "{same:?}");
-    assert!(more.code == 2 && more.out.contains(" 0 safe"), "{more:?}");
+    assert!(
+        same.code == 0 && same.out.contains(" 1 reported"),
+        "{same:?}"
+    );
+    assert!(
+        more.code == 2 && more.out.contains(" 0 reported"),
+        "{more:?}"
+    );
     let cause = "fewer copies (1--1 instead of 2--2), and this peer is too old";
     assert!(more.err.contains(cause), "{more:?}");
     assert!(server.requests()[0].contains("&if-absent=true&raise=true"));

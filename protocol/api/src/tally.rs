@@ -93,8 +93,10 @@ impl Tally {
             min,
             max: min,
         });
-        let mut members = Vec::from_iter(statuses.into_iter().map(Holder::of));
-        members.retain(|holder| holder.is_some() || minimum.is_some());
+        let may_store = |status: &_| {
+            minimum.is_some() || !matches!(status, TrackerStatus::Remote | TrackerStatus::Sharded)
+        };
+        let members = Vec::from_iter(statuses.into_iter().filter(may_store).map(Holder::of));
         Self::new(rule, members.len(), members.into_iter().flatten())
     }
 
