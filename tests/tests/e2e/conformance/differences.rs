@@ -58,6 +58,7 @@ const DIFFERENCES: &[Difference] = &[
     ("rest-ipfs-down", "ipfsdown-status-all-local", 200, "\"status\":\"pin_", TABLES),
     ("rest-ipfs-down", "ipfsdown-status-all", 200, "\"status\":\"pinned\"", TABLES),
     ("rest-ipfs-down", "ipfsdown-gc", 200, "connection refused", "the IPFS nodes have different garbage"),
+    ("rest-ipfs-down", "ipfsdown-add", 200, "QmPoqEgCY8fABuENAJu8MEZ8uibdTB5bhjaYdCZgwLw2EL", "a peer without its IPFS node receives no blocks"),
     ("rest-plain", "bandwidth", 200, "\"total_in\":", "the swarm uses other protocols"),
     ("rest-peer-down", "peerdown-status-filter", 200, "\"status\":\"cluster_error\"", "the filter supports this status"),
     ("rest-peer-down", "peerdown-pin", 500, "not enough peers to allocate CID.", DEAD),
