@@ -82,7 +82,7 @@ impl Run {
             let Some(missing) = self.find_missing_copy(false) else {
                 return Ok(());
             };
-            let (sender, mut content) = mpsc::unbounded_channel();
+            let (sender, mut content) = mpsc::channel(1);
             for &peer in &self.active_peers {
                 let handles = self
                     .observer
@@ -100,7 +100,7 @@ impl Run {
                         o.status == ClusterStatus::Ok
                             && o.pins.is_some_and(|pins| pins.pending == 0)
                     }) {
-                        let _ = sender.send(peer);
+                        let _ = sender.try_send(peer);
                     }
                 });
             }

@@ -2,7 +2,9 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, cluster::loopback_env, random_bytes, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, cluster::loopback_env, http, random_bytes, wait_until,
+};
 use tempfile::TempDir;
 
 use crate::{add, run_test, until_problem};
@@ -19,11 +21,19 @@ fn copy(from: &Path, to: &Path) {
     );
 }
 
+async fn until_writable(peer: &Peer) {
+    wait_until("writes", Duration::from_secs(60), || async {
+        http::ok(peer.request("GET", "/health/ready?for=write").await)
+    })
+    .await;
+}
+
 async fn take_snapshot(cluster: &mut Cluster, peer: usize) -> TempDir {
     let snapshot = tempfile::tempdir().unwrap();
     cluster.peers[peer].stop().await;
     copy(&cluster.peers[peer].dir, snapshot.path());
     cluster.restart(peer).await;
+    until_writable(&cluster.peers[peer]).await;
     snapshot
 }
 
@@ -35,6 +45,7 @@ fn roll_back(peer: &mut Peer, snapshot: &TempDir) {
 
 /// Adds a file, and waits until this number of peers has it.
 async fn write(cluster: &Cluster, peer: usize, copies: usize) -> String {
+    until_writable(&cluster.peers[peer]).await;
     let cid = add(&cluster.peers[peer], "", &random_bytes(100)).await;
     cluster.wait_for_status(peer, &cid, "pinned", copies).await;
     cid
@@ -113,6 +124,7 @@ fn only_peer_with_lost_writes_keeps_them() {
         cluster.peers[1].spawn(&[]);
         cluster.peers[2].spawn(&[]);
         cluster.peers[1].wait_ready().await;
+        until_writable(&cluster.peers[1]).await;
         cluster.peers[0].spawn(&[]);
         until_problem(&cluster.peers[1], "history_differs").await;
         cluster.peers[0].stop().await;

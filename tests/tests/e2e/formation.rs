@@ -231,6 +231,8 @@ fn start_empty_prefers_the_listed_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let (mut peers, addresses) = new_peers(dir.path(), 3);
         std::fs::create_dir(peers[0].dir.join("raft")).unwrap();
+        std::fs::create_dir_all(peers[0].dir.join("ipfs")).unwrap();
+        std::fs::write(peers[0].dir.join("ipfs/new-disk"), "").unwrap();
         std::fs::write(peers[0].dir.join("raft/raft.db"), "state of Go").unwrap();
         peers[0].spawn_with(&addresses, &["--start-empty"]);
         until_waiting_for(&peers[0], &addresses[2]).await;
