@@ -243,18 +243,17 @@ impl ReplicaCounter {
         })
     }
 
-    /// Returns the classes of the pins before and after a stop of a member. If the member is down,
-    /// the first ones are those after its return.
+    /// Returns the classes of the pins before and after a stop of a member. If the member or its
+    /// store is down, the first ones are those after its return.
     pub(crate) async fn classes_if_stopped(
         &self,
         member: &Member,
     ) -> Result<(PinClasses, PinClasses), ClusterError> {
-        let is_down = self.monitor.availability(member) == Availability::Down;
         let mut now = self.replica_members().await?;
         let mut later = now.clone();
         for (now, later) in now.present.iter_mut().zip(&mut later.present) {
             if now.peer == member.peer {
-                now.is_live |= is_down;
+                now.is_live = true;
                 later.is_live = false;
             }
         }
