@@ -7,10 +7,14 @@ use std::{
 
 use ipfs_cluster_runtime::env::{Addr, Env};
 
-/// First port above those that Linux gives to outgoing connections. One of those could occupy the
-/// port of a peer while it restarts.
-const FIRST_PORT: u16 = 61000;
-const PORTS: u16 = u16::MAX - FIRST_PORT + 1;
+/// First of the ports that the system does not give to outgoing connections. Such a connection could occupy
+/// the port of a peer while it restarts. Linux uses 32768 to 60999, and macOS 49152 to 65535.
+const FIRST_PORT: u16 = if cfg!(target_os = "linux") {
+    61000
+} else {
+    49152 - PORTS
+};
+const PORTS: u16 = 4536;
 
 /// Returns an address with a free port. A process gets each port once, because its earlier ports
 /// may belong to peers that do not listen yet.
@@ -26,7 +30,7 @@ pub async fn free_address(env: &Env, host: &str) -> io::Result<Addr> {
             listener => return Ok(listener?.local_addr()),
         }
     }
-    let text = format!("all ports from {FIRST_PORT} are in use");
+    let text = format!("all {PORTS} ports from {FIRST_PORT} are in use");
     Err(io::Error::new(io::ErrorKind::AddrInUse, text))
 }
 

@@ -416,15 +416,12 @@ fn export_without_a_database_calls_no_pin_removed() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "mounts a tmpfs")]
-fn lower_size_frees_a_full_disk() {
+#[ignore = "requires root on Linux"]
+fn as_root_lower_size_frees_full_disk() {
     run_test(async {
         let (gateway, mut follower) = (Gateway::start().await, Follower::default());
         fs::create_dir(follower.dir()).unwrap();
-        let _mount = match Mount::at(&follower.dir(), 100 << 20) {
-            Ok(mount) => mount,
-            Err(why) => return eprintln!("skipped the small file system: {why}"),
-        };
+        let _mount = Mount::at(&follower.dir(), 100 << 20).unwrap();
         let entries = [gateway.file(10), gateway.file(10_000_000)];
         gateway.publish(1, &entries);
         follower.start(&[&gateway.address()]);

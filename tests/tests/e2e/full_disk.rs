@@ -1,7 +1,7 @@
 //! Fills the disk of one peer. The peer reports the error, loses nothing, and accepts pins again
 //! when there is free space.
 //!
-//! The first part limits the size of the files that the peer writes. The second part moves the
+//! The first test limits the size of the files that the peer writes. The second test moves the
 //! embedded IPFS node to a small file system, which requires the permission to mount a tmpfs.
 
 use std::{
@@ -58,6 +58,14 @@ fn full_disk_is_reported_and_loses_nothing() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3).with_ipfs_rpc()).await;
         check_file_size_limit(&mut cluster).await;
+    });
+}
+
+#[test]
+#[ignore = "requires root on Linux"]
+fn as_root_small_file_system_loses_nothing() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3).with_ipfs_rpc()).await;
         check_small_file_system(&mut cluster).await;
     });
 }
@@ -250,13 +258,7 @@ async fn check_small_file_system(cluster: &mut Cluster) {
     cluster.wait_for_status(0, &before, "pinned", 1).await;
     assert_eq!(cluster.peers[SMALL].stop().await, Some(0));
     let dir = blocks::ipfs_dir(&cluster.peers[SMALL].dir);
-    let _mount = match move_to_mount(&dir) {
-        Ok(mount) => mount,
-        Err(why) => {
-            eprintln!("skipped the small file system: {why}");
-            return;
-        }
-    };
+    let _mount = move_to_mount(&dir).unwrap();
     cluster.restart(SMALL).await;
     cluster.wait_until_connected().await;
 

@@ -223,6 +223,7 @@ fn files_of_root(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "requires root on Linux"]
 fn recovery_as_root_keeps_the_owner_of_the_files() {
     const USER: u32 = 65_534;
     run_test(async {
@@ -230,10 +231,7 @@ fn recovery_as_root_keeps_the_owner_of_the_files() {
         add(&cluster.peers[0], "", &random_bytes(1000)).await;
         cluster.peers[0].stop().await;
         let peer = &cluster.peers[0];
-        if change_owner(&peer.dir, USER).is_err() {
-            eprintln!("skipped, because only root can change owners");
-            return;
-        }
+        change_owner(&peer.dir, USER).unwrap();
         let file = peer.dir.join("pins.json");
         let file = file.to_str().unwrap();
         for command in [

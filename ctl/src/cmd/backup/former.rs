@@ -205,8 +205,9 @@ impl CommandContext {
                 .is_none_or(|now| args.overwrite && now != target)
         });
         let count = targets.len();
+        let rest = super::records::existing((all - count) as u64);
         if args.dry_run {
-            eprintln!("{count} of {all} sites would be restored.");
+            eprintln!("{count} of {all} sites would be restored{rest}.");
             return Ok(());
         }
         // The peers fetch the content of the restored pins later.
@@ -216,7 +217,7 @@ impl CommandContext {
                 .set_site(&host, &SetSiteRequest { target, force })
                 .await?;
         }
-        eprintln!("{count} of {all} sites restored.");
+        eprintln!("{count} of {all} sites restored{rest}.");
         Ok(())
     }
 

@@ -177,6 +177,14 @@ pub(in crate::cmd) fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
     }
 }
 
+/// Returns the end of a summary for the records that a restore leaves as they are.
+pub(super) fn existing(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!("; the cluster already has {}", format_count(count)),
+    }
+}
+
 impl CommandContext {
     pub(super) async fn restore_records(
         &self,
@@ -190,7 +198,16 @@ impl CommandContext {
         let verb = if args.dry_run { "would be " } else { "" };
         for (kind, all) in count_kinds(backup.records.iter()) {
             let count = result.restored.get(kind).unwrap_or(&0);
-            eprintln!("{count} of {all} {}s {verb}restored.", printable(kind));
+            let is_explained = !result.errors.is_empty()
+                || kind.ends_with("token") && !result.revoked_tokens.is_empty();
+            let rest = match is_explained {
+                true => String::new(),
+                false => existing(all.saturating_sub(*count)),
+            };
+            eprintln!(
+                "{count} of {all} {}s {verb}restored{rest}.",
+                printable(kind)
+            );
         }
         warn_of_catalogs(&result.restored);
         if !result.revoked_tokens.is_empty() {

@@ -90,8 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
-    fn new_files_get_owner_of_directory() {
+    #[ignore = "requires root on Linux"]
+    fn as_root_new_files_get_directory_owner() {
         const USER: u32 = 65_534;
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let outside = other.path().join("outside");
@@ -102,10 +102,7 @@ mod tests {
         symlink(&outside, top.join("link")).unwrap();
         fs::write(top.join("first"), "").unwrap();
         fs::hard_link(top.join("first"), top.join("second")).unwrap();
-        if fs::metadata(top).unwrap().uid() != ROOT || chown(top, Some(USER), Some(USER)).is_err() {
-            eprintln!("skipped, because only root can change owners");
-            return;
-        }
+        chown(top, Some(USER), Some(USER)).unwrap();
         drop(OwnerGuard::new(top));
         let owner = |path: &Path| fs::metadata(path).unwrap().uid();
         assert_eq!(owner(&top.join("state")), USER);
