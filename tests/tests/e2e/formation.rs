@@ -139,7 +139,8 @@ fn other_cluster_name_keeps_peer_out() {
         let (mut peers, addresses) = new_peers(dir.path(), 2);
         for peer in &peers {
             peer.edit_config(|config| {
-                config["consensus"] = json!({"crdt": {"cluster_name": peer.name}})
+                config["consensus"] =
+                    json!({"crdt": {"cluster_name": peer.name, "trusted_peers": ["*"]}})
             });
         }
         peers[0].spawn(&[]);
@@ -162,6 +163,7 @@ fn ignored_key_stops_only_the_first_start() {
         let limited = json!({"crdt": {"trusted_peers": []}});
         for (key, consensus) in [
             ("trusted_peers", &limited),
+            ("trusted_peers", &json!({"crdt": {"cluster_name": "a"}})),
             ("data_folder", &json!({"raft": {"data_folder": "/data"}})),
         ] {
             peer.edit_config(|config| config["consensus"] = consensus.clone());

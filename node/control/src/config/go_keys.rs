@@ -42,11 +42,15 @@ pub async fn trusted_go_peers(
         None => read_file(dir, &*env.disk)?,
     };
     apply_variables(&mut document, vars);
-    let names = texts(&document, TRUSTED_PEERS);
-    let ids = names.iter().filter_map(|name| name.parse().ok());
+    Ok(trusted_peers(&document))
+}
+
+/// Without the key, a peer of Go with CRDT trusts only itself.
+fn trusted_peers(document: &Document) -> Option<Vec<PeerId>> {
+    let names = texts(document, TRUSTED_PEERS);
     let is_limited =
         document.get("consensus.crdt").is_some() && !names.iter().any(|name| name == "*");
-    Ok(is_limited.then(|| ids.collect()))
+    is_limited.then(|| names.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
 pub(super) const INIT_PEERSET: &str = "consensus.raft.init_peerset";
@@ -114,7 +118,7 @@ impl GoKeys {
     pub(super) fn read(document: &Document) -> Result<Self, ConfigError> {
         let has = |path, item: &str| texts(document, path).iter().any(|text| text == item);
         let mut ignored = Vec::new();
-        if document.get(TRUSTED_PEERS).is_some() && !has(TRUSTED_PEERS, "*") {
+        if trusted_peers(document).is_some() {
             ignored.push((TRUSTED_PEERS, "each peer with cluster.secret can change all pins; replace a secret that others know, let \
                  volunteers run `ipfs-cluster-service follow`, then set the key to [\"*\"]"));
         }
