@@ -11,7 +11,7 @@
 //! | an older process has the same identity | the younger one stops |
 //!
 //! **Limit:** if all members with the lost entries are down, the others continue without these entries.
-//! The difference shows at the return of such a member, as long as the logs reach back to it.
+//! The difference shows at the return of such a member, by the [`Landmarks`]. The member keeps its pins and blocks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +35,7 @@ use crate::{
     membership::inquiry::{self, COPIED_IDENTITY, Inquiry},
     raft::{LogId, NodeId, Raft},
     running::RunningRaft,
+    storage::Landmarks,
 };
 
 /// Time after the start for which elections wait for silent members.
@@ -84,10 +85,12 @@ impl Committed {
 }
 
 /// Statement of one member to another.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Claim {
     applied: Position,
     last: Position,
+    #[serde(default)]
+    history: Landmarks,
     process: u64,
     /// Whether the receiver has applied other entries than the sender.
     differs: bool,
@@ -280,6 +283,7 @@ async fn own_claim(running: &RunningRaft, member: &NodeId) -> Claim {
         last: position(last_entry(&running.raft).await),
         applied: Committed::of(&running.raft).applied,
         process: running.history.process,
+        history: running.state.position().history(),
         differs: running.history.differs(member),
         is_copy: Some(false),
     }
@@ -288,11 +292,11 @@ async fn own_claim(running: &RunningRaft, member: &NodeId) -> Claim {
 async fn exchange(running: &RunningRaft, member: &NodeId) -> io::Result<()> {
     let mut stream = running.streams.open(member.peer(), Protocol::Join).await?;
     let own = own_claim(running, member).await;
-    let theirs: Claim = inquiry::ask(&mut stream, &Inquiry::History(own)).await?;
+    let theirs: Claim = inquiry::ask(&mut stream, &Inquiry::History(own.clone())).await?;
     if theirs.is_copy == Some(true) {
         stop(running, COPIED_IDENTITY.to_owned());
     }
-    compare(running, member, theirs).await?;
+    compare(running, member, &theirs).await?;
     let differs = running.history.differs(member);
     if differs && !theirs.differs {
         return Err(io::Error::other(
@@ -340,7 +344,7 @@ pub(crate) async fn respond(
         false => Some(false),
     };
     if is_copy != Some(true) {
-        compare(running, &member, theirs).await?;
+        compare(running, &member, &theirs).await?;
     }
     Ok(Claim {
         is_copy,
@@ -349,23 +353,22 @@ pub(crate) async fn respond(
 }
 
 /// Records a difference. Stops this peer if it has lost entries that no leader can send again.
-async fn compare(running: &RunningRaft, member: &NodeId, theirs: Claim) -> io::Result<()> {
+async fn compare(running: &RunningRaft, member: &NodeId, theirs: &Claim) -> io::Result<()> {
     let Some((term, index)) = theirs.applied else {
         return Ok(());
     };
-    let (own, applied) = (
-        running.node_id.clone(),
-        Committed::of(&running.raft).applied,
-    );
+    let own = running.node_id.clone();
     let read = running.raft.with_raft_state(move |state| {
         let votes_alone = state.membership_state.effective().voter_ids().eq([own]);
         let has_written = state.server_state.is_leader() && state.vote_ref().leader_id.term == term;
-        let (entry, last) = (state.log_ids.get(index), state.log_ids.last().copied());
-        (position(entry), position(last), votes_alone, has_written)
+        (
+            position(state.log_ids.last().copied()),
+            votes_alone,
+            has_written,
+        )
     });
-    let (entry, last, votes_alone, has_written) = read.await.map_err(io::Error::other)?;
-    let is_applied = applied.is_some_and(|(_, own)| own >= index);
-    let differs = theirs.differs || is_applied && entry.is_some() && entry != theirs.applied;
+    let (last, votes_alone, has_written) = read.await.map_err(io::Error::other)?;
+    let differs = theirs.differs || running.state.position().contradicts(&theirs.history);
     let (lacks, peer) = (last.is_none_or(|(_, own)| own < index), member.peer());
     if differs {
         running.history.set_differs(member);

@@ -238,6 +238,7 @@ impl Consensus {
                 incarnation: identity.incarnation,
                 writers: RecentWriters::default(),
                 known_entries: KnownEntries::default(),
+                state: shared.state.clone(),
             };
             let config = Arc::new(raft::config().map_err(io::Error::other)?);
             let machine = StateMachine {

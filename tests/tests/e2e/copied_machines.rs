@@ -7,7 +7,7 @@ use ipfs_cluster_tests::{
 };
 use tempfile::TempDir;
 
-use crate::{add, run_test, until_problem};
+use crate::{add, cat, run_test, until_problem};
 
 fn copy(from: &Path, to: &Path) {
     assert!(
@@ -15,6 +15,16 @@ fn copy(from: &Path, to: &Path) {
             .arg("-a")
             .arg(from.join("."))
             .arg(to)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+fn signal(peer: &Peer, name: &str) {
+    assert!(
+        Command::new("kill")
+            .args([name, &peer.pid().to_string()])
             .status()
             .unwrap()
             .success()
@@ -128,14 +138,70 @@ fn only_peer_with_lost_writes_keeps_them() {
         cluster.peers[0].spawn(&[]);
         until_problem(&cluster.peers[1], "history_differs").await;
         cluster.peers[0].stop().await;
-        let export = cluster.peers[0]
+        let (keeper, file) = (&cluster.peers[0], snapshot.path().join("pins.json"));
+        let file = file.to_str().unwrap();
+        for step in [
+            &["state", "export", "-f", file][..],
+            &["state", "cleanup", "--force"],
+        ] {
+            assert!(
+                keeper.command(step).output().unwrap().status.success(),
+                "{step:?}"
+            );
+        }
+        let address = cluster.address(1);
+        cluster.peers[0].spawn(&[address]);
+        cluster.peers[0].wait_ready().await;
+        assert_eq!(cluster.peers[0].ctl(&["ipfs", "gc"]).0, 0);
+        cluster.peers[1].ctl(&["import", file]);
+        cluster.wait_for_status(1, &cid, "pinned", 3).await;
+    });
+}
+
+#[test]
+fn learner_refuses_second_history_of_one_term() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(2)).await;
+        let snapshot = take_snapshot(&mut cluster, 0).await;
+        let first = write(&cluster, 0, 2).await;
+        cluster.peers[1].stop().await;
+        roll_back(&mut cluster.peers[0], &snapshot);
+        cluster.restart(0).await;
+        let mut last = String::new();
+        for _ in 0..20 {
+            last = ipfs_cluster_tests::random_cid().to_string();
+            cluster.peers[0]
+                .wait_for_ctl(&["pin", "add", "--no-status", &last], &last)
+                .await;
+        }
+        cluster.peers[1].spawn(&[]);
+        assert_eq!(cluster.peers[0].wait_for_exit().await, Some(1));
+        cluster.peers[1].stop().await;
+        let export = cluster.peers[1]
             .command(&["state", "export"])
             .output()
             .unwrap();
-        assert!(
-            String::from_utf8_lossy(&export.stdout).contains(&cid),
-            "{export:?}"
-        );
+        let pins = String::from_utf8_lossy(&export.stdout);
+        assert!(pins.contains(&first) && !pins.contains(&last), "{pins}");
+    });
+}
+
+#[test]
+fn check_fails_as_soon_as_peer_freezes() {
+    run_test(async {
+        let cluster =
+            Cluster::start(Setup::with_peers(3).with_env("CLUSTER_MONITORPINGINTERVAL", "60s"))
+                .await;
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "Status: OK")
+            .await;
+        signal(&cluster.peers[2], "-STOP");
+        let (code, text, _) = cluster.peers[0].ctl(&["overview", "--check"]);
+        signal(&cluster.peers[2], "-CONT");
+        assert!(code == 4 && text.contains("does not respond"), "{text}");
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "Status: OK")
+            .await;
     });
 }
 
@@ -159,17 +225,7 @@ fn clone_stops_when_frozen_original_continues() {
         let mut cluster = Cluster::start(Setup::with_peers(3).without_relays()).await;
         let snapshot = take_snapshot(&mut cluster, 2).await;
         cluster.wait_until_connected().await;
-        let pid = cluster.peers[2].pid().to_string();
-        let signal = |name: &str| {
-            assert!(
-                Command::new("kill")
-                    .args([name, &pid])
-                    .status()
-                    .unwrap()
-                    .success()
-            )
-        };
-        signal("-STOP");
+        signal(&cluster.peers[2], "-STOP");
         let mut clone = Peer::existing("clone", snapshot.path(), loopback_env("clone"));
         let earlier = clone.log().len();
         clone.spawn(&[]);
@@ -180,9 +236,24 @@ fn clone_stops_when_frozen_original_continues() {
                 .ok_or(clone.log_tail())
         })
         .await;
-        signal("-CONT");
+        clone.wait_ready().await;
+        until_writable(&clone).await;
+        let cid = add(&clone, "local=true&replication=1", b"only on the clone").await;
+        signal(&cluster.peers[2], "-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
         assert!(clone.log_tail().contains("keep the old directory"));
-        write(&cluster, 0, 3).await;
+        let new = cluster.init().await;
+        fs::remove_file(clone.dir.join("ipfs/key")).unwrap();
+        copy(
+            &clone.dir.join("ipfs"),
+            &cluster.peers[new].dir.join("ipfs"),
+        );
+        let address = cluster.address(0);
+        cluster.peers[new].spawn(&[address]);
+        cluster.peers[new].wait_ready().await;
+        assert_eq!(cat(&cluster.peers[0], &cid).await, b"only on the clone");
+        cluster.peers[0].ctl(&["recover", &cid]);
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        write(&cluster, 0, 4).await;
     });
 }

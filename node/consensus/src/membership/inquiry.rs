@@ -23,7 +23,8 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(1);
 #[doc(hidden)]
 pub const COPIED_IDENTITY: &str = "another running peer has the same identity.json; on a copied machine, \
     move the directory of the peer away, and create a new one with the commands of `ipfs-cluster-service invite`; \
-    keep the old directory if this copy has ever been ready, because it may hold the only blocks of uploads";
+    if this copy has ever been ready, it may hold the only blocks of uploads: keep the old directory, and copy \
+    its directory `ipfs` without the file `key` to the new peer before the first start";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Inquiry {

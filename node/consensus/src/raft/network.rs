@@ -46,7 +46,7 @@ use super::{
 };
 use crate::{
     peer_streams::{PeerStreams, transfer_timeout},
-    storage::Chunk,
+    storage::{Chunk, Landmarks, StateStore},
 };
 
 /// Maximum number of pending append requests to one follower.
@@ -65,6 +65,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) incarnation: Incarnation,
     pub(crate) writers: RecentWriters,
     pub(crate) known_entries: KnownEntries,
+    pub(crate) state: StateStore,
 }
 
 /// Connection to one node. openraft creates separate connections for entries, heartbeats, votes and
@@ -154,6 +155,8 @@ struct AppendStream {
     response_deadlines: VecDeque<Instant>,
     /// Number of outstanding responses, counted from the first, whose requests were abandoned.
     abandoned_responses: usize,
+    /// History for the first request.
+    history: Option<Landmarks>,
 }
 
 impl AppendStream {
@@ -268,7 +271,8 @@ where
             if self.may_omit && !request.entries.is_empty() {
                 self.may_omit = self.factory.known_entries.omit(self.target, &mut request);
             }
-            let request = AppendRequest::from(request);
+            let mut request = AppendRequest::from(request);
+            request.history = stream.history.take();
             let request = self.factory.message(self.target, request);
             if let Err(e) = stream.send(&request).await {
                 return Some(Err(e));
@@ -421,6 +425,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     receiver,
                     response_deadlines: VecDeque::new(),
                     abandoned_responses: 0,
+                    history: Some(self.factory.state.position().history()),
                 });
             }
             let exchange = AppendExchange {

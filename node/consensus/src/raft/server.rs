@@ -42,7 +42,7 @@ use crate::{
     membership::{admission, formation::Intent, membership_check},
     peer_streams::{PeerStreams, transfer_timeout},
     running::RunningRaft,
-    storage::{Chunk, StateStore},
+    storage::{Chunk, Landmarks, StateStore},
 };
 
 /// Maximum number of concurrent streams per protocol. Sufficient for a few streams from each of 32
@@ -102,8 +102,15 @@ impl RaftServer {
     }
 
     /// Checks that a leader does not replace committed entries. openraft would skip them, and continue.
-    fn check_entries(&self, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> io::Result<()> {
-        if ids.any(|id| self.committed.contradicts(vote.leader_id.term, id)) {
+    fn check_entries(
+        &self,
+        vote: &Vote,
+        history: Option<Landmarks>,
+        mut ids: impl Iterator<Item = LogId>,
+    ) -> io::Result<()> {
+        if history.is_some_and(|history| self.state.position().contradicts(&history))
+            || ids.any(|id| self.committed.contradicts(vote.leader_id.term, id))
+        {
             self.history.set_differs(&vote.leader_id.voted_for);
             return Err(invalid("the leader lacks committed entries"));
         }
@@ -121,12 +128,13 @@ impl RaftServer {
             .into_frames()
             .take_until(closed)
             .map(move |frame| {
-                let (from, append) =
+                let (from, mut append) =
                     decode_message::<AppendRequest>(&frame?, own).map_err(invalid)?;
+                let history = append.history.take();
                 let request = append.into_request().map_err(invalid)?;
                 server.check_vote(&request.vote, &peer, from)?;
                 let ids = request.entries.iter().map(|entry| entry.log_id);
-                server.check_entries(&request.vote, ids.chain(request.prev_log_id))?;
+                server.check_entries(&request.vote, history, ids.chain(request.prev_log_id))?;
                 Ok::<_, io::Error>(request)
             })
             .take_while(|request| {
@@ -242,6 +250,11 @@ impl RaftServer {
         let Chunk::Start { position } = next_chunk(stream, own).await? else {
             return Err(invalid("snapshot without position"));
         };
+        self.check_entries(
+            &vote,
+            Some(position.history()),
+            position.log.map(to_log_id).into_iter(),
+        )?;
         let receiver = self.state.receive_snapshot(position).await;
         let mut receiver = receiver.map_err(io::Error::other)?;
         let resume = SnapshotReply::ResumeFrom(receiver.progress());
@@ -260,7 +273,7 @@ impl RaftServer {
             meta: snapshot_meta(&received.position)?,
             snapshot: SnapshotData::Received(Box::new(received)),
         };
-        self.check_entries(&vote, snapshot.meta.last_log_id.into_iter())?;
+
         let response = self.raft.install_full_snapshot(vote, snapshot).await;
         Ok(WireVote::from(&response.map_err(io::Error::other)?.vote))
     }

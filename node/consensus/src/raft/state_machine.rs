@@ -246,7 +246,7 @@ fn apply_entry(
             )));
         }
         position.log = Some(wire::to_log_pos(&id));
-        match &entry.payload {
+        let outcomes = match &entry.payload {
             EntryPayload::Blank => Ok(CommandOutcomes::default()),
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(id), membership.clone());
@@ -284,6 +284,8 @@ fn apply_entry(
                     pins: applied.pins,
                 })
             }
-        }
+        };
+        position.mark(matches!(entry.payload, EntryPayload::Normal(_)));
+        outcomes
     })
 }

@@ -23,7 +23,7 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{EncodedBatch, Entry, LogId, NodeId, StoredMembership, TypeConfig, Vote};
-use crate::storage::{Chunk, LOG_METADATA_FORMAT, LogPos, LogRecord, TransferProgress};
+use crate::storage::{Chunk, LOG_METADATA_FORMAT, Landmarks, LogPos, LogRecord, TransferProgress};
 
 /// Maximum encoded size of a vote or a membership in bytes.
 const METADATA_BYTES_MAX: usize = 64 * 1024;
@@ -234,6 +234,9 @@ pub(crate) struct AppendRequest {
     /// Consecutive entries.
     #[serde(rename = "e")]
     entries: Vec<LogRecord>,
+    /// History of the leader, in the first request of a stream.
+    #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<Landmarks>,
 }
 
 impl From<AppendEntriesRequest<TypeConfig>> for AppendRequest {
@@ -243,6 +246,7 @@ impl From<AppendEntriesRequest<TypeConfig>> for AppendRequest {
             prev: r.prev_log_id.as_ref().map(to_log_pos),
             commit: r.leader_commit.as_ref().map(to_log_pos),
             entries: r.entries.iter().map(to_record).collect(),
+            history: None,
         }
     }
 }

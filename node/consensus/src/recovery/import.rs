@@ -165,6 +165,7 @@ fn initial_position(header: &StateHeader, membership: Vec<u8>) -> Position {
         membership,
         rev: header.rev,
         log_time: header.log_time,
+        ..Position::default()
     }
 }
 

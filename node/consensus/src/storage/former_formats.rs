@@ -247,6 +247,7 @@ fn read_position(txn: &ReadTransaction, path: &Path) -> Result<Position, StoreEr
         membership: membership.map_err(|e| damaged(path, e))?,
         rev: old.rev,
         log_time: old.at,
+        ..Position::default()
     })
 }
 

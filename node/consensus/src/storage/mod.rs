@@ -22,6 +22,7 @@ mod database;
 mod error;
 mod flush;
 mod former_formats;
+mod landmarks;
 mod overlay;
 mod raft_log;
 mod reads;
@@ -36,6 +37,8 @@ pub use self::backup::FixedState;
 pub use self::changes::{ChangeFeed, ChangeSet};
 pub use self::data_dir::DataDir;
 pub use self::error::{ReadError, StorageError};
+#[doc(hidden)]
+pub use self::landmarks::Landmarks;
 pub(crate) use self::raft_log::{
     LOG_METADATA_FORMAT, LogRecord, MetadataKey, RaftLog, RecoveredLog,
 };

@@ -69,6 +69,10 @@ pub struct Position {
     pub rev: Rev,
     /// Log time of the last entry with commands.
     pub log_time: Timestamp,
+    /// Earlier versions store none.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub landmarks: super::Landmarks,
 }
 
 /// Reads the position of a state file. Returns the default in a new file.
