@@ -122,6 +122,24 @@ fn store_of_two_peers_counts_once() {
         let cid = add(peer, "", b"one copy").await;
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         assert_eq!(get(peer, &format!("/copies?cids={cid}")).await["copies"], 1);
+        let twin = crate::id(&cluster, 1);
+        assert_eq!(
+            peer.request("DELETE", &format!("/peers/{twin}"))
+                .await
+                .unwrap()
+                .status
+                / 100,
+            2
+        );
+        peer.wait_for_ctl(&["--enc", "json", "health", "repair"], "is no other copy")
+            .await;
+        assert_eq!(
+            get(peer, "/overview").await["peers"]
+                .as_array()
+                .unwrap()
+                .len(),
+            2
+        );
     });
 }
 

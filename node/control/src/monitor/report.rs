@@ -171,11 +171,11 @@ impl Monitor {
         (fault != StoreFault::Unwritable).then_some(fault)
     }
 
-    /// Returns whether two members have last reported the same IPFS node.
-    pub(crate) fn have_same_store(&self, a: &PeerId, b: &PeerId) -> bool {
+    /// Returns whether the copies of a member are other ones than those of a member that gives up its own.
+    pub(crate) fn has_other_store(&self, keeping: &PeerId, leaving: &PeerId) -> bool {
         let state = self.0.state.lock();
         let id = |peer| state.members.get(peer)?.reported.store_id();
-        id(a).is_some() && id(a) == id(b)
+        keeping != leaving && (id(keeping).is_none() || id(keeping) != id(leaving))
     }
 }
 

@@ -4,6 +4,7 @@
 //! if no peer has their content, and a lost member needs no drain. Such a member leaves once
 //! [`LastCopyCheck`] passes.
 
+use crate::monitor::StoreFault;
 use std::{collections::BTreeMap, time::Duration};
 
 use ipfs_cluster_protocol::{
@@ -91,6 +92,11 @@ impl Repairer {
         members: &[Member],
     ) -> Result<bool, ClusterError> {
         let (cluster, number) = (&self.cluster, member.number);
+        let shared_left = self.shared_pins.left(number);
+        let shared_store = shared_store(cluster, member, members, shared_left);
+        self.departures
+            .obstacles
+            .extend(shared_store.map(|found| (number, found)));
         let allocated = remaining_pins(cluster, member, members, PinSet::Allocated(number)).await?;
         if allocated.may_move {
             self.departures
@@ -100,7 +106,6 @@ impl Repairer {
             return Ok(false);
         }
         let (mut pins, mut example) = (allocated.stuck, allocated.example);
-        let shared_left = self.shared_pins.left(number);
         if shared_left > 0 {
             let shared = remaining_pins(cluster, member, members, PinSet::Everywhere).await?;
             pins += shared.stuck.min(shared_left);
@@ -179,6 +184,9 @@ impl Repairer {
 /// Returns the pins that only the IPFS node of a member has, if this node does not respond.
 fn dead_store(cluster: &Cluster, member: &Member) -> Option<Obstacle> {
     let fault = cluster.monitor().uncounted_store(&member.peer)?;
+    if matches!(fault, StoreFault::Shared(_)) {
+        return None;
+    }
     let pins = cluster
         .replicas()
         .counts()?
@@ -188,6 +196,31 @@ fn dead_store(cluster: &Cluster, member: &Member) -> Option<Obstacle> {
     let text = format!(
         "{}, and may have the last copies; repair it, or lose them with `ipfs-cluster-ctl peers rm --no-drain`",
         fault.describe()
+    );
+    (pins > 0).then_some(Obstacle { pins, text })
+}
+
+/// Returns the pins of a member whose IPFS node also serves another member. They cannot move to that member.
+fn shared_store(
+    cluster: &Cluster,
+    member: &Member,
+    members: &[Member],
+    shared_left: u64,
+) -> Option<Obstacle> {
+    let mut others = members.iter().filter(|other| other.peer != member.peer);
+    let name = &others
+        .find(|other| !cluster.monitor().has_other_store(&other.peer, &member.peer))?
+        .name;
+    let pins = cluster
+        .replicas()
+        .counts()?
+        .members
+        .get(&member.peer)?
+        .allocated
+        .max(shared_left);
+    let text = format!(
+        "its IPFS node also serves {name}, so a copy there is no other copy; keep this node running, \
+ and remove the peer with `ipfs-cluster-ctl peers rm --no-drain`"
     );
     (pins > 0).then_some(Obstacle { pins, text })
 }

@@ -153,7 +153,7 @@ fn unpins_kept_copy(cluster: &Cluster, pin: &Pin, release: &Command) -> bool {
     let mut released = pin.allocations.iter().filter(|peer| !kept.contains(peer));
     released.any(|peer| {
         kept.iter()
-            .any(|kept| cluster.monitor().have_same_store(peer, kept))
+            .any(|kept| !cluster.monitor().has_other_store(kept, peer))
     })
 }
 

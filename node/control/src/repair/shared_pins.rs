@@ -169,7 +169,9 @@ impl SharedPins {
             (*number, end)
         });
         let stays = |member: &&Member| {
-            !member.is_draining() && cluster.monitor().availability(member) != Availability::Down
+            let mut draining = members.iter().filter(|other| other.is_draining());
+            draining.all(|other| cluster.monitor().has_other_store(&member.peer, &other.peer))
+                && cluster.monitor().availability(member) != Availability::Down
         };
         Departure {
             leaving: leaving.collect(),

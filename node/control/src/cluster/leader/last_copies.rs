@@ -283,7 +283,9 @@ impl Leader {
     ) -> Result<Option<LastCopies>, WriteError> {
         let mut others = self.read_state(query::members).await?;
         others.retain(|other| {
-            other.peer != check.member.peer
+            self.0
+                .monitor
+                .has_other_store(&other.peer, &check.member.peer)
                 && self.0.monitor.availability(other) != Availability::Down
         });
         // Queries are useless while a pin has no other copy at all.
