@@ -85,6 +85,9 @@ fn quorum(overview: &Overview) -> String {
     if !overview.quorum {
         return format!("lost, {up} of {voters} voters up");
     }
+    if 2 * up <= voters {
+        return format!("not confirmed, {up} of {voters} voters up");
+    }
     let tolerated = match overview.failures_tolerated {
         0 => "no further failure".to_owned(),
         1 => "1 further failure".to_owned(),

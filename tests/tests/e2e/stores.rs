@@ -131,7 +131,7 @@ fn store_of_two_peers_counts_once() {
                 / 100,
             2
         );
-        peer.wait_for_ctl(&["--enc", "json", "health", "repair"], "is no other copy")
+        peer.wait_for_ctl(&["--enc", "json", "repair", "status"], "is no other copy")
             .await;
         assert_eq!(
             get(peer, "/overview").await["peers"]

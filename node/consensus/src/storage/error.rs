@@ -84,7 +84,7 @@ pub enum ReadError {
 }
 
 /// Next step of the operator after a damage.
-const DAMAGED_FILE_HINT: &str = "the content on the IPFS node is safe; run \"ipfs-cluster-service state \
+const DAMAGED_FILE_HINT: &str = "this file holds no content; run \"ipfs-cluster-service state \
      cleanup\", then start the peer with --bootstrap to copy the pins from other peers; if this is the \
      only peer, run \"state export -f pins.json\" and \"state import pins.json\" instead, or import a \
      backup";

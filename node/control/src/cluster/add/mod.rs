@@ -12,6 +12,7 @@ pub(crate) mod sharded;
 pub(super) mod silent_peers;
 
 use std::mem::take;
+use tokio::time::{Instant, sleep};
 
 use async_trait::async_trait;
 use futures::{
@@ -42,6 +43,7 @@ use self::{
 };
 use super::{
     Cluster, ClusterError,
+    health::overview::METRICS_TIMEOUT,
     leader::pin_writes::raised_by_import,
     pins::{Commit, rules::UploadSize},
 };
@@ -252,7 +254,7 @@ impl Cluster {
         let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
         let mut allocations = match spec.holders() {
             Holders::Allocated { .. } => {
-                let selected = self.0.leader.select_peers(&spec, &[], bytes).await?;
+                let selected = self.select_receivers(&spec, bytes).await?;
                 let silent = self.0.silent_peers.current(&self.0.net);
                 self.replace_peers(&spec, selected, &silent, bytes).await
             }
@@ -298,6 +300,22 @@ impl Cluster {
         };
         Box::pin(upload.connect(&spec, peers, bytes)).await?;
         Ok(upload)
+    }
+
+    /// Selects the peers of an upload. Just after its start, this peer may have to wait for their metrics.
+    async fn select_receivers(
+        &self,
+        spec: &PinSpec,
+        bytes: u64,
+    ) -> Result<Vec<PeerId>, ClusterError> {
+        let deadline = Instant::now() + METRICS_TIMEOUT;
+        loop {
+            let is_last = self.has_metrics() || Instant::now() >= deadline;
+            match self.0.leader.select_peers(spec, &[], bytes).await {
+                Err(_) if !is_last => sleep(METRICS_TIMEOUT / 50).await,
+                selected => return Ok(selected?),
+            }
+        }
     }
 
     /// Returns the members with a recent ping and a working store. If no store works, returns the others

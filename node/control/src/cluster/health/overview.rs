@@ -3,6 +3,7 @@
 //! A task observes the cluster every few seconds, and reports problems. The API returns the latest
 //! observation, or makes a new one. An observation needs one request to the leader.
 
+use futures::future::join_all;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -55,7 +56,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without a confirmed leader after which the quorum is lost. An election takes less time.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 /// Time that the members have for their first ping after the start of this peer.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+pub(in crate::cluster) const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of failing pins among which the last error is selected.
 const FAILING_PINS_EXAMINED: usize = 64;
 /// Number of lost pins that their problem names.
@@ -83,6 +84,8 @@ pub(crate) struct Observer {
     state: tokio::sync::Mutex<ObserverState>,
     /// Whether the first metrics of the members have arrived.
     has_metrics: AtomicBool,
+    /// Members that have not responded to a request for a client, with the end of the request.
+    silent: Mutex<BTreeMap<PeerId, Instant>>,
     pub(super) history: History,
 }
 
@@ -98,6 +101,7 @@ impl Default for Observer {
         Self {
             latest: Mutex::default(),
             has_metrics: AtomicBool::new(false),
+            silent: Mutex::default(),
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
@@ -229,7 +233,7 @@ impl Cluster {
 
     /// Returns whether this peer has received the metrics that select the peers of a pin. Before, it
     /// refuses uploads.
-    fn has_metrics(&self) -> bool {
+    pub(in crate::cluster) fn has_metrics(&self) -> bool {
         let known = &self.0.observer.has_metrics;
         if !known.load(Ordering::Relaxed) {
             let names = &self.0.settings.allocate_by;
@@ -261,10 +265,41 @@ impl Cluster {
         let was_starting = self
             .latest_problems()
             .is_some_and(|(codes, quorum)| quorum && codes.iter().any(is_starting));
-        match is_counted || was_starting {
+        match self.probe_members().await || is_counted || was_starting {
             true => self.observe(Duration::ZERO).await,
             false => self.observe(OBSERVATION_AGE_MAX).await,
         }
+    }
+
+    /// Asks each member whose ping is still valid, because it may have stopped since. Returns whether the silent
+    /// members have changed.
+    async fn probe_members(&self) -> bool {
+        let (members, expired) = (
+            self.member_watch().borrow().clone(),
+            self.0.monitor.expired_pings(),
+        );
+        let asked = members
+            .members
+            .keys()
+            .filter(|peer| **peer != self.0.local_peer && !expired.contains(peer));
+        let probes = asked.map(|peer| async move {
+            let started_at = Instant::now();
+            let is_silent = self.is_silent(peer)
+                || !matches!(
+                    timeout(LEADER_TIMEOUT, self.call(peer, RpcRequest::Metrics)).await,
+                    Ok(Ok(_))
+                ) && self.0.net.last_received(peer) < Some(started_at + LEADER_TIMEOUT / 2);
+            is_silent.then(|| (peer.clone(), Instant::now()))
+        });
+        let silent = BTreeMap::from_iter(join_all(probes).await.into_iter().flatten());
+        let mut known = self.0.observer.silent.lock();
+        let has_changed = !known.keys().eq(silent.keys());
+        *known = silent;
+        has_changed
+    }
+
+    fn is_silent(&self, peer: &PeerId) -> bool {
+        self.0.observer.silent.lock().get(peer).copied() > self.0.net.last_received(peer)
     }
 
     /// Returns an observation that is not older than `age_max` at the time of the call. Concurrent calls
@@ -362,7 +397,10 @@ impl Cluster {
         let voter = |peer: &PeerId| match members.iter().find(|(m, _)| m.peer == *peer) {
             Some((_, found)) => {
                 let is_starting = found.is_unknown && self.is_reachable(peer);
-                (found.name.clone(), found.is_up || is_starting)
+                (
+                    found.name.clone(),
+                    (found.is_up || is_starting) && !found.is_silent,
+                )
             }
             None => (peer.to_string(), quorum || self.is_reachable(peer)),
         };
@@ -423,6 +461,7 @@ impl Cluster {
             },
             is_up,
             is_unknown,
+            is_silent: self.is_silent(&member.peer),
             down_since: member.down_since,
             awaited_until: match member.maintenance {
                 Some(Maintenance::Cordoned { until }) => until.filter(|until| *until > now),

@@ -72,6 +72,8 @@ pub(super) struct MemberSituation {
     pub(super) is_up: bool,
     /// Whether the member has not responded since this peer started.
     pub(super) is_unknown: bool,
+    /// Whether the member has not responded to a request since its last ping.
+    pub(super) is_silent: bool,
     pub(super) down_since: Option<Timestamp>,
     /// End of a cordon during which the repair waits for the member.
     pub(super) awaited_until: Option<Timestamp>,
@@ -284,6 +286,11 @@ impl Detector<'_> {
             let cause = if member.is_unknown {
                 let message = format!("{local} does not know whether {name} is up");
                 Finding::new(message, format!("start {name} if it does not run"))
+            } else if member.is_up && member.is_silent {
+                Finding::new(
+                    format!("{name} does not respond to {local}"),
+                    format!("check {name} and its network"),
+                )
             } else if member.is_up && member.lacks_status && has_pins {
                 let message = format!("{name} has not reported the status of its pins yet");
                 Finding::new(message, self.wait_step())
