@@ -122,6 +122,14 @@ fn store_of_two_peers_counts_once() {
         let cid = add(peer, "", b"one copy").await;
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         assert_eq!(get(peer, &format!("/copies?cids={cid}")).await["copies"], 1);
+        let request = http::request(peer.pinning_port(), "GET", &format!("/pins/{cid}"))
+            .await
+            .unwrap();
+        assert!(
+            request.text().contains(r#""status":"pinning""#),
+            "{}",
+            request.text()
+        );
         let twin = crate::id(&cluster, 1);
         assert_eq!(
             peer.request("DELETE", &format!("/peers/{twin}"))

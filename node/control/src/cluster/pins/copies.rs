@@ -34,7 +34,7 @@ struct Goal {
 }
 
 /// Takes a reported copy out of the count.
-fn discount(shown: &mut PinInfoShort, status: TrackerStatus, error: String) {
+pub(super) fn discount(shown: &mut PinInfoShort, status: TrackerStatus, error: String) {
     (shown.status, shown.error, shown.attempt_count) = (status, error, 0);
 }
 
@@ -153,15 +153,7 @@ impl Cluster {
             }
             info
         });
-        for (peer, shown) in info
-            .peer_map
-            .iter_mut()
-            .filter(|(peer, _)| pin.is_held_by(peer))
-        {
-            if let Some(fault) = self.0.monitor.uncounted_store(peer) {
-                discount(shown, TrackerStatus::ClusterError, fault.describe());
-            }
-        }
+        view.discount_stores(&pin, &mut info);
         let count =
             |info: &GlobalPinInfo| PinCopies::count(info, pin.spec.replication.min(), goal.copies);
         let mut copies = count(&info);

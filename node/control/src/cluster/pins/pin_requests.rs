@@ -59,6 +59,8 @@ impl RequestProgress {
         status_view: &StatusView,
     ) -> Option<Self> {
         let minimum = minimum_replicas(pin.spec.holders(), status_view.peers.len());
+        let mut info = info.clone();
+        status_view.discount_stores(pin, &mut info);
         let statuses = info.peer_map.values().map(|peer| peer.status);
         let status = RequestStatus::from_copies(statuses, minimum)?;
         let errors = info.peer_map.values().filter(|peer| !peer.error.is_empty());

@@ -340,7 +340,7 @@ impl StatusSources {
             let held = state.set_segment(PinSet::Allocated(column.member_no), segment)?;
             let held = held | &everywhere;
             all |= &held;
-            if column.ping_expired {
+            if column.ping_expired || column.uncounted.is_some() {
                 continue;
             }
             let added = self.tables.read(|tables| {

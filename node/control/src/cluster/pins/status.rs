@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep};
 use super::{pages, selection::PinList};
 use crate::{
     cluster::{Cluster, ClusterError, ItemStream, rpc::call_error},
-    monitor::Monitor,
+    monitor::{Monitor, StoreFault},
     status::{StatusTables, TablesView},
 };
 
@@ -163,6 +163,8 @@ pub(crate) struct PeerColumn {
     pub(crate) ipfs_id: Option<PeerId>,
     /// Whether the peer is silent, so that its status table is outdated.
     pub(crate) ping_expired: bool,
+    /// Reason why the copies in its status table do not count.
+    pub(crate) uncounted: Option<StoreFault>,
 }
 
 /// Status of one pin on one peer.
@@ -181,6 +183,7 @@ impl StatusView {
                 .last_ping(&member.peer)
                 .and_then(|ping| ping.ipfs_id),
             ping_expired: silent.contains(&member.peer),
+            uncounted: monitor.uncounted_store(&member.peer),
             name: member.name,
             peer: member.peer,
         });
@@ -189,6 +192,21 @@ impl StatusView {
             local_only: local.is_some(),
             shows_sharded: local.is_some(),
             shows_last_error: false,
+        }
+    }
+
+    /// Turns the reports of holders whose stores do not count into errors.
+    pub(super) fn discount_stores(&self, pin: &Pin, info: &mut GlobalPinInfo) {
+        for column in self
+            .peers
+            .iter()
+            .filter(|column| pin.is_held_by(&column.peer))
+        {
+            if let (Some(fault), Some(shown)) =
+                (&column.uncounted, info.peer_map.get_mut(&column.peer))
+            {
+                super::copies::discount(shown, TrackerStatus::ClusterError, fault.describe());
+            }
         }
     }
 

@@ -147,6 +147,7 @@ impl World {
             name: member.name,
             ipfs_id: None,
             ping_expired: *silent,
+            uncounted: None,
         });
         let peers = shown.filter(|shown| !local || shown.peer == peer(1));
         StatusView {
