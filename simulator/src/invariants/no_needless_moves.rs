@@ -76,8 +76,8 @@ impl NoNeedlessMoves {
                 continue;
             }
             let is_new = |peer: &&PeerId| !before.allocations.contains(*peer);
-            let lacks_none = before.allocations.len()
-                >= pin.target_copies.max(before.target_copies) as usize
+            let lacks_none = before.allocations.len() >= before.target_copies as usize
+                && pin.target_copies <= before.target_copies
                 && !self.failing.contains(&pin.seq);
             if let Some(peer) = pin.allocations.iter().find(is_new)
                 && lacks_none

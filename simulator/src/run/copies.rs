@@ -108,7 +108,10 @@ impl Run {
                 SYNCED_COPIES
             });
             // Another peer may replace a receiver that fails, unless there is only one.
-            let may_hold = |peer: &HostId| named.len() > 1 || named.contains(peer);
+            // Kubo can delete the blocks before its pin, after another holder has fetched them.
+            let is_replaceable =
+                named.len() > 1 || named.iter().any(|peer| self.kubos.contains_key(peer));
+            let may_hold = |peer: &HostId| is_replaceable || named.contains(peer);
             let whole = hosts.values().copied().filter(may_hold);
             let whole: Vec<HostId> = whole
                 .filter(|peer| self.has_blocks(*peer, &part.blocks))

@@ -122,7 +122,9 @@ impl Run {
                     observed.push(Observation::PinsLost { peer });
                 }
                 self.set_ipfs_fault(peer, *fault)?;
-                self.note_broken_store(peer)?;
+                if *fault != IpfsFault::None {
+                    self.note_broken_store(peer)?;
+                }
                 format!("Kubo node of peer {peer}: {fault:?}")
             }
             Fault::Wipe { peer } => {
@@ -135,7 +137,9 @@ impl Run {
                 let peers = self.resolve(peer);
                 for peer in &peers {
                     self.set_read_only(*peer, *on);
-                    self.note_broken_store(*peer)?;
+                    if *on {
+                        self.note_broken_store(*peer)?;
+                    }
                 }
                 format!("stores of peers {peers:?} are read-only: {on}")
             }
@@ -155,7 +159,7 @@ impl Run {
                 format!("peers {peers:?} return to their snapshots")
             }
             Fault::CountCopies => {
-                if let Some(message) = self.find_missing_copy(true) {
+                if let Some(message) = self.find_missing_copy(true, &|_| true) {
                     return Err(violated("broken-stores-replaced", message));
                 }
                 "each pin has its copies in working stores".to_owned()
@@ -449,6 +453,7 @@ impl Run {
 
     /// Restarts peers with disks that have lost data.
     fn replace_disks(&mut self, peers: &[HostId], change: fn(&SimDisk)) -> Result<(), Violation> {
+        self.stores.has_any |= !peers.is_empty();
         self.exclude_last_copies(&self.embedded(peers));
         self.stop(peers, Crash::PowerLoss);
         for peer in peers {

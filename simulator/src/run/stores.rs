@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ipfs_cluster_protocol::{
-    api::{overview::ClusterStatus, tally::Tally},
+    api::{
+        overview::{ClusterStatus, ReplicaClass},
+        tally::Tally,
+    },
     id::PinSeq,
     pin::Pin,
     token::TokenScope,
@@ -22,7 +25,7 @@ const ROUNDS: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct StoreFaults {
-    has_any: bool,
+    pub(super) has_any: bool,
     read_only: BTreeSet<HostId>,
 }
 
@@ -75,11 +78,11 @@ impl Run {
         Ok(())
     }
 
-    /// Fails if a copy is missing although a peer reports OK and no pending pin.
+    /// Fails if a copy is missing although a peer reports OK.
     pub(super) fn check_status(&mut self) -> Result<(), Violation> {
         let mut message = String::new();
         for _ in 0..ROUNDS {
-            let Some(missing) = self.find_missing_copy(false) else {
+            let Some(missing) = self.find_missing_copy(false, &|pin| !self.is_pending(pin)) else {
                 return Ok(());
             };
             let (sender, mut content) = mpsc::channel(1);
@@ -96,10 +99,7 @@ impl Run {
                 };
                 host.spawn(self.sim.now(), async move {
                     let found = handles.cluster.overview(TokenScope::Read).await;
-                    if found.is_ok_and(|o| {
-                        o.status == ClusterStatus::Ok
-                            && o.pins.is_some_and(|pins| pins.pending == 0)
-                    }) {
+                    if found.is_ok_and(|o| o.status == ClusterStatus::Ok) {
                         let _ = sender.try_send(peer);
                     }
                 });
@@ -113,8 +113,22 @@ impl Run {
         Err(violated("ok-means-copies", message))
     }
 
+    /// Returns whether an overview counts a pin as one that the holders still fetch.
+    fn is_pending(&self, pin: &Pin) -> bool {
+        let mut peers = self
+            .observer
+            .peers()
+            .iter()
+            .filter_map(|peer| peer.handles());
+        peers.any(|peer| peer.cluster.replicas().class_of(pin.seq) == Some(ReplicaClass::Pending))
+    }
+
     /// Describes a pin with fewer readable copies than its minimum.
-    pub(super) fn find_missing_copy(&self, needs_writes: bool) -> Option<String> {
+    pub(super) fn find_missing_copy(
+        &self,
+        needs_writes: bool,
+        is_due: &dyn Fn(&Pin) -> bool,
+    ) -> Option<String> {
         let state = self.newest_snapshot()?;
         let mut peers = &self.active_peers | &BTreeSet::from_iter(self.leaving_members());
         peers.retain(|peer| {
@@ -122,7 +136,7 @@ impl Run {
             let is_read_only = needs_writes && self.stores.read_only.contains(peer);
             !is_read_only && !matches!(fault, Some(IpfsFault::Down | IpfsFault::Hung))
         });
-        state.pins.iter().find_map(|pin| {
+        state.pins.iter().filter(|pin| is_due(pin)).find_map(|pin| {
             let minimum =
                 Tally::new(pin.spec.holders(), state.members.len(), []).minimum() as usize;
             let holders = Vec::from_iter(
