@@ -9,6 +9,7 @@ tests:
     input_series:
       - {series: 'ipfscluster_quorum{job="healthy", instance="a"}', values: 1+0x20}
       - {series: 'ipfscluster_quorum{job="healthy", instance="b"}', values: 0+0x20}
+      - {series: 'ipfscluster_quorum{job="healthy", instance="a", node="former"}', values: 1 1 stale}
       - {series: 'ipfscluster_quorum{job="split", instance="c"}', values: 1 1 0+0x18}
       - {series: 'ipfscluster_quorum{job="split", instance="d"}', values: 1 1 0+0x18}
       - {series: 'ipfscluster_quorum{job="silent", instance="e"}', values: 1 1 stale}

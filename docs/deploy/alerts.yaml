@@ -1,7 +1,8 @@
 # Alert rules for Prometheus. Each peer serves its metrics at /metrics of the REST API, and with `enable_stats` also at
 # `observations.metrics.prometheus_endpoint`.
 #
-# All labels except `instance` and `pod` identify a cluster. So give each cluster its own job, or a label such as `cluster`.
+# All labels except those in `without` identify a cluster. So give each cluster its own job, or a label such as `cluster`.
+# Add further labels that differ between peers to `without`.
 
 groups:
   - name: ipfs-cluster
@@ -9,27 +10,27 @@ groups:
       - alert: ClusterWithoutQuorum
         # Also fires for a day after the last metric of a cluster.
         expr: |
-          (max without (instance, pod) (max_over_time(ipfscluster_quorum[1d]))
-            unless max without (instance, pod) (ipfscluster_quorum) == 1)
+          (max without (instance, pod, node, controller_revision_hash) (max_over_time(ipfscluster_quorum[1d]))
+            unless max without (instance, pod, node, controller_revision_hash) (ipfscluster_quorum) == 1)
             or absent(max_over_time(ipfscluster_quorum[1d]))
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: No leader has a quorum. Pins are read-only until a majority of the voters is available.
       - alert: ClusterPinsLost
-        expr: max without (instance, pod) (ipfscluster_pins_lost) > 0
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_pins_lost) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} pins have lost all copies. ipfs-cluster-ctl overview names them."
       - alert: ClusterPinsUnavailable
-        expr: max without (instance, pod) (ipfscluster_pins_by_replicas{class="unavailable"}) > 0
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_pins_by_replicas{class="unavailable"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} pins cannot be read. See ipfs-cluster-ctl overview."
       - alert: ClusterHistoryDiffers
-        expr: max without (instance, pod) (ipfscluster_problems{code="history_differs"}) > 0
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_problems{code="history_differs"}) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -42,7 +43,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} found damaged content. Check its disk, and run ipfs-cluster-ctl verify."
       - alert: ClusterVerificationOverdue
-        expr: max without (instance, pod) (ipfscluster_problems{code="verification_overdue"}) > 0
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_problems{code="verification_overdue"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -54,19 +55,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not connected to {{ $value }} members."
       - alert: ClusterPinsUnderReplicated
-        expr: max without (instance, pod) (ipfscluster_pins_by_replicas{class="under_replicated"}) > 0
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_pins_by_replicas{class="under_replicated"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} pins have lost replicas. See ipfs-cluster-ctl repair status."
       - alert: ClusterProblem
         expr: |
-          max without (instance, pod) (ipfscluster_problems{
+          max without (instance, pod, node, controller_revision_hash) (ipfscluster_problems{
             code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site|site_unpinned|certificate|names|denylist|status_unknown|open_api|catalog_stale|catalog_too_large|ipfs_unwritable|shared_store|queue_stalled|dht_unreachable|shards_missing|other_cluster|ignored_key|notifications"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The cluster has the problem {{ $labels.code }}. See ipfs-cluster-ctl overview."
+      - alert: ClusterSettingsDiffer
+        expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_problems{code="settings_differ"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Peers have different settings, which can make private content public. See ipfs-cluster-ctl overview.
       - alert: ClusterPinErrors
         expr: ipfscluster_pins_pin_error > 0
         for: 1h
