@@ -130,7 +130,7 @@ fn store_of_two_peers_counts_once() {
             "{}",
             request.text()
         );
-        let twin = crate::id(&cluster, 1);
+        let twin = id(&cluster, 1);
         assert_eq!(
             peer.request("DELETE", &format!("/peers/{twin}"))
                 .await
