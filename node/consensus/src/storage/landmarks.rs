@@ -2,7 +2,7 @@
 //!
 //! Log IDs are not sufficient: a machine that returns to an old snapshot uses its terms again, and the
 //! log is purged. But within one history, terms and log times never fall. A second history begins with an
-//! election, and its first write is later than all writes of the first one.
+//! election, which has another term, another index, or a first write at another time.
 
 use std::sync::Arc;
 

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
     id::PeerId,
+    placement::Availability,
+    state::Member,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
@@ -169,6 +171,26 @@ impl Monitor {
     pub(crate) fn uncounted_store(&self, peer: &PeerId) -> Option<StoreFault> {
         let (fault, _) = self.store_fault(peer)?;
         (fault != StoreFault::Unwritable).then_some(fault)
+    }
+
+    /// Returns the next step for a leaving member whose IPFS node works for a member that stays.
+    pub(crate) fn shared_store_step(&self, leaving: &PeerId, members: &[Member]) -> Option<String> {
+        let stays = |other: &&Member| {
+            other.peer != *leaving
+                && self.availability(other) == Availability::Up
+                && self
+                    .last_ping(&other.peer)
+                    .is_some_and(|ping| ping.ipfs_error.is_none())
+        };
+        let name = &members
+            .iter()
+            .filter(stays)
+            .find(|other| !self.has_other_store(&other.peer, leaving))?
+            .name;
+        Some(format!(
+            "its IPFS node also serves {name}, so a copy there is no other copy; if this node and {name} keep \
+             running, remove the peer with `ipfs-cluster-ctl peers rm --no-drain`"
+        ))
     }
 
     /// Returns whether the copies of a member are other ones than those of a member that gives up its own.

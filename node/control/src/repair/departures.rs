@@ -165,7 +165,11 @@ impl Repairer {
                 let (obstacles, reason) = (&mut self.departures.obstacles, found.reason());
                 let accept = "or lose them with `ipfs-cluster-ctl peers rm --no-drain`";
                 if is_lost {
-                    let text = format!("{reason}; start the peer, {accept}");
+                    let text = self
+                        .cluster
+                        .monitor()
+                        .shared_store_step(peer, members)
+                        .unwrap_or_else(|| format!("{reason}; start the peer, {accept}"));
                     let pins = found.count as u64;
                     obstacles.insert(number, Obstacle { pins, text });
                 } else if let Some(obstacle) = obstacles.get_mut(&number) {
@@ -207,10 +211,7 @@ fn shared_store(
     members: &[Member],
     shared_left: u64,
 ) -> Option<Obstacle> {
-    let mut others = members.iter().filter(|other| other.peer != member.peer);
-    let name = &others
-        .find(|other| !cluster.monitor().has_other_store(&other.peer, &member.peer))?
-        .name;
+    let text = cluster.monitor().shared_store_step(&member.peer, members)?;
     let pins = cluster
         .replicas()
         .counts()?
@@ -218,10 +219,6 @@ fn shared_store(
         .get(&member.peer)?
         .allocated
         .max(shared_left);
-    let text = format!(
-        "its IPFS node also serves {name}, so a copy there is no other copy; keep this node running, \
- and remove the peer with `ipfs-cluster-ctl peers rm --no-drain`"
-    );
     (pins > 0).then_some(Obstacle { pins, text })
 }
 

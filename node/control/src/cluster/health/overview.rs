@@ -285,10 +285,14 @@ impl Cluster {
         let probes = asked.map(|peer| async move {
             let started_at = Instant::now();
             let is_silent = self.is_silent(peer)
-                || !matches!(
-                    timeout(LEADER_TIMEOUT, self.call(peer, RpcRequest::Metrics)).await,
-                    Ok(Ok(_))
-                ) && self.0.net.last_received(peer) < Some(started_at + LEADER_TIMEOUT / 2);
+                || match timeout(LEADER_TIMEOUT, self.call(peer, RpcRequest::Metrics)).await {
+                    Ok(Ok(_)) => false,
+                    // A refusal is a response.
+                    Ok(Err(_)) => !self.is_reachable(peer),
+                    Err(_) => {
+                        self.0.net.last_received(peer) < Some(started_at + LEADER_TIMEOUT / 2)
+                    }
+                };
             is_silent.then(|| (peer.clone(), Instant::now()))
         });
         let silent = BTreeMap::from_iter(join_all(probes).await.into_iter().flatten());

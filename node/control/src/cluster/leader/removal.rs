@@ -61,6 +61,15 @@ impl Leader {
                 // The repair completes the removal.
                 Err(found) if found.unconfirmed => {}
                 Err(found) => {
+                    if let Some(step) = self
+                        .0
+                        .monitor
+                        .shared_store_step(&peer, &self.read_state(query::members).await?)
+                    {
+                        return Err(WriteError::invalid(format!(
+                            "cannot remove unavailable peer {peer}: {step}"
+                        )));
+                    }
                     return Err(WriteError::invalid(format!(
                         "cannot remove unavailable peer {peer}: {}; start the peer, or lose the \
                          pins with drain=false (ipfs-cluster-ctl: --no-drain)",
