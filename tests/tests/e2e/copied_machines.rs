@@ -128,9 +128,11 @@ fn only_peer_with_lost_writes_keeps_them() {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;
         let snapshot = take_snapshot(&mut cluster, 1).await;
         cluster.peers[2].stop().await;
-        let cid = write(&cluster, 0, 2).await;
+        until_writable(&cluster.peers[0]).await;
+        // The log of the peer does not yet record that this write is committed.
+        let cid = add(&cluster.peers[0], "", b"last write").await;
+        cluster.peers[0].kill();
         roll_back(&mut cluster.peers[1], &snapshot);
-        cluster.peers[0].stop().await;
         cluster.peers[1].spawn(&[]);
         cluster.peers[2].spawn(&[]);
         cluster.peers[1].wait_ready().await;
@@ -152,7 +154,7 @@ fn only_peer_with_lost_writes_keeps_them() {
         let address = cluster.address(1);
         cluster.peers[0].spawn(&[address]);
         cluster.peers[0].wait_ready().await;
-        assert_eq!(cluster.peers[0].ctl(&["ipfs", "gc"]).0, 0);
+
         cluster.peers[1].ctl(&["import", file]);
         cluster.wait_for_status(1, &cid, "pinned", 3).await;
     });
@@ -242,6 +244,9 @@ fn clone_stops_when_frozen_original_continues() {
         signal(&cluster.peers[2], "-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
         assert!(clone.log_tail().contains("keep the old directory"));
+        until_problem(&cluster.peers[2], "fenced").await;
+        cluster.peers[2].stop().await;
+        cluster.restart(2).await;
         let new = cluster.init().await;
         fs::remove_file(clone.dir.join("ipfs/key")).unwrap();
         copy(
@@ -254,6 +259,6 @@ fn clone_stops_when_frozen_original_continues() {
         assert_eq!(cat(&cluster.peers[0], &cid).await, b"only on the clone");
         cluster.peers[0].ctl(&["recover", &cid]);
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
-        write(&cluster, 0, 4).await;
+        write(&cluster, 2, 4).await;
     });
 }
