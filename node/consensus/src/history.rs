@@ -379,8 +379,8 @@ async fn compare(running: &RunningRaft, member: &NodeId, theirs: &Claim) -> io::
             format!(
                 "this peer has lost writes that {peer} still has, probably by a return to an old snapshot or backup of \
              its machine; if the other peers have no quorum, stop {peer}, run `ipfs-cluster-service raft recover` \
-             there and start it; here, save later pins with `state export`, run `state cleanup`, and join with \
-             `daemon --bootstrap ADDRESS`"
+             there and start it; here, save later pins with `state export`, run `state cleanup`, join with \
+             `daemon --bootstrap ADDRESS`, and add these pins with `ipfs-cluster-ctl import`"
             ),
         );
     }

@@ -525,6 +525,25 @@ impl Command {
         }
     }
 
+    /// Returns the options that the command pins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned_spec(&self) -> Option<&PinSpec> {
+        match self {
+            Self::Pin { spec, .. }
+            | Self::AddRequest { spec, .. }
+            | Self::RestorePin { spec, .. } => Some(spec),
+            Self::Claim(ClaimCommand::Add { claims, .. }) => {
+                claims.first().map(|claim| &claim.spec)
+            }
+            Self::Claim(
+                ClaimCommand::Update { spec, .. } | ClaimCommand::FinishUpload { root: spec, .. },
+            ) => Some(spec),
+            Self::Tenant(_, TenantAction::Pin { pin, .. }) => Some(&pin.spec),
+            _ => None,
+        }
+    }
+
     /// Returns the CID whose pin a client receives after the command.
     pub(crate) fn reported_cid(&self) -> Option<&Cid> {
         match self {

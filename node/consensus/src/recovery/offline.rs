@@ -1,12 +1,14 @@
 //! Reads the files of a stopped peer, and applies its log to its state.
 
-use std::{fmt, path::Path};
+use std::{collections::BTreeMap, fmt, path::Path};
 
 use ipfs_cluster_protocol::{
     codec::DecodeError,
     command::{CommandBatch, ENTRY_FORMAT, SessionCommand},
     id::{LogIndex, PeerId},
     limits,
+    pin::PinSpec,
+    state::query,
 };
 use ipfs_cluster_runtime::env::Env;
 use openraft::EntryPayload;
@@ -83,6 +85,39 @@ impl OfflinePeer {
             return Ok(None);
         }
         Ok(Some(left))
+    }
+
+    /// Returns the new pins in uncommitted entries. The peer may have acknowledged them just before its end.
+    #[doc(hidden)]
+    pub async fn uncommitted_pins(
+        &self,
+        left: UncommittedEntries,
+    ) -> Result<Vec<PinSpec>, StorageError> {
+        let mut specs = BTreeMap::new();
+        let collect = |entry: &Entry| {
+            for sent in commands_of(entry)? {
+                specs.extend(
+                    sent.command
+                        .pinned_spec()
+                        .map(|spec| (spec.cid, spec.clone())),
+                );
+            }
+            Ok(())
+        };
+        self.for_each_entry(left.first.0, left.last.0, collect)
+            .await?;
+        let cids = Vec::from_iter(specs.keys().copied());
+        let pins = self
+            .state()
+            .read(move |state| query::pins_by_cid(state, &cids))
+            .await;
+        let pins = pins
+            .map_err(|e| StorageError::io(self.files.data_dir.path())(std::io::Error::other(e)))?;
+        Ok(specs
+            .into_values()
+            .zip(pins)
+            .filter_map(|(spec, pin)| pin.is_none().then_some(spec))
+            .collect())
     }
 
     /// Syncs and closes the files.

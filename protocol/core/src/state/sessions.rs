@@ -24,6 +24,13 @@ const SESSION_WINDOW_MAX: u64 = 16 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Sessions(BTreeMap<PeerId, SessionRow>);
 
+/// Returns whether a later process of the origin has written. The state machine then rejects this session.
+#[doc(hidden)]
+pub fn is_superseded(read: &dyn StateRead, session: &Session) -> Result<bool, StoreError> {
+    let row: Option<SessionRow> = rows::load(read, Table::Session, session.origin.as_bytes())?;
+    Ok(row.is_some_and(|row| row.incarnation == session.incarnation && row.boot > session.boot))
+}
+
 impl Sessions {
     /// Returns the revision of a repeated command, or `None` for a new one. Updates the session
     /// with the boot and the first pending number of the command.

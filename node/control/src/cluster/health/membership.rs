@@ -7,7 +7,9 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::future::{BoxFuture, join_all};
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
+    command::Session,
     id::PeerId,
+    state::query,
 };
 use ipfs_cluster_runtime::net::Protocol;
 use tokio::time::sleep;
@@ -68,9 +70,23 @@ impl Cluster {
         }
     }
 
+    /// Reports that a clone has acted as this member, while this process was frozen or cut off.
+    async fn report_clone(&self, session: &Session) {
+        let (name, session) = (&self.0.settings.peer_name, session.clone());
+        let is_superseded = self
+            .read_state(move |state| query::is_superseded(state, &session))
+            .await;
+        let problem = is_superseded.unwrap_or(false).then(|| {
+let message = format!("a clone of {name} has written to the cluster, and may have the only blocks of uploads");
+let hint = format!("restart {name}; keep the directory of the clone, and follow the steps at the end of its log");
+OwnProblem::new(Severity::Critical, message, hint) });
+        self.0.monitor.report_problem(ProblemCode::Fenced, problem);
+    }
+
     async fn report_divisions(&self) {
         let (name, monitor) = (&self.0.settings.peer_name, &self.0.monitor);
-        let merge = "keep a side that has a quorum; stop the other peers, save their pins with `ipfs-cluster-service state export`, run \
+        let session = self.0.consensus.sessions().next().session();
+        let merge = "keep a side that has a quorum, or give one peer a quorum with `raft recover`; stop the other peers, save their pins with `ipfs-cluster-service state export`, run \
                      `state cleanup`, join them with `daemon --bootstrap ADDRESS`, and add the pins with `ipfs-cluster-ctl import`";
         loop {
             let others = self.0.net.other_clusters(3 * PROBE_INTERVAL);
@@ -93,6 +109,7 @@ impl Cluster {
                 OwnProblem::new(Severity::Critical, message, merge)
             });
             monitor.report_problem(ProblemCode::HistoryDiffers, problem);
+            self.report_clone(&session).await;
             sleep(UPDATE_INTERVAL).await;
         }
     }

@@ -44,6 +44,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, entries_left},
+    monitor::StoreFault,
     status::replicas::{MemberPins, ReplicaCounts},
 };
 
@@ -221,7 +222,16 @@ impl Cluster {
                     || check == HealthCheck::ReadyForWrites && !self.has_metrics(),
                 ProblemCode::Recovering,
             ),
-            has_problem(consensus.fenced().is_some(), ProblemCode::Fenced),
+            has_problem(
+                consensus.fenced().is_some()
+                    || self
+                        .0
+                        .monitor
+                        .report_of(&self.0.local_peer)
+                        .problems
+                        .contains_key(&ProblemCode::Fenced),
+                ProblemCode::Fenced,
+            ),
             has_problem(
                 latest.is_some_and(|latest| !latest.quorum),
                 ProblemCode::QuorumLost,
@@ -403,7 +413,9 @@ impl Cluster {
                 let is_starting = found.is_unknown && self.is_reachable(peer);
                 (
                     found.name.clone(),
-                    (found.is_up || is_starting) && !found.is_silent,
+                    (found.is_up || is_starting)
+                        && !found.is_silent
+                        && found.store_fault != Some(StoreFault::OtherHistory),
                 )
             }
             None => (peer.to_string(), quorum || self.is_reachable(peer)),

@@ -40,7 +40,7 @@ pub use tenants::{
     tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 
-pub use super::sessions::applied_rev;
+pub use super::sessions::{applied_rev, is_superseded};
 use crate::{id::PinSeq, limits::PAGE_MAX};
 
 /// Page of a list.
