@@ -129,6 +129,7 @@ fn only_peer_with_lost_writes_keeps_them() {
         let snapshot = take_snapshot(&mut cluster, 1).await;
         cluster.peers[2].stop().await;
         until_writable(&cluster.peers[0]).await;
+        add(&cluster.peers[0], "", b"committed write").await;
         // The log of the peer does not yet record that this write is committed.
         let cid = add(&cluster.peers[0], "", b"last write").await;
         cluster.peers[0].kill();

@@ -42,6 +42,19 @@ fn invalid(e: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, e.to_string())
 }
 
+/// Names the pins of a replaced entry. Clients have seen them succeed if another voter has lost writes.
+fn log_dropped_pins(entry: &Entry) {
+    let commands = crate::recovery::offline::commands_of(entry).unwrap_or_default();
+    let specs = commands
+        .iter()
+        .filter_map(|sent| sent.command.pinned_spec());
+    let cids = Vec::from_iter(specs.map(|spec| spec.cid.to_string()));
+    if !cids.is_empty() {
+        let hint = "if a machine has returned to a snapshot, pin them again";
+        tracing::info!(cids = cids.join(" "), hint, "dropping uncommitted pins");
+    }
+}
+
 impl LogStore {
     /// Creates the store with the recovered values of the log file.
     pub(crate) fn new(log: RaftLog, recovered: &RecoveredLog) -> io::Result<Self> {
@@ -162,6 +175,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let first = last.map_or(0, |id| id.index + 1);
+        let mut next = first;
+        while let Ok(entries) = self.limited_get_log_entries(next, u64::MAX).await
+            && let Some(last) = entries.last()
+        {
+            next = last.log_id.index + 1;
+            entries.iter().for_each(log_dropped_pins);
+        }
         self.log.truncate_from(first).await
     }
 

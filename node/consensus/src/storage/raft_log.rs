@@ -9,7 +9,7 @@ mod files;
 mod former_files;
 mod tail;
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
@@ -217,9 +217,10 @@ impl RaftLog {
         self.commit([LogChange::Set(key, value)]).await
     }
 
-    /// Stores the committed ID with the next commit.
+    /// Stores the committed ID with the next commit, or after [`COMMITTED_DELAY_MAX`].
     pub(crate) fn set_committed_later(&self, value: Bytes) {
         self.shared.queue.lock().committed = Some(value);
+        self.shared.writer_wakeup.notify_one();
     }
 
     /// Removes the entries from `first` on durably.
@@ -376,6 +377,23 @@ impl RaftLog {
     }
 }
 
+/// Time after which an idle log stores the committed ID. Without the ID, a restarted peer lets a leader with
+/// another history replace acknowledged entries.
+const COMMITTED_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// Waits for further changes. Queues an empty commit if only the committed ID is pending.
+async fn wait_for_changes(shared: &LogState) {
+    let wakeup = shared.writer_wakeup.notified();
+    if shared.queue.lock().committed.is_none() {
+        wakeup.await;
+    } else if tokio::time::timeout(COMMITTED_DELAY_MAX, wakeup)
+        .await
+        .is_err()
+    {
+        shared.queue.lock().callbacks.push(Box::new(drop));
+    }
+}
+
 /// Commits the pending changes in batches until a commit fails.
 async fn run_writer(shared: Arc<LogState>) {
     loop {
@@ -389,7 +407,7 @@ async fn run_writer(shared: Arc<LogState>) {
             (changes, callbacks, committed)
         };
         if callbacks.is_empty() {
-            shared.writer_wakeup.notified().await;
+            wait_for_changes(&shared).await;
             continue;
         }
         let last_index = changes.iter().rev().find_map(|change| match change {

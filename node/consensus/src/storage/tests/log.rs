@@ -247,3 +247,21 @@ async fn purge_deletes_files_and_keeps_metadata() {
     let error = opened.unwrap_err().to_string();
     assert!(error.contains("entries before"), "{error}");
 }
+
+#[tokio::test]
+async fn idle_log_stores_committed_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, _) = open(&dir).await;
+    append(&log, vec![record(0, 10)]).await;
+    log.set_committed_later(Bytes::from_static(b"committed"));
+    let stored = async {
+        loop {
+            let (copied, copy) = open_copy(&dir).await;
+            copied.close().await.unwrap();
+            if let Some(id) = open(&copy).await.1.committed {
+                return id;
+            }
+        }
+    };
+    assert_eq!(timeout(TIMEOUT, stored).await.unwrap(), "committed");
+}
