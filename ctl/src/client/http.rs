@@ -90,7 +90,7 @@ impl fmt::Debug for Options {
 
 /// Client for the API of a cluster. Sends requests to the first reachable target. Cheap to clone.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>, Option<Arc<str>>);
+pub struct Client(Arc<Inner>, Option<Arc<str>>, Option<Arc<str>>);
 
 struct Inner {
     connector: Arc<dyn Connector>,
@@ -152,6 +152,7 @@ impl Client {
                 index: AtomicU64::new(0),
             }),
             None,
+            None,
         ))
     }
 
@@ -159,7 +160,15 @@ impl Client {
     /// `admin`. Peers without tenants ignore it, so check it with [`Client::tenant`].
     #[must_use]
     pub fn acting_as(&self, tenant: Option<&str>) -> Self {
-        Self(self.0.clone(), tenant.map(Arc::from))
+        Self(self.0.clone(), tenant.map(Arc::from), self.2.clone())
+    }
+
+    /// Returns a client that adds parameters to the query of each pin and upload. Older peers ignore them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinning_with(&self, parameters: &ipfs_cluster_protocol::api::query::Query) -> Self {
+        let text = Some(parameters.to_string()).filter(|text| !text.is_empty());
+        Self(self.0.clone(), self.1.clone(), text.map(Arc::from))
     }
 
     /// Returns the highest log index of this client's writes. A read with this `min-index` includes
@@ -295,6 +304,12 @@ impl Client {
         content_type: Option<&str>,
         body: Body,
     ) -> Result<ApiResponse, Error> {
+        let path = &*match &self.2 {
+            Some(further) if method == Method::POST && path.contains('?') => {
+                format!("{path}&{further}")
+            }
+            _ => path.to_owned(),
+        };
         let redirects = if method == Method::GET {
             REDIRECTS_MAX
         } else {

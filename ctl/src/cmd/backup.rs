@@ -1,43 +1,46 @@
 //! `backup` and `restore`: write the pins and records of a running cluster to files, and read them again.
 
 mod companion;
+mod earlier;
 mod former;
-mod lines;
 mod records;
 
 use std::{
     fs::File,
-    io::{self, BufWriter, Write},
+    io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures::{StreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
-use ipfs_cluster_ctl::files::partial_file::{PartialFile, with_suffix};
+use ipfs_cluster_ctl::files::{
+    export::export_of_backup,
+    partial_file::{PartialFile, with_suffix},
+    pin_list::{ListError, ListWriter, Selection},
+};
 use ipfs_cluster_protocol::{
-    api::pin::PinOptions,
-    site::Site,
+    api::pin::{Pin, PinOptions},
     units::{format_count, format_size},
 };
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use self::former::{FormerFiles, Lists};
-pub(super) use self::{
-    lines::PinLines,
-    records::{drop_unrestorable, examine_pins, read_records, warn_of_catalogs},
-};
+pub(super) use self::records::{drop_unrestorable, read_records};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
-    export::export_of_backup,
-    tenant::select_line,
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::Text,
+    output::{
+        Text,
+        units::{counted, now},
+    },
 };
+
+/// Ends of the default names of the parts of a backup.
+const SUFFIXES: [&str; 5] = [".records", ".sites", ".names", ".deny", ""];
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
@@ -59,17 +62,14 @@ pub(crate) struct BackupArgs {
 }
 
 impl BackupArgs {
-    /// Returns the paths of all parts.
+    /// Returns the paths of all parts, in the order of [`SUFFIXES`].
     fn files(&self) -> Vec<PathBuf> {
-        let flags = [&self.records, &self.sites, &self.names, &self.deny];
-        let others = flags
-            .into_iter()
-            .zip([".records", ".sites", ".names", ".deny"]);
-        let others = others.map(|(flag, suffix)| {
+        let flags = [&self.records, &self.sites, &self.names, &self.deny, &None];
+        let paths = flags.into_iter().zip(SUFFIXES).map(|(flag, suffix)| {
             flag.clone()
                 .unwrap_or_else(|| with_suffix(&self.file, suffix))
         });
-        others.chain([self.file.clone()]).collect()
+        paths.collect()
     }
 }
 
@@ -156,6 +156,8 @@ impl CommandContext {
             Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,
             backup => backup?,
         };
+        self.select_records(&mut records)?;
+        earlier::keep(&args, Some(&records.summary))?;
         let (index, count) = (records.summary.index, Some(records.summary.pins));
         let pins = Pins {
             chunks,
@@ -165,7 +167,6 @@ impl CommandContext {
         };
         let report = self.backup_pins(pins, &args).await?;
         (records.summary.pins, records.summary.pins_sha256) = (report.pins, report.sha256);
-        self.select_records(&mut records)?;
         records::write_backup(&records, &args)
     }
 
@@ -173,6 +174,7 @@ impl CommandContext {
         // A site or a name follows its pin, so this order includes the pins of all of them.
         let lists = Lists::fetch(&self.client).await?;
         let chunks = self.client.backup().await?.boxed();
+        earlier::keep(args, None)?;
         let (index, count) = (self.client.last_index(), None);
         let pins = Pins {
             chunks,
@@ -193,7 +195,7 @@ impl CommandContext {
         args: &BackupArgs,
     ) -> Result<BackupReport, CommandError> {
         if args.file == Path::new("-") {
-            let output = BufWriter::new(io::stdout());
+            let output = io::stdout();
             let (report, _) = write_pins(pins, output, args.file.clone()).await?;
             eprint!("{}", report.text());
             return Ok(report);
@@ -234,48 +236,60 @@ async fn backup_into(pins: Pins, path: PathBuf) -> Result<BackupReport, CommandE
 
 async fn write_pins<W: Write>(
     Pins {
-        mut chunks,
+        chunks,
         index,
         count,
         tenant,
     }: Pins,
-    mut output: W,
+    output: W,
     file: PathBuf,
 ) -> Result<(BackupReport, W), CommandError> {
     let failed = |e: io::Error| match e.kind() {
         io::ErrorKind::BrokenPipe => CommandError::OutputClosed,
         _ => CommandError::local("writing the backup", e),
     };
-    let (mut pins, mut bytes, mut hasher) = (0, 0, Sha256::new());
-    let mut received = PinLines::default();
-    let count_lines = |text: &[u8]| text.iter().filter(|byte| **byte == b'\n').count() as u64;
-    while let Some(chunk) = chunks.try_next().await? {
-        let mut chunk = received.push(&chunk)?;
-        if let Some(tenant) = &tenant {
-            let lines = chunk.split_inclusive(|byte| *byte == b'\n');
-            chunk = lines
-                .filter_map(|line| select_line(line, tenant))
-                .flat_map(|line| line.into_iter().chain(*b"\n"))
-                .collect();
-        }
-        output.write_all(&chunk).map_err(failed)?;
-        hasher.update(&chunk);
-        pins += count_lines(&chunk);
-        bytes += chunk.len() as u64;
-    }
-    output.flush().map_err(failed)?;
-    received.finish(count)?;
+    let (mut list, mut only) = (ListWriter::new(output), Selection::of_tenant(tenant));
+    let received = list.receive(chunks, count, &mut only).await;
+    received.map_err(|error| match error {
+        ListError::Receive(error) => error.into(),
+        ListError::Write(error) => failed(error),
+    })?;
+    let list = list.finish().map_err(failed)?;
     let report = BackupReport {
-        pins,
+        pins: list.pins,
         index,
-        bytes,
+        bytes: list.bytes,
         file,
-        sha256: hex::encode(hasher.finalize()),
+        sha256: list.sha256,
     };
-    Ok((report, output))
+    Ok((report, list.output))
+}
+
+pub(super) fn has_expired(pin: &Pin) -> bool {
+    pin.expire_at.timestamp().is_some_and(|at| at <= now())
 }
 
 impl CommandContext {
+    /// Prints the number of expired pins in a file, because peers report them as unchanged.
+    fn note_expired(&self, path: &Path) {
+        // A pipe cannot be read again.
+        let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else {
+            return;
+        };
+        let mut only = Selection::of_tenant(self.tenant.clone());
+        let lines = BufReader::new(file).lines().map_while(Result::ok);
+        // Most pins never expire, and need no parser. The claim of a tenant has its own expiry.
+        let lines =
+            lines.filter(|line| self.tenant.is_some() || !line.contains(r#""expire_at":"0001-"#));
+        let pins = lines.filter_map(|line| only.apply(serde_json::from_str(&line).ok()?));
+        if let count @ 1.. = pins.filter(|line| has_expired(&line.pin)).count() {
+            let pins = counted(count as u64, "expired pin");
+            eprintln!(
+                "warning: {pins} not restored, and counted as unchanged; to restore such a pin, change its expire_at in the file"
+            );
+        }
+    }
+
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
         if args.file.is_dir() {
             let text = format!("{} is a directory", args.file.display());
@@ -295,18 +309,8 @@ impl CommandContext {
             Some(_) => FormerFiles::default(),
             None => FormerFiles::read(&args, records.as_mut())?,
         };
-        records
-            .iter_mut()
-            .try_for_each(|records| self.select_records(records))?;
         if let Some(records) = &mut records {
-            if records
-                .of_kind::<Site>()
-                .iter()
-                .any(|site| site.preview.is_some())
-            {
-                eprintln!("Previews are not restored; deploy them again.");
-            }
-            drop_unrestorable(records);
+            self.prepare_records(records)?;
         }
         let job = BulkJob {
             action: BulkAction::Restore,
@@ -325,10 +329,11 @@ impl CommandContext {
         if exit == ExitReason::Cancelled {
             return Ok(exit);
         }
+        self.note_expired(&args.file);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         let mut restored = Ok(());
         if let Some(records) = &records {
-            match self.restore_records(records, &args).await {
+            match self.restore_all_records(records, &args).await {
                 Err(error) if is_older_peer(&error) => {
                     eprintln!("warning: the peer has an older version, and restores no tokens");
                     former.extend(records);

@@ -2,9 +2,9 @@
 
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{pin::Pin, selection::PAGE_LIMIT_MAX},
+    api::{edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
     id::Cid,
-    pin::{PinMode, PinType},
+    pin::PinSpec,
     placement::RULES_KEY,
     units::format_count,
 };
@@ -12,10 +12,7 @@ use ipfs_cluster_protocol::{
 use super::CommandContext;
 use crate::{
     exit::CommandError,
-    output::{
-        claims::{describe_kept, format_factors, note_deleted_versions},
-        format_time,
-    },
+    output::claims::{describe_kept, note_deleted_versions},
 };
 
 /// Maximum number of claims that an unpin prints.
@@ -98,39 +95,13 @@ pub(super) fn rules_of(pin: &Pin) -> Option<&str> {
     Some(rules.as_str()).filter(|rules| !rules.is_empty())
 }
 
+pub(super) fn spec_of(pin: &Pin) -> Option<PinSpec> {
+    pin.to_spec((-1, -1)).ok()
+}
+
 /// Describes the options in which a pin is weaker than another one. Returns `None` without any.
 pub(super) fn weaker_options(pin: &Pin, other: &Pin) -> Option<String> {
-    let mut found = Vec::new();
-    let factors = |pin: &Pin| (pin.replication_factor_min, pin.replication_factor_max);
-    let ((min, max), (other_min, other_max)) = (factors(pin), factors(other));
-    // The factor -1 is the highest.
-    let rank = |factor: i32| u32::try_from(factor).unwrap_or(u32::MAX);
-    if rank(min) < rank(other_min) || rank(max) < rank(other_max) {
-        let (own, other) = (
-            format_factors(min, max),
-            format_factors(other_min, other_max),
-        );
-        found.push(format!("fewer copies ({own} instead of {other})"));
-    }
-    let (end, other_end) = (
-        pin.expire_at.whole_seconds(),
-        other.expire_at.whole_seconds(),
-    );
-    if let Some(at) = end.timestamp()
-        && other_end.timestamp().is_none_or(|other| at < other)
-    {
-        found.push(format!("an expiry ({})", format_time(end)));
-    }
-    if pin.pin_type == PinType::Data && !pin.mode.covers(other.mode) {
-        found.push(format!("the mode {}", PinMode::Direct));
-    }
-    match (rules_of(pin), rules_of(other)) {
-        (None, Some(other)) => found.push(format!("no rules instead of {other}")),
-        (Some(own), Some(other)) if own != other => {
-            found.push(format!("the rules {own} instead of {other}"));
-        }
-        _ => {}
-    }
+    let found = weakenings(&spec_of(other)?, &spec_of(pin)?);
     (!found.is_empty()).then(|| found.join(", "))
 }
 

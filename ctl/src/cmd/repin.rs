@@ -1,4 +1,4 @@
-//! `pin add` of CIDs that have a pin: keeps their rules, and reports weaker options.
+//! `pin add` of CIDs that have a pin: reports weaker options, and keeps their rules where an older peer cannot.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,6 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::{Consistency, Error};
 use ipfs_cluster_protocol::{
     api::{
+        edit::ReplacedPin,
         link::ContentLink,
         pin::{Pin, PinOptions},
     },
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 use super::{
     CommandContext,
     bulk::{BulkInput, BulkJob, CONCURRENT_LOOKUPS, PinSource},
-    claims::{rules_of, weaker_options},
+    claims::{rules_of, spec_of},
     list::Entry,
 };
 use crate::{
@@ -34,11 +35,32 @@ pub(super) fn with_former_rules(
     former: &Pin,
 ) -> Option<BTreeMap<String, String>> {
     let rules = rules_of(former).filter(|_| !options.metadata.contains_key(RULES_KEY))?;
-    let text = format!("{} keeps the rules {rules}", former.cid);
-    eprintln!("{}; to remove them, use --on ''", printable(&text));
     let mut metadata = options.metadata.clone();
     metadata.insert(RULES_KEY.to_owned(), rules.to_owned());
     Some(metadata)
+}
+
+pub(super) fn print_replaced(
+    ReplacedPin {
+        cid,
+        weaker,
+        kept_rules,
+    }: &ReplacedPin,
+    dry_run: bool,
+) {
+    let has = if dry_run { "would have" } else { "now has" };
+    if let Some(rules) = kept_rules {
+        eprintln!(
+            "{cid} keeps the rules {}; to remove them, use --on ''",
+            printable(rules)
+        );
+    }
+    if !weaker.is_empty() {
+        eprintln!(
+            "warning: the pin of {cid} {has} {}; `pin set` changes single options",
+            printable(&weaker.join(", "))
+        );
+    }
 }
 
 impl CommandContext {
@@ -59,16 +81,22 @@ impl CommandContext {
     }
 
     /// Warns if the operator's options of a pin are weaker than the `former` ones.
-    pub(super) async fn warn_if_weaker(&self, pin: Pin, former: &Pin) -> Result<(), Error> {
+    pub(super) async fn warn_if_weaker(
+        &self,
+        pin: Pin,
+        former: &Pin,
+        keeps_rules: bool,
+    ) -> Result<(), Error> {
         let own = self.with_own_options(pin).await?;
-        if let Some(weaker) = own.and_then(|own| weaker_options(&own, former)) {
-            let text = format!("the pin of {} now has {weaker}", former.cid);
-            eprintln!("warning: {}", printable(&text));
+        if let Some(replaced) =
+            own.and_then(|own| ReplacedPin::new(&spec_of(former)?, &spec_of(&own)?, keeps_rules))
+        {
+            print_replaced(&replaced, false);
         }
         Ok(())
     }
 
-    /// Pins several arguments, which may have pins.
+    /// Pins several arguments through an older peer.
     pub(super) async fn pin_again(
         &self,
         job: BulkJob,
@@ -100,7 +128,7 @@ impl CommandContext {
         for former in found.iter().filter_map(|(_, former)| former.as_ref()) {
             // The summary has the result of the writes, also if this read fails.
             if let Ok(pin) = self.client.allocation_with(former.cid, written).await {
-                self.warn_if_weaker(pin, former).await?;
+                self.warn_if_weaker(pin, former, keeps_rules).await?;
             }
         }
         Ok(exit)

@@ -131,7 +131,7 @@ impl SelectionFlags {
 }
 
 /// Returns the conditions for a pattern of names.
-fn name_conditions(pattern: &str) -> Result<PinConditions, CommandError> {
+pub(super) fn name_conditions(pattern: &str) -> Result<PinConditions, CommandError> {
     let mut conditions = PinConditions::default();
     let (condition, text) = match pattern.strip_suffix('*') {
         None => (&mut conditions.name, pattern),

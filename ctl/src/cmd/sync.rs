@@ -1,18 +1,13 @@
 //! `pin sync`: makes the pins of the cluster match a list.
 //!
-//! Each pin that the command writes has the name of its list in the metadata [`LIST_KEY`]. A list
-//! takes over pins without this key, and never changes or removes the pins of another list.
+//! Each [list](ListId) has its own claim on its CIDs, and changes and ends no other. A pin that other owners keep
+//! after a prune is not a failure, because the list is fulfilled.
 //!
-//! Files in different directories can have the same name. A list that is named after its file therefore
-//! also writes [`FILE_KEY`]. Such a list takes over pins without this key, but never removes them.
-//!
-//! The list only concerns the claims of the operator. A pin that other owners keep after a prune is
-//! not a failure, because the list is fulfilled.
+//! With older peers, a list marks the claim of the operator instead, so a CID can be in only one list.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     fmt::Write as _,
-    io::{self, BufRead, IsTerminal},
     path::{Path, PathBuf},
 };
 
@@ -23,10 +18,13 @@ use ipfs_cluster_protocol::{
         bulk::{BULK_LINES_MAX, BulkLine, FailedLine, KeptLine},
         claim::PinClaims,
         pin::{Pin, PinOptions},
+        query::Query,
     },
     id::Cid,
+    list::{LIST_KEY, ListId},
     pin::PinType,
     placement::PlacementOptions,
+    trash::Removal,
     units::format_count,
 };
 use serde::Serialize;
@@ -37,7 +35,8 @@ use super::{
     bulk::{
         BulkAction, BulkInput, BulkJob, BulkReport, CONCURRENT_LOOKUPS, PinSource, count_if_any,
     },
-    flags::PlacementFlags,
+    claims::rules_of,
+    flags::{PlacementFlags, confirm},
     list::{Columns, Entry},
 };
 use crate::{
@@ -45,10 +44,6 @@ use crate::{
     output::{Text, claims::describe_kept, table::printable},
 };
 
-/// Key in the metadata of a pin for the name of its list.
-const LIST_KEY: &str = "sync-list";
-/// Key in the metadata of a pin for the absolute path of the file that has named its list.
-const FILE_KEY: &str = "sync-file";
 /// Maximum number of changes of each kind in the text output.
 const PRINTED_CHANGES_MAX: usize = 10;
 
@@ -57,10 +52,8 @@ Examples:
   ipfs-cluster-ctl pin sync pins.txt                  Show the changes, and ask before making them
   ipfs-cluster-ctl pin sync --prune --yes pins.txt    Also unpin removed lines, without asking
 
-The metadata `sync-list` of each pin contains the name of its list. --prune only unpins pins of the
-same list. Without --list, a list also depends on the path of its file (`sync-file`). Live sites and
-names keep their content; requests and former versions of a site end with the pin. Options that a
-line lacks keep their values.";
+Each list has its own claim on its pins, and --prune ends only these claims. Without --list, a
+list also depends on the path of its file. Options that a line lacks keep their values.";
 
 /// Arguments of `pin sync`.
 #[derive(Debug, clap::Args)]
@@ -125,6 +118,9 @@ struct SyncPlan {
     /// Pins of this list that the file lacks. They stay without `--prune`.
     remove: Vec<PlannedPin>,
     unchanged: u64,
+    /// Whether lists have their own claims.
+    #[serde(skip)]
+    has_claims: bool,
     /// Pins in the file that belong to another list.
     other_lists: u64,
     /// Pins with the name of this list that stay unchanged, because their file is another or unknown.
@@ -168,32 +164,57 @@ impl SyncPlan {
         (plan, wanted.collect())
     }
 
-    /// Compares an existing pin with the list. If the list contains its CID, the pin has the options
-    /// of the operator.
+    fn id(&self) -> ListId {
+        ListId {
+            name: self.list.clone(),
+            file: self.file.clone(),
+        }
+    }
+
+    /// Compares a pin on which the list has no claim. If the list contains its CID, the pin has the options of the operator.
     fn compare(&mut self, pin: Pin, wanted: &mut WantedPins) {
-        if pin.claims.as_ref().is_some_and(|all| !all.has_operator()) {
-            if !wanted.contains_key(&pin.cid) {
-                self.other_owners += 1;
+        let Some(others) = pin.claims.as_ref().filter(|all| !all.has_operator()) else {
+            return self.compare_claim(pin, wanted);
+        };
+        let mut owners = others.owners.iter();
+        if !wanted.contains_key(&pin.cid) {
+            self.other_owners += u64::from(owners.any(|owner| owner.kind != "list"));
+        } else {
+            self.other_lists += u64::from(owners.any(|owner| owner.kind == "list"));
+        }
+    }
+
+    /// Compares the options of one claim. A new claim of the list starts with those of the operator.
+    fn compare_claim(&mut self, pin: Pin, wanted: &mut WantedPins) {
+        let (id, metadata) = (self.id(), pin.metadata.clone().unwrap_or_default());
+        let has_name = metadata.get(LIST_KEY) == Some(&self.list);
+        if wanted.contains_key(&pin.cid)
+            && metadata.contains_key(LIST_KEY)
+            && !id.replaces(&metadata)
+        {
+            self.other_lists += 1;
+            self.other_files += u64::from(has_name);
+            if !self.has_claims {
+                wanted.remove(&pin.cid);
             }
             return;
         }
-        let value = |key| pin.metadata.as_ref().and_then(|m| m.get(key));
-        let (owner, file) = (value(LIST_KEY), value(FILE_KEY));
-        let has_name = owner == Some(&self.list);
-        let has_file = self.file.is_none() || file == self.file.as_ref();
         match wanted.remove(&pin.cid) {
-            None if has_name && has_file => self.remove.push(pin.into()),
+            None if id.owns(&metadata) => self.remove.push(pin.into()),
             None if has_name => self.other_files += 1,
             None => self.other_owners += u64::from(pin.claims.is_some()),
-            Some(_) if owner.is_some() && !has_name => self.other_lists += 1,
-            Some(_) if has_name && !has_file && file.is_some() => {
-                self.other_lists += 1;
-                self.other_files += 1;
-            }
             // A sharded upload keeps its type.
             Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
             Some((_, line)) => match self.changed(&pin, line) {
-                Some(changed) => self.change.push(changed.into()),
+                Some(changed) => {
+                    if self.has_claims && !has_name && rules_of(&changed) != rules_of(&pin) {
+                        eprintln!(
+                            "warning: {} keeps the placement of its earlier pin; change it with `pin set --on`",
+                            pin.cid
+                        );
+                    }
+                    self.change.push(changed.into());
+                }
                 None => self.unchanged += 1,
             },
         }
@@ -246,12 +267,7 @@ impl SyncPlan {
     }
 
     fn with_list(&self, mut pin: Pin) -> Pin {
-        let metadata = pin.metadata.get_or_insert_default();
-        metadata.insert(LIST_KEY.to_owned(), self.list.clone());
-        match &self.file {
-            Some(file) => metadata.insert(FILE_KEY.to_owned(), file.clone()),
-            None => metadata.remove(FILE_KEY),
-        };
+        self.id().write_to(pin.metadata.get_or_insert_default());
         pin
     }
 }
@@ -367,7 +383,12 @@ impl Text for SyncReport {
             let others = format_count(plan.other_lists);
             let _ = writeln!(
                 text,
-                "{others} pins in the file belong to other lists and stay unchanged"
+                "{others} pins in the file belong to other lists{}",
+                if plan.has_claims {
+                    ", too"
+                } else {
+                    " and stay unchanged"
+                }
             );
         }
         if plan.other_files > 0 {
@@ -400,24 +421,26 @@ impl CommandContext {
         plan.placement = placement;
         plan.file = file.map(|path| path.to_string_lossy().into_owned());
         let is_empty = wanted.is_empty();
-        let existing = self
+        plan.has_claims = self
             .client
-            .allocations_with("all", Consistency::Linearizable);
-        let mut existing = existing.await?;
-        let mut shared = Vec::new();
-        while let Some(pin) = existing.try_next().await? {
-            match pin.claims.as_ref().is_some_and(PinClaims::has_operator)
-                && wanted.contains_key(&pin.cid)
-            {
-                true => shared.push(pin),
-                false => plan.compare(pin, &mut wanted),
-            }
+            .trash_info()
+            .await?
+            .is_some_and(|info| info.enabled);
+        self.compare_pins(&mut plan, &mut wanted).await?;
+        if plan.other_lists > 0 && !plan.has_claims && !args.dry_run {
+            let text = format!(
+                "{} pins belong to other lists, whose prunes would remove them",
+                plan.other_lists
+            );
+            return Err(CommandError::local("syncing the list", text)
+                .with_hint("upgrade all peers, so that lists can share pins"));
         }
-        let own = stream::iter(shared).map(|pin| self.with_own_options(pin));
-        let own: Vec<_> = own.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
-        for pin in own.into_iter().flatten() {
-            plan.compare(pin, &mut wanted);
+        let mut parameters = Query::default();
+        if plan.has_claims {
+            parameters.push("list", &plan.list);
+            parameters.push("list-file", plan.file.as_deref().unwrap_or_default());
         }
+        let mut of_list = self.pinning_with(&parameters);
         plan.add_missing(wanted);
         if args.prune && is_empty && !args.allow_empty && !plan.remove.is_empty() {
             let pins = format_count(plan.remove.len() as u64);
@@ -427,7 +450,7 @@ impl CommandContext {
         }
         let mut report = SyncReport::new(plan, args.prune);
         if args.prune {
-            report.kept = self.kept_after_unpin(&report.plan.remove).await?;
+            report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
             report.kept_count = report.kept.len() as u64;
         }
         if args.dry_run || report.changes() == 0 {
@@ -439,7 +462,12 @@ impl CommandContext {
         if !args.yes && !confirm()? {
             return Ok(ExitReason::Cancelled);
         }
-        if !self.apply(&mut report).await? {
+        of_list.started_at = std::time::Instant::now();
+        let is_complete = of_list.apply(&mut report).await?;
+        if report.applied && report.prune && !report.plan.remove.is_empty() {
+            of_list.print_undo(Removal::Prune, None).await;
+        }
+        if !is_complete {
             return Ok(ExitReason::Cancelled);
         }
         self.encoding.print(&report)?;
@@ -447,6 +475,51 @@ impl CommandContext {
             true => ExitReason::Success,
             false => ExitReason::ServerError,
         })
+    }
+
+    /// Compares the claims of the list, and then the other pins.
+    async fn compare_pins(
+        &self,
+        plan: &mut SyncPlan,
+        wanted: &mut WantedPins,
+    ) -> Result<(), CommandError> {
+        let mut claimed = HashSet::new();
+        if plan.has_claims {
+            let mut claims: Vec<Pin> = self
+                .client
+                .synced_pins(&plan.list)
+                .await?
+                .try_collect()
+                .await?;
+            let (id, metadata) = (plan.id(), |pin: &Pin| {
+                pin.metadata.clone().unwrap_or_default()
+            });
+            claims
+                .sort_by_cached_key(|pin| (!id.owns(&metadata(pin)), !id.replaces(&metadata(pin))));
+            for pin in claims.into_iter().filter(|pin| claimed.insert(pin.cid)) {
+                plan.compare_claim(pin, wanted);
+            }
+        }
+        let existing = self
+            .client
+            .allocations_with("all", Consistency::Linearizable);
+        let mut existing = existing.await?;
+        let mut shared = Vec::new();
+        while let Some(pin) = existing.try_next().await? {
+            match pin.claims.as_ref().is_some_and(PinClaims::has_operator)
+                && wanted.contains_key(&pin.cid)
+            {
+                _ if claimed.contains(&pin.cid) => {}
+                true => shared.push(pin),
+                false => plan.compare(pin, wanted),
+            }
+        }
+        let own = stream::iter(shared).map(|pin| self.with_own_options(pin));
+        let own: Vec<_> = own.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
+        for pin in own.into_iter().flatten() {
+            plan.compare(pin, wanted);
+        }
+        Ok(())
     }
 
     /// Makes the changes, and adds their results to the report. Unpins nothing if another change
@@ -520,23 +593,6 @@ fn list_name(args: &SyncArgs) -> Result<String, CommandError> {
         }
         name => Ok(name.to_owned()),
     }
-}
-
-/// Asks whether to make the changes.
-fn confirm() -> Result<bool, CommandError> {
-    let action = "confirming the changes";
-    if !io::stdin().is_terminal() {
-        let error = CommandError::local(action, "standard input is not a terminal");
-        return Err(error.with_hint("make the changes with --yes"));
-    }
-    eprint!("Make these changes? [y/N] ");
-    let mut answer = String::new();
-    let read = io::stdin().lock().read_line(&mut answer);
-    read.map_err(|e| CommandError::local(action, e))?;
-    Ok(matches!(
-        answer.trim().to_ascii_lowercase().as_str(),
-        "y" | "yes"
-    ))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
     },
     export::ExportedPin,
     tenant::check_name,
+    trash::Removal,
     units::{format_count, format_size, parse_size},
 };
 use serde::Serialize;
@@ -167,7 +168,10 @@ impl CommandContext {
                 self.print(client.tenant().await)?;
             }
             Some(TenantArgs::Rm { name, purge, yes }) => {
-                self.remove_tenant(&name, purge, yes).await?
+                self.remove_tenant(&name, purge, yes).await?;
+                if purge {
+                    self.print_undo(Removal::Tenant, None).await;
+                }
             }
         }
         Ok(ExitReason::Success)

@@ -10,6 +10,10 @@
 //! **Invariants:** a file has its name only when it is complete and synced. The manifest is written
 //! after all files that it names.
 
+mod download;
+mod read;
+mod writer;
+
 use std::{
     fs::{self, File, TryLockError},
     io,
@@ -25,7 +29,13 @@ use ipfs_cluster_runtime::env::wall_clock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use self::{
+    download::BlockBatches,
+    read::{Backup, export_of_backup, hash_file, read_manifest},
+    writer::{Conflict, Export, Finished, IncompletePins, Settings},
+};
 use super::partial_file::{PARTIAL_SUFFIX, PartialFile, replace_file, sync_parent};
+use crate::client::Error;
 
 pub const PINS: &str = "pins.ndjson";
 pub const RECORDS: &str = "pins.ndjson.records";
@@ -74,6 +84,23 @@ pub struct IncompletePin {
     pub cid: Cid,
     pub name: String,
     pub error: String,
+}
+
+/// Failure to read or write an export.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Source(#[from] Error),
+    #[error("{}: {cause}", path.display())]
+    Invalid {
+        path: PathBuf,
+        cause: String,
+        hint: &'static str,
+    },
+    #[error("{} contains the export of {conflict}", dir.display())]
+    Occupied { dir: PathBuf, conflict: Conflict },
 }
 
 /// Failure of a file of an export.

@@ -4,3 +4,4 @@ pub mod archive_writer;
 pub mod archives;
 pub mod export;
 pub mod partial_file;
+pub mod pin_list;

@@ -1,5 +1,6 @@
 //! Text format of the claims on a pin.
 
+use ipfs_cluster_protocol::api::edit::format_factors;
 use ipfs_cluster_protocol::{api::claim::ClaimInfo, pin::PinMode};
 
 use super::{
@@ -20,14 +21,6 @@ impl Text for ClaimInfo {
             "  > Kept as {role} | Repl. Factor: {factors} | {mode} | Exp: {expires}\n    \
              To end: {ending}\n"
         )
-    }
-}
-
-/// Formats replication factors as in the list of pins.
-pub(crate) fn format_factors(min: i32, max: i32) -> String {
-    match (min, max) {
-        (-1, -1) => "-1".to_owned(),
-        _ => format!("{min}--{max}"),
     }
 }
 

@@ -53,6 +53,11 @@ use self::{
     integrity::{SourceBlocks, StoredBlocks},
 };
 
+/// Next step for a full store.
+#[doc(hidden)]
+pub const FREE_TRASH: &str =
+    "free removed content with `ipfs-cluster-ctl trash empty` and `ipfs gc`";
+
 /// Error of an operation of the IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IpfsError {
@@ -370,6 +375,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Returns the blocks without a pin that the latest garbage collection has kept.
     fn spared_blocks(&self) -> SparedBlocks {
         SparedBlocks::default()
+    }
+
+    /// Returns the number of blocks in the trash that the latest garbage collection of a client has removed.
+    #[doc(hidden)]
+    fn collected_trash(&self) -> u64 {
+        0
     }
 
     /// Connects the node to a multiaddr with `/p2p/`.

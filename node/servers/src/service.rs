@@ -211,7 +211,10 @@ impl ApiService {
         }
         let (head, body) = request.into_parts();
         let request = ApiRequest {
-            cluster: self.cluster.limited(&caller.limits),
+            cluster: self
+                .cluster
+                .limited(&caller.limits)
+                .used_by(caller.name.as_deref()),
             metrics: self.metrics.clone(),
             users: self.users.clone(),
             user: caller.name,

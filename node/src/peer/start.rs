@@ -124,10 +124,8 @@ async fn start_components(
     let consensus = Consensus::open(consensus, env.clone(), Arc::new(net.clone())).await?;
     *opened = Some(consensus.clone());
     consensus.set_cluster_name(config.go_keys.cluster_name.clone());
-    let wanted = AllocatedPins {
-        consensus: consensus.clone(),
-        local_peer: net.local_peer().clone(),
-    };
+    let wanted = AllocatedPins::new(consensus.clone(), net.local_peer().clone());
+    let of_node = wanted.cluster.clone();
     let denylist = Denylist::new(consensus.denied());
     let lists = &config.cluster.denylists;
     let opened = Subscriptions::open(lists, &config.dir, &env, denylist.clone()).await;
@@ -148,6 +146,8 @@ async fn start_components(
 
     let files = (https, subscriptions);
     let (components, inbox) = Components::new(config, env, net, consensus, &ipfs, identity, files)?;
+    of_node.attach(&components.cluster);
+    components.watch_clock(&mut workers).await;
     components.serve_peers(&mut workers);
     components.observe(&mut workers);
     let acting = components.clone();
@@ -196,6 +196,14 @@ pub(super) struct Components {
 }
 
 impl Components {
+    async fn watch_clock(&self, workers: &mut Tasks) {
+        let path = self.config.dir.join("clock");
+        workers.spawn(
+            "clock",
+            self.monitor.clone().watch_clock(path, &self.env).await,
+        );
+    }
+
     fn new(
         config: Config,
         env: Env,

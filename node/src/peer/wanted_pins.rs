@@ -1,20 +1,26 @@
-//! Tells the embedded IPFS node which pins the cluster assigns to this peer.
+//! Tells the embedded IPFS node which blocks the cluster needs on this peer.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_consensus::Consensus;
+use ipfs_cluster_control::cluster::collection::LateCluster;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsStream,
-    embedded::{PinDepth, WantedPins},
+    embedded::{PinDepth, TrashedPin, WantedPins},
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{PinSpec, PinType},
     reconcile::Desired,
-    state::{StateRead, StoreError, query},
+    state::{
+        StateRead, StoreError, query,
+        trash::{self, Scan},
+    },
+    time::Timestamp,
+    trash::{Disposals, GRACE_MS, Removal, TrashRow},
 };
 use tokio::time::Instant;
 
@@ -24,8 +30,9 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pins of this peer in the replicated state.
 #[derive(Debug)]
 pub(super) struct AllocatedPins {
-    pub(super) consensus: Consensus,
-    pub(super) local_peer: PeerId,
+    consensus: Consensus,
+    local_peer: PeerId,
+    pub(super) cluster: LateCluster,
 }
 
 /// Page of pins, and the start of the next one.
@@ -35,7 +42,34 @@ type ReadPage = fn(&dyn StateRead, &PeerId, PinSeq) -> Result<Page, StoreError>;
 #[async_trait]
 impl WantedPins for AllocatedPins {
     async fn list(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
-        self.read(allocated_pins).await
+        let endangered = self
+            .cluster
+            .endangered_pins()
+            .map_ok(|pin| root_and_depth(&pin.spec));
+        Ok(self
+            .read(allocated_pins)
+            .await?
+            .chain(endangered.map_err(IpfsError::rejected))
+            .boxed())
+    }
+
+    fn trash(&self) -> IpfsStream<TrashedPin> {
+        let (state, now) = (self.consensus.state().clone(), self.cluster.earliest_time());
+        let pages = stream::try_unfold((state, Scan::all()), move |(state, mut scan)| async move {
+            let read = state.read(move |state| Ok((scan.page(state, LIST_PAGE_PINS_MAX)?, scan)));
+            let (rows, scan) = read.await.map_err(IpfsError::rejected)?;
+            let pins = Vec::from_iter(rows.iter().filter_map(|row| trashed_pin(row, now)).map(Ok));
+            Ok::<_, IpfsError>((!rows.is_empty()).then(|| (stream::iter(pins), (state, scan))))
+        });
+        pages.try_flatten().boxed()
+    }
+
+    async fn disposals(&self) -> Result<Disposals, IpfsError> {
+        self.consensus
+            .state()
+            .read(trash::disposals)
+            .await
+            .map_err(IpfsError::rejected)
     }
 
     async fn list_all(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
@@ -44,6 +78,14 @@ impl WantedPins for AllocatedPins {
 }
 
 impl AllocatedPins {
+    pub(super) fn new(consensus: Consensus, local_peer: PeerId) -> Self {
+        Self {
+            consensus,
+            local_peer,
+            cluster: LateCluster::default(),
+        }
+    }
+
     async fn read(&self, page: ReadPage) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
         // After a restart or a partition, the state may lack pins that the cluster acknowledged.
         let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
@@ -74,6 +116,21 @@ impl AllocatedPins {
 fn root_and_depth(spec: &PinSpec) -> (Cid, PinDepth) {
     let links_only = spec.pin_type == PinType::Shard;
     (spec.cid, PinDepth::new(spec.mode, links_only))
+}
+
+fn trashed_pin(row: &TrashRow, now: Option<Timestamp>) -> Option<TrashedPin> {
+    let (spec, removed_at) = (&row.claim.spec, row.remover.at);
+    let (root, depth) = root_and_depth(spec);
+    let may_yield = row.reason == Removal::Expiry || Some(removed_at.plus_ms(GRACE_MS)) <= now;
+    // No quota limits the blocks of an incomplete fetch. The parts of a sharded root have their own rows.
+    let is_spared = !(row.tenant.is_some() && spec.needs_size()) && spec.pin_type != PinType::Meta;
+    is_spared.then_some(TrashedPin {
+        root,
+        depth,
+        size: spec.size,
+        removed_at,
+        may_yield,
+    })
 }
 
 fn all_pins(state: &dyn StateRead, _: &PeerId, from: PinSeq) -> Result<Page, StoreError> {

@@ -165,6 +165,10 @@ pub struct BulkResult {
     /// Applied unpins after which other owners keep the pin, in their order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptLine>,
+    /// Pins that got weaker options or kept their rules, in their order.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<super::edit::ReplacedPin>,
 }
 
 /// Unpin after which the pin stays.

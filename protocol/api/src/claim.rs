@@ -6,6 +6,7 @@ use ipfs_cluster_content::ipns::format_name;
 use ipfs_cluster_core::{
     claim::{self, Claim, Owner},
     id::PeerId,
+    list::ListId,
     pin::{PinMode, PinSpec, Replication},
     state::query::DescribedClaim,
     tenant::check_name,
@@ -25,9 +26,9 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct OwnerInfo {
-    /// `operator`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request`, `update` or `tenant`.
+    /// `operator`, `list`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request`, `update` or `tenant`.
     pub kind: String,
-    /// Host, IPNS name, root CID, number of the upload, request ID, or new CID of the update.
+    /// Name of the list, host, IPNS name, root CID, number of the upload, request ID, or new CID of the update.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// Number of the version of a site.
@@ -47,6 +48,7 @@ impl From<&Owner> for OwnerInfo {
             Owner::Root(cid) => ("root", cid.to_string(), None),
             Owner::Upload(number) => ("upload", number.to_string(), None),
             Owner::Deployment(host) => ("deployment", host.clone(), None),
+            Owner::List(name, _) => ("list", name.clone(), None),
             Owner::Backup => ("backup", String::new(), None),
             Owner::Request(id) => ("request", id.to_string(), None),
             Owner::Update(cid) | Owner::TenantUpdate(_, cid) => ("update", cid.to_string(), None),
@@ -69,7 +71,7 @@ impl From<&Owner> for OwnerInfo {
 
 impl OwnerInfo {
     /// Returns the owner if a backup can contain its claims.
-    fn saved_owner(&self) -> Option<Owner> {
+    fn saved_owner(&self, metadata: &BTreeMap<String, String>) -> Option<Owner> {
         let id = self.id.as_str();
         Some(match self.kind.as_str() {
             "operator" => Owner::Operator,
@@ -78,6 +80,7 @@ impl OwnerInfo {
             "upload" => Owner::Upload(id.parse().ok()?),
             "deployment" => Owner::Deployment(parse_host(id).ok()?),
             "backup" => Owner::Backup,
+            "list" => ListId::of(metadata)?.owner(),
             "tenant" => Owner::Tenant(self.tenant.clone()?, id.parse().ok()?),
             "request" => Owner::Request(id.parse().ok()?),
             _ => return None,
@@ -211,7 +214,7 @@ impl ClaimInfo {
         };
         let owner = self
             .owner
-            .saved_owner()
+            .saved_owner(&self.metadata)
             .ok_or_else(|| invalid(&"unknown owner"))?;
         let factors = Replication::new(self.replication_factor_min, self.replication_factor_max);
         let spec = PinSpec {

@@ -14,6 +14,8 @@ pub mod claim;
 pub mod content;
 pub mod copies;
 pub mod deny;
+#[doc(hidden)]
+pub mod edit;
 pub mod error;
 pub mod event;
 pub mod explain;
@@ -43,6 +45,8 @@ pub mod status;
 pub mod tally;
 pub mod tenant;
 pub mod token;
+#[doc(hidden)]
+pub mod trash;
 pub mod verify;
 
 pub use ipfs_cluster_core::time_text as time;

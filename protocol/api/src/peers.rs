@@ -197,6 +197,9 @@ pub struct RepoGcPeer {
     /// Blocks without a pin that the embedded IPFS node has kept. Absent if there are none.
     #[serde(default, skip_serializing_if = "SparedBlocks::is_empty")]
     pub spared: SparedBlocks,
+    /// Number of the removed blocks that belonged to the trash. Absent without any, and for Kubo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_blocks: Option<u64>,
 }
 
 /// Numbers of the blocks without a pin that a garbage collection has kept, by their reasons.

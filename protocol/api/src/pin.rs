@@ -246,6 +246,16 @@ impl From<QueryError> for PinOptionsError {
     }
 }
 
+/// Corrects an expiry that a client with a slow clock has computed from the duration `min-lifetime`.
+fn with_lifetime(at: Timestamp, query: &Query, now: Timestamp) -> Timestamp {
+    const TOLERANCE_MS: u64 = 10_000;
+    let lifetime = time::parse_go_duration(query.get("min-lifetime")).ok();
+    let meant = lifetime.map(|lifetime| now.plus_ms(millis(lifetime)));
+    meant
+        .filter(|meant| *meant > at.plus_ms(TOLERANCE_MS))
+        .unwrap_or(at)
+}
+
 impl PinOptions {
     /// Reads the options of a query. `expire-in` counts from `now`.
     pub fn from_query(query: &Query, now: Timestamp) -> Result<Self, PinOptionsError> {
@@ -266,7 +276,7 @@ impl PinOptions {
             user_allocations: list(query, "user-allocations")
                 .filter_map(|text| text.parse().ok())
                 .collect(),
-            expire_at: expiry(query, now)?,
+            expire_at: expiry(query, now)?.map(|at| with_lifetime(at, query, now)),
             metadata: metadata(query),
             pin_update: match query.get("pin-update") {
                 "" => None,

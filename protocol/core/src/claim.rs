@@ -5,7 +5,7 @@
 //! | replication factors | the highest of all claims; -1 is the highest |
 //! | mode | recursive if one claim is recursive |
 //! | expiry | the latest one, if all claims have one |
-//! | name, metadata, rules | those of the operator, else of the oldest claim; with the factor -1, rules have no effect |
+//! | name, metadata, rules | those of the operator, else of the oldest claim; between rules and the factor -1, the earlier wins |
 //! | size limit | none if the pin has several claims |
 //!
 //! Names, metadata and origins of tenants stay in their claims.
@@ -14,14 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     catalog::Catalog,
-    command::{IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS},
+    command::{IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS, LEVEL_TRASH},
+    edit::PinEdit,
     id::{Cid, PeerId, Rev},
+    list::ListId,
     name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestId,
     site::{Preview, Site},
     time::Timestamp,
+    trash::{Disposal, RowId},
 };
 
 /// Time in milliseconds after which the claims of an upload or a deployment end by themselves.
@@ -65,6 +68,10 @@ pub enum Owner {
     /// Like [`Owner::Update`], for the tenant with this name.
     #[serde(rename = "y")]
     TenantUpdate(String, Cid),
+    /// Synced list of the operator: its name, and the hash of the path of its file.
+    #[serde(rename = "l")]
+    #[doc(hidden)]
+    List(String, u64),
 }
 
 impl Owner {
@@ -300,6 +307,9 @@ pub enum ClaimCommand {
         /// Number of the claims of the upload. The command fails if one has ended.
         #[serde(rename = "n")]
         parts: u64,
+        /// Condition for the pin of the root, from [`LEVEL_TRASH`] on.
+        #[serde(rename = "i", default, skip_serializing_if = "Option::is_none")]
+        if_rev: Option<IfRev>,
     },
     /// Gives a root claims on its parts that were pinned without one.
     AdoptParts {
@@ -368,6 +378,18 @@ pub enum ClaimCommand {
         #[serde(rename = "r")]
         record: Box<NameRecord>,
     },
+    /// Creates or replaces the claim of the list that the metadata names, on the selected peers.
+    #[doc(hidden)]
+    Sync(Box<PinSpec>, Vec<PeerId>, IfRev),
+    /// Ends the claims of a list on a CID.
+    #[doc(hidden)]
+    Prune(Cid, ListId),
+    /// Changes options of claims on a CID, on the selected peers.
+    #[doc(hidden)]
+    Edit(Cid, Box<PinEdit>, Vec<PeerId>, IfRev),
+    /// Deletes rows from the trash of the operator or of a tenant.
+    #[doc(hidden)]
+    Dispose(Option<String>, Vec<RowId>, Disposal),
 }
 
 impl ClaimCommand {
@@ -381,6 +403,13 @@ impl ClaimCommand {
             })
             | Self::EndPreview { .. } => LEVEL_PREVIEWS,
             Self::PublishCatalog { .. } => LEVEL_CATALOGS,
+            Self::Sync(..)
+            | Self::Prune(..)
+            | Self::Edit(..)
+            | Self::Dispose(..)
+            | Self::FinishUpload {
+                if_rev: Some(_), ..
+            } => LEVEL_TRASH,
             Self::Deploy(deployment) if deployment.tenant.is_some() => LEVEL_TENANTS,
             _ => LEVEL_CLAIMS,
         }
@@ -391,7 +420,10 @@ impl ClaimCommand {
     pub fn pinned_cid(&self) -> Option<&Cid> {
         match self {
             Self::Add { claims, .. } => claims.first().map(|claim| &claim.spec.cid),
-            Self::Update { spec, .. } | Self::FinishUpload { root: spec, .. } => Some(&spec.cid),
+            Self::Edit(cid, ..) => Some(cid),
+            Self::Sync(spec, ..)
+            | Self::Update { spec, .. }
+            | Self::FinishUpload { root: spec, .. } => Some(&spec.cid),
             _ => None,
         }
     }
@@ -401,6 +433,12 @@ impl ClaimCommand {
 #[must_use]
 pub fn feature_level(claims: &[Claim]) -> u32 {
     match claims.iter().any(|claim| claim.tenant().is_some()) {
+        _ if claims
+            .iter()
+            .any(|claim| matches!(claim.owner, Owner::List(..))) =>
+        {
+            LEVEL_TRASH
+        }
         true => LEVEL_TENANTS,
         false => LEVEL_CLAIMS,
     }

@@ -25,6 +25,7 @@ use crate::{
     tenant::TenantAction,
     time::Timestamp,
     token::AccessToken,
+    trash::Remover,
 };
 
 /// Feature level from which the cluster supports requests of the Pinning Service API.
@@ -56,11 +57,14 @@ pub const LEVEL_CATALOGS: u32 = 14;
 /// Feature level from which pins grow to their maximum number of copies.
 #[doc(hidden)]
 pub const LEVEL_GROWTH: u32 = 15;
+/// Feature level from which ended claims go to the trash, lists have claims, and clients edit pins.
+#[doc(hidden)]
+pub const LEVEL_TRASH: u32 = 16;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_GROWTH {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_TRASH {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_GROWTH
+    LEVEL_TRASH
 };
 
 /// Format of the body of a log entry, on disk and between peers.
@@ -441,6 +445,9 @@ pub enum Command {
         #[serde(rename = "p")]
         peers: Vec<PeerId>,
     },
+    /// Runs a command, and names its sender and time in the trash.
+    #[doc(hidden)]
+    Removal(Remover, Box<Self>),
 }
 
 /// Maintenance of a member.
@@ -510,6 +517,7 @@ impl Command {
             Self::RecordSizes { .. } => LEVEL_SIZES,
             Self::RecordCopies { .. } => LEVEL_COPIES,
             Self::AddCopies { .. } => LEVEL_GROWTH,
+            Self::Removal(_, inner) => inner.feature_level().max(LEVEL_TRASH),
             Self::SetMaintenance { .. }
             | Self::SetRepairPause { .. }
             | Self::RemoveExpiredPins { .. }
@@ -537,7 +545,9 @@ impl Command {
                 claims.first().map(|claim| &claim.spec)
             }
             Self::Claim(
-                ClaimCommand::Update { spec, .. } | ClaimCommand::FinishUpload { root: spec, .. },
+                ClaimCommand::Update { spec, .. }
+                | ClaimCommand::Sync(spec, ..)
+                | ClaimCommand::FinishUpload { root: spec, .. },
             ) => Some(spec),
             Self::Tenant(_, TenantAction::Pin { pin, .. }) => Some(&pin.spec),
             _ => None,
@@ -550,7 +560,7 @@ impl Command {
             Self::Pin { spec, .. }
             | Self::AddRequest { spec, .. }
             | Self::RestorePin { spec, .. } => Some(&spec.cid),
-            Self::Unpin { cid } => Some(cid),
+            Self::Unpin { cid } | Self::Claim(ClaimCommand::Prune(cid, _)) => Some(cid),
             Self::Claim(command) => command.pinned_cid(),
             Self::Tenant(_, action) => action.pinned_cid(),
             _ => None,

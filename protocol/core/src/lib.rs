@@ -8,12 +8,16 @@
 pub mod claim;
 pub mod codec;
 pub mod command;
+#[doc(hidden)]
+pub mod edit;
 pub mod event;
 pub mod gossip;
 pub mod hello;
 pub mod id;
 pub mod join;
 pub mod limits;
+#[doc(hidden)]
+pub mod list;
 pub mod mutation;
 pub mod pin;
 pub mod placement;
@@ -28,6 +32,8 @@ pub mod state_hashes;
 pub mod status;
 pub mod time;
 pub mod time_text;
+#[doc(hidden)]
+pub mod trash;
 pub mod units;
 
 pub use records::{catalog, deny, limited_token, name, site, tenant, token, version};

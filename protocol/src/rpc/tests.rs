@@ -237,6 +237,7 @@ impl Sample {
 
     fn repo_gc(&self) -> RepoGcPeer {
         RepoGcPeer {
+            trash_blocks: None,
             spared: Default::default(),
             peer: self.peer(),
             peername: self.text.clone(),

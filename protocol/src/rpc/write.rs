@@ -7,7 +7,7 @@ use crate::{
     claim::{Claim, ClaimCommand, Owner},
     command::{
         Command, LEVEL_CLAIMS, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS,
-        LEVEL_SITES, LEVEL_SIZES, LEVEL_TENANTS, LearnedSize, Rejection, Session,
+        LEVEL_SITES, LEVEL_SIZES, LEVEL_TENANTS, LEVEL_TRASH, LearnedSize, Rejection, Session,
     },
     deny::RuleHash,
     id::{Cid, LogIndex, PeerId, PinSeq, Rev},
@@ -19,6 +19,7 @@ use crate::{
     tenant::{TenantAction, WantedPin},
     time::Timestamp,
     token::AccessToken,
+    trash::Remover,
 };
 
 /// Write that a peer forwards to the leader. One stream carries many writes, and their responses
@@ -196,6 +197,9 @@ pub enum TenantWrite {
     Pin(Box<WantedPin>, Option<Vec<PeerId>>),
     /// Commits an action that needs no decision of the leader.
     Action(TenantAction),
+    /// Pins a CID, and keeps the name and the metadata of an existing pin.
+    #[doc(hidden)]
+    Raise(Box<WantedPin>, super::Peers),
 }
 
 /// Write that concerns claims.
@@ -229,6 +233,12 @@ pub enum ClaimRequest {
     },
     /// Commits a command that needs no decision of the leader.
     Command(ClaimCommand),
+    /// Writes a pin.
+    #[doc(hidden)]
+    Pin(Box<super::PinIntent>),
+    /// Names sender and time of a write that may end claims.
+    #[doc(hidden)]
+    Removal(Remover, Box<WriteRequest>),
 }
 
 impl ClaimRequest {
@@ -238,6 +248,8 @@ impl ClaimRequest {
         match self {
             Self::Restore { claims, .. } => crate::claim::feature_level(claims),
             Self::Command(command) => command.feature_level(),
+            Self::Pin(_) => LEVEL_TRASH,
+            Self::Removal(_, inner) => inner.feature_level().max(LEVEL_TRASH),
             _ => LEVEL_CLAIMS,
         }
     }
@@ -270,6 +282,7 @@ impl WriteRequest {
             Self::Claim(request) => request.feature_level(),
             Self::Tenant(_, write) => match &**write {
                 TenantWrite::Pin(..) => LEVEL_TENANTS,
+                TenantWrite::Raise(..) => LEVEL_TRASH,
                 TenantWrite::Action(action) => action.feature_level(),
             },
             Self::SetMaintenance { .. }
@@ -315,11 +328,13 @@ impl WriteRequest {
             Self::Claim(request) => match &**request {
                 ClaimRequest::Raise(spec) | ClaimRequest::Upload { spec, .. } => Some(spec.cid),
                 ClaimRequest::Replace { to, .. } => Some(*to),
+                ClaimRequest::Pin(intent) => Some(intent.spec.cid),
+                ClaimRequest::Removal(..) => None,
                 ClaimRequest::Restore { claims, .. } => claims.first().map(|claim| claim.spec.cid),
                 ClaimRequest::Command(command) => command.pinned_cid().copied(),
             },
             Self::Tenant(_, write) => match &**write {
-                TenantWrite::Pin(pin, _) => Some(pin.spec.cid),
+                TenantWrite::Raise(pin, _) | TenantWrite::Pin(pin, _) => Some(pin.spec.cid),
                 TenantWrite::Action(_) => None,
             },
             _ => None,
@@ -351,6 +366,7 @@ impl WriteRequest {
             Self::ChangeName { .. } => "change_name",
             Self::SetDenied { .. } => "set_denied",
             Self::ChangeRecord(_) => "change_record",
+            Self::Claim(request) if matches!(**request, ClaimRequest::Pin(_)) => "pin",
             Self::Claim(_) => "claim",
             Self::Tenant(..) => "tenant",
         }

@@ -409,3 +409,70 @@ fn cut_backup_and_dead_holder_prevent_the_verdict() {
         assert!(text.contains("its copies are unchecked"), "{text}");
     });
 }
+
+#[test]
+fn import_takes_only_selected_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (dir, mut cids) = (temp.path().display(), Vec::new());
+        for query in ["name=a", "name=photos", "name=c&meta-k=v", "name=d"] {
+            cids.push(add(peer, query, query.as_bytes()).await);
+        }
+        expect(peer, 0, "deny add /ipns/bad.test");
+        expect(peer, 0, &format!("export {dir}"));
+        let new = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, first) = (&new.peers[0], format!("--only {}", cids[0]));
+        for flags in [
+            format!("{first},{}", random_cid()),
+            format!("{first} {dir}/manifest.json"),
+            "--only-name typo".to_owned(),
+        ] {
+            let text = expect(peer, 1, &format!("import {flags} {dir}"));
+            assert!(text.contains("selecting pins"), "{text}");
+        }
+        assert!(pins(peer).await.is_empty());
+        let selections = [first.as_str(), "--only-name pho*", "--only-meta k=v"];
+        for (n, flags) in selections.into_iter().enumerate() {
+            let text = expect(peer, 0, &format!("import --wait {flags} {dir}"));
+            assert!(text.contains("only the selected pins"), "{text}");
+            let found = pins(peer).await;
+            assert!(found.len() == n + 1 && found.contains_key(&cids[n]));
+        }
+        assert!(expect(peer, 0, &format!("import {dir}")).contains("1 of 1 rules restored"));
+    });
+}
+
+#[test]
+fn backup_of_another_cluster_keeps_earlier_one() {
+    run_test(async {
+        let old = Cluster::start(Setup::with_peers(1)).await;
+        let new = Cluster::start(Setup::with_peers(1)).await;
+        let (old, new, temp) = (&old.peers[0], &new.peers[0], tempfile::tempdir().unwrap());
+        let (dir, cid) = (temp.path().display(), add(old, "", b"kept").await);
+        for (peer, warns) in [(old, false), (old, false), (new, true), (new, false)] {
+            let text = expect(peer, 0, &format!("backup {dir}/pins"));
+            assert_eq!(text.contains("another cluster"), warns, "{text}");
+        }
+        let kept = files(temp.path())
+            .into_keys()
+            .find(|name| name.contains(".old-"));
+        expect(new, 0, &format!("restore {dir}/{}", kept.unwrap()));
+        assert!(pins(new).await.contains_key(&cid));
+    });
+}
+
+#[test]
+fn restore_reports_expired_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let file = temp.path().join("pins");
+        add(peer, "", b"expired").await;
+        expect(peer, 0, &format!("backup {}", file.display()));
+        let lines = fs::read_to_string(&file).unwrap();
+        fs::write(&file, lines.replace("0001-01-01", "2001-01-01")).unwrap();
+        let text = expect(peer, 0, &format!("restore {}", file.display()));
+        assert!(text.contains("1 expired pin not restored"), "{text}");
+    });
+}

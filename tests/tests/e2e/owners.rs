@@ -10,13 +10,13 @@ use crate::{
 };
 
 /// Runs a command with this exit code. Returns stdout and stderr.
-fn run(peer: &Peer, code: i32, command: &str) -> String {
+pub(crate) fn run(peer: &Peer, code: i32, command: &str) -> String {
     let (exit, out, err) = peer.ctl(&Vec::from_iter(command.split(' ')));
     assert_eq!(exit, code, "{command}: {out}{err}");
     out + &err
 }
 
-fn assert_prints(peer: &Peer, code: i32, command: &str, texts: &[&str]) {
+pub(crate) fn assert_prints(peer: &Peer, code: i32, command: &str, texts: &[&str]) {
     let printed = run(peer, code, command);
     for text in texts {
         assert!(
@@ -27,7 +27,7 @@ fn assert_prints(peer: &Peer, code: i32, command: &str, texts: &[&str]) {
 }
 
 /// Writes a list of pins, and returns its path.
-fn list(peer: &Peer, lines: &str) -> String {
+pub(crate) fn list(peer: &Peer, lines: &str) -> String {
     let path = peer.dir.join("list");
     fs::write(&path, lines).unwrap();
     path.to_str().unwrap().to_owned()

@@ -10,7 +10,7 @@ use std::{
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordBackup, RestoreOptions, SavedRecord},
+        backup::{RecordBackup, RestoreOptions, RestoreResult, SavedRecord},
         export,
         input::decode_file,
     },
@@ -27,7 +27,7 @@ use crate::{
     output::table::printable,
 };
 
-const FILE: Companion = Companion {
+pub(super) const FILE: Companion = Companion {
     items: "records",
     name: "records",
     actions: ["reading the records", "writing the records"],
@@ -91,7 +91,7 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 }
 
 /// Returns the number of pins in a file and its hash.
-pub(in crate::cmd) fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
+fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
     let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
     let mut buffer = vec![0; 64 * 1024];
     let mut is_array = None;
@@ -167,7 +167,7 @@ pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
 }
 
 /// Warns if catalogs are among the numbers of restored records. They may lack pins that only followers have.
-pub(in crate::cmd) fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
+fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
     if restored.get("catalog").is_some_and(|count| *count > 0) {
         eprintln!(
             "warning: restored catalogs are public at once, and their followers drop each pin that \
@@ -186,16 +186,28 @@ pub(super) fn existing(count: u64) -> String {
 }
 
 impl CommandContext {
-    pub(super) async fn restore_records(
+    /// Removes the records that `restore` and `import` leave out.
+    pub(in crate::cmd) fn prepare_records(
+        &self,
+        backup: &mut RecordBackup,
+    ) -> Result<(), CommandError> {
+        self.select_records(backup)?;
+        let sites = backup.of_kind::<Site>();
+        if sites.iter().any(|site| site.preview.is_some()) {
+            eprintln!("Previews are not restored; deploy them again.");
+        }
+        drop_unrestorable(backup);
+        Ok(())
+    }
+
+    /// Restores prepared records, and prints the changes. The caller reports those that stay missing.
+    pub(in crate::cmd) async fn restore_records(
         &self,
         backup: &RecordBackup,
-        args: &RestoreArgs,
-    ) -> Result<(), Error> {
-        let mut options = RestoreOptions::default();
-        (options.overwrite, options.dry_run) = (args.overwrite, args.dry_run);
-        options.revoked_tokens = args.revoked_tokens;
+        options: RestoreOptions,
+    ) -> Result<RestoreResult, Error> {
         let result = self.client.restore_records(backup, options).await?;
-        let verb = if args.dry_run { "would be " } else { "" };
+        let verb = if options.dry_run { "would be " } else { "" };
         for (kind, all) in count_kinds(backup.records.iter()) {
             let count = result.restored.get(kind).unwrap_or(&0);
             let is_explained = !result.errors.is_empty()
@@ -210,13 +222,7 @@ impl CommandContext {
             );
         }
         warn_of_catalogs(&result.restored);
-        if !result.revoked_tokens.is_empty() {
-            eprintln!(
-                "These tokens may have been revoked, and return only with --revoked-tokens: {}",
-                printable(&result.revoked_tokens.join(", "))
-            );
-        }
-        if !args.dry_run
+        if !options.dry_run
             && result
                 .restored
                 .iter()
@@ -224,6 +230,25 @@ impl CommandContext {
         {
             eprintln!(
                 "Tokens that were revoked after the backup are valid again: check `ipfs-cluster-ctl token ls`."
+            );
+        }
+        Ok(result)
+    }
+
+    /// Restores prepared records, and fails if the cluster rejects one.
+    pub(super) async fn restore_all_records(
+        &self,
+        backup: &RecordBackup,
+        args: &RestoreArgs,
+    ) -> Result<(), Error> {
+        let mut options = RestoreOptions::default();
+        (options.overwrite, options.dry_run) = (args.overwrite, args.dry_run);
+        options.revoked_tokens = args.revoked_tokens;
+        let result = self.restore_records(backup, options).await?;
+        if !result.revoked_tokens.is_empty() {
+            eprintln!(
+                "These tokens may have been revoked, and return only with --revoked-tokens: {}",
+                printable(&result.revoked_tokens.join(", "))
             );
         }
         for error in result.errors.iter().take(ERRORS_MAX) {

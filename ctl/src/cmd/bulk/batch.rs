@@ -224,7 +224,7 @@ impl BatchReader {
         let read = read_list(file, selection, &mut |number, entry| {
             self.add(number, entry)
         });
-        read.map_err(|e| match e {
+        read.map(|unread| unread.print()).map_err(|e| match e {
             ListError::Ended => ReadError::Ended,
             e => ReadError::Failed(e.into_error("")),
         })

@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::NAME_CHARS_MAX,
+    trash::Removal,
 };
 
 use self::{
@@ -90,7 +91,14 @@ impl CommandContext {
         job: BulkJob,
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
-        let Some(report) = self.send_changes(&job, input).await? else {
+        let sent = self.send_changes(&job, input).await;
+        if job.action == BulkAction::Unpin
+            && !job.mode.dry_run
+            && !matches!(&sent, Ok(Some(report)) if report.sum.applied == 0)
+        {
+            self.print_undo(Removal::Unpin, None).await;
+        }
+        let Some(report) = sent? else {
             return Ok(ExitReason::Cancelled);
         };
         for kept in &report.sum.kept {

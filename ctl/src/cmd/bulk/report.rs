@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{BulkAction, BulkJob};
 use crate::{
-    cmd::status::progress_bar,
+    cmd::{repin::print_replaced, status::progress_bar},
     output::{Text, table::printable, units::counted},
 };
 
@@ -147,6 +147,12 @@ impl Progress {
     /// Adds the result of a batch, and prints its failed lines.
     pub(super) fn add(&mut self, batch: SentBatch) {
         let result = batch.result;
+        self.bar.suspend(|| {
+            result
+                .replaced
+                .iter()
+                .for_each(|pin| print_replaced(pin, self.report.mode.dry_run))
+        });
         let sum = &mut self.report.sum;
         sum.lines += result.lines + count(batch.failed.len());
         sum.applied += result.applied;
@@ -262,6 +268,7 @@ mod tests {
     fn summary_names_the_change() {
         let report = |action, dry_run| BulkReport {
             sum: BulkResult {
+                replaced: Vec::new(),
                 lines: 1_204_113,
                 applied: 1_204_100,
                 unchanged: 12,

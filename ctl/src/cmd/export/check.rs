@@ -7,18 +7,17 @@ use ipfs_cluster_ctl::files::{
         Archives,
         walk::{Subtree, Walk},
     },
-    export::{CONTENT, MANIFEST, Manifest, ROOTS, archive_name, describe_content, list_archives},
+    export::{
+        Backup, CONTENT, IncompletePins, MANIFEST, Manifest, ROOTS, archive_name, describe_content,
+        hash_file, list_archives, read_manifest,
+    },
 };
 use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
 use serde::Serialize;
 
-use super::{
-    IncompletePins,
-    backup::Backup,
-    directory::{read_error, read_manifest},
-};
+use super::{errors::read_error, remind_of_keys};
 use crate::{
-    cmd::{CommandContext, backup::examine_pins, status::progress_bar},
+    cmd::{CommandContext, status::progress_bar},
     exit::{CommandError, ExitReason},
     output::{Text, report_failure, table::printable, units::counted},
 };
@@ -86,7 +85,7 @@ pub(in crate::cmd) async fn scan_content(
         }
     }
     for (_, path) in list_archives(dir, CONTENT)? {
-        let fault = archives.scan(&path, &bar, &mut |_, _| ()).await.fault;
+        let fault = archives.scan_exported(&path, &bar, &mut |_, _| ()).await;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !faults.iter().any(|known| known.starts_with(&*name)) {
             faults.extend(fault.map(|fault| format!("{name}: {fault}")));
@@ -94,8 +93,8 @@ pub(in crate::cmd) async fn scan_content(
     }
     for (number, hash) in (1..).zip(manifest.iter().flat_map(|m| &m.roots_sha256)) {
         let name = archive_name(ROOTS, number);
-        match examine_pins(&dir.join(&name)) {
-            Ok((_, found)) if found == *hash => {}
+        match hash_file(&dir.join(&name)) {
+            Ok(found) if found == *hash => {}
             Ok(_) => faults.push(format!("{name}: the file has changed")),
             Err(error) => faults.push(format!("{name}: {error}")),
         }
@@ -117,7 +116,7 @@ impl CommandContext {
         let backup = match Backup::of(dir, &manifest) {
             Ok(backup) => backup,
             Err(error) => {
-                report_failure(&error, self.encoding);
+                report_failure(&error.into(), self.encoding);
                 return Ok(ExitReason::ProblemFound);
             }
         };
@@ -149,14 +148,12 @@ impl CommandContext {
             incomplete,
         };
         self.encoding.print(&report)?;
-        backup.remind_of_keys();
+        remind_of_keys(&backup);
         match (report.faults.len(), report.incomplete.count) {
             (0, 0) if report.is_latest => return Ok(ExitReason::Success),
             (0, 0) => eprintln!("next: export again through a peer with a quorum"),
             (0, _) => eprintln!("next: export again, which names the cause for each pin"),
-            _ => eprintln!(
-                "next: if the cluster still runs, move the damaged files away and export again"
-            ),
+            _ => eprintln!("next: if the cluster still runs, export again with --repair"),
         }
         Ok(ExitReason::ProblemFound)
     }

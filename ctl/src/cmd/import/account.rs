@@ -66,12 +66,23 @@ pub(super) struct Account {
     pub(super) labels: Labels,
     /// Number of pins that lack a name or metadata of the sources.
     pub(super) other_labels: u64,
+    /// Number of CIDs outside the columns that the user selected.
+    pub(super) other_cids: u64,
+    /// Whether the command takes only some pins of its source.
+    pub(super) is_selection: bool,
     pub(super) gaps: Vec<Gap>,
     /// Names of the sources without entries.
     pub(super) empty_sources: Vec<String>,
 }
 
 impl Account {
+    pub(super) fn new(is_selection: bool) -> Self {
+        Self {
+            is_selection,
+            ..Self::default()
+        }
+    }
+
     /// Adds the pins of [`send_changes`](crate::cmd::CommandContext::send_changes).
     pub(super) fn add_sent(&mut self, mut report: BulkReport) {
         self.sent.lines += report.sum.lines;
@@ -103,6 +114,16 @@ impl Account {
             problem: problem.to_string(),
             next: next.to_string(),
         });
+    }
+
+    /// Adds CIDs that a list has besides its entries. They are a gap unless the user selected the columns.
+    pub(super) fn add_other_cids(&mut self, count: u64, description: &str, has_selected: bool) {
+        if has_selected {
+            self.other_cids += count;
+        } else {
+            let next = "add a list of the other CIDs to the command, or import each column of a table with --columns";
+            self.add_gap(count, format!("the import left out {description}"), next);
+        }
     }
 
     /// Returns the number of all entries of the sources, as far as it is known.

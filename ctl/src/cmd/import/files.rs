@@ -13,7 +13,7 @@ use super::{account::Account, intake::Intake, records::compare_backup};
 use crate::{
     cmd::{
         bulk::open,
-        list::{Columns, Ended, ExportPage, read_export},
+        list::{Columns, Ended, ExportPage, Unread, read_export},
     },
     exit::CommandError,
     output::units::counted,
@@ -30,13 +30,18 @@ pub(super) async fn list_files(
     intake: &mut Intake<'_>,
 ) -> Result<(), CommandError> {
     let mut lists = PagedLists::default();
+    let mut all_unread = Unread::default();
     for path in paths {
         let (name, before) = (path.display().to_string(), intake.listed);
         let prefix = match paths.len() {
             1 => String::new(),
             _ => format!("{name}: "),
         };
-        let pages = list_file(path, &prefix, columns.cloned(), intake).await?;
+        let (pages, unread) = list_file(path, &prefix, columns.cloned(), intake).await?;
+        for note in unread.notes() {
+            eprintln!("note: {prefix}{note}");
+        }
+        all_unread.merge(unread);
         if pages.is_empty() && intake.listed == before {
             intake.account.empty_sources.push(name.clone());
         }
@@ -46,6 +51,11 @@ pub(super) async fn list_files(
         }
     }
     lists.add_gaps(intake.account);
+    for (count, cids) in all_unread.other_cids() {
+        intake
+            .account
+            .add_other_cids(count, &cids, columns.is_some());
+    }
     Ok(())
 }
 
@@ -56,7 +66,7 @@ async fn list_file(
     prefix: &str,
     columns: Option<Columns>,
     intake: &mut Intake<'_>,
-) -> Result<Vec<ExportPage>, CommandError> {
+) -> Result<(Vec<ExportPage>, Unread), CommandError> {
     let file = open(path)?;
     let (sender, mut entries) = mpsc::channel(WAITING_ENTRIES_MAX);
     let (finish, result) = oneshot::channel();
@@ -142,7 +152,10 @@ mod tests {
         let (mut lists, mut account) = (PagedLists::default(), Account::default());
         for (number, text) in files.iter().enumerate() {
             let text = text.replace("$A", A).replace("$B", B);
-            for page in read_export(text.as_bytes(), None, &mut |_, _| Ok(())).unwrap() {
+            for page in read_export(text.as_bytes(), None, &mut |_, _| Ok(()))
+                .unwrap()
+                .0
+            {
                 lists.add(&number.to_string(), page);
             }
         }

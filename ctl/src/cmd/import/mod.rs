@@ -57,6 +57,7 @@ Examples:
   ipfs-cluster-ctl import --wait page-*.json            Import files and wait for the copies
   ipfs-cluster-ctl import --wait *.car                  Import the content of CAR files
   ipfs-cluster-ctl import --wait /mnt/copy              Bring back what `export` wrote
+  ipfs-cluster-ctl import --only CID /mnt/copy          Bring back one pin of an export
 
 With --wait, the exit code is 0 only if nothing of the sources would be lost. To continue after an
 interruption, repeat the command.";
@@ -88,6 +89,8 @@ pub(crate) struct ImportArgs {
     /// Stop waiting after this time, such as 12h
     #[arg(long, default_value = "", hide_default_value = true, requires = "wait")]
     wait_timeout: String,
+    #[command(flatten)]
+    only: archives::OnlyFlags,
     #[command(flatten)]
     pin: PinFlags,
 }
@@ -137,8 +140,8 @@ impl CommandContext {
             },
         };
         let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
-        let mut account = Account::default();
-        let archives = self.import_archives(&job, &mut paths, !services.is_empty(), &mut account);
+        let mut account = Account::new(args.only != archives::OnlyFlags::default());
+        let archives = self.import_archives(&job, &mut paths, &services, &args.only, &mut account);
         if !archives.await? {
             return Ok(ExitReason::Cancelled);
         }

@@ -39,6 +39,10 @@ pub(super) struct ImportReport {
     gaps: Vec<Gap>,
     /// Number of pins that keep another name or other metadata than an entry has.
     other_labels: u64,
+    /// Number of CIDs outside the columns that the user selected.
+    other_cids: u64,
+    #[serde(skip)]
+    is_selection: bool,
     /// State of all pins in the source. `None` with `--dry-run`.
     #[serde(flatten)]
     copies: Option<Copies>,
@@ -66,6 +70,8 @@ impl ImportReport {
             left_out: account.left_out,
             gaps: account.gaps,
             other_labels: account.other_labels,
+            other_cids: account.other_cids,
+            is_selection: account.is_selection,
             copies,
             complete: None,
             failures: account.failures,
@@ -137,12 +143,22 @@ impl ImportReport {
             let pins = counted(self.other_labels, "pin");
             let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
         }
+        if self.other_cids > 0 {
+            let cids = counted(self.other_cids, "CID");
+            let _ = writeln!(text, "not taken: {cids} in other columns");
+        }
         text
     }
 
     fn verdict(&self) -> &'static str {
         match self.complete {
             None => "The copies are unchecked; for a verdict, repeat the command with --wait.",
+            Some(true) if self.is_selection => {
+                "Each selected pin has all copies; keep the source for its other pins."
+            }
+            Some(true) if self.other_cids > 0 => {
+                "Each pin of the selected column has all copies; the other columns are unchecked."
+            }
             Some(true) if self.other_labels > 0 => {
                 "No content of the source would be lost: each of its pins has all copies."
             }
@@ -287,6 +303,17 @@ mod tests {
             assert_eq!(waited.complete, Some(after_wait == Success));
             assert_eq!(unchecked.exit_reason(), without_wait, "{unchecked:?}");
             assert!(unchecked.text().contains("The copies are unchecked"));
+        }
+    }
+
+    #[test]
+    fn other_cids_restrict_the_verdict() {
+        for (has_selected, line) in [(false, "incomplete: "), (true, "not taken: 2 CIDs")] {
+            let mut account = account(3);
+            account.add_other_cids(2, "2 CIDs in column 3", has_selected);
+            let report = ImportReport::new(account, Some(safe(3)), true);
+            assert_eq!(report.complete, Some(has_selected));
+            assert!(report.text().contains(line) && !report.text().contains("would be lost"));
         }
     }
 }

@@ -21,8 +21,9 @@ use serde_json::{Map, Value};
 
 use super::{
     ColumnSelection, Columns, Entry, ExportPage, InvalidLine, LINE_BYTES_MAX, ListError, Sink,
-    read_list,
-    row::{link_of_object, pin_of_object, row_hash},
+    Unread, read_list,
+    row::{link_of_object, read_row, row_hash},
+    unread::has_cid,
 };
 
 /// Maximum number of keys of an object that the reader examines.
@@ -32,12 +33,13 @@ const OPAQUE_KEYS: [&str; 3] = ["metadata", "meta", "keyvalues"];
 /// Keys of a row that describe how the service stores its content.
 const STORAGE_KEYS: [&str; 4] = ["pins", "parts", "shards", "deals"];
 
-/// Reads the export of a hosted service, or any other list. Returns the pages of an export in JSON.
+/// Reads the export of a hosted service, or any other list. Returns the pages of an export in JSON,
+/// and the parts that the sink did not get.
 pub(in crate::cmd) fn read_export(
     file: impl Read,
     columns: Option<&Columns>,
     sink: Sink<'_>,
-) -> Result<Vec<ExportPage>, ListError> {
+) -> Result<(Vec<ExportPage>, Unread), ListError> {
     let mut file = BufReader::with_capacity(256 * 1024, input::file_reader(file));
     if is_json_object(file.fill_buf()?) {
         return read_json(file, sink);
@@ -47,17 +49,7 @@ pub(in crate::cmd) fn read_export(
         needs_names: true,
         is_export: true,
     };
-    read_list(file, selection, &mut |number, entry| {
-        let row = match &entry {
-            Ok(Entry::Object(json)) => serde_json::from_slice(json).ok(),
-            _ => None,
-        };
-        sink(
-            number,
-            row.as_ref().and_then(pin_of_object).unwrap_or(entry),
-        )
-    })?;
-    Ok(Vec::new())
+    Ok((Vec::new(), read_list(file, selection, sink)?))
 }
 
 /// Returns whether a text starts with an object or an array of objects.
@@ -69,7 +61,7 @@ fn is_json_object(start: &[u8]) -> bool {
     start.starts_with(b"{")
 }
 
-fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListError> {
+fn read_json(file: impl Read, sink: Sink<'_>) -> Result<(Vec<ExportPage>, Unread), ListError> {
     let unused = Rc::new(Cell::new(0));
     let file = BoundedReader {
         file,
@@ -86,6 +78,7 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListErr
         pages: Vec::new(),
         has_other_rows: false,
         unreadable: 0,
+        unread: Unread::default(),
         has_ended: false,
     };
     while values.end().is_err() {
@@ -103,7 +96,7 @@ fn read_json(file: impl Read, sink: Sink<'_>) -> Result<Vec<ExportPage>, ListErr
         let message = "an object is neither a page nor a row with a valid CID";
         (finder.sink)(0, Err(InvalidLine::new("", message)))?;
     }
-    Ok(finder.pages)
+    Ok((finder.pages, finder.unread))
 }
 
 /// Reader that fails if a file has too much text without a pin. The parser keeps this text.
@@ -141,12 +134,14 @@ struct PinFinder<'a> {
     has_other_rows: bool,
     /// Number of objects without a CID that are in the place of a row or a page.
     unreadable: u64,
+    unread: Unread,
     has_ended: bool,
 }
 
 impl PinFinder<'_> {
     fn add(&mut self, entry: Result<Entry, InvalidLine>) -> Result<(), &'static str> {
         self.pins += 1;
+        self.unread.add_entry(&entry);
         self.unused.set(0);
         // The objects of an export often have no lines of their own.
         (self.sink)(0, entry).map_err(|_| {
@@ -240,8 +235,13 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
             has_rows |= has_pins && value.is_null();
             others += u64::from(!has_pins && value.is_object());
             self.has_other_rows |= self.depth > 0 && !value.is_null();
-            // Only the origins of a pin are a list.
-            if value.is_string() && texts.len() < ORIGINS_MAX {
+            // The object around the list needs its origins, and accounts for its other CIDs.
+            if self.depth == 0 {
+                self.unread
+                    .add_text("the array", value.as_str().unwrap_or_default());
+            } else if value.is_string() && texts.len() < ORIGINS_MAX
+                || !value.is_null() && has_cid(&value.to_string())
+            {
                 texts.push(value);
             }
         }
@@ -257,8 +257,13 @@ impl<'de> Visitor<'de> for &mut PinFinder<'_> {
         self.depth += 1;
         let object = self.read_keys(map)?;
         self.depth -= 1;
-        let entry = (!is_wrapped).then(|| pin_of_object(&object)).flatten();
+        let entry = (!is_wrapped)
+            .then(|| read_row(&object, &mut self.unread))
+            .flatten();
         if self.depth == 0 {
+            for (key, value) in object.iter().filter(|_| entry.is_none()) {
+                self.unread.add_value(key, value);
+            }
             let rows = std::mem::take(&mut self.rows);
             let page = entry.is_none().then(|| ExportPage::new(&object, rows));
             self.unreadable += u64::from(matches!(page, Some(None)) && self.pins == before);

@@ -3,12 +3,17 @@
 //! A list contains a CID or link per line with an optional name, several of them per line, a
 //! [table](table) with columns, or the pin objects that `ipfs-cluster-ctl --enc json` prints. The
 //! lines up to the first CID determine the format. [`export`] also reads the JSON of hosted services.
+//!
+//! **Invariant:** each row, column and CID is part of an entry, of an error, or of [`Unread`].
 
+mod date;
 mod export;
 mod objects;
+mod options;
 mod page;
 mod row;
 mod table;
+mod unread;
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -22,6 +27,7 @@ pub(super) use self::{
     page::ExportPage,
     row::{DELETED_KEY, pin_of_object, text_values},
     table::{ColumnSelection, Columns, OPTIONS},
+    unread::Unread,
 };
 use crate::exit::CommandError;
 
@@ -107,12 +113,12 @@ impl From<io::Error> for ListError {
     }
 }
 
-/// Reads a list.
+/// Reads a list. Returns the parts that the sink did not get.
 pub(super) fn read_list(
     file: impl Read,
     selection: ColumnSelection<'_>,
     sink: Sink<'_>,
-) -> Result<(), ListError> {
+) -> Result<Unread, ListError> {
     let mut file = BufReader::with_capacity(256 * 1024, without_array(input::file_reader(file)));
     let start = read_start(&mut file)?;
     if starts_like_archive(&start.concat()) {
@@ -121,10 +127,29 @@ pub(super) fn read_list(
     }
     let table = table::find(&start, selection)?;
     let file = Cursor::new(start.concat()).chain(file);
-    match table {
-        Some(table) => table.read(file, sink),
-        None => read_lines(file, &start, sink),
+    if let Some(table) = table {
+        return table.read(file, sink);
     }
+    let mut unread = Unread::default();
+    read_lines(file, &start, &mut |number, entry| {
+        let entry = match entry {
+            Ok(Entry::Object(json)) if selection.is_export => {
+                let row = serde_json::from_slice(&json).ok();
+                let pin = row.and_then(|row| row::read_row(&row, &mut unread));
+                pin.unwrap_or(Ok(Entry::Object(json)))
+            }
+            Ok(Entry::Object(json)) if selection.needs_names => {
+                options::respell(json).map(Entry::Object)
+            }
+            entry => {
+                unread.add_entry(&entry);
+                unread.add_name(&entry);
+                entry
+            }
+        };
+        sink(number, entry)
+    })?;
+    Ok(unread)
 }
 
 /// Reads the lines up to the first one with a CID or an object.
@@ -138,6 +163,10 @@ fn read_start(file: &mut impl BufRead) -> io::Result<Vec<Vec<u8>>> {
         let text = String::from_utf8_lossy(&line);
         let is_first =
             text.trim_start().starts_with(['{', '[']) || text.split(is_separator).any(is_link);
+        let comment = text
+            .strip_prefix('#')
+            .and_then(|rest| rest.trim().split(is_separator).next());
+        let is_first = is_first && !comment.is_some_and(is_link);
         let is_cut = line.len() == LINE_BYTES_MAX;
         lines.push(line);
         if is_first || is_cut {
@@ -274,6 +303,11 @@ fn parse_named(cid: &str, rest: &str, has_types: bool) -> Result<Entry, InvalidL
     if is_link(word) {
         return invalid("the line has several CIDs and a name; write one CID per line");
     }
+    if unread::has_cid_shape(word.trim_matches(is_separator)) {
+        return invalid(
+            "the line has a further CID that is invalid or has a name; write one CID per line",
+        );
+    }
     Ok(Entry::named(link, rest))
 }
 
@@ -311,7 +345,7 @@ mod tests {
             Ok(())
         });
         match read {
-            Ok(()) => Ok(found),
+            Ok(_) => Ok(found),
             Err(ListError::Columns(text)) => Err(text),
             Err(ListError::Read(e)) => Err(e.to_string()),
             Err(ListError::Ended) => panic!("the sink accepts all pins"),

@@ -9,8 +9,9 @@ use ipfs_cluster_protocol::{
 use serde_json::{Map, Value};
 
 use super::{
-    Entry, InvalidLine,
-    table::{OPTIONS, cid_heading_rank, name_heading_rank, normalize},
+    Entry, InvalidLine, Unread,
+    options::read_key,
+    table::{cid_heading_rank, name_heading_rank, normalize},
 };
 
 /// Key of an entry that the user has deleted from the service. Pin objects have no such key.
@@ -25,7 +26,7 @@ const DELETION_KEYS: [&str; 6] = [
     "isdeleted",
 ];
 /// Normalized keys that can also contain something other than a CID.
-const AMBIGUOUS_KEYS: [&str; 2] = ["hash", "root"];
+pub(super) const AMBIGUOUS_KEYS: [&str; 2] = ["hash", "root"];
 
 type Object = Map<String, Value>;
 
@@ -62,9 +63,32 @@ pub(super) fn link_of_object(object: &Object) -> Option<Result<ContentLink, Inva
 pub(in crate::cmd) fn pin_of_object(object: &Object) -> Option<Result<Entry, InvalidLine>> {
     let inner = object.get("pin").and_then(Value::as_object);
     let link = link_of_object(object).or_else(|| link_of_object(inner?))?;
-    let mut keys = inner.map(known_keys).unwrap_or_default();
-    keys.extend(known_keys(object));
-    Some(link.map(|link| Entry::Link(link, keys)))
+    Some(link.and_then(|link| {
+        let mut keys = Map::new();
+        for object in inner.into_iter().chain([object]) {
+            keys.extend(known_keys(object).map_err(|e| InvalidLine::new(&link.to_string(), e))?);
+        }
+        Ok(Entry::Link(link, keys))
+    }))
+}
+
+/// Returns the pin of an object like [`pin_of_object`], and records its other CIDs.
+pub(super) fn read_row(object: &Object, unread: &mut Unread) -> Option<Result<Entry, InvalidLine>> {
+    let entry = pin_of_object(object)?;
+    unread.add_entry(&entry);
+    if let Ok(Entry::Link(link, keys)) = &entry
+        && !keys.contains_key(DELETED_KEY)
+    {
+        for (key, value) in object {
+            let is_own = value
+                .as_str()
+                .is_some_and(|text| text.parse().is_ok_and(|other: ContentLink| other == *link));
+            if !is_own && keys.get("name") != Some(value) {
+                unread.add_value(key, value);
+            }
+        }
+    }
+    Some(entry)
 }
 
 /// Returns a hash that differs between the rows of a list, also if they have the same CID.
@@ -88,7 +112,7 @@ pub(super) fn row_hash(object: &Object) -> u64 {
 }
 
 /// Returns the keys of a pin object.
-fn known_keys(object: &Object) -> Object {
+fn known_keys(object: &Object) -> Result<Object, String> {
     let mut keys = Map::new();
     let metadata = ["metadata", "meta"].map(|key| object.get(key).and_then(Value::as_object));
     let metadata = metadata.into_iter().flatten().next();
@@ -110,9 +134,12 @@ fn known_keys(object: &Object) -> Object {
     if !metadata.is_empty() {
         keys.insert("metadata".to_owned(), metadata.into());
     }
-    for key in OPTIONS.into_iter().chain(["origins"]) {
-        if let Some(value) = object.get(key).filter(|value| !value.is_null()) {
-            keys.insert(key.to_owned(), value.clone());
+    if let Some(origins) = object.get("origins").filter(|value| !value.is_null()) {
+        keys.insert("origins".to_owned(), origins.clone());
+    }
+    for (key, value) in object {
+        if !(value.is_object() && ["metadata", "meta", "keyvalues"].contains(&key.as_str())) {
+            read_key(key, value, &mut keys)?;
         }
     }
     let pin_type = object.get("type").and_then(Value::as_str);
@@ -127,7 +154,7 @@ fn known_keys(object: &Object) -> Object {
     if is_deleted {
         keys.insert(DELETED_KEY.to_owned(), true.into());
     }
-    keys
+    Ok(keys)
 }
 
 /// Converts the values of metadata to texts.

@@ -1,8 +1,8 @@
 //! Tables of spreadsheets and hosted services (CSV).
 //!
-//! The first row with a CID determines the separator and the column of the CIDs. The row before it is
-//! the heading, which determines the column of the names. `--columns` selects the columns of all other
-//! tables.
+//! The first row with a CID determines the separator and the column of the CIDs. The heading above it
+//! determines the other columns, and each row below the heading counts. `--columns` selects the columns
+//! of all other tables.
 
 use std::{
     io::{self, BufRead},
@@ -11,11 +11,13 @@ use std::{
 
 use csv_core::{ReadRecordResult, ReaderBuilder};
 use ipfs_cluster_protocol::api::{error::truncate_for_error, link::ContentLink};
-use serde_json::{Map, Value};
+use serde_json::Map;
 
 use super::{
-    Entry, InvalidLine, LINE_BYTES_MAX, ListError, Sink, is_link,
+    Entry, InvalidLine, LINE_BYTES_MAX, ListError, Sink, Unread, is_link,
+    options::PinOption,
     row::{self, DELETED_KEY},
+    unread::{has_cid, has_cid_shape, resembles_cid},
 };
 
 const SEPARATORS: [u8; 3] = [b'\t', b';', b','];
@@ -38,7 +40,9 @@ const NAME_HEADINGS: [&str; 6] = [
     "title",
     "metadataname",
 ];
-/// Keys of a pin object that a table can contain.
+/// Normalized words in a row of units.
+const UNITS: &str = "b kb mb gb tb kib mib gib tib bytes text string number date utc";
+/// Keys of a pin object that make a pin stronger or weaker.
 pub(in crate::cmd) const OPTIONS: [&str; 4] = [
     "replication_factor_min",
     "replication_factor_max",
@@ -71,7 +75,7 @@ pub(in crate::cmd) struct ColumnSelection<'a> {
     /// Columns that the user selected.
     pub(in crate::cmd) columns: Option<&'a Columns>,
     pub(in crate::cmd) needs_names: bool,
-    /// Whether the columns for deletions and metadata count, as in the export of a service.
+    /// Whether the columns for deletions count, as in the export of a service.
     pub(in crate::cmd) is_export: bool,
 }
 
@@ -81,13 +85,14 @@ pub(super) struct Table {
     separator: u8,
     cid: usize,
     name: Option<usize>,
-    options: Vec<(usize, &'static str)>,
+    options: Vec<(usize, PinOption)>,
     /// Columns that mark a row as deleted.
     deleted: Vec<usize>,
-    /// Column with metadata in JSON.
-    metadata: Option<usize>,
-    /// Heading of the CIDs, if each later row with a text in this column counts.
-    cid_heading: Option<String>,
+    titles: Vec<String>,
+    /// Position of the heading among the rows.
+    heading: Option<usize>,
+    /// Whether the command uses more than the CIDs.
+    needs_names: bool,
 }
 
 /// Returns whether a line is the heading of a list with one column.
@@ -223,13 +228,9 @@ pub(super) fn find(
     };
     remove_empty_end(&mut row);
     rows.iter_mut().for_each(remove_empty_end);
-    rows.retain(|row| row.len() > 1);
-    // A row with units can follow the heading.
-    let known = |row: &Vec<String>| row.iter().any(|title| is_cid_heading(title));
-    let heading = rows.iter().rposition(known).or(rows.len().checked_sub(1));
-    let heading = heading.map(|at| rows.swap_remove(at));
-    let is_cid = |at: &usize| is_link(&row[*at]);
+    let is_cid = |at: &usize| is_link(&row[*at]) || has_cid_shape(&row[*at]);
     let cids: Vec<usize> = (0..row.len()).filter(is_cid).collect();
+    let heading = find_heading(&rows, &cids, row.len(), selection.columns);
     let fields = row.iter().filter(|field| !field.is_empty()).count();
     // A list without a heading, whose lines are CIDs, or CIDs with a name after a tab.
     let is_list =
@@ -239,10 +240,49 @@ pub(super) fn find(
     }
     let table = Headings {
         separator,
-        titles: heading.unwrap_or_default(),
-        width: row.len(),
+        titles: heading.map(|at| rows.swap_remove(at)).unwrap_or_default(),
+        position: heading,
+        first: row,
     };
     table.select(&cids, selection).map(Some)
+}
+
+/// Returns the position of the heading among the rows above the first valid CID. Titles can precede
+/// the heading. Units, and rows with a damaged or missing CID, can follow it.
+fn find_heading(
+    rows: &[Vec<String>],
+    cids: &[usize],
+    width: usize,
+    columns: Option<&Columns>,
+) -> Option<usize> {
+    let is_known = |title: &String| {
+        is_cid_heading(title)
+            || columns.is_some_and(|c| {
+                c.cid.parse::<usize>().is_err() && title.eq_ignore_ascii_case(&c.cid)
+            })
+    };
+    let ranks = rows.iter().enumerate().filter_map(|(at, row)| {
+        let above_cids = || cids.iter().filter_map(|at| row.get(*at));
+        let rank = [
+            above_cids().any(is_known),
+            row.iter().any(is_known),
+            row.len() >= width,
+            row.iter().any(|title| name_heading_rank(title).is_some()),
+        ];
+        let is_data =
+            above_cids().any(|text| resembles_cid(text)) || row.iter().any(|text| has_cid(text));
+        (row.len() > 1 && !is_data).then_some((rank, at))
+    });
+    // The first of equal rows wins, so that the others are errors instead of titles.
+    ranks.rev().max_by_key(|(rank, _)| *rank).map(|(_, at)| at)
+}
+
+fn is_unit(text: &str) -> bool {
+    let unit = normalize(text);
+    let is_enclosed = text.starts_with(['(', '[']) && text.ends_with([')', ']']);
+    unit.is_empty()
+        || is_enclosed && !resembles_cid(text)
+        || UNITS.split(' ').any(|known| known == unit)
 }
 
 /// Removes the columns to the right of a table that some spreadsheets write.
@@ -255,7 +295,10 @@ fn remove_empty_end(row: &mut Vec<String>) {
 struct Headings {
     separator: u8,
     titles: Vec<String>,
-    width: usize,
+    /// Position among the rows.
+    position: Option<usize>,
+    /// First row with a CID.
+    first: Vec<String>,
 }
 
 impl Headings {
@@ -267,34 +310,46 @@ impl Headings {
                 (self.number(&columns.cid)?, name)
             }
             None => {
-                let cid = match cids {
-                    [cid] => *cid,
-                    several => self
-                        .known(&CID_HEADINGS)
-                        .filter(|cid| several.contains(cid))
-                        .ok_or_else(|| self.ambiguous("several columns have CIDs"))?,
-                };
+                let cid = self.cid_column(cids)?;
                 let name = selection.needs_names.then(|| self.name_column(cid));
                 (cid, name.transpose()?.flatten())
             }
         };
-        let options = OPTIONS.into_iter().filter_map(|key| {
-            let at = self.titles.iter().position(|title| title == key)?;
-            Some((at, key))
-        });
+        let others = self.titles.iter().enumerate();
+        let others =
+            others.filter(|(at, _)| selection.needs_names && *at != cid && Some(*at) != name);
+        let options = others.filter_map(|(at, title)| Some((at, PinOption::of_heading(title)?)));
         let deleted = self.titles.iter().enumerate();
         let deleted = deleted.filter(|(_, title)| selection.is_export && row::is_deletion(title));
-        let metadata = self.known(&["keyvalues", "metadatakeyvalues"]);
-        let cid_heading = self.titles.get(cid).filter(|_| selection.is_export);
         Ok(Table {
-            cid_heading: cid_heading.cloned(),
             deleted: deleted.map(|(at, _)| at).collect(),
-            metadata: metadata.filter(|_| selection.is_export),
             separator: self.separator,
             cid,
             name,
             options: options.collect(),
+            heading: self.position,
+            needs_names: selection.needs_names,
+            titles: self.titles,
         })
+    }
+
+    fn width(&self) -> usize {
+        self.first.len().max(self.titles.len())
+    }
+
+    /// Returns the column of the CIDs. A damaged CID in the first row must not select another column.
+    fn cid_column(&self, cids: &[usize]) -> Result<usize, ListError> {
+        let known = self.known(&CID_HEADINGS).filter(|at| {
+            let text = self.first.get(*at).map_or("", String::as_str);
+            // Such columns can also have checksums, directories or customer IDs.
+            let is_other =
+                text.parse::<u64>().is_ok() || self.known(&row::AMBIGUOUS_KEYS) == Some(*at);
+            cids.contains(at) || !is_other
+        });
+        match (known, cids) {
+            (Some(cid), _) | (None, &[cid]) => Ok(cid),
+            _ => Err(self.ambiguous("several columns have CIDs")),
+        }
     }
 
     /// Returns the column with the first known heading.
@@ -305,12 +360,16 @@ impl Headings {
             .find_map(|heading| titles.iter().position(|title| title == heading))
     }
 
-    /// Returns the column of the names. Only a table with a single column has none.
+    /// Returns the column of the names. Only a table of CIDs and options has none.
     fn name_column(&self, cid: usize) -> Result<Option<usize>, ListError> {
         if let Some(name) = self.known(&NAME_HEADINGS).filter(|name| *name != cid) {
             return Ok(Some(name));
         }
-        match (self.width, self.titles.is_empty()) {
+        let mut titles = self.titles.iter().enumerate();
+        let is_known =
+            titles.all(|(at, title)| at == cid || PinOption::of_heading(title).is_some());
+        match (self.first.len(), self.titles.is_empty()) {
+            (_, false) if is_known => Ok(None),
             (0 | 1, _) => Ok(None),
             (2, true) => Ok(Some(1 - cid)),
             _ => Err(self.ambiguous("the column of the names is unknown")),
@@ -322,12 +381,12 @@ impl Headings {
         let titles = self.titles.iter();
         let found = { titles }.position(|title| title.eq_ignore_ascii_case(column));
         let number = || column.parse::<usize>().ok()?.checked_sub(1);
-        let found = found.or_else(|| number().filter(|at| *at < self.width));
+        let found = found.or_else(|| number().filter(|at| *at < self.width()));
         found.ok_or_else(|| self.ambiguous(&format!("the table has no column {column:?}")))
     }
 
     fn ambiguous(&self, problem: &str) -> ListError {
-        let columns = (0..self.width).map(|at| match self.titles.get(at) {
+        let columns = (0..self.width()).map(|at| match self.titles.get(at) {
             Some(title) if !title.is_empty() => format!("{} {title:?}", at + 1),
             _ => (at + 1).to_string(),
         });
@@ -337,26 +396,62 @@ impl Headings {
 }
 
 impl Table {
-    /// Reads all rows. Skips those before the first CID, or before the heading of an export.
-    pub(super) fn read(&self, file: impl BufRead, sink: Sink<'_>) -> Result<(), ListError> {
+    /// Reads all rows. Returns the parts that the sink did not get.
+    pub(super) fn read(&self, file: impl BufRead, sink: Sink<'_>) -> Result<Unread, ListError> {
         let mut rows = Rows::new(file, self.separator);
-        let (mut has_heading, mut has_started) = (false, false);
+        let (mut unread, mut has_started, mut count) = (Unread::default(), false, 0);
         while let Some(Row { number, fields }) = rows.next()? {
-            let entry = self.entry(&fields);
-            if !has_started {
-                let cid = String::from_utf8_lossy(fields.get(self.cid).map_or(&[], Vec::as_slice));
-                let is_heading = self.cid_heading.as_deref() == Some(&cid);
-                has_started = is_link(&cid) || has_heading && !is_heading && !cid.is_empty();
-                has_heading |= is_heading;
-            }
+            let at = count;
+            count += 1;
             if self.swallows_rows(&fields) {
                 let message = "a quotation mark is not closed, so a field contains further rows";
                 sink(number, Err(InvalidLine::new("", message)))?;
-            } else if has_started && fields.iter().any(|field| !field.is_empty()) {
+            } else if self.heading == Some(at) {
+                if !self
+                    .titles
+                    .iter()
+                    .any(|title| is_cid_heading(title) || name_heading_rank(title).is_some())
+                {
+                    unread.lines.push(number);
+                }
+            } else if !self.is_blank(&fields) {
+                if !has_started && self.is_title(at, &fields) {
+                    unread.lines.push(number);
+                    continue;
+                }
+                has_started |= self.heading.is_none_or(|heading| at > heading);
+                let entry = self.entry(&fields, &mut unread);
+                unread.add_entry(&entry);
+                if self.heading.is_none() {
+                    unread.add_name(&entry);
+                }
                 sink(number, entry)?;
             }
         }
-        Ok(())
+        if !self.needs_names {
+            unread.columns.clear();
+        }
+        Ok(unread)
+    }
+
+    /// Returns whether a row is empty or a comment. `#1` can be a name, and `#REF!` a lost CID.
+    fn is_blank(&self, row: &[Vec<u8>]) -> bool {
+        let comment = row.first().and_then(|first| first.strip_prefix(b"#"));
+        let comment = comment.filter(|_| self.cid == 0 || row.len() == 1);
+        comment
+            .is_some_and(|text| text.starts_with(b" ") || is_link(&String::from_utf8_lossy(text)))
+            || row.iter().all(Vec::is_empty)
+    }
+
+    /// Returns whether a row above the first entry is a title or has the units of the columns.
+    fn is_title(&self, at: usize, row: &[Vec<u8>]) -> bool {
+        let mut texts = row.iter().map(|field| String::from_utf8_lossy(field));
+        match self.heading {
+            Some(heading) if at > heading => at == heading + 1 && texts.all(|text| is_unit(&text)),
+            _ => !texts.enumerate().any(|(at, text)| {
+                is_link(&text) || has_cid(&text) || at == self.cid && resembles_cid(&text)
+            }),
+        }
     }
 
     /// Returns whether a further line of a field has a CID in the column of the CIDs.
@@ -369,7 +464,7 @@ impl Table {
         })
     }
 
-    fn entry(&self, row: &[Vec<u8>]) -> Result<Entry, InvalidLine> {
+    fn entry(&self, row: &[Vec<u8>], unread: &mut Unread) -> Result<Entry, InvalidLine> {
         let field = |at: usize| {
             let text = std::str::from_utf8(row.get(at).map_or(&[][..], Vec::as_slice));
             text.map_err(|_| InvalidLine::new("", "the row is not UTF-8; save the table as UTF-8"))
@@ -385,22 +480,28 @@ impl Table {
         if let Some(name) = self.name.map(field).transpose()?.filter(|n| !n.is_empty()) {
             keys.insert("name".to_owned(), name.into());
         }
-        for (at, key) in &self.options {
-            let text = field(*at)?;
-            if !text.is_empty() {
-                let number = text.parse::<i64>().map(Value::from);
-                keys.insert((*key).to_owned(), number.unwrap_or_else(|_| text.into()));
-            }
-        }
         for at in &self.deleted {
             if row::marks_deletion(field(*at)?) {
                 keys.insert(DELETED_KEY.to_owned(), true.into());
+                return Ok(Entry::Link(link, keys));
             }
         }
-        if let Some(text) = self.metadata.map(field).transpose()?
-            && let Ok(pairs) = serde_json::from_str::<Map<String, Value>>(text)
-        {
-            keys.insert("metadata".to_owned(), row::text_values(pairs.iter()).into());
+        for (at, text) in row.iter().enumerate() {
+            if text.is_empty()
+                || at == self.cid
+                || Some(at) == self.name
+                || self.deleted.contains(&at)
+            {
+                continue;
+            }
+            let title = self.titles.get(at).map_or("", String::as_str);
+            let is_used = match self.options.iter().find(|(column, _)| *column == at) {
+                Some((_, option)) => option.read(title, field(at)?, &mut keys),
+                None => Ok(false),
+            };
+            if !is_used.map_err(|e| InvalidLine::new(cid, e))? {
+                unread.add_field(at, title, &String::from_utf8_lossy(text));
+            }
         }
         Ok(Entry::Link(link, keys))
     }
@@ -442,7 +543,7 @@ mod tests {
         );
         let expected = [
             format!(
-                "2 {A} name=\"a \\\"b\\\",\\nc\" replication_factor_min=2 expire_at=\"2030-01-01T00:00:00Z\""
+                "2 {A} name=\"a \\\"b\\\",\\nc\" expire_at=\"2030-01-01T00:00:00Z\" replication_factor_min=2"
             ),
             "5 error : the row has no CID".to_owned(),
             format!("6 {B} name=\"x\""),
@@ -489,5 +590,39 @@ mod tests {
                 .unwrap_err()
                 .starts_with("the table has no column \"4\"")
         );
+    }
+
+    #[test]
+    fn damaged_first_row_is_an_error() {
+        let (cut, headless) = (&A[..45], &A[1..]);
+        for (line, file) in [
+            (2, format!("cid,name\n{cut},a\n{B},b")),
+            (2, format!("cid,name\n,a\n{B},b")),
+            (2, format!("cid,name\n#REF!,root\n{B},b")),
+            (2, format!("name,image\nfile,pending\nb,{B}")),
+            (2, format!("cid,name,old\nx,a,{A}\n{B},b,{A}")),
+            (1, format!("{headless},a\n{B},b")),
+            (1, format!("{cut}\n{B},b")),
+            (1, format!("{cut}\ta\n{B}\tb")),
+            (1, format!("{B},{cut}\n{B} b")),
+            (1, format!("{B} {cut}\n{B} b")),
+        ] {
+            let found = read(&file).unwrap();
+            assert!(
+                found[0].starts_with(&format!("{line} error")),
+                "{file}: {found:?}"
+            );
+            assert_eq!(
+                found[1..],
+                [format!("{} {B} name=\"b\"", line + 1)],
+                "{file}"
+            );
+        }
+    }
+
+    #[test]
+    fn comments_in_tables_are_no_rows() {
+        let found = read(&format!("cid,name\n# {A},a\n{B},\n#{A},a\n"));
+        assert_eq!(found.unwrap(), [format!("3 {B}")]);
     }
 }

@@ -24,6 +24,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limits::VERSIONS_PER_SITE_MAX,
     site::target_root,
+    trash::Removal,
     units::format_size,
 };
 
@@ -35,7 +36,7 @@ use super::{
     flags::optional_duration,
     ignore::IgnoreRules,
     status::progress_bar,
-    tree::{UploadTree, WalkOptions},
+    tree::{UploadTree, WalkOptions, note_omitted},
 };
 use crate::{
     args::help,
@@ -239,6 +240,7 @@ impl DeployArgs {
             );
             return Err(error.with_hint("use --dereference-symlinks or --ignore"));
         }
+        note_omitted(std::slice::from_ref(&tree));
         Ok(tree)
     }
 }
@@ -279,13 +281,31 @@ impl CommandContext {
             }) => {
                 self.client
                     .remove_preview(&host_argument(&host)?, &name)
-                    .await?
+                    .await?;
+                self.print_undo(Removal::Site, None).await;
             }
             Some(SiteArgs::Rm { host, unpin, .. }) => {
                 let host = host_argument(&host)?;
                 match unpin {
                     true => {
+                        let tenant = self
+                            .client
+                            .site(&host)
+                            .await
+                            .ok()
+                            .and_then(|site| site.tenant);
                         self.client.remove_and_unpin_site(&host).await?;
+                        let tenant = if self.is_tenant().await {
+                            self.tenant.clone()
+                        } else {
+                            tenant
+                        };
+                        Self {
+                            tenant,
+                            ..self.clone()
+                        }
+                        .print_undo(Removal::Site, None)
+                        .await;
                         eprintln!("content that also has a pin, a name or another site stays");
                     }
                     false => self.client.remove_site(&host).await?,
@@ -426,6 +446,7 @@ impl CommandContext {
         };
         if flags.keep.is_some() {
             eprintln!("versions kept: {}", site.versions);
+            self.print_undo(Removal::Keep, None).await;
         }
         self.print_switch(&site)
     }

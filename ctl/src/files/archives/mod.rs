@@ -3,8 +3,10 @@
 //! [`Archives`] knows the position of each block, and needs about 70 bytes of memory for it. [`walk`]
 //! follows the links between blocks.
 //!
-//! **Invariant:** each block that is read is verified against its CID.
+//! **Invariant:** each block that is read is verified against its CID. Damage costs only the blocks
+//! whose sections it touches.
 
+mod salvage;
 pub mod walk;
 
 use std::{
@@ -20,7 +22,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use ipfs_cluster_protocol::{
     content::{
-        DAG_PB, RAW,
+        Block, DAG_PB, RAW,
         car::{
             BlockKey, CAR_ROOTS_MAX, CarError, CarItem, CarReader, block_key, encode_header,
             parse_section_head,
@@ -33,6 +35,8 @@ use ipfs_cluster_protocol::{
     units::format_size,
 };
 use tokio::task::yield_now;
+
+use self::salvage::Salvage;
 
 /// Number of bytes per read.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -57,6 +61,38 @@ pub struct Scan {
     pub roots: Vec<Cid>,
     /// First fault. The intact blocks of a damaged archive remain readable.
     pub fault: Option<String>,
+    /// Position of the end of the last block before the first fault, or 0.
+    intact_bytes: u64,
+}
+
+impl Scan {
+    /// Reads up to the first fault. `add` gets each block with the position of its end.
+    async fn read_intact(
+        &mut self,
+        input: &impl FileExt,
+        add: &mut impl FnMut(Block, u64),
+    ) -> Result<(), String> {
+        let (mut reader, mut chunk, mut at) = (CarReader::default(), vec![0; CHUNK_BYTES], 0);
+        while let read @ 1.. = input.read_at(&mut chunk, at).map_err(|e| e.to_string())? {
+            at += read as u64;
+            reader.push(&chunk[..read]);
+            while let Some(item) = reader.next_item().map_err(|e| describe(&e))? {
+                match item {
+                    CarItem::Roots(roots) => {
+                        self.roots = roots;
+                        check_header(input, &self.roots, reader.position()).await?;
+                    }
+                    CarItem::Block(block) => {
+                        verify(&block.cid, &block.data).map_err(|e| e.to_string())?;
+                        add(block, reader.position());
+                        self.intact_bytes = reader.position();
+                    }
+                }
+            }
+            yield_now().await;
+        }
+        reader.finish().map_err(|e| describe(&e))
+    }
 }
 
 /// Index of the blocks in several archives.
@@ -75,58 +111,74 @@ impl Archives {
         bar: &ProgressBar,
         found: &mut dyn FnMut(&Cid, &[Cid]),
     ) -> Scan {
-        let mut scan = Scan::default();
-        if let Err(fault) = self.scan_into(&mut scan, path, bar, found).await {
-            scan.fault.get_or_insert(fault);
+        match File::open(path) {
+            Ok(input) => self.scan_input(path, &input, bar, found).await,
+            Err(error) => Scan {
+                fault: Some(error.to_string()),
+                ..Scan::default()
+            },
+        }
+    }
+
+    /// Scans an archive of an export, which has no padding. Returns the first fault.
+    pub async fn scan_exported(
+        &mut self,
+        path: &Path,
+        bar: &ProgressBar,
+        found: &mut dyn FnMut(&Cid, &[Cid]),
+    ) -> Option<String> {
+        let scan = self.scan(path, bar, found).await;
+        let has_rest = path
+            .metadata()
+            .is_ok_and(|file| file.len() > scan.intact_bytes);
+        scan.fault
+            .or(has_rest.then(|| "the archive ends with zeros".to_owned()))
+    }
+
+    /// Scans an archive that is already open.
+    pub async fn scan_input(
+        &mut self,
+        path: &Path,
+        input: &impl FileExt,
+        bar: &ProgressBar,
+        found: &mut dyn FnMut(&Cid, &[Cid]),
+    ) -> Scan {
+        let (mut scan, file, start) = (Scan::default(), self.add_path(path), bar.position());
+        let mut add = |block: Block, end: u64| {
+            let links = links(&block.cid, &block.data);
+            let location = Location {
+                offset: end - block.data.len() as u64,
+                file,
+                size: u32::try_from(block.data.len()).unwrap_or(u32::MAX),
+                is_leaf: block.cid.0.codec() == DAG_PB && links == Ok(Vec::new()),
+            };
+            if inline_data(&block.cid).is_none() {
+                self.blocks.insert(block_key(&block.cid), location);
+            }
+            found(&block.cid, &links.unwrap_or_default());
+            bar.set_position(start + end);
+        };
+        scan.fault = scan.read_intact(input, &mut add).await.err();
+        if scan.fault.is_some() {
+            let len = path.metadata().map_or(0, |file| file.len());
+            Salvage::new(input, scan.intact_bytes..len)
+                .run(&mut add)
+                .await;
         }
         scan
     }
 
-    async fn scan_into(
-        &mut self,
-        scan: &mut Scan,
-        path: &Path,
-        bar: &ProgressBar,
-        found: &mut dyn FnMut(&Cid, &[Cid]),
-    ) -> Result<(), String> {
-        let mut input = File::open(path).map_err(|e| e.to_string())?;
-        let (file, mut reader) = (self.add_path(path), CarReader::default());
-        let mut chunk = vec![0; CHUNK_BYTES];
-        while let read @ 1.. = input.read(&mut chunk).map_err(|e| e.to_string())? {
-            reader.push(&chunk[..read]);
-            while let Some(item) = reader.next_item().map_err(|e| describe(&e))? {
-                let block = match item {
-                    CarItem::Block(block) => block,
-                    CarItem::Roots(roots) => {
-                        scan.roots = roots;
-                        continue;
-                    }
-                };
-                if let Err(error) = verify(&block.cid, &block.data) {
-                    scan.fault.get_or_insert_with(|| error.to_string());
-                    continue;
-                }
-                let links = links(&block.cid, &block.data);
-                let location = Location {
-                    offset: reader.position() - block.data.len() as u64,
-                    file,
-                    size: u32::try_from(block.data.len()).unwrap_or(u32::MAX),
-                    is_leaf: block.cid.0.codec() == DAG_PB && links == Ok(Vec::new()),
-                };
-                self.insert(&block.cid, location);
-                found(&block.cid, &links.unwrap_or_default());
-            }
-            bar.inc(read as u64);
-            yield_now().await;
-        }
-        reader.finish().map_err(|e| describe(&e))
-    }
-
     /// Finds the blocks of an archive that `export` has written, without reading their data.
+    /// Adds none after a fault, because the damage can start in the data of an earlier block.
     pub fn skim(&mut self, path: &Path) -> Result<(), String> {
         let input = File::open(path).map_err(|e| e.to_string())?;
         let len = input.metadata().map_err(|e| e.to_string())?.len();
-        let (file, mut at) = (self.add_path(path), encode_header(&[]).len() as u64);
+        let header = encode_header(&[]);
+        let mut start = vec![0; header.len()];
+        if input.read_exact_at(&mut start, 0).is_err() || start != header {
+            return Err("the header is damaged".to_owned());
+        }
+        let (file, mut at, mut blocks) = (self.add_path(path), header.len() as u64, Vec::new());
         let mut head = [0; CID_BYTES_MAX + 16];
         while at < len {
             let read = input.read_at(&mut head, at).map_err(|e| e.to_string())?;
@@ -141,20 +193,15 @@ impl Archives {
             if at > len {
                 return Err(describe(&CarError::Eof));
             }
-            self.insert(&cid, location);
+            blocks.push((block_key(&cid), location));
         }
+        self.blocks.extend(blocks);
         Ok(())
     }
 
     fn add_path(&mut self, path: &Path) -> u32 {
         self.paths.push(path.to_owned());
         u32::try_from(self.paths.len() - 1).unwrap_or(u32::MAX)
-    }
-
-    fn insert(&mut self, cid: &Cid, location: Location) {
-        if inline_data(cid).is_none() {
-            self.blocks.insert(block_key(cid), location);
-        }
     }
 
     /// Returns the size of a block if the archives contain it.
@@ -197,6 +244,14 @@ impl Archives {
             false => links(cid, &self.read(cid)?).map_err(|e| e.to_string()),
         }
     }
+}
+
+/// Fails if a damaged length makes the header include blocks, which its parser would ignore.
+async fn check_header(input: &impl FileExt, roots: &[Cid], end: u64) -> Result<(), String> {
+    let (start, mut checked) = (end.min(encode_header(roots).len() as u64), Ok(()));
+    let found = &mut |_, _| checked = Err("the header is damaged".to_owned());
+    Salvage::new(input, start..end).run(found).await;
+    checked
 }
 
 fn describe(error: &CarError) -> String {

@@ -92,6 +92,10 @@ impl Walk {
         self.visited.insert(subtree.key())
     }
 
+    pub(crate) fn has_visited(&self, subtree: &Subtree) -> bool {
+        self.visited.contains(&subtree.key())
+    }
+
     /// Returns the next subtree that was not visited yet.
     pub fn pop(&mut self) -> Option<Subtree> {
         loop {

@@ -11,6 +11,8 @@
 
 pub mod add;
 mod announcements;
+#[doc(hidden)]
+pub mod collection;
 pub(crate) mod extension;
 pub mod forward;
 pub(crate) mod health;
@@ -24,6 +26,7 @@ pub mod rpc;
 pub(crate) mod tenants;
 mod tokens;
 pub mod tracker_reports;
+mod trash;
 mod verification;
 mod write;
 
@@ -50,6 +53,8 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use self::pins::bulk::BulkChange;
 pub use self::{
     add::{UploadRoot, UploadSession},
     health::overview::HealthCheck,
@@ -119,7 +124,7 @@ pub(crate) struct CoreParts {
 
 /// Operations on the cluster, for the operator or within [`Limits`]. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>);
+pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Option<Arc<str>>);
 
 #[derive(Debug)]
 struct Inner {
@@ -171,6 +176,7 @@ impl Cluster {
                 tenants: tenants::TenantStatus::default(),
                 parts,
             }),
+            None,
             None,
         );
         cluster.0.leader.attach(&cluster);

@@ -11,8 +11,9 @@ use ipfs_cluster_protocol::{
     command::Rejection,
     id::{Cid, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
-    rpc::{WriteError, WriteRequest, Written},
+    rpc::{ClaimRequest, WriteError, WriteRequest, Written},
     state::query,
+    trash::Remover,
 };
 use ipfs_cluster_runtime::spans::TARGET;
 use tokio::time::Instant;
@@ -107,6 +108,7 @@ impl Cluster {
                 WriteRequest::Unpin { cid } => Some((*cid, true)),
                 request => request.pinned_cid().map(|cid| (cid, false)),
             };
+            let request = self.with_remover(request).await?;
             let mut attempts = Attempts::default();
             let mut pause = RETRY_INTERVAL;
             loop {
@@ -148,6 +150,28 @@ impl Cluster {
                 pause = RETRY_INTERVAL_MAX.min(pause * 2);
             }
         })
+    }
+
+    /// Adds the user and the time to a write that may end claims.
+    async fn with_remover(&self, request: WriteRequest) -> Result<WriteRequest, ClusterError> {
+        use WriteRequest::{ChangeName, ChangeRecord, Claim, RemoveRequest, Tenant, Unpin};
+        let may_remove = matches!(
+            request,
+            Unpin { .. }
+                | RemoveRequest { .. }
+                | ChangeName { .. }
+                | ChangeRecord(_)
+                | Claim(_)
+                | Tenant(..)
+        ) && request.pinned_cid().is_none();
+        if !may_remove || !self.has_trash().await? {
+            return Ok(request);
+        }
+        let remover = Remover {
+            by: self.2.as_deref().unwrap_or_default().to_owned(),
+            at: self.now(),
+        };
+        Ok(Claim(ClaimRequest::Removal(remover, request.into()).into()))
     }
 
     /// Returns the result of a write if an earlier attempt has succeeded. A leader may reject the

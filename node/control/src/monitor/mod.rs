@@ -12,6 +12,7 @@
 //! so a wrong wall clock makes no member look dead. The monitor never acts on its observations.
 
 mod ipfs_peering;
+mod jumps;
 mod publish;
 mod report;
 mod storage;
@@ -186,6 +187,7 @@ struct Shared {
     version: AtomicU64,
     /// Notified when the value of another member's ping changes.
     pings_changed: Notify,
+    jumps: Mutex<jumps::Jumps>,
     own_report: watch::Sender<PeerReport>,
     own_store: watch::Sender<Option<PeerId>>,
 }
@@ -216,6 +218,7 @@ impl Monitor {
             state: Mutex::default(),
             version: AtomicU64::new(0),
             pings_changed: Notify::new(),
+            jumps: Mutex::default(),
             own_report: watch::Sender::default(),
             own_store: watch::Sender::default(),
         }))

@@ -26,7 +26,7 @@ use ipfs_cluster_protocol::{
     time::millis,
 };
 use parking_lot::Mutex;
-use roaring::RoaringBitmap;
+use roaring::{RoaringBitmap, RoaringTreemap};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
@@ -260,6 +260,27 @@ impl<'a> TablesView<'a> {
         table
             .map(|table| table.phases().failing_pins(segment))
             .unwrap_or_default()
+    }
+
+    /// Returns the pins that have a phase on a peer, in the segments of some `pins`.
+    pub(crate) fn in_phase(
+        &self,
+        peer: &PeerId,
+        phase: PinPhase,
+        pins: &RoaringTreemap,
+    ) -> RoaringTreemap {
+        let (mut found, mut next) = (RoaringTreemap::new(), pins.min());
+        while let Some(seq) = next {
+            let (segment, offset) = PinSeq(seq).segment_and_offset();
+            let first = seq - u64::from(offset);
+            found.extend(
+                self.phases_in_segment(peer, &PhaseSet::from([phase]), segment)
+                    .iter()
+                    .map(|offset| first + u64::from(offset)),
+            );
+            next = pins.select(pins.rank(first + u64::from(u16::MAX)));
+        }
+        found
     }
 
     /// Returns those of the `pins` of a segment that none of the peers has pinned.

@@ -5,30 +5,24 @@
 //! reader. Removal occupies the executor of a partition for a few blocks at a time.
 //! [`GcGuard`](super::gc_guard::GcGuard) protects the blocks of unfinished uploads and pins.
 
+mod automatic;
 mod marking;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::id::Cid;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
+pub(super) use self::automatic::run_automatic_gc;
+use self::marking::Marks;
 use super::{
-    Embedded,
+    Embedded, PinDepth,
     block_filter::BlockFilter,
-    gc_guard::GcRun,
+    gc_guard::{GcRun, cid_key},
     store::{BlockGroup, BlockStore},
 };
 use crate::{GcEvent, IpfsError, IpfsStream};
-
-/// Percentage of the storage limit above which an automatic garbage collection starts.
-const GC_START_PERCENT: u64 = 90;
-/// Percentage of the storage limit at which an automatic garbage collection ends.
-const GC_STOP_PERCENT: u64 = 80;
-/// Delay between two automatic garbage collections.
-const GC_PAUSE: Duration = Duration::from_secs(60);
 
 /// Removal of the unmarked blocks.
 struct Sweep {
@@ -55,8 +49,36 @@ impl Sweep {
 }
 
 impl Embedded {
-    /// Removes the blocks that belong to no pin. Dropping the stream stops the removal.
+    /// Removes the blocks that belong to no pin, also those in the trash. Dropping the stream stops the removal.
     pub(super) async fn collect_garbage(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {
+        let mut trash = Marks::default();
+        let removed = self
+            .sweep_unmarked(async |unfinished| {
+                // These marks only serve the count.
+                if let Err(error) = self.mark_trash(&mut trash, None).await {
+                    tracing::warn!(%error, "failed to read trash");
+                }
+                self.mark_pins(unfinished, false).await
+            })
+            .await?;
+        let (trash, count) = (trash.blocks, self.collected_trash.clone());
+        count.store(0, Ordering::Relaxed);
+        Ok(removed
+            .inspect_ok(move |event| {
+                if let GcEvent::Removed(cid) = event
+                    && cid_key(cid).is_some_and(|key| trash.contains(&key))
+                {
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
+            })
+            .boxed())
+    }
+
+    /// Removes the blocks that `mark` does not return. It gets the pins that the node is fetching.
+    async fn sweep_unmarked(
+        &self,
+        mark: impl AsyncFnOnce(Vec<(Cid, PinDepth)>) -> Result<BlockFilter, IpfsError>,
+    ) -> Result<IpfsStream<GcEvent>, IpfsError> {
         let exclusive = self.gc_lock.clone().try_lock_owned();
         let exclusive =
             exclusive.map_err(|_| IpfsError::rejected("garbage collection is already running"))?;
@@ -65,7 +87,7 @@ impl Embedded {
         // New pins protect their blocks from now on. Only the existing pins must be marked.
         let (gc_run, unfinished) = self.store.gc_guard().begin_gc();
         let started = Instant::now();
-        let marks = self.mark_pins(unfinished, false).await?;
+        let marks = mark(unfinished).await?;
         tracing::info!(blocks = marks.len(), duration = ?started.elapsed(), "marked pinned blocks");
         let sweep = Sweep {
             store: self.store.clone(),
@@ -80,56 +102,6 @@ impl Embedded {
             Ok::<_, IpfsError>(events.map(|events| (events, sweep)))
         });
         Ok(removed.try_flatten().boxed())
-    }
-
-    /// Removes blocks if the store is nearly full. Returns their number, or `None` if the store has
-    /// enough space.
-    async fn collect_if_nearly_full(&self) -> Result<Option<u64>, IpfsError> {
-        let max = self.store.storage_max();
-        if !exceeds_percent(self.store.used_bytes().await?, max, GC_START_PERCENT) {
-            return Ok(None);
-        }
-        let mut removed = 0;
-        let mut garbage = self.collect_garbage().await?;
-        while exceeds_percent(self.store.used_bytes().await?, max, GC_STOP_PERCENT)
-            && let Some(event) = garbage.try_next().await?
-        {
-            match event {
-                GcEvent::Removed(_) => removed += 1,
-                GcEvent::Failed(error) => tracing::warn!(error, "failed to remove block"),
-            }
-        }
-        Ok(Some(removed))
-    }
-}
-
-fn exceeds_percent(used: u64, max: u64, percent: u64) -> bool {
-    u128::from(used) * 100 > u128::from(max) * u128::from(percent)
-}
-
-/// Collects garbage whenever the store is nearly full.
-pub(super) async fn run_automatic_gc(node: Weak<Embedded>) {
-    loop {
-        let Some(store) = node.upgrade().map(|node| node.store.clone()) else {
-            return;
-        };
-        store.wait_for_growth().await;
-        drop(store);
-        let Some(node) = node.upgrade() else { return };
-        match node.collect_if_nearly_full().await {
-            Ok(None) => continue,
-            Ok(Some(blocks)) => {
-                tracing::info!(
-                    blocks,
-                    "collected garbage because IPFS store was nearly full"
-                );
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to collect garbage in nearly full IPFS store");
-            }
-        }
-        drop(node);
-        tokio::time::sleep(GC_PAUSE).await;
     }
 }
 

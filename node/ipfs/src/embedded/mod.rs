@@ -62,6 +62,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 pub(crate) use self::swarm::untrusted::has_only_public_hosts;
+#[doc(hidden)]
+pub use self::wanted::TrashedPin;
 use self::{
     bitswap::Bitswap,
     members::Membership,
@@ -193,6 +195,8 @@ pub struct Embedded {
     pin_timeout: Duration,
     /// Permits only one garbage collection at a time.
     gc_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Number of blocks in the trash that the latest collection of a client has removed.
+    collected_trash: Arc<std::sync::atomic::AtomicU64>,
     /// Event loop of the swarm, and periodic tasks.
     tasks: Mutex<JoinSet<()>>,
     _lock: DirectoryLock,
@@ -317,6 +321,7 @@ fn start_boxed<'a>(
             dht_servers,
             pin_timeout: config.pin_timeout,
             gc_lock: Arc::default(),
+            collected_trash: Arc::default(),
             tasks: Mutex::new(tasks),
             _lock: lock,
         });

@@ -151,6 +151,11 @@ impl IpfsNode for Embedded {
         self.collect_garbage().await
     }
 
+    fn collected_trash(&self) -> u64 {
+        self.collected_trash
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn spared_blocks(&self) -> SparedBlocks {
         self.store.gc_guard().spared()
     }

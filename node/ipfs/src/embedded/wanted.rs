@@ -3,7 +3,8 @@
 use std::fmt;
 
 use async_trait::async_trait;
-use ipfs_cluster_protocol::id::Cid;
+use futures::{StreamExt, stream};
+use ipfs_cluster_protocol::{id::Cid, time::Timestamp, trash::Disposals};
 
 use super::PinDepth;
 use crate::{IpfsError, IpfsStream};
@@ -24,4 +25,28 @@ pub trait WantedPins: Send + Sync + fmt::Debug {
     async fn list_all(&self) -> Result<IpfsStream<(Cid, PinDepth)>, IpfsError> {
         self.list().await
     }
+
+    /// Lists the removed pins that a client can still restore.
+    #[doc(hidden)]
+    fn trash(&self) -> IpfsStream<TrashedPin> {
+        stream::empty().boxed()
+    }
+
+    /// Returns when pins last left the trash.
+    #[doc(hidden)]
+    async fn disposals(&self) -> Result<Disposals, IpfsError> {
+        Ok(Disposals::default())
+    }
+}
+
+/// Removed pin that a client can still restore.
+#[derive(Debug, Clone, Copy)]
+pub struct TrashedPin {
+    pub root: Cid,
+    pub depth: PinDepth,
+    /// Size in bytes, or 0 if it is unknown.
+    pub size: u64,
+    pub removed_at: Timestamp,
+    /// Whether an automatic collection may take the blocks if it needs the space.
+    pub may_yield: bool,
 }

@@ -27,7 +27,6 @@ use ipfs_cluster_protocol::{
     limits::PINS_ARGUMENTS_MAX,
     pin::PinMode,
 };
-use ipfs_cluster_runtime::env::wall_clock;
 use serde::Serialize;
 
 use super::{
@@ -234,7 +233,7 @@ async fn start_import(
 ) -> Result<Box<dyn ImportSession>, ApiError> {
     Ok(match target {
         UploadTarget::Cluster(cluster) => {
-            let options = PinOptions::from_query(query, wall_clock());
+            let options = PinOptions::from_query(query, cluster.now());
             let options = options.map_err(ApiError::internal)?;
             Box::new(ClusterImport {
                 upload: cluster.start_archive_upload(options, bytes).await?,
@@ -242,7 +241,7 @@ async fn start_import(
                 missing: MissingBlocks::default(),
             })
         }
-        UploadTarget::Deployment(..) | UploadTarget::Raising(_) => {
+        UploadTarget::Deployment(..) | UploadTarget::Over(..) => {
             return Err(ApiError::bad_request("use POST /add"));
         }
         UploadTarget::Node(node) => Box::new(NodeImport {

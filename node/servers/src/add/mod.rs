@@ -35,8 +35,9 @@ use ipfs_cluster_protocol::{
         site::parse_host,
     },
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
+    rpc::Existing,
 };
-use ipfs_cluster_runtime::{env::wall_clock, http::client::with_causes};
+use ipfs_cluster_runtime::http::client::with_causes;
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -78,8 +79,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
     Cluster(Cluster),
-    /// Peers that the cluster selects, without weakening an existing pin.
-    Raising(Cluster),
+    /// Peers that the cluster selects, with another treatment of an existing pin.
+    Over(Cluster, Existing),
     /// Peers that the cluster selects, for the next version of the website with this host.
     Deployment(Cluster, String),
     /// Only the embedded IPFS node.
@@ -87,9 +88,9 @@ pub(super) enum UploadTarget {
 }
 
 impl UploadTarget {
-    fn cluster(&self) -> Option<&Cluster> {
+    pub(super) fn cluster(&self) -> Option<&Cluster> {
         match self {
-            Self::Cluster(cluster) | Self::Raising(cluster) | Self::Deployment(cluster, _) => {
+            Self::Cluster(cluster) | Self::Over(cluster, _) | Self::Deployment(cluster, _) => {
                 Some(cluster)
             }
             Self::Node(_) => None,
@@ -105,8 +106,10 @@ async fn start_upload(
 ) -> Result<Box<dyn UploadSession>, ClusterError> {
     match target {
         Some(UploadTarget::Cluster(cluster)) => cluster.start_upload(params.clone(), bytes).await,
-        Some(UploadTarget::Raising(cluster)) => {
-            cluster.start_raising_upload(params.clone(), bytes).await
+        Some(UploadTarget::Over(cluster, existing)) => {
+            cluster
+                .start_upload_over(params.clone(), bytes, existing)
+                .await
         }
         Some(UploadTarget::Deployment(cluster, host)) => {
             let upload = cluster.start_deployment_upload(host, params.clone(), bytes);
@@ -202,7 +205,7 @@ impl UploadApi {
 
 /// Handles `POST /add` of the REST API.
 pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
-    let params = AddParams::from_query(&request.query, wall_clock());
+    let params = AddParams::from_query(&request.query, request.cluster.now());
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
@@ -211,7 +214,16 @@ pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
         .bool("raise", false)
         .map_err(ApiError::bad_request)?;
     let target = match request.query.get("deploy") {
-        "" if raises => UploadTarget::Raising(request.cluster),
+        "" if raises => {
+            UploadTarget::Over(request.cluster, Existing::RaiseByUpload { relabels: false })
+        }
+        "" if request
+            .query
+            .bool("replace", false)
+            .map_err(ApiError::bad_request)? =>
+        {
+            UploadTarget::Over(request.cluster, Existing::Replace)
+        }
         "" => UploadTarget::Cluster(request.cluster),
         host => {
             let host = parse_host(host).map_err(ApiError::bad_request)?;
@@ -244,7 +256,7 @@ pub(super) async fn upload(
     }
     // A streamed response could report the refusal only in its trailer.
     let checked = match &target {
-        Some(UploadTarget::Cluster(cluster) | UploadTarget::Raising(cluster)) => {
+        Some(UploadTarget::Cluster(cluster) | UploadTarget::Over(cluster, _)) => {
             cluster.check_upload(&params, None).await
         }
         Some(UploadTarget::Deployment(cluster, host)) => {

@@ -1,5 +1,7 @@
 //! Commands `add` and `dag/import`.
 
+use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_protocol::time::Timestamp;
 use std::sync::Arc;
 
 use ipfs_cluster_ipfs::embedded::Embedded;
@@ -22,17 +24,18 @@ pub(crate) async fn upload(
     target: UploadTarget,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
+    let now = target.cluster().map_or_else(wall_clock, Cluster::now);
     let target = (!request.flag("only-hash")).then_some(target);
     let api = UploadApi::Ipfs {
         encoder: request.cid_encoder()?,
         omits_empty_directories: !request.flag("empty-dirs"),
     };
-    let params = add_params(&request)?;
+    let params = add_params(&request, now)?;
     add::upload(target, api, params, &request.headers, request.body).await
 }
 
-fn add_params(request: &IpfsRequest) -> Result<AddParams, ApiError> {
-    let params = AddParams::from_query(&request.options, wall_clock());
+fn add_params(request: &IpfsRequest, now: Timestamp) -> Result<AddParams, ApiError> {
+    let params = AddParams::from_query(&request.options, now);
     let mut params =
         params.map_err(|e| ApiError::internal(format_args!("error parsing options:{e}")))?;
     if request.flag("trickle") {

@@ -14,7 +14,6 @@ use ipfs_cluster_protocol::{
     id::Cid,
     pin::PinMode,
 };
-use ipfs_cluster_runtime::env::wall_clock;
 use serde_json::json;
 
 use super::pin_check::check_links;
@@ -84,7 +83,7 @@ async fn add_one(
     if options.mode == PinMode::Recursive {
         check_links(node, cid).await?;
     }
-    let (pin, _) = cluster.pin(cid, options).await?;
+    let (pin, _) = cluster.pin_keeping_rules(cid, options).await?;
     Ok(pin.spec.cid)
 }
 
@@ -98,7 +97,7 @@ pub(super) async fn add(
             "option \"offline\" is not supported: the peers of the cluster fetch the content",
         ));
     }
-    let options = PinOptions::from_query(&request.options, wall_clock());
+    let options = PinOptions::from_query(&request.options, cluster.now());
     let mut options = options.map_err(ApiError::internal)?;
     if request.text("type") == "direct" || !request.flag("recursive") {
         options.mode = PinMode::Direct;

@@ -315,6 +315,7 @@ impl ProxyService {
             pages::remove_browser_headers(request.headers_mut());
         }
         let limited = caller.clone().filter(Caller::is_limited);
+        let user = caller.as_ref().and_then(|caller| caller.name.clone());
         let mut response = match (
             self.check_publisher(caller, request.uri()),
             cluster_command,
@@ -324,7 +325,8 @@ impl ProxyService {
             (Ok(()), Some(command), limited) => {
                 let cluster = self
                     .cluster
-                    .limited(&limited.map(|caller| caller.limits).unwrap_or_default());
+                    .limited(&limited.map(|caller| caller.limits).unwrap_or_default())
+                    .used_by(user.as_deref());
                 self.run_command(&cluster, command, request).await
             }
             (Ok(()), None, Some(caller)) => {

@@ -2,7 +2,9 @@
 
 use futures::{StreamExt, stream};
 use http::StatusCode;
-use ipfs_cluster_control::cluster::{BulkOptions, ChangeEffect, Cluster, ClusterError, PinChange};
+use ipfs_cluster_control::cluster::{
+    BulkChange, BulkOptions, ChangeEffect, Cluster, ClusterError, PinChange,
+};
 use ipfs_cluster_protocol::{
     api::{
         bulk::{BULK_BYTES_MAX, BULK_LINES_MAX, BulkLine, BulkResult, FailedLine, KeptLine},
@@ -12,11 +14,12 @@ use ipfs_cluster_protocol::{
         pin::PinOptions,
     },
     id::Cid,
-    state::query::UnpinPlan,
+    list::{ListId, NAME_BYTES_MAX},
+    placement::RULES_KEY,
+    rpc::Existing,
     tenant::Refusal,
     token::TokenScope,
 };
-use ipfs_cluster_runtime::env::wall_clock;
 
 use crate::{
     content_argument::{CONCURRENT_PATHS_MAX, parse_content, resolve},
@@ -32,7 +35,7 @@ const LINES_PER_SLICE: usize = 128;
 struct ParsedLine {
     number: u64,
     cid: String,
-    change: Result<PinChange, ApiError>,
+    change: Result<BulkChange, ApiError>,
 }
 
 /// Parameters that concern all lines.
@@ -41,9 +44,52 @@ struct LineDefaults {
     restore: bool,
     /// Whether the lines only raise existing pins.
     raise: bool,
+    keep_rules: bool,
+    /// List whose claims the lines change.
+    list: Option<ListId>,
 }
 
 impl LineDefaults {
+    fn of(request: &ApiRequest) -> Result<Self, ApiError> {
+        let query = &request.query;
+        let flag = |name| query.bool(name, false).map_err(ApiError::bad_request);
+        let text = |name| Some(query.get(name).to_owned()).filter(|text| !text.is_empty());
+        if query.get("list").len() > NAME_BYTES_MAX {
+            return Err(ApiError::bad_request(format!(
+                "parameter list invalid: use at most {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(Self {
+            options: PinOptions::from_query(query, request.cluster.now())
+                .map_err(ApiError::bad_request)?,
+            restore: flag("restore")?,
+            raise: flag("raise")?,
+            keep_rules: flag("keep-rules")?,
+            list: text("list").map(|name| ListId {
+                name,
+                file: text("list-file"),
+            }),
+        })
+    }
+
+    fn check(&self, request: &ApiRequest) -> Result<(), ApiError> {
+        if self.restore && request.cluster.is_limited() {
+            return Err(ClusterError::Tenant(Refusal::Denied(
+                "tenants cannot restore backups".to_owned(),
+            ))
+            .into());
+        }
+        request.require_scope(self.required_scope())?;
+        if self.options.pin_update.is_some() {
+            let message = "parameter pin-update invalid: it is not possible with several pins";
+            return Err(ApiError::new(
+                StatusCode::BAD_REQUEST,
+                Reason::new(message, "use POST /pins/CID"),
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns the scope that the request requires. A restore can write pins of all types.
     fn required_scope(&self) -> TokenScope {
         match self.restore {
@@ -62,26 +108,8 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         if_absent: flag("if-absent")?,
         dry_run: flag("dry-run")?,
     };
-    let options = PinOptions::from_query(&request.query, wall_clock());
-    let defaults = LineDefaults {
-        options: options.map_err(ApiError::bad_request)?,
-        restore: flag("restore")?,
-        raise: flag("raise")?,
-    };
-    if defaults.restore && request.cluster.is_limited() {
-        return Err(ClusterError::Tenant(Refusal::Denied(
-            "tenants cannot restore backups".to_owned(),
-        ))
-        .into());
-    }
-    request.require_scope(defaults.required_scope())?;
-    if defaults.options.pin_update.is_some() {
-        let message = "parameter pin-update invalid: it is not possible with several pins";
-        return Err(ApiError::new(
-            StatusCode::BAD_REQUEST,
-            Reason::new(message, "use POST /pins/CID"),
-        ));
-    }
+    let defaults = LineDefaults::of(&request)?;
+    defaults.check(&request)?;
     let body = request.read_body_up_to(BULK_BYTES_MAX).await?;
     let lines = parse_lines(&request.cluster, &body, &defaults).await?;
     drop(body);
@@ -99,16 +127,26 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     for line in lines {
         match line.change {
             Ok(change) => {
-                changed_lines.push((line.number, line.cid, change.cid()));
+                changed_lines.push((line.number, line.cid, change.change.cid()));
                 changes.push(change);
             }
             Err(e) => failures.add(line.number, line.cid, e).await,
         }
     }
-    let outcome = request.cluster.change_pins(changes, bulk).await?;
+    let outcome;
+    (outcome, result.replaced) = request.cluster.apply_bulk(changes, bulk).await?;
     for (effect, (number, text, cid)) in outcome.results.into_iter().zip(changed_lines) {
         match effect {
-            Ok(effect) => count(&mut result, effect, &cluster, (number, text, cid)).await,
+            Ok(effect) => {
+                count(
+                    &mut result,
+                    effect,
+                    &cluster,
+                    &defaults,
+                    (number, text, cid),
+                )
+                .await
+            }
             Err(e) => failures.add(number, text, e.into()).await,
         }
     }
@@ -129,6 +167,7 @@ async fn count(
     result: &mut BulkResult,
     effect: ChangeEffect,
     cluster: &Cluster,
+    defaults: &LineDefaults,
     (number, text, cid): (u64, String, Cid),
 ) {
     match effect {
@@ -137,12 +176,9 @@ async fn count(
     }
     result.raised += u64::from(effect == ChangeEffect::Raised);
     if effect == ChangeEffect::Kept
-        && let Ok(UnpinPlan::Kept(keeper) | UnpinPlan::Refused(keeper)) =
-            cluster.unpin_plan(cid).await
+        && let Ok(Some(keeper)) = cluster.keeper(cid, defaults.list.clone()).await
     {
-        result
-            .kept
-            .push(KeptLine::new(number, text, (*keeper).into()));
+        result.kept.push(KeptLine::new(number, text, keeper.into()));
     }
 }
 
@@ -246,13 +282,34 @@ fn to_change(
     cid: Cid,
     line: BulkLine,
     defaults: &LineDefaults,
-) -> Result<PinChange, ApiError> {
+) -> Result<BulkChange, ApiError> {
+    let list = defaults.list.clone();
     if line.unpin {
-        return Ok(PinChange::Unpin(cid));
+        return Ok(BulkChange {
+            list,
+            ..PinChange::Unpin(cid).into()
+        });
     }
-    let pin = line.into_pin(cid, &defaults.options);
-    Ok(match cluster.pin_change(pin, defaults.restore)? {
+    let line = line.into_pin(cid, &defaults.options);
+    let has_rules = line
+        .pin
+        .metadata
+        .as_ref()
+        .is_some_and(|metadata| metadata.contains_key(RULES_KEY));
+    let existing = match defaults.keep_rules && !has_rules {
+        true => cluster.keeping_rules((
+            line.pin.replication_factor_min,
+            line.pin.replication_factor_max,
+        )),
+        false => Existing::Replace,
+    };
+    let change = match cluster.pin_change(line, defaults.restore)? {
         PinChange::Pin(spec) if defaults.raise => PinChange::Raise(spec),
         change => change,
+    };
+    Ok(BulkChange {
+        change,
+        existing,
+        list,
     })
 }

@@ -20,6 +20,7 @@ mod pins;
 mod sites;
 mod tenants;
 mod tokens;
+mod trash;
 mod verify;
 
 use http::{HeaderValue, StatusCode};
@@ -36,6 +37,7 @@ use ipfs_cluster_protocol::{
         content::ContentEntry,
         copies::PinCopies,
         deny::{DenyCheck, DenyRequest, DenyResult, DenylistInfo},
+        edit::PinChanges,
         event::Event,
         explain::PinExplanation,
         health::{Alert, Metric, RepairReport},
@@ -51,6 +53,7 @@ use ipfs_cluster_protocol::{
         status::GlobalPinInfo,
         tenant::{TenantInfo, TenantSettings},
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
+        trash::{TrashEntry, TrashInfo, TrashReport},
         verify::Verification,
     },
     export::ExportedPin,
@@ -63,8 +66,9 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS,
-    KEEP, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK, SELECTION,
-    SITE_REMOVAL, STATUS, TENANT_REMOVAL, UPLOAD, VERIFY, VERSIONS,
+    KEEP, KEEP_RULES, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK,
+    SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UPLOAD,
+    VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -180,6 +184,21 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     DELETE "/keys/{label}" Admin, tenants => names::remove_key(r).await;
         "keyRemove", "Delete a key with its name",
         json::<NameInfo>(), errors(&[400, 404, 500, 503]);
+    GET "/trash" Read, tenants => trash::list(r).await;
+        "trash", "List removed pins, the newest first", parameters(&[TRASH, TRASH_LIST]),
+        lines::<TrashEntry>(), errors(&[400, 500, 503]);
+    GET "/trash/info" Read, tenants => trash::info(r).await;
+        "trashInfo", "Return the size of the trash", parameters(&[READ]), json::<TrashInfo>(),
+        errors(&[400, 409, 500, 503]);
+    POST "/trash/restore" Pin, tenants => trash::restore(r).await;
+        "trashRestore", "Bring back removed pins, and tell which content is still there",
+        parameters(&[TRASH, TRASH_CHANGE]), lines::<TrashReport>(), errors(&[400, 500, 503]);
+    POST "/trash/empty" Admin, tenants => trash::empty(r).await;
+        "trashEmpty", "Give up removed pins", parameters(&[TRASH, TRASH_CHANGE]),
+        lines::<TrashReport>(), errors(&[400, 500, 503]);
+    GET "/synced" Read, tenants => pins::synced(r).await;
+        "syncedPins", "List the pins of a synced list, with the options of the list",
+        parameters(&[LIST]), lines::<Pin>(), errors(&[500, 503]);
     GET "/catalogs" Read => ok(&Catalogs::of(&r.cluster).list().await);
         "catalogs", "List the catalogs for followers", json::<Vec<CatalogInfo>>();
     POST "/catalogs/{name}" Admin => catalogs::create(r).await;
@@ -225,7 +244,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[STATUS, DETAILS, SELECTION, ORDER, LOCAL, READ]),
         lines::<ListedPin>(), position(), errors(&[400, 409, 500, 503]);
     POST "/pins" Pin, tenants => bulk::change_pins(r).await;
-        "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, PIN]),
+        "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, LIST, KEEP_RULES, PIN]),
         body_lines::<BulkLine>(), json::<BulkResult>(), position(), errors(&[400, 500, 503]);
     GET "/backup" Admin => backup::pins(r).await;
         "backup", "Return all pins as of one log index", parameters(&[READ]),
@@ -239,6 +258,9 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/pins/{hash}" Read, like_go, tenants => pins::status(r).await;
         "status", "Return the status of a CID on all peers", parameters(&[LOCAL, READ]),
         json::<GlobalPinInfo>(), position(), errors(&[400, 404, 409, 500, 503]);
+    POST "/pins/{hash}/options" Pin, tenants => pins::edit(r).await;
+        "pinSet", "Change only the named options of a pin", body::<PinChanges>(), json::<Pin>(),
+        position(), errors(&[400, 404, 409, 410, 500, 503]);
     GET "/pins/{hash}/explain" Read => pins::explain(r).await;
         "explain", "Explain why a pin is not replicated", parameters(&[READ]),
         json::<PinExplanation>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
@@ -248,10 +270,10 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         lines::<ClaimInfo>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
     POST "/pins/{hash}" Pin, like_go, tenants => pins::pin(r).await;
         "pin", "Pin a CID",
-        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
+        parameters(&[PIN, KEEP_RULES]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     POST "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::pin_path(r).await;
         "pinPath", "Resolve an IPFS path and pin the result",
-        parameters(&[PIN]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
+        parameters(&[PIN, KEEP_RULES]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/pins/{hash}" Pin, like_go, tenants => pins::unpin(r).await;
         "unpin", "Unpin a CID; status 409 if only other owners have claims",
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);

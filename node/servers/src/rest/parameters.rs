@@ -104,11 +104,36 @@ parameters! {
     CONTENT {
         "arg", RequiredText, "CID, `/ipfs/CID/…` or `/ipns/NAME/…`.";
     }
+    /// Rows of the trash.
+    TRASH {
+        "cids", Text, "CIDs, separated by commas.";
+        "name", Text, "Exact name of the pins.";
+        "name-prefix", Text, "First characters of the names.";
+        "name-contains", Text, "Any part of the names, in upper or lower case.";
+        "meta", Metadata, "Metadata of the pins, as meta-KEY=VALUE.";
+        "since", Text, "Earliest removal: a time, a date in UTC, or a duration before now.";
+        "until", Text, "Latest removal, in the same forms.";
+        "reason", Choice(&["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant"]),
+            "Cause of the removal.";
+    }
+    TRASH_LIST {
+        "limit", Integer, "Maximum number of rows. Default: all.";
+    }
+    TRASH_CHANGE {
+        "all", Boolean, "Permit a request without a condition. Default: false.";
+    }
+    LIST {
+        "list", Text, "Name of a synced list. Pins and unpins then concern only its claims.";
+    }
+    KEEP_RULES {
+        "keep-rules", Boolean, "Without rules, keep those of an existing pin. Default: false.";
+    }
     /// Effect of a bulk request.
     BULK {
         "if-absent", Boolean, "Leave existing pins unchanged. Default: false.";
         "raise", Boolean, "Never weaken the options of existing pins, and raise weaker ones, also \
             with if-absent. Default: false.";
+        "list-file", Text, "Path that tells lists with the same name apart.";
         "dry-run", Boolean, "Report the changes without making them. Default: false.";
         "restore", Boolean, "Keep the allocations, timestamps and requests in the lines, and \
             permit all pin types.";
@@ -127,8 +152,9 @@ parameters! {
     DEPLOY {
         "deploy", Text, "Host of a website. The upload stays for one hour, unless it becomes a \
             version of this website.";
-        "raise", Boolean, "Keep name and rules of the operator's existing pin, and only raise its other \
-            options. No effect with deploy. Default: false.";
+        "raise", Boolean, "Also keep the name and the metadata of an existing pin. Default: false.";
+        "replace", Boolean, "Replace the options of an existing pin, even by weaker ones. No effect \
+            with deploy or raise. Default: false.";
     }
     PREVIEW {
         "expire-in", Text, "Time after which the preview ends, at most 90d. Default: 7d.";
@@ -175,6 +201,8 @@ parameters! {
             `region=eu:1,region=us:1`. Sets the metadata `placement-on`.";
         "max-size", Text, "Maximum size of the content, such as 500MB. Sets the metadata \
             `placement-max-size`.";
+        "min-lifetime", Text, "Duration from which the client has computed expire-at. Corrects a slow \
+            clock of the client.";
         "expire-at", Time, "Time at which the cluster removes the pin.";
         "expire-in", Text, "Duration after which the cluster removes the pin, such as 1h30m. \
             Minimum: 1s.";

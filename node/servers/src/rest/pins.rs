@@ -9,6 +9,7 @@ use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, WAIT_MAX},
+        edit::PinChanges,
         pin::{Pin, PinOptions},
         selection::is_selection,
         status::{PinTypeFilter, StatusFilter},
@@ -18,7 +19,6 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limits::PINS_CIDS_MAX,
 };
-use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 
 use super::lists;
@@ -120,19 +120,47 @@ pub(super) async fn explain(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 fn pin_options(request: &ApiRequest) -> Result<PinOptions, ApiError> {
-    PinOptions::from_query(&request.query, wall_clock()).map_err(ApiError::bad_request)
+    PinOptions::from_query(&request.query, request.cluster.now()).map_err(ApiError::bad_request)
 }
 
 pub(super) async fn pin(request: ApiRequest) -> Result<Response, ApiError> {
     let (cid, options) = (request.cid().await?, pin_options(&request)?);
-    let (pin, commit) = request.cluster.pin(cid, options).await?;
+    pin_cid(request, cid, options).await
+}
+
+async fn pin_cid(request: ApiRequest, cid: Cid, options: PinOptions) -> Result<Response, ApiError> {
+    let (pin, commit) = match request
+        .query
+        .bool("keep-rules", false)
+        .map_err(ApiError::bad_request)?
+    {
+        true => request.cluster.pin_keeping_rules(cid, options).await?,
+        false => request.cluster.pin(cid, options).await?,
+    };
     written(&Pin::from_submitted(&pin), commit)
+}
+
+pub(super) async fn edit(mut request: ApiRequest) -> Result<Response, ApiError> {
+    let changes: PinChanges = request.read_json().await?;
+    let edit = changes
+        .into_edit(request.cluster.now())
+        .map_err(ApiError::bad_request)?;
+    let (pin, commit) = request.cluster.edit_pin(request.cid().await?, edit).await?;
+    written(&Pin::from(&pin), commit)
+}
+
+pub(super) async fn synced(request: ApiRequest) -> Result<Response, ApiError> {
+    let pins = request
+        .cluster
+        .synced_pins(request.query.get("list").to_owned())
+        .await?;
+    Ok(response::json_lines(pins.map(|pin| Ok(Pin::from(&pin?))).boxed()).await)
 }
 
 pub(super) async fn pin_path(request: ApiRequest) -> Result<Response, ApiError> {
     let (path, options) = (request.ipfs_path()?, pin_options(&request)?);
-    let (pin, commit) = request.cluster.pin_path(path, options).await?;
-    written(&Pin::from_submitted(&pin), commit)
+    let cid = request.cluster.resolve(path).await?;
+    pin_cid(request, cid, options).await
 }
 
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {

@@ -214,6 +214,7 @@ fn on_claims() -> Vec<ClaimCommand> {
             upload: 3,
             root: spec(),
             parts: 4,
+            if_rev: None,
         },
         ClaimCommand::AdoptParts {
             root: cid(1),

@@ -12,7 +12,9 @@ impl Candidates {
     }
 
     /// Returns whether the rules permit a copy on a peer.
-    pub(crate) fn permit(&self, rules: &Rules, peer: &PeerId) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn permit(&self, rules: &Rules, peer: &PeerId) -> bool {
         rules.is_empty() || rules.permit(self.tags(peer))
     }
 

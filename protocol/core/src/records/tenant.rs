@@ -231,6 +231,7 @@ impl TenantAction {
     pub fn pinned_cid(&self) -> Option<&Cid> {
         match self {
             Self::Pin { pin, .. } => Some(&pin.spec.cid),
+            Self::Claim(ClaimCommand::Edit(cid, ..)) => Some(cid),
             _ => None,
         }
     }

@@ -209,6 +209,10 @@ impl EntryRun<'_> {
     fn check_and_execute(&mut self, command: &SessionCommand) -> Result<Outcome, CommandError> {
         let SessionCommand { session, command } = command;
         self.check_feature_level(command)?;
+        let (command, remover) = match command {
+            Command::Removal(remover, inner) => (&**inner, Some(remover)),
+            command => (command, None),
+        };
         self.check_origin(session, command)?;
         if let Some(rev) = self.sessions.check(&self.tx, session)? {
             self.report_pin(command)?;
@@ -216,6 +220,7 @@ impl EntryRun<'_> {
         }
         let rev = self.header.rev.next();
         let before = changes_view(command).then(|| self.view());
+        self.context(rev).prepare_removal(command, remover);
         let mut changed = self.execute(command, rev)?;
         self.context(rev).follow_pins()?;
         if !self.effects.changed.is_empty()
@@ -382,6 +387,9 @@ impl EntryRun<'_> {
             Command::Tenant(tenant, action) => {
                 context.act_for_tenant(tenant, action)?;
                 return Ok(Vec::new());
+            }
+            Command::Removal(..) => {
+                return Err(Rejection::LimitExceeded("nested removal".into()).into());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,
             Command::RaiseEpoch { epoch } => self.header.raise_epoch(*epoch)?,

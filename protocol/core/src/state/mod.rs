@@ -6,6 +6,7 @@
 //!                  ├─ members    members of the cluster
 //!                  ├─ pins       pins and allocations ── index: name, metadata, expiry
 //!                  ├─ claims     owners of the pins, versions of websites
+//!                  ├─ trash      ended claims
 //!                  ├─ requests   requests of the Pinning Service API
 //!                  ├─ records    tokens, websites, names and rules
 //!                  └─ header     revision, log time, epoch, feature level, hash
@@ -35,6 +36,8 @@ pub mod restore;
 pub(crate) mod rows;
 pub mod search;
 pub(crate) mod sessions;
+#[doc(hidden)]
+pub mod trash;
 pub mod tx;
 
 pub use apply::{EntryResult, PinChange, apply};

@@ -23,6 +23,7 @@ use super::{
     tx::{PinSet, StateTx, StoreError, Table},
 };
 use crate::{
+    claim::Owner,
     command::{IfRev, LEVEL_COPIES, LEVEL_LONG_NAMES, LEVEL_SIZES, LearnedSize, Rejection},
     event::{EventType, StateEvent},
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
@@ -63,6 +64,7 @@ pub(crate) struct Effects {
     pub(crate) changed: Vec<PinSeq>,
     /// Removed pins and changed roots, on which claims of other pins may depend.
     pub(crate) followed: Vec<Cid>,
+    pub(crate) removing: Option<super::trash::Removing>,
 }
 
 impl CommandContext<'_> {
@@ -226,6 +228,7 @@ impl CommandContext<'_> {
         if row.claims.is_some() {
             return self.unpin_claims(seq, &row).map(|()| Vec::new());
         }
+        self.trash_claim(seq, &row, &Owner::Operator)?;
         Ok(self.remove_pin(seq, row, EventType::PinRemoved)?)
     }
 
@@ -239,6 +242,7 @@ impl CommandContext<'_> {
         if early && !is_injected(Mutation::ExpiryWithoutClockCheck) {
             return Err(Rejection::NotExpired.into());
         }
+        self.trash_claim(seq, &row, &Owner::Operator)?;
         Ok(self.remove_pin(seq, row, EventType::PinExpired)?)
     }
 

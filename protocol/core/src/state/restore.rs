@@ -50,6 +50,20 @@ pub struct SavedPin {
 }
 
 impl SavedPin {
+    /// Returns the options of the operator if their rules limit a claim with the factor -1. They have to return first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier_rules(&self) -> Option<&PinSpec> {
+        let is_everywhere = |spec: &PinSpec| spec.holders() == Holders::Everywhere;
+        let is_limited = !is_everywhere(&self.pin.spec)
+            && self.claims.iter().any(|claim| is_everywhere(&claim.spec));
+        if is_limited {
+            self.operator.as_ref()
+        } else {
+            None
+        }
+    }
+
     /// Divides a pin. Without claims, it belongs to the operator.
     #[must_use]
     pub fn new(mut pin: RestoredPin, mut claims: Vec<Claim>) -> Self {
@@ -205,6 +219,9 @@ fn restore_pin(
         written: &mut None,
         effects: &mut Effects::default(),
     };
+    if let Some(spec) = saved.earlier_rules() {
+        context.replace_pin(spec, &allocations, IfRev::Any, &[])?;
+    }
     if !saved.claims.is_empty() {
         context.add_claims(&saved.claims, &allocations, IfRev::Any, false)?;
     }

@@ -70,6 +70,8 @@ macro_rules! define_all_tables {
             ClaimIndex = 17, "claim_index";
             /// Name of a tenant → its usage.
             Usage = 20, "usage";
+            /// Ended claims with their index and their counts.
+            Trash = 22, "trash";
             $($records)*
         }
     };

@@ -20,6 +20,7 @@ const OPEN: &str = "add allocation allocations contentList contentRead contentSt
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
+    pinSet syncedPins trash trashEmpty trashInfo trashRestore \
     cat dag/export dag/get dag/import get ls pin/add pin/ls pin/rm pin/update";
 /// Operations that the token for one site may call.
 const OPEN_TO_SITES: &str =

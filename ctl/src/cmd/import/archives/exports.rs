@@ -7,6 +7,7 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
+    pin_list::Selection,
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -27,7 +28,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        backup::warn_of_catalogs,
+        backup::has_expired,
         bulk::{BulkAction, BulkJob, PinSource},
         export::scan_content,
         import::{
@@ -37,10 +38,7 @@ use crate::{
         list::Entry,
     },
     exit::CommandError,
-    output::{
-        table::printable,
-        units::{counted, now},
-    },
+    output::{table::printable, units::counted},
 };
 
 /// Options that select the peers of a pin: factors, preferred peers and rules.
@@ -61,7 +59,7 @@ fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
     let mut owners = saved.iter().map(|claim| claim.owner.kind.as_str());
-    if pin.expire_at.timestamp().is_some_and(|at| at <= now()) {
+    if has_expired(pin) {
         Some(LeftOut::Expired)
     } else if !saved.is_empty() && owners.all(|kind| matches!(kind, "upload" | "deployment")) {
         Some(LeftOut::Unfinished)
@@ -232,6 +230,7 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         export: &Export,
+        mut only: Selection,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let others = PinOptions {
@@ -268,11 +267,7 @@ impl CommandContext {
             let mut pins = Vec::new();
             for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
                 done += 1;
-                let selected = match &self.tenant {
-                    Some(tenant) => exported?.of_tenant(tenant),
-                    None => Some(exported?),
-                };
-                let Some(mut exported) = selected else {
+                let Some(mut exported) = only.apply(exported?) else {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
@@ -292,8 +287,10 @@ impl CommandContext {
             import.account.add_gap(0, problem, next);
         }
         drop(import);
-        // Earlier rules would reject the pins that the cluster had in spite of them.
-        self.import_records(job, export, account).await?;
+        if !only.has_cids() {
+            // Earlier rules would reject the pins that the cluster had in spite of them.
+            self.import_records(job, export, account).await?;
+        }
         Ok(true)
     }
 
@@ -306,18 +303,13 @@ impl CommandContext {
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
         let records = &mut export.backup.records.clone();
-        self.select_records(records)?;
+        self.prepare_records(records)?;
         if !records.summary.is_latest {
             let problem = format!("{} was written without a quorum", export.dir.display());
             let next = "the latest writes may be missing; export again if the old cluster recovers";
             account.add_gap(0, problem, next);
         }
-        let result = self.client.restore_records(records, options).await?;
-        let verb = if options.dry_run { "would be " } else { "" };
-        for (kind, count) in result.restored.iter().filter(|(_, count)| **count > 0) {
-            eprintln!("{} {verb}restored.", counted(*count, &printable(kind)));
-        }
-        warn_of_catalogs(&result.restored);
+        let result = self.restore_records(records, options).await?;
         let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {
             let records = counted(result.errors.len() as u64, "record");

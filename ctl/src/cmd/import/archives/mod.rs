@@ -5,6 +5,7 @@
 
 mod car_files;
 mod exports;
+mod only;
 mod upload;
 
 use std::{
@@ -15,16 +16,18 @@ use std::{
 
 use ipfs_cluster_ctl::files::{
     archives::is_archive,
-    export::{BACKUPS, MANIFEST, Manifest, is_named_by_export},
+    export::{
+        BACKUPS, Backup, MANIFEST, Manifest, export_of_backup, is_named_by_export, read_manifest,
+    },
 };
 
-use super::account::Account;
+pub(super) use self::only::OnlyFlags;
+use super::{
+    account::Account,
+    source::{ServerKind, Service},
+};
 use crate::{
-    cmd::{
-        CommandContext,
-        bulk::BulkJob,
-        export::{Backup, export_of_backup, read_manifest},
-    },
+    cmd::{CommandContext, bulk::BulkJob},
     exit::CommandError,
     output::units::counted,
 };
@@ -139,7 +142,8 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         paths: &mut Vec<PathBuf>,
-        has_services: bool,
+        services: &[(Service, ServerKind)],
+        only: &OnlyFlags,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (mut exports, mut cars) = (Vec::new(), Vec::new());
@@ -165,13 +169,15 @@ impl CommandContext {
             }
         }
         check_not_of_export(&cars, account)?;
+        let has_others = !services.is_empty() || !paths.is_empty() || !cars.is_empty();
+        let selections = only.select(self, &exports, has_others).await?;
         // Lists have better names than files.
-        let is_named = job.options.name.is_empty() && paths.is_empty() && !has_services;
+        let is_named = job.options.name.is_empty() && paths.is_empty() && services.is_empty();
         let imported = async {
             // The rules of an export could reject other content.
             let mut goes_on = self.import_car_files(job, &cars, is_named, account).await?;
-            for export in &exports {
-                goes_on = goes_on && self.import_export(job, export, account).await?;
+            for (export, only) in selections {
+                goes_on = goes_on && self.import_export(job, export, only, account).await?;
             }
             Ok(goes_on)
         };

@@ -22,17 +22,12 @@ use futures::{
 };
 use ipfs_cluster_ipfs::size::measure;
 use ipfs_cluster_protocol::{
-    api::{
-        add::{AddFormat, AddParams, AddedOutput},
-        overview::ReplicaClass,
-    },
+    api::add::{AddFormat, AddParams, AddedOutput},
     claim::Owner,
     content::Block,
     id::{Cid, PeerId},
-    pin::{Holders, Pin, PinSpec, PinType},
-    placement::RULES_KEY,
-    rpc::{ClaimRequest, WriteRequest},
-    state::query,
+    pin::{Holders, Pin, PinSpec},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
 };
 use parking_lot::Mutex;
 
@@ -44,7 +39,6 @@ use self::{
 use super::{
     Cluster, ClusterError,
     health::overview::METRICS_TIMEOUT,
-    leader::pin_writes::raised_by_import,
     pins::{Commit, rules::UploadSize},
 };
 
@@ -52,6 +46,9 @@ use super::{
 const SELECTIONS_MAX: usize = 3;
 /// Maximum number of roots of an upload that are pinned concurrently.
 const CONCURRENT_PINS: usize = 64;
+
+/// Usual treatment of an existing pin. The sender cannot know the CID before.
+const UPLOAD: Existing = Existing::RaiseByUpload { relabels: true };
 
 /// Root of uploaded content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,8 +127,7 @@ struct ReplicatedUpload {
     params: AddParams,
     /// Temporary owner of the roots, or `None` if they belong to the operator.
     owner: Option<Owner>,
-    /// Whether the options only raise an existing pin of the operator.
-    raises: bool,
+    existing: Existing,
     /// Selected peers. Empty if all members store the content.
     allocations: Vec<PeerId>,
     /// Number of copies that the response waits for.
@@ -146,57 +142,40 @@ struct ReplicatedUpload {
 }
 
 impl Cluster {
-    /// Starts an upload. `bytes` is the expected size, or 0 if it is unknown.
+    /// Starts an upload, which weakens no existing pin. `bytes` is the expected size, or 0 if it is unknown.
     pub async fn start_upload(
         &self,
         params: AddParams,
         bytes: u64,
     ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        self.start_upload_over(params, bytes, UPLOAD).await
+    }
+
+    /// Starts an upload with another treatment of an existing pin.
+    #[doc(hidden)]
+    pub async fn start_upload_over(
+        &self,
+        params: AddParams,
+        bytes: u64,
+        existing: Existing,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
         Ok(match params.shard && !self.is_limited() {
-            true => Box::new(self.start_sharded_upload(params).await?),
-            false => Box::new(self.start_replicated_upload(params, bytes, None).await?),
+            true => Box::new(self.start_sharded_upload(params, existing).await?),
+            false => Box::new(ReplicatedUpload {
+                existing,
+                ..Box::pin(self.start_replicated_upload(params, bytes, None)).await?
+            }),
         })
     }
 
-    /// Starts an upload that does not weaken the pin that the operator has at its end.
+    /// Starts an upload that also keeps the name and the metadata of an existing pin.
     pub async fn start_raising_upload(
         &self,
         params: AddParams,
         bytes: u64,
     ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        if params.shard {
-            return Err(ClusterError::invalid(
-                "an upload with raise can have no shards",
-            ));
-        }
-        let upload = self.start_replicated_upload(params, bytes, None).await?;
-        // A tenant chooses neither copies nor an expiry.
-        Ok(Box::new(ReplicatedUpload {
-            raises: !self.is_limited(),
-            ..upload
-        }))
-    }
-
-    /// Replaces the options of an upload by those of the operator's pin, raised to them. Returns whether
-    /// that pin has holders that the receivers of the upload must not displace.
-    async fn raise_existing(&self, spec: &mut PinSpec) -> Result<bool, ClusterError> {
-        self.wait_for_latest_writes().await?;
-        let PinSpec { cid, size, .. } = *spec;
-        let read = self.read_state(move |state| query::pin_by_cid(state, &cid));
-        if let Some(pin) = read.await?
-            && let Some(own) = pin
-                .operator_spec()
-                .filter(|own| own.pin_type == PinType::Data)
-        {
-            // Further rules could exclude holders.
-            spec.metadata.remove(RULES_KEY);
-            *spec = PinSpec {
-                size,
-                ..raised_by_import(own, spec)
-            };
-            return Ok(self.replicas().class_of(pin.seq) != Some(ReplicaClass::Unavailable));
-        }
-        Ok(false)
+        self.start_upload_over(params, bytes, Existing::RaiseByUpload { relabels: false })
+            .await
     }
 
     /// Starts the upload of a deployment. Its root gets a temporary claim without a name, which the
@@ -254,7 +233,7 @@ impl Cluster {
         let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
         let mut allocations = match spec.holders() {
             Holders::Allocated { .. } => {
-                let selected = self.select_receivers(&spec, bytes).await?;
+                let selected = Box::pin(self.select_receivers(&spec, bytes)).await?;
                 let silent = self.0.silent_peers.current(&self.0.net);
                 self.replace_peers(&spec, selected, &silent, bytes).await
             }
@@ -286,7 +265,7 @@ impl Cluster {
             size: UploadSize::new(&params.options)?.with_quota(quota),
             params,
             owner: None,
-            raises: false,
+            existing: UPLOAD,
             allocations,
             copies: if is_local {
                 1
@@ -471,11 +450,20 @@ impl ReplicatedUpload {
         if self.owner.is_some() {
             spec.name.clear();
         }
-        let keeps_holders = self.raises && Box::pin(self.cluster.raise_existing(&mut spec)).await?;
-        let holders = self.holders().filter(|_| !keeps_holders);
-        self.cluster
-            .pin_upload(self.owner.clone(), spec, holders)
-            .await
+        let cluster = &self.cluster;
+        // A tenant chooses neither copies nor an expiry.
+        let existing = match self.existing {
+            existing if !cluster.is_limited() => existing,
+            Existing::RaiseByUpload { relabels: false } => Existing::Raise,
+            _ => Existing::Replace,
+        };
+        if self.owner.is_some() || existing == Existing::Replace {
+            return cluster
+                .pin_upload(self.owner.clone(), spec, self.holders())
+                .await;
+        }
+        let intent = PinIntent::new(Claimant::Operator, spec, existing).stored_on(self.holders());
+        cluster.committed_pin(cluster.write(cluster.request_for(intent).await?).await?)
     }
 
     /// Pins roots on the peers that received the blocks, ends the upload, and waits for the copies.
@@ -509,7 +497,10 @@ impl ReplicatedUpload {
         let confirmed = pins.into_iter().map(|pinned| {
             async move {
                 let (pin, commit) = pinned?;
-                let copies = match self.raises && !self.params.local {
+                let copies = match self.owner.is_none()
+                    && !self.params.local
+                    && !self.cluster.is_limited()
+                {
                     true => self.cluster.awaited_copies(&pin.spec).await,
                     false => self.copies,
                 };

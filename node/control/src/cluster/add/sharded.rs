@@ -28,7 +28,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX, DAG_SEEN_MAX},
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
-    rpc::{ClaimRequest, Written},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, Written},
     state::query,
 };
 use tokio::{
@@ -59,6 +59,7 @@ const _: () = assert!(SHARD_LINKS_MAX * (CID_BYTES_MAX + 16) <= BLOCK_BYTES_MAX)
 /// pinned.
 #[derive(Debug)]
 pub(super) struct ShardedUpload {
+    existing: Existing,
     cluster: Cluster,
     size: UploadSize,
     params: AddParams,
@@ -143,6 +144,7 @@ impl Cluster {
     pub(super) async fn start_sharded_upload(
         &self,
         params: AddParams,
+        existing: Existing,
     ) -> Result<ShardedUpload, ClusterError> {
         self.check_not_fenced()?;
         let shard_bytes = match params.options.shard_size {
@@ -156,6 +158,7 @@ impl Cluster {
             renewed_at: Instant::now(),
         });
         Ok(ShardedUpload {
+            existing,
             claims,
             cluster: self.clone(),
             size: UploadSize::new(&params.options)?,
@@ -420,12 +423,15 @@ impl ShardedUpload {
 
         if let Some(claims) = &mut self.claims {
             meta.apply_placement()?;
-            let finish = ClaimCommand::FinishUpload {
+            let root = Claimant::ShardedRoot {
                 upload: claims.number,
-                root: Box::new(meta),
                 parts: claims.parts.len() as u64,
             };
-            last.index = claims.commit(finish).await?.index;
+            let finish = self
+                .cluster
+                .request_for(PinIntent::new(root, meta, self.existing))
+                .await?;
+            last.index = self.cluster.write(finish).await?.index;
             claims.parts.clear();
         }
         Ok(Uploaded {

@@ -3,6 +3,7 @@
 //! Most errors contain their hint, see [`ClusterError::hint`]. The hints in this module depend on
 //! the state of the cluster, so the peer that received the request creates them.
 
+use ipfs_cluster_ipfs::FREE_TRASH;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
@@ -128,7 +129,10 @@ pub(crate) fn limit_hint(
     let steps = by_key
         .iter()
         .map(|(key, peers)| raise_limit(key, &list(peers, "or")));
-    steps.reduce(|first, next| format!("{first}, or {next}"))
+    Some(format!(
+        "{}, or {FREE_TRASH}",
+        steps.reduce(|first, next| format!("{first}, or {next}"))?
+    ))
 }
 
 /// Returns the next step if too few peers can store `size` bytes for a rule.

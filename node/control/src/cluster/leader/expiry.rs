@@ -1,4 +1,4 @@
-//! Removes expired pins and previews while this peer leads.
+//! Removes expired pins, previews and rows of the trash while this peer leads.
 //!
 //! One command removes many pins. Clusters with an older member need a command for each pin.
 
@@ -13,9 +13,14 @@ use ipfs_cluster_protocol::{
     mutation::{Mutation, is_injected},
     rpc::WriteError,
     site::Site,
-    state::{StateHeader, StateRead, query},
+    state::{
+        StateHeader, StateRead, query,
+        trash::{self, Scan},
+    },
+    trash::{Disposal, KEPT_MS, ROWS_PER_COMMAND},
 };
 use ipfs_cluster_runtime::env::wall_clock;
+use tokio::time::Instant;
 
 use super::Leader;
 use crate::monitor::CLOCK_OFFSET_MAX_MS;
@@ -29,15 +34,26 @@ const CONCURRENT_COMMANDS: usize = 256;
 /// has to receive the clocks of the other members.
 const CLOCK_WARNING_AFTER: u32 = 60;
 
+/// Interval between two searches for expired rows of the trash.
+const TRASH_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of pages of one trash in such a search.
+const TRASH_PAGES_MAX: usize = 64;
+
 /// Removes expired pins every `interval`, at least every `CHECK_INTERVAL_MAX`.
 pub async fn run(leader: Leader, interval: Duration) {
     let mut ticks = tokio::time::interval(interval.min(CHECK_INTERVAL_MAX));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut unconfirmed_rounds = 0;
+    let (mut unconfirmed_rounds, mut swept_at) = (0, Instant::now());
     loop {
         ticks.tick().await;
         leader.remove_expired(&mut unconfirmed_rounds).await;
         leader.remove_ended_previews().await;
+        if leader.is_leader() && swept_at.elapsed() >= TRASH_INTERVAL {
+            if let Err(error) = Box::pin(leader.expire_trash()).await {
+                tracing::debug!(%error, "failed to expire trash");
+            }
+            swept_at = Instant::now();
+        }
     }
 }
 
@@ -48,7 +64,8 @@ impl Leader {
         if !self.is_leader() {
             return;
         }
-        let now = wall_clock();
+        let confirmed = self.0.monitor.earliest_time();
+        let now = confirmed.unwrap_or_else(wall_clock);
         let mut last_batch = Vec::new();
         loop {
             let read = move |state: &dyn StateRead| {
@@ -62,8 +79,7 @@ impl Leader {
             if expired.is_empty() || expired == last_batch {
                 return;
             }
-            let is_confirmed = self.0.monitor.clock_is_confirmed();
-            if !is_confirmed && !is_injected(Mutation::ExpiryWithoutClockCheck) {
+            if confirmed.is_none() && !is_injected(Mutation::ExpiryWithoutClockCheck) {
                 *unconfirmed_rounds = unconfirmed_rounds.saturating_add(1);
                 if *unconfirmed_rounds == CLOCK_WARNING_AFTER {
                     tracing::warn!(
@@ -92,13 +108,52 @@ impl Leader {
         }
     }
 
+    async fn expire_trash(&self) -> Result<(), WriteError> {
+        let Some(now) = self.0.monitor.earliest_time() else {
+            return Ok(());
+        };
+        for tenant in self.read_state(trash::owners).await? {
+            let mut scan = Scan::oldest_first(tenant.as_deref());
+            // The oldest row is rarely due.
+            for limit in [1].into_iter().chain([ROWS_PER_COMMAND; TRASH_PAGES_MAX]) {
+                let (rows, is_overfull);
+                let owner = tenant.clone();
+                let read = move |state: &dyn StateRead| {
+                    Ok((
+                        scan.page(state, limit)?,
+                        trash::is_overfull(state, owner.as_deref())?,
+                        scan,
+                    ))
+                };
+                (rows, is_overfull, scan) = self.read_state(read).await?;
+                let ids = Vec::from_iter(
+                    rows.iter()
+                        .filter(|row| row.remover.at.plus_ms(KEPT_MS) <= now)
+                        .map(|row| row.id),
+                );
+                if is_overfull || !ids.is_empty() {
+                    self.propose_internal(Command::Claim(ClaimCommand::Dispose(
+                        tenant.clone(),
+                        ids,
+                        Disposal::Expired,
+                    )))
+                    .await?;
+                } else if rows.last().is_none_or(|row| row.remover.at <= now) {
+                    // Only a row with the time of a wrong clock can precede expired ones.
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn remove_ended_previews(&self) {
         let (sites, now) = (
             self.0.consensus.records::<Site>().borrow().clone(),
-            wall_clock(),
+            self.0.monitor.earliest_time().unwrap_or_default(),
         );
         for site in sites.iter().filter(|site| site.has_ended(now)) {
-            if !self.is_leader() || !self.0.monitor.clock_is_confirmed() {
+            if !self.is_leader() {
                 return;
             }
             let command = ClaimCommand::EndPreview {

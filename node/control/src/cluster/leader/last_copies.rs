@@ -366,7 +366,11 @@ impl Leader {
 
     pub(super) async fn ask_for_copy(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Confirmation {
         match self.0.cluster.get().and_then(Weak::upgrade) {
-            Some(cluster) => Cluster(cluster, None).ask_for_copy(peer, seq, rev).await,
+            Some(cluster) => {
+                Cluster(cluster, None, None)
+                    .ask_for_copy(peer, seq, rev)
+                    .await
+            }
             None => Confirmation::Unknown("the peer stops".to_owned()),
         }
     }

@@ -6,10 +6,11 @@
 //! A cluster that an older version formed has a lower feature level. [`feature_level`] raises the
 //! level when every member supports it, or a client does with its first use of a newer feature.
 
-mod bulk;
-mod claims;
+pub(super) mod decision;
 pub mod expiry;
 pub mod feature_level;
+mod holders;
+mod intents;
 pub(crate) mod last_copies;
 mod maintenance;
 pub(super) mod pin_writes;
@@ -27,14 +28,17 @@ use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    command::{Command, LEVEL_TENANTS, Session},
+    claim::ClaimCommand,
+    command::{Command, LEVEL_TRASH, Session},
     hello,
     id::LogIndex,
     mutation::{Mutation, is_injected},
     name::Name,
+    pin::PinType,
     records::RecordChange,
-    rpc::{TenantWrite, WriteError, WriteRequest, Written},
+    rpc::{ClaimRequest, TenantWrite, WriteError, WriteRequest, Written},
     state::{StateHeader, StateRead, StoreError, query},
+    trash::{Removal, Remover},
 };
 use ipfs_cluster_runtime::{
     net::{Net, Protocol},
@@ -43,9 +47,11 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use self::pin_writes::PinWrite;
 use super::ClusterSettings;
-use crate::{monitor::Monitor, status::StatusTables};
+use crate::{
+    monitor::{CLOCK_OFFSET_MAX_MS, Monitor},
+    status::StatusTables,
+};
 
 /// Result of a request that the state already fulfills.
 const NOTHING_TO_WRITE: Written = Written {
@@ -144,51 +150,33 @@ impl Leader {
             self.check_disk()?;
             *self.0.pin_requested_at.lock() = Some(Instant::now());
         }
-        let command = match request {
-            WriteRequest::Pin { spec, holders } => {
-                return self
-                    .pin(session, *spec, holders, PinWrite::Operator, deadline)
-                    .await;
-            }
-            WriteRequest::Claim(request) => {
-                return Box::pin(self.claim(session, *request, deadline)).await;
-            }
-            WriteRequest::Tenant(tenant, write) => match *write {
-                TenantWrite::Pin(pin, holders) => {
-                    self.ensure_feature_level(LEVEL_TENANTS, deadline).await?;
-                    let spec = pin.spec.clone();
-                    return Box::pin(self.pin(
-                        session,
-                        spec,
-                        holders,
-                        PinWrite::Tenant(tenant, pin),
-                        deadline,
-                    ))
-                    .await;
-                }
-                TenantWrite::Action(action) => Command::Tenant(tenant, action),
-                _ => return Err(WriteError::invalid("unknown request; upgrade the leader")),
+        let (request, remover) = match request {
+            WriteRequest::Claim(claim) => match *claim {
+                ClaimRequest::Removal(remover, request) => (*request, Some(remover)),
+                claim => (WriteRequest::Claim(claim.into()), None),
             },
-            WriteRequest::Update {
-                from,
-                to,
-                name,
-                expire_at,
-            } => {
-                let update = self.update(session, from, to, name, expire_at, deadline);
-                return update.await;
-            }
-            WriteRequest::Unpin { cid } => return self.unpin(session, cid, deadline).await,
-            WriteRequest::PinIfAbsent { spec } => {
-                return self.pin_if_absent(session, *spec, deadline).await;
-            }
-            WriteRequest::RestorePin { pin, overwrite } => {
-                let restored = self.restore_pin(session, *pin, overwrite, deadline);
-                return restored.await;
-            }
-            WriteRequest::AddRequest { id, spec, replaces } => {
-                let add = self.add_request(session, id, *spec, replaces, deadline);
-                return add.await;
+            request => (request, None),
+        };
+        let pin = async |request| {
+            let intent = Box::pin(self.intent(request, deadline)).await?;
+            Box::pin(self.write_pin(session.clone(), intent, deadline)).await
+        };
+        let command = match request {
+            WriteRequest::Pin { .. }
+            | WriteRequest::Update { .. }
+            | WriteRequest::PinIfAbsent { .. }
+            | WriteRequest::RestorePin { .. }
+            | WriteRequest::AddRequest { .. } => return pin(request).await,
+            WriteRequest::Claim(claim) => match *claim {
+                ClaimRequest::Command(command) => Command::Claim(command),
+                claim => return pin(WriteRequest::Claim(claim.into())).await,
+            },
+            WriteRequest::Tenant(tenant, write) => match *write {
+                TenantWrite::Action(action) => Command::Tenant(tenant, action),
+                write => return pin(WriteRequest::Tenant(tenant, write.into())).await,
+            },
+            WriteRequest::Unpin { cid } => {
+                return self.unpin(session, cid, remover, deadline).await;
             }
             WriteRequest::RemovePeer { peer, drain } => {
                 return self.remove_member(session, peer, drain, deadline).await;
@@ -233,8 +221,59 @@ impl Leader {
         // Older members cannot decode the command and would stop.
         self.ensure_feature_level(command.feature_level(), deadline)
             .await?;
-        let committed = self.0.consensus.propose(session, command, deadline);
-        Ok(committed.await?.into())
+        if let Command::Claim(ClaimCommand::EndAll(cid)) = command {
+            let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+            let root = pin.await?.filter(|pin| pin.spec.pin_type == PinType::Meta);
+            if let Some(list) = root.and_then(|root| root.spec.related_cid) {
+                Box::pin(self.prepare_root_unpin(list, deadline)).await?;
+            }
+        }
+        let Committed { index, pin, .. } =
+            self.propose(session, command, remover, deadline).await?;
+        Ok(Written { index, pin })
+    }
+
+    /// Proposes a command. One that ends claims gets its sender and time for the trash.
+    async fn propose(
+        &self,
+        session: Session,
+        mut command: Command,
+        remover: Option<Remover>,
+        deadline: Instant,
+    ) -> Result<Committed, WriteError> {
+        if let Some(reason) = Removal::of(&command)
+            && self.has_level(LEVEL_TRASH).await?
+        {
+            let now = match reason {
+                Removal::Expiry => self
+                    .0
+                    .monitor
+                    .earliest_time()
+                    .unwrap_or(self.0.monitor.corrected_clock()),
+                _ => self.0.monitor.latest_time(),
+            };
+            let mut remover = remover.unwrap_or_default();
+            // The client selects its rows by the clock of the origin, so that counts unless it is slow.
+            if remover.at.plus_ms(CLOCK_OFFSET_MAX_MS) < now {
+                remover.at = now;
+            }
+            command = Command::Removal(remover, command.into());
+        }
+        self.0.consensus.propose(session, command, deadline).await
+    }
+
+    /// Returns whether the state of this peer has a feature level. Works on any peer.
+    pub(crate) async fn has_level(&self, level: u32) -> Result<bool, WriteError> {
+        let known = &self.0.feature_level;
+        if known.load(Ordering::Relaxed) < level {
+            known.fetch_max(
+                Box::pin(self.read_state(StateHeader::load))
+                    .await?
+                    .feature_level,
+                Ordering::Relaxed,
+            );
+        }
+        Ok(known.load(Ordering::Relaxed) >= level)
     }
 
     /// Returns an error if the disk of this peer is full. The remaining space is for the commands that
@@ -256,7 +295,8 @@ impl Leader {
         let consensus = &self.0.consensus;
         let number = consensus.sessions().next();
         let deadline = Instant::now() + self.0.settings.write_timeout;
-        consensus.propose(number.session(), command, deadline).await
+        self.propose(number.session(), command, None, deadline)
+            .await
     }
 
     /// Reads the state of this peer.

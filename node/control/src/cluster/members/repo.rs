@@ -1,6 +1,6 @@
 //! Garbage collection and size of the members' IPFS repositories.
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ipfs::{GcEvent, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
@@ -33,6 +33,7 @@ impl Cluster {
                     keys: Vec::new(),
                     error: call_error(failed),
                     spared: SparedBlocks::default(),
+                    trash_blocks: None,
                 },
             };
             all.peer_map.insert(member.peer, collected);
@@ -42,6 +43,23 @@ impl Cluster {
 
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
+        // The embedded node spares such blocks itself.
+        if !self.0.ipfs.has_member_source() {
+            self.wait_for_latest_writes().await?;
+            // A node that does not respond lacks no block.
+            self.0.ipfs.repo_stat().await?;
+            // A pin that no peer has ever completed would prevent collections for good.
+            let mut once_whole = self
+                .endangered_pins()
+                .try_filter(|pin| std::future::ready(!pin.spec.needs_size()));
+            if let Some(pin) = once_whole.try_next().await? {
+                return Err(ClusterError::invalid(format!(
+                    "refused to collect garbage: the IPFS node has blocks of {}, which lacks copies \
+                     elsewhere; wait for these copies, or unpin it",
+                    pin.spec.cid
+                )));
+            }
+        }
         let mut collected = self.0.ipfs.repo_gc().await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
@@ -49,6 +67,7 @@ impl Cluster {
             keys: Vec::new(),
             error: String::new(),
             spared: SparedBlocks::default(),
+            trash_blocks: None,
         };
         let mut bytes = 0;
         while let Some(next) = collected.next().await {
@@ -70,6 +89,7 @@ impl Cluster {
             }
         }
         own.spared = self.0.ipfs.spared_blocks();
+        own.trash_blocks = Some(self.0.ipfs.collected_trash()).filter(|blocks| *blocks > 0);
         Ok(own)
     }
 

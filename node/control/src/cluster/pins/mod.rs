@@ -4,6 +4,8 @@ pub(super) mod backup;
 pub(super) mod bulk;
 mod claims;
 mod copies;
+mod edits;
+mod older_leader;
 pub(super) mod pin_requests;
 mod request_lists;
 pub(super) mod rules;

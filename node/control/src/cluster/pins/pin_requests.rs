@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
         time::Time,
     },
     claim::ClaimCommand,
+    claim::Owner,
     id::MemberNo,
     limits,
     pin::{Pin, PinType},
@@ -91,7 +92,12 @@ impl ListedRequest {
 
     /// Returns `None` if only websites, names or updates keep the pin.
     pub(crate) fn of_pin(pin: Pin) -> Option<Self> {
-        let spec = pin.operator_spec()?;
+        let is_listed = pin
+            .claims
+            .iter()
+            .flat_map(|all| &all.owners)
+            .any(|owner| matches!(owner, Owner::List(..)));
+        let spec = pin.operator_spec().or(is_listed.then_some(&pin.spec))?;
         Some(Self {
             key: PinRequestKey::Cid(spec.cid),
             created: PinRequestId::new(pin.submitted_at, MemberNo(0)).created_at_for(pin.seq),

@@ -84,7 +84,18 @@ impl Cluster {
     #[must_use]
     pub fn limited(&self, limits: &Limits) -> Self {
         let is_limited = *limits != Limits::default();
-        Self(self.0.clone(), is_limited.then(|| Arc::new(limits.clone())))
+        Self(
+            self.0.clone(),
+            is_limited.then(|| Arc::new(limits.clone())),
+            self.2.clone(),
+        )
+    }
+
+    /// Names the token or user for which this handle acts. The trash records it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_by(self, user: Option<&str>) -> Self {
+        Self(self.0, self.1, user.map(Arc::from))
     }
 
     /// Returns the tenant for which this handle acts.

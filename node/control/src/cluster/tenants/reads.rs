@@ -74,7 +74,12 @@ impl PinList {
 
 impl Cluster {
     /// Returns a shared pin with the options and the time of one claim.
-    pub(super) fn with_own_options(&self, mut pin: Pin, mut own: PinSpec, since: Timestamp) -> Pin {
+    pub(in crate::cluster) fn with_own_options(
+        &self,
+        mut pin: Pin,
+        mut own: PinSpec,
+        since: Timestamp,
+    ) -> Pin {
         if pin.spec.replication == Replication::Everywhere
             && own.replication != pin.spec.replication
         {

@@ -9,13 +9,13 @@ use ipfs_cluster_protocol::{
     pin::{PinMode, PinSpec},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestKey,
-    rpc::{ClaimRequest, TenantWrite, WriteRequest, Written},
+    rpc::{ClaimRequest, Existing, Peers, TenantWrite, WriteRequest, Written},
     state::query,
     tenant::{Refusal, TenantAction, WantedPin},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
-use crate::cluster::{Cluster, ClusterError, leader::pin_writes::raised_by_import};
+use crate::cluster::{Cluster, ClusterError};
 
 fn unsupported(option: &str) -> ClusterError {
     Refusal::Option(format!("only the operator can use {option}")).into()
@@ -34,17 +34,18 @@ fn check_spec(spec: &PinSpec) -> Result<(), ClusterError> {
     }
 }
 
-fn pin_write(
-    mut pin: WantedPin,
-    holders: Option<Vec<PeerId>>,
-) -> Result<TenantWrite, ClusterError> {
+fn pin_write(pin: WantedPin, holders: Option<Vec<PeerId>>) -> Result<TenantWrite, ClusterError> {
+    Ok(TenantWrite::Pin(checked(pin)?, holders))
+}
+
+fn checked(mut pin: WantedPin) -> Result<Box<WantedPin>, ClusterError> {
     check_spec(&pin.spec)?;
     (
         pin.spec.shard_size,
         pin.spec.pin_update,
         pin.spec.related_cid,
     ) = (0, None, None);
-    Ok(TenantWrite::Pin(Box::new(pin), holders))
+    Ok(Box::new(pin))
 }
 
 impl Cluster {
@@ -124,7 +125,7 @@ impl Cluster {
         let request = self.within_limits(request).await?;
         let wanted = match &request {
             WriteRequest::Tenant(_, write) => match &**write {
-                TenantWrite::Pin(pin, _) => Some(pin.spec.clone()),
+                TenantWrite::Raise(pin, _) | TenantWrite::Pin(pin, _) => Some(pin.spec.clone()),
                 _ => None,
             },
             _ => None,
@@ -190,26 +191,13 @@ impl Cluster {
                 Ok(TenantWrite::Action(TenantAction::Name(id, *change)))
             }
             WriteRequest::Claim(claim) => match *claim {
-                ClaimRequest::Raise(wanted) => {
-                    let own = self.seen_pin(wanted.cid).await?.map(|seen| seen.pin.spec);
-                    let mut spec =
-                        own.map_or_else(|| wanted.clone(), |own| raised_by_import(&own, &wanted));
-                    // The requested options have the rules of the configuration.
-                    spec.metadata.extend(
-                        wanted
-                            .metadata
-                            .into_iter()
-                            .filter(|(key, _)| key == RULES_KEY),
-                    );
-                    pin_write(
-                        PinSpec {
-                            expire_at: wanted.expire_at,
-                            ..spec
-                        }
-                        .into(),
-                        None,
-                    )
-                }
+                ClaimRequest::Pin(intent) => match (intent.existing, intent.peers) {
+                    (Existing::Raise, peers) => {
+                        Ok(TenantWrite::Raise(checked(intent.spec.into())?, peers))
+                    }
+                    (_, Peers::Stored(holders)) => pin_write(intent.spec.into(), Some(holders)),
+                    _ => pin_write(intent.spec.into(), None),
+                },
                 ClaimRequest::Upload {
                     owner: Owner::Deployment(host),
                     spec,

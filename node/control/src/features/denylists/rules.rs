@@ -209,7 +209,7 @@ pub async fn set(
     Ok(DenyResult { changed, unpinned })
 }
 
-/// Adds rules, and removes the pins of their CIDs with all claims.
+/// Adds rules, and removes the pins of their CIDs with all claims, and their rows in the trash.
 pub async fn deny_and_unpin(
     cluster: &Cluster,
     request: DenyRequest,
@@ -219,8 +219,8 @@ pub async fn deny_and_unpin(
     let mut result = set(cluster, request, true).await?;
     let mut removed = 0;
     for cids in cids.chunks(CIDS_PER_STEP) {
-        let cids = cids.to_vec();
-        let pins = cluster.read_state(move |state| query::pins_by_cid(state, &cids));
+        let wanted = cids.to_vec();
+        let pins = cluster.read_state(move |state| query::pins_by_cid(state, &wanted));
         let mut unpins = Vec::new();
         for pin in pins.await?.into_iter().flatten() {
             unpins.push(cluster.end_all_claims(pin.spec.cid));
@@ -232,6 +232,7 @@ pub async fn deny_and_unpin(
                 Err(error) => return Err(error.into()),
             }
         }
+        cluster.purge_trash(cids.to_vec()).await?;
     }
     result.unpinned = Some(removed);
     Ok(result)

@@ -27,6 +27,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::DAG_PENDING_MAX,
+    time::Timestamp,
 };
 use tokio::time::timeout;
 
@@ -38,6 +39,7 @@ use super::super::{
     pin_store::PinDepth,
     store::StoreError,
 };
+use super::automatic::TrashByAge;
 use crate::IpfsError;
 
 /// Maximum number of concurrent reads.
@@ -157,8 +159,8 @@ fn decode_links(cid: &Cid, block: &[u8]) -> Result<Vec<Link>, LinksError> {
 
 /// Marked blocks.
 #[derive(Default)]
-struct Marks {
-    blocks: BlockFilter,
+pub(super) struct Marks {
+    pub(super) blocks: BlockFilter,
     /// Nodes whose links were followed.
     followed: VisitedBlocks,
     /// Blocks without links that are not raw. A file can contain the same leaf many times.
@@ -230,18 +232,66 @@ impl Embedded {
         unfinished: Vec<(Cid, PinDepth)>,
         of_all_peers: bool,
     ) -> Result<BlockFilter, IpfsError> {
+        let mut marks = Marks::default();
+        self.mark_live_pins(&mut marks, unfinished, of_all_peers)
+            .await?;
+        Ok(marks.blocks)
+    }
+
+    fn link_reader(&self) -> LinkReader<'_> {
+        LinkReader {
+            node: self,
+            session: self.bitswap.storing_session(),
+            failed_fetches: AtomicUsize::new(0),
+        }
+    }
+
+    /// Marks the trash, except what may yield and was removed up to `taken`. Returns what can yield next.
+    pub(super) async fn mark_trash(
+        &self,
+        marks: &mut Marks,
+        taken: Option<Timestamp>,
+    ) -> Result<TrashByAge, IpfsError> {
+        let (reader, mut next) = (self.link_reader(), TrashByAge::default());
+        let Some(mut trash) = self.wanted.as_ref().map(|wanted| wanted.trash()) else {
+            return Ok(next);
+        };
+        while let Some(pin) = trash.try_next().await? {
+            if pin.may_yield && Some(pin.removed_at) <= taken {
+                continue;
+            }
+            let is_unmarked = cid_key(&pin.root).is_some_and(|key| !marks.blocks.contains(&key));
+            if pin.may_yield && is_unmarked && self.has_block(pin.root).await? {
+                next.add(pin.removed_at, pin.size);
+            }
+            match marks
+                .mark_dag(&reader, (pin.root, pin.depth), DagState::MayBeIncomplete)
+                .await
+            {
+                // No node has completed this DAG, perhaps because it is too wide. Its unvisited parts may belong to others.
+                Err(error) if pin.size == 0 => {
+                    tracing::warn!(%error, "failed to mark pin in trash");
+                    marks.followed = VisitedBlocks::default();
+                }
+                marked => marked?,
+            }
+        }
+        Ok(next)
+    }
+
+    pub(super) async fn mark_live_pins(
+        &self,
+        marks: &mut Marks,
+        unfinished: Vec<(Cid, PinDepth)>,
+        of_all_peers: bool,
+    ) -> Result<(), IpfsError> {
         // Fails if the peer does not know them, so this comes first.
         let wanted = match &self.wanted {
             Some(wanted) if of_all_peers => wanted.list_all().await?,
             Some(wanted) => wanted.list().await?,
             None => stream::empty().boxed(),
         };
-        let reader = LinkReader {
-            node: self,
-            session: self.bitswap.storing_session(),
-            failed_fetches: AtomicUsize::new(0),
-        };
-        let mut marks = Marks::default();
+        let reader = self.link_reader();
         // Complete pins come first, because the others skip their parts.
         let mut pins = self.pin_records();
         while let Some((root, pin)) = pins.try_next().await? {
@@ -263,7 +313,7 @@ impl Embedded {
                 }
             }
         }
-        Ok(marks.blocks)
+        Ok(())
     }
 }
 

@@ -412,8 +412,7 @@ pub enum StoreError {
     },
     /// The disk is full.
     #[error(
-        "the disk of the IPFS store is full ({}: {text}); free some space, because this peer accepts no new pins",
-        path.display()
+        "the disk of the IPFS store is full ({}: {text}); free some space, because this peer accepts no new pins; {}", path.display(), crate::FREE_TRASH
     )]
     DiskFull {
         /// File that was being written.
@@ -424,8 +423,9 @@ pub enum StoreError {
     /// The store reached its configured maximum size.
     #[error(
         "the IPFS store is full: {used} of {max} bytes used, {incoming} more needed; raise {}, or set \
-         it to 0 to use the whole disk",
-        super::STORAGE_LIMIT_KEY
+         it to 0 to use the whole disk, or {}",
+        super::STORAGE_LIMIT_KEY,
+        crate::FREE_TRASH
     )]
     StorageMaxReached {
         /// Used bytes.

@@ -17,6 +17,7 @@ use crate::{
     },
     tenant::Usage,
     time::Timestamp,
+    trash::Removal,
 };
 
 /// Decision of the leader for a change of claims.
@@ -101,6 +102,10 @@ impl CommandContext<'_> {
         let since = change.stored.iter().map(|claim| claim.since).min();
         let since = since.unwrap_or(self.log_time).min(self.log_time);
         for owner in &change.ended {
+            // With a stored claim, the content only changes its owner.
+            if let (Some(row), []) = (live, &change.stored[..]) {
+                self.trash_claim(seq, row, owner)?;
+            }
             self.end_claim((seq, content), &mut counts, owner)?;
         }
         for claim in &change.stored {
@@ -230,6 +235,24 @@ impl CommandContext<'_> {
         }
     }
 
+    /// Gives the old content of the updates to a removed pin back to its owners.
+    fn cancel_updates(&mut self, to: &Cid) -> Result<(), StoreError> {
+        for claim in store::of_owner(self.tx, &Owner::Update(*to))? {
+            self.cancel_update(claim)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn cancel_update(&mut self, claim: Claim) -> Result<(), StoreError> {
+        let returned = match claim.tenant() {
+            _ if !self.has_trash() => Vec::new(),
+            Some(_) if self.removal() == Some(Removal::Tenant) => Vec::new(),
+            Some(tenant) => self.tenant_claim_for(tenant, claim.spec.clone())?,
+            None => self.operator_claim_for(claim.spec.clone())?,
+        };
+        self.change_claims(&claim.spec.cid, ClaimChange::new([claim.owner], returned))
+    }
+
     /// Changes the claims that depend on pins which the command has removed or changed.
     pub(crate) fn follow_pins(&mut self) -> Result<(), StoreError> {
         while let Some(cid) = self.effects.followed.pop() {
@@ -240,7 +263,7 @@ impl CommandContext<'_> {
                 Some(_) => {}
                 None => {
                     self.end_owner(&Owner::Root(cid))?;
-                    self.end_owner(&Owner::Update(cid))?;
+                    self.cancel_updates(&cid)?;
                 }
             }
         }

@@ -36,6 +36,7 @@ impl CommandContext<'_> {
         self.header.feature_level >= LEVEL_CLAIMS
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm per command")]
     pub(crate) fn run_claim_command(&mut self, command: &ClaimCommand) -> Result<(), CommandError> {
         match command {
             ClaimCommand::Add {
@@ -74,9 +75,8 @@ impl CommandContext<'_> {
                 upload,
                 root,
                 parts,
-            } => {
-                self.finish_upload(*upload, root, *parts)?;
-            }
+                if_rev,
+            } => self.finish_upload(*upload, root, *parts, if_rev.unwrap_or(IfRev::Any))?,
             ClaimCommand::AdoptParts {
                 root,
                 list,
@@ -93,6 +93,14 @@ impl CommandContext<'_> {
                 let others = store::of_pin(self.tx, seq, &[])?.into_iter();
                 let all = others.map(|claim| claim.owner).chain([Owner::Operator]);
                 self.change_claims(cid, ClaimChange::new(all, []))?;
+            }
+            ClaimCommand::Sync(spec, peers, if_rev) => self.sync(spec, peers, *if_rev)?,
+            ClaimCommand::Prune(cid, list) => self.prune(None, cid, list)?,
+            ClaimCommand::Edit(cid, edit, peers, if_rev) => {
+                self.edit(None, cid, edit, peers, *if_rev)?
+            }
+            ClaimCommand::Dispose(tenant, ids, why) => {
+                self.dispose(tenant.as_deref(), ids, *why)?
             }
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
@@ -265,7 +273,7 @@ impl CommandContext<'_> {
                     requests.extend(row.is_none().then_some(*id));
                 }
                 Owner::Root(_) => claim.spec.expire_at = None,
-                Owner::Backup | Owner::Tenant(..) => {}
+                Owner::List(..) | Owner::Backup | Owner::Tenant(..) => {}
                 Owner::Name(_) if claim.spec.expire_at.is_some() => {}
                 owner => {
                     let text = format!("cannot add a claim of {owner:?} without its owner");
@@ -334,7 +342,7 @@ impl CommandContext<'_> {
 
     /// Ends the expired claims of a pin.
     pub(crate) fn expire_claims(&mut self, seq: PinSeq, row: &LiveRow) -> Result<(), CommandError> {
-        let now = self.log_time;
+        let now = self.expiry_time();
         let own = store::of_operator(row);
         let own = own.filter(|claim| claim.spec.expire_at.is_some_and(|at| at <= now));
         let expired = store::expired(self.tx, seq, now)?.into_iter().chain(own);
@@ -396,6 +404,9 @@ impl CommandContext<'_> {
             // A pin without requests is listed as one, with its CID as the ID.
             if unclaimed.len() == all && (all > 0 || claims.is_empty()) {
                 claims.extend(store::of_operator(&row));
+                if found.id.is_none() && all == 0 {
+                    claims.extend(store::of_pin(self.tx, seq, &[kind::LIST])?);
+                }
             }
         }
         if claims.is_empty() && unclaimed.is_empty() {
@@ -443,7 +454,11 @@ fn check_claim(claim: &Claim, cid: &Cid, live: Option<&LiveRow>) -> Result<(), R
             invalid(format!("invalid host: use 1 to {HOST_BYTES_MAX} bytes"))
         }
         (
-            Owner::Operator | Owner::Request(_) | Owner::Deployment(_) | Owner::Tenant(..),
+            Owner::List(..)
+            | Owner::Operator
+            | Owner::Request(_)
+            | Owner::Deployment(_)
+            | Owner::Tenant(..),
             Some(live),
         ) => {
             // Only the mode of the same owner cannot become direct.

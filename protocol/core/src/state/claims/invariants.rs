@@ -10,6 +10,7 @@ use crate::{
     claim::{Claim, Owner},
     command::LEVEL_CLAIMS,
     id::PinSeq,
+    list::ListId,
     pin::PinSpec,
     records::version::Version,
     request::PinRequestKey,
@@ -65,6 +66,7 @@ pub(crate) fn check_claims(
         });
     }
     check_usage(read, &usage)?;
+    crate::state::trash::check_trash(read)?;
     match header.feature_level >= LEVEL_CLAIMS {
         true => check_versions(read),
         false => Ok(()),
@@ -122,6 +124,9 @@ fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, S
         }
         // A restore may bring the root later.
         Owner::Root(_) | Owner::Backup => true,
+        Owner::List(..) => {
+            ListId::of(&claim.spec.metadata).is_some_and(|list| list.owner() == claim.owner)
+        }
     })
 }
 

@@ -8,6 +8,7 @@
 mod catalogs;
 mod change;
 mod commands;
+mod edits;
 pub(super) mod invariants;
 mod names;
 mod previews;

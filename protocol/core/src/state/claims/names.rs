@@ -66,7 +66,7 @@ impl CommandContext<'_> {
 
     /// Claims a CID with the present factors and rules of its pin, unless the owner already has a
     /// lasting claim with these. Does nothing without a pin. Without `name`, the claim has that of
-    /// the pin. For a tenant, its own claim on the CID takes the place of the pin.
+    /// the pin. The own claim of the tenant or the operator on the CID takes the place of the pin.
     pub(super) fn claim_pinned(
         &mut self,
         owner: Owner,
@@ -108,6 +108,12 @@ impl CommandContext<'_> {
                 .map(Claim::shared_spec)
                 .reduce(|all, spec| all.raised_to(&spec));
             row.spec = own.unwrap_or(row.spec);
+        } else if self.has_trash()
+            && let Some(own) = row.operator_spec().filter(|own| own.mode == row.spec.mode)
+            && store::get(self.tx, seq, &Owner::Backup)?.is_none()
+        {
+            // The needs of other owners end with their claims.
+            row.spec = own.clone();
         }
         let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.covers(&row.spec);
         if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {

@@ -33,13 +33,14 @@ impl CommandContext<'_> {
         upload: u64,
         root: &PinSpec,
         parts: u64,
+        if_rev: IfRev,
     ) -> Result<(), CommandError> {
         let claims = store::of_owner(self.tx, &Owner::Upload(upload))?;
         if claims.len() as u64 != parts || root.pin_type != PinType::Meta {
             let text = "upload is incomplete: a shard has expired or is denied; upload again";
             return Err(Rejection::RecordConflict(text.to_owned()).into());
         }
-        self.set_operator_claim(root, &[], IfRev::Any, Vec::new())?;
+        self.set_operator_claim(root, &[], if_rev, Vec::new())?;
         let owner = Owner::Root(root.cid);
         let former = store::of_owner(self.tx, &owner)?.into_iter();
         let mut former: BTreeSet<Cid> = former.map(|claim| claim.spec.cid).collect();

@@ -293,7 +293,7 @@ impl CommandContext<'_> {
 
     /// Returns the claim of the operator that keeps the content of a version as it is, and those of
     /// the requests with which it would otherwise end.
-    fn operator_claim_for(&self, mut spec: PinSpec) -> Result<Vec<Claim>, StoreError> {
+    pub(super) fn operator_claim_for(&self, mut spec: PinSpec) -> Result<Vec<Claim>, StoreError> {
         let Some((seq, row)) = self.live_row(&spec.cid)? else {
             return Ok(Vec::new());
         };

@@ -17,12 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     claim::{Claim, Owner, PinClaims},
+    command::LEVEL_TRASH,
     id::PinSeq,
     limits::PAGE_MAX,
     pin::{PinMode, PinSpec, Replication, is_default},
     placement::MAX_SIZE_KEY,
     request::PinRequestId,
     state::{
+        StateHeader,
         rows::{self, LiveRow, ROW_FORMAT},
         tx::{Row, StateRead, StateTx, StoreError, Table},
     },
@@ -48,6 +50,7 @@ pub(crate) mod kind {
     pub(crate) const BACKUP: u8 = 6;
     pub(crate) const REQUEST: u8 = 7;
     pub(crate) const TENANT: u8 = 8;
+    pub(crate) const LIST: u8 = 9;
     /// Stays the highest number, so that the first owner of a pin shows whether only updates keep it.
     pub(crate) const UPDATE: u8 = 64;
 }
@@ -114,7 +117,12 @@ impl ClaimCounts {
 
     /// Returns the options of `base` with the factors, the mode and the size limit of all claims.
     /// The type and the known size come from the `live` pin.
-    pub(crate) fn merge(&self, base: &PinSpec, live: Option<&PinSpec>) -> PinSpec {
+    pub(crate) fn merge(
+        &self,
+        read: &dyn StateRead,
+        base: &PinSpec,
+        live: Option<&PinSpec>,
+    ) -> Result<PinSpec, StoreError> {
         let mut spec = base.clone();
         let needs = self
             .needs
@@ -133,9 +141,16 @@ impl ClaimCounts {
         }
         if self.count() > 1 {
             spec.metadata.remove(MAX_SIZE_KEY);
-            spec.replication = needs.fold(spec.replication, |all, (factors, _)| all.join(factors));
+            // Below this level, the leader writes the factors under the rules into the later claim.
+            let has_earlier_rules = base.has_placement()
+                && live.is_none_or(|live| live.replication != Replication::Everywhere)
+                && StateHeader::load(read)?.feature_level >= LEVEL_TRASH;
+            spec.replication = needs.fold(spec.replication, |all, (factors, _)| match factors {
+                Replication::Everywhere if has_earlier_rules => all.join(base.under_rules(factors)),
+                _ => all.join(factors),
+            });
         }
-        spec
+        Ok(spec)
     }
 
     /// Returns the pin that follows from the stored claims, or `None` without a claim. Updates the
@@ -153,7 +168,7 @@ impl ClaimCounts {
         let Some(base) = base else {
             return Ok(None);
         };
-        let mut spec = self.merge(&base, live);
+        let mut spec = self.merge(read, &base, live)?;
         let prefix = pin_prefix(BY_EXPIRY, seq);
         let below = above(&prefix);
         let ends = [
@@ -197,18 +212,19 @@ pub(crate) fn owner_prefix(owner: &Owner) -> Vec<u8> {
         Owner::Root(cid) => (kind::ROOT, cid.to_bytes()),
         Owner::Upload(number) => (kind::UPLOAD, number.to_be_bytes().to_vec()),
         Owner::Deployment(host) => (kind::DEPLOYMENT, host.as_bytes().to_vec()),
+        Owner::List(name, _) => (kind::LIST, name.as_bytes().to_vec()),
         Owner::Backup => (kind::BACKUP, Vec::new()),
         Owner::Request(id) => (kind::REQUEST, rows::request_key(*id).to_vec()),
         Owner::Update(cid) | Owner::TenantUpdate(_, cid) => (kind::UPDATE, cid.to_bytes()),
         Owner::Tenant(name, _) => (kind::TENANT, name.as_bytes().to_vec()),
     };
-    // Hosts, peer IDs and CIDs have fewer than 255 bytes.
+    // Hosts, names, peer IDs and CIDs have at most 255 bytes.
     [&[kind, u8::try_from(id.len()).unwrap_or(u8::MAX)], &id[..]].concat()
 }
 
 fn version_bytes(owner: &Owner) -> Vec<u8> {
     match owner {
-        Owner::Version(_, number) => number.to_be_bytes().to_vec(),
+        Owner::List(_, number) | Owner::Version(_, number) => number.to_be_bytes().to_vec(),
         Owner::Tenant(_, id) => rows::request_key(*id).to_vec(),
         Owner::TenantUpdate(name, _) => name.as_bytes().to_vec(),
         _ => Vec::new(),

@@ -12,6 +12,7 @@ use crate::{
     id::{Cid, MemberNo, PeerId},
     limited_token::LimitedToken,
     limits::{TENANT_NAMES_MAX, TENANT_REQUESTS_PER_PIN_MAX, TENANT_SITES_MAX},
+    list::ListId,
     name::{Name, NameChange, split_label},
     pin::{PinMode, PinSpec, PinType},
     records::{Changes, CommandError, RecordChange},
@@ -27,6 +28,15 @@ const REMOVED_CLAIMS_MAX: usize = 1024;
 const PREDECESSORS_MAX: usize = 64;
 /// Member number in the request IDs that the state machine assigns. Real members have lower ones.
 const ASSIGNED_IDS: u16 = 0x8000;
+
+impl PinRequestId {
+    /// Returns whether the ID belongs to a pin of a tenant that is not a request of the Pinning Service API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_assigned(self) -> bool {
+        self.0 & u64::from(ASSIGNED_IDS) != 0
+    }
+}
 
 impl CommandContext<'_> {
     pub(crate) fn act_for_tenant(
@@ -86,7 +96,7 @@ impl CommandContext<'_> {
         }
         let live = self.live_row(&cid)?;
         if let Some((seq, _)) = &live
-            && pin.id.is_some()
+            && (pin.id.is_some() || self.has_trash() && ListId::of(&pin.spec.metadata).is_some())
             && ended.is_empty()
             && query::tenants::requests_on(self.tx, name, *seq)?.len()
                 >= TENANT_REQUESTS_PER_PIN_MAX
@@ -228,16 +238,29 @@ impl CommandContext<'_> {
                 );
             }
             Some(id) => (id, Vec::new()),
-            None => self.plain_pin(name, spec.cid)?,
+            None => self.plain_pin(name, &spec)?,
         };
         Ok((Claim::new(Owner::Tenant(name.to_owned(), id), spec), ended))
     }
 
     /// Returns the ID for a pin that is not a request of the Pinning Service API, and the earlier such pins
     /// of the CID. The ID is the newest one, and never that of a request, whose client could delete the pin.
-    fn plain_pin(&self, tenant: &str, cid: Cid) -> Result<(PinRequestId, Vec<Claim>), StoreError> {
+    /// Each synced list has its own such pin.
+    fn plain_pin(
+        &self,
+        tenant: &str,
+        spec: &PinSpec,
+    ) -> Result<(PinRequestId, Vec<Claim>), StoreError> {
+        let (cid, list) = (spec.cid, ListId::of(&spec.metadata));
+        let is_same_list = |metadata: &_| {
+            list.as_ref()
+                .map_or(ListId::of(metadata).is_none(), |list| {
+                    list.replaces(metadata)
+                })
+        };
         let assigned = |claim: &Claim| match claim.owner {
-            Owner::Tenant(_, id) if id.0 & u64::from(ASSIGNED_IDS) != 0 => Some(id),
+            _ if self.has_trash() && !is_same_list(&claim.spec.metadata) => None,
+            Owner::Tenant(_, id) if id.is_assigned() => Some(id),
             _ => None,
         };
         let mut own = query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(cid))?;
@@ -275,7 +298,7 @@ impl CommandContext<'_> {
     }
 
     /// Ends requests for a CID. With a `successor`, the content stays until that has its copies.
-    fn end_requests(
+    pub(super) fn end_requests(
         &mut self,
         tenant: &str,
         cid: &Cid,
@@ -283,9 +306,16 @@ impl CommandContext<'_> {
         successor: Option<Cid>,
     ) -> Result<(), StoreError> {
         let update = |to: Cid, spec| Claim::new(Owner::TenantUpdate(tenant.to_owned(), to), spec);
+        // A cancelled update gives the name and the metadata back.
         let needed = requests
             .iter()
-            .map(Claim::shared_spec)
+            .map(|claim| {
+                if self.has_trash() {
+                    claim.spec.clone()
+                } else {
+                    claim.shared_spec()
+                }
+            })
             .reduce(|all, spec| all.raised_to(&spec));
         let kept = successor
             .zip(needed)
@@ -296,6 +326,10 @@ impl CommandContext<'_> {
             return Ok(());
         }
         for older in query::tenants::predecessors(self.tx, tenant, cid)? {
+            if successor.is_none() {
+                self.cancel_update(older)?;
+                continue;
+            }
             let older_cid = older.spec.cid;
             let kept = successor
                 .filter(|to| *to != older_cid)
@@ -314,7 +348,7 @@ impl CommandContext<'_> {
         tenant: &str,
         spec: PinSpec,
     ) -> Result<Vec<Claim>, StoreError> {
-        let (id, mut own) = self.plain_pin(tenant, spec.cid)?;
+        let (id, mut own) = self.plain_pin(tenant, &spec)?;
         Ok(vec![match own.pop() {
             Some(own) => Claim {
                 spec: own.spec.raised_to(&spec),
@@ -413,6 +447,10 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let name = tenant.name.as_str();
         match command {
+            ClaimCommand::Prune(cid, list) => return self.prune(Some(name), cid, list),
+            ClaimCommand::Edit(cid, edit, _, if_rev) => {
+                return self.edit(Some(name), cid, edit, &[], *if_rev);
+            }
             ClaimCommand::Deploy(deployment) => return self.deploy_for_tenant(tenant, deployment),
             ClaimCommand::RollBack { host, .. }
             | ClaimCommand::RemoveSite { host, .. }
@@ -543,7 +581,7 @@ impl CommandContext<'_> {
         for token in LimitedToken::of(self.tx, Some(&name))? {
             self.effects.records.remove(self.tx, &token)?;
         }
-        if self.remove_content(&name)? {
+        if self.remove_content(&name)? && self.inherit_trash(&name)? {
             return self.effects.records.remove(self.tx, &tenant);
         }
         tenant.state = TenantState::Removing;

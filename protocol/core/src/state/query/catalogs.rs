@@ -63,6 +63,7 @@ pub fn catalog_entry(
         claims.count.saturating_sub(claims.of_tenants + operator)
     });
     let kinds = [
+        kind::LIST,
         kind::VERSION,
         kind::NAME,
         kind::BACKUP,
@@ -104,7 +105,7 @@ fn sharded_size(read: &dyn StateRead, root: &Pin) -> Result<u64, StoreError> {
 }
 
 /// Returns the catalog whose root a claim keeps.
-pub(super) fn catalog_of(
+pub(crate) fn catalog_of(
     read: &dyn StateRead,
     claim: &Claim,
 ) -> Result<Option<Catalog>, StoreError> {

@@ -6,7 +6,7 @@ use super::{catalogs::catalog_of, page_limit, request, request_ids};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner},
-    command::{LEVEL_CLAIMS, Rejection},
+    command::{LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
@@ -88,7 +88,7 @@ pub fn claim(read: &dyn StateRead, cid: &Cid, owner: &Owner) -> Result<Option<Cl
     }
 }
 
-fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreError> {
+pub(super) fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedClaim, StoreError> {
     let ((role, ending), position) = (
         role_and_ending(read, &claim)?,
         store::owner_key(&claim.owner),
@@ -112,6 +112,10 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         .unwrap_or_default();
     Ok(match &claim.owner {
         Owner::Operator => ("a pin of the operator".to_owned(), unpin),
+        Owner::List(name, _) => (
+            format!("a pin of the list {name}"),
+            format!("prune it from the list or {unpin}"),
+        ),
         Owner::Tenant(tenant, _) => (
             format!("a pin of tenant {tenant}"),
             format!("run \"--tenant {tenant} pin rm {}\"", claim.spec.cid),
@@ -153,9 +157,13 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         Owner::Update(to) if ends_with_unpin(read, claim)? => {
             (format!("the predecessor of {to}"), unpin)
         }
+        Owner::Update(to) if StateHeader::load(read)?.feature_level < LEVEL_TRASH => (
+            format!("the predecessor of {to}"),
+            "wait until that has its copies".to_owned(),
+        ),
         Owner::Update(to) => (
             format!("the predecessor of {to}"),
-            format!("wait until that has its copies or run \"pin rm {to}\""),
+            format!("wait until that has its copies, or cancel the update with \"pin rm {to}\""),
         ),
     })
 }
@@ -189,7 +197,7 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
     Ok(match &claim.owner {
         Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
         _ if claim.payer.is_some() => false,
-        Owner::Operator | Owner::Request(_) | Owner::Backup => true,
+        Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
         Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
         Owner::Version(host, number) => {
             let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
@@ -216,6 +224,7 @@ pub(crate) fn ended_by_unpin(
         kind::ROOT,
         kind::BACKUP,
         kind::REQUEST,
+        kind::LIST,
         kind::UPDATE,
     ] {
         for claim in store::of_pin(read, seq, &[kind])? {
@@ -275,17 +284,28 @@ pub(crate) fn plan(
             counts.operator = Some(claim.spec.clone());
             continue;
         }
+        // Below this level, members plan as if a replaced claim stayed.
+        let replaced = match live {
+            Some((seq, _)) if StateHeader::load(read)?.feature_level >= LEVEL_TRASH => {
+                store::get(read, *seq, &claim.owner)?
+            }
+            _ => None,
+        };
+        if let Some(replaced) = &replaced {
+            counts.count_claim(replaced, false);
+        }
         counts.count_claim(claim, true);
-        if oldest
-            .as_ref()
-            .is_none_or(|other| store::age(claim) < store::age(other))
-        {
+        if oldest.as_ref().is_none_or(|other| {
+            Some(other) == replaced.as_ref() || store::age(claim) < store::age(other)
+        }) {
             oldest = Some(claim.clone());
         }
     }
     let oldest = oldest.map(|claim| claim.shared_spec());
     let base = counts.operator.as_ref().or(oldest.as_ref());
-    let spec = base.map(|base| counts.merge(base, live.map(|(_, row)| &row.spec)));
+    let spec = base
+        .map(|base| counts.merge(read, base, live.map(|(_, row)| &row.spec)))
+        .transpose()?;
     Ok((counts, spec))
 }
 

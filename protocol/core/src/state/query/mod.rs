@@ -5,6 +5,7 @@
 
 mod catalogs;
 pub(crate) mod claims;
+mod edits;
 pub(crate) mod holders;
 pub(crate) mod members;
 pub(crate) mod ordered;
@@ -14,6 +15,7 @@ pub(crate) mod requests;
 pub(crate) mod sets;
 pub(crate) mod tenants;
 
+pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;
 pub use claims::{
@@ -21,6 +23,8 @@ pub use claims::{
     pending_updates, planned_spec, site_claim, unclaimed_requests, unpin_plan, version,
     version_claim,
 };
+#[doc(hidden)]
+pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
 pub use members::{RemovedMember, member, members, removed_members};

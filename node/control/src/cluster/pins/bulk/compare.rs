@@ -2,6 +2,7 @@
 
 use ipfs_cluster_protocol::{
     id::Cid,
+    list::ListId,
     pin::PinSpec,
     request::{PinRequest, PinRequestKey},
     rpc::{ClaimRequest, WriteRequest},
@@ -10,7 +11,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::PinChange;
-use crate::cluster::leader::pin_writes::raised_by_import;
+use crate::cluster::leader::decision::raised_by_import;
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -219,7 +220,10 @@ pub(super) fn known_pins_of_tenant(
 ) -> Result<Vec<KnownPin>, StoreError> {
     let known = |cid: &Cid| {
         Ok(
-            match query::tenant_requests(state, tenant, PinRequestKey::Cid(*cid))?.pop() {
+            match query::tenant_requests(state, tenant, PinRequestKey::Cid(*cid))?
+                .into_iter()
+                .rfind(|own| ListId::of(&own.claim.spec.metadata).is_none())
+            {
                 // The restore of a website ends a claim that only stands in for it.
                 Some(newest) if !newest.claim.stands_in => KnownPin::Exists {
                     spec: Box::new(newest.claim.spec),
@@ -331,7 +335,7 @@ mod tests {
             PinChange::Pin(spec(2, "b")),
             PinChange::Unpin(cid(1)),
         ];
-        let groups = group_by_cid(changes);
+        let groups = group_by_cid(changes.into_iter().map(Into::into).collect());
         let positions = |group: &CidChanges| group.changes.iter().map(|c| c.0).collect::<Vec<_>>();
         assert_eq!(groups.len(), 2);
         assert_eq!(

@@ -17,12 +17,15 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
+    api::edit::ReplacedPin,
+    claim::ClaimCommand,
     codec,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
     limits::PIN_BYTES_MAX,
+    list::ListId,
     pin::{PinSpec, PinType},
-    rpc::{ClaimRequest, WriteError, WriteRequest},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteError, WriteRequest},
     state::{
         query::{self, UnpinPlan},
         restore::{RestoredPin, SavedPin},
@@ -30,10 +33,12 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 use ipfs_cluster_runtime::env::wall_clock;
+use parking_lot::Mutex;
 
 use self::compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant};
 use crate::cluster::{
-    Cluster, ClusterError, Commit, ReadConsistency, leader::pin_writes::check_request,
+    Cluster, ClusterError, Commit, ReadConsistency,
+    leader::{decision::merge, pin_writes::check_request},
 };
 
 /// Maximum number of concurrent writes of one request. Clients send up to four requests at a time.
@@ -57,6 +62,27 @@ pub enum PinChange {
     Raise(Box<PinSpec>),
     /// Restores a pin that has other owners than the operator.
     RestoreClaims(Box<SavedPin>),
+}
+
+/// Change with the details that only the REST API has.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct BulkChange {
+    pub change: PinChange,
+    /// Treatment of an existing pin by [`PinChange::Pin`].
+    pub existing: Existing,
+    /// List whose claim a pin or an unpin changes.
+    pub list: Option<ListId>,
+}
+
+impl From<PinChange> for BulkChange {
+    fn from(change: PinChange) -> Self {
+        Self {
+            change,
+            existing: Existing::Replace,
+            list: None,
+        }
+    }
 }
 
 /// Options of a bulk request.
@@ -94,15 +120,15 @@ pub struct BulkOutcome {
 #[derive(Debug)]
 struct CidChanges {
     cid: Cid,
-    changes: Vec<(usize, PinChange)>,
+    changes: Vec<(usize, BulkChange)>,
 }
 
 /// Groups the changes by CID, in the order of the first change of each CID.
-fn group_by_cid(changes: Vec<PinChange>) -> Vec<CidChanges> {
+fn group_by_cid(changes: Vec<BulkChange>) -> Vec<CidChanges> {
     let mut groups: Vec<CidChanges> = Vec::with_capacity(changes.len());
     let mut group_of = BTreeMap::new();
     for (position, change) in changes.into_iter().enumerate() {
-        let cid = change.cid();
+        let cid = change.change.cid();
         let group = *group_of.entry(cid).or_insert(groups.len());
         match groups.get_mut(group) {
             Some(group) => group.changes.push((position, change)),
@@ -172,11 +198,24 @@ impl Cluster {
         changes: Vec<PinChange>,
         options: BulkOptions,
     ) -> Result<BulkOutcome, ClusterError> {
+        Ok(self
+            .apply_bulk(changes.into_iter().map(Into::into).collect(), options)
+            .await?
+            .0)
+    }
+
+    /// Like [`Self::change_pins`]. Also returns what the replaced pins have lost.
+    #[doc(hidden)]
+    pub async fn apply_bulk(
+        &self,
+        changes: Vec<BulkChange>,
+        options: BulkOptions,
+    ) -> Result<(BulkOutcome, Vec<ReplacedPin>), ClusterError> {
         let mut results = Vec::new();
         results.resize_with(changes.len(), || Ok(ChangeEffect::Unchanged));
         if changes.is_empty() {
             let commit = None;
-            return Ok(BulkOutcome { results, commit });
+            return Ok((BulkOutcome { results, commit }, Vec::new()));
         }
         self.wait_for_current_pins(options).await?;
         let mut groups = group_by_cid(changes).into_iter();
@@ -189,6 +228,7 @@ impl Cluster {
             options,
             last_index: AtomicU64::new(0),
             unavailable: OnceLock::new(),
+            replaced: Mutex::default(),
         });
         let reader = run.clone();
         let loaded = stream::iter(batches.collect::<Vec<_>>()).then(move |batch| {
@@ -220,15 +260,25 @@ impl Cluster {
             index: LogIndex(index),
             epoch: self.epoch(),
         });
-        Ok(BulkOutcome { results, commit })
+        let replaced = std::mem::take(&mut *run.replaced.lock());
+        Ok((
+            BulkOutcome { results, commit },
+            replaced.into_values().collect(),
+        ))
+    }
+
+    /// Waits for the latest writes if there is a quorum. Commands that only read also work without one.
+    pub(in crate::cluster) async fn wait_briefly_for_writes(&self) {
+        let _ = self
+            .wait_for_read(ReadConsistency::Linearizable, DRY_RUN_WAIT_MAX)
+            .await;
     }
 
     /// Waits until this peer has applied all writes that any peer confirmed before the request.
     async fn wait_for_current_pins(&self, options: BulkOptions) -> Result<(), ClusterError> {
         let latest = ReadConsistency::Linearizable;
         if options.dry_run {
-            // Commands that only read also work without a quorum.
-            let _ = self.wait_for_read(latest, DRY_RUN_WAIT_MAX).await;
+            self.wait_briefly_for_writes().await;
             return Ok(());
         }
         self.check_writes_enabled()?;
@@ -251,6 +301,8 @@ struct BulkRun {
     /// Error after which the remaining writes fail without an attempt. Otherwise, each of them
     /// would wait for a leader.
     unavailable: OnceLock<ClusterError>,
+    /// Effects on existing pins, by the positions of their changes.
+    replaced: Mutex<BTreeMap<usize, ReplacedPin>>,
 }
 
 impl BulkRun {
@@ -258,7 +310,7 @@ impl BulkRun {
     async fn load(
         &self,
         batch: Vec<CidChanges>,
-    ) -> Result<Vec<(KnownPin, Vec<(usize, PinChange)>)>, ClusterError> {
+    ) -> Result<Vec<(KnownPin, Vec<(usize, BulkChange)>)>, ClusterError> {
         let cids: Vec<Cid> = batch.iter().map(|group| group.cid).collect();
         let tenant = self.cluster.tenant().map(str::to_owned);
         let pins = self.cluster.read_state(move |state| match tenant {
@@ -273,11 +325,27 @@ impl BulkRun {
     async fn apply_changes(
         &self,
         mut pin: KnownPin,
-        changes: Vec<(usize, PinChange)>,
+        changes: Vec<(usize, BulkChange)>,
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
         let mut results = Vec::with_capacity(changes.len());
         let last = changes.len().saturating_sub(1);
-        for (n, (position, change)) in changes.into_iter().enumerate() {
+        for (
+            n,
+            (
+                position,
+                BulkChange {
+                    mut change,
+                    existing,
+                    list,
+                },
+            ),
+        ) in changes.into_iter().enumerate()
+        {
+            if let Some(list) = list {
+                results.push((position, Box::pin(self.sync(change, list)).await));
+                continue;
+            }
+            let (intent, replaced) = self.compare(&mut change, existing, &pin);
             // Most CIDs have a single change, which needs no copy of the new pin.
             let changed = match n < last {
                 true => change.result(),
@@ -287,8 +355,11 @@ impl BulkRun {
             let result = match change {
                 _ if is_skipped => Ok(ChangeEffect::Unchanged),
                 PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,
-                change => self.apply(change, &pin).await,
+                change => self.apply(change, intent, &pin).await,
             };
+            if let (Some(replaced), Ok(_)) = (replaced, &result) {
+                self.replaced.lock().insert(position, replaced);
+            }
             match result {
                 Ok(ChangeEffect::Applied) => pin = changed,
                 Ok(ChangeEffect::Unchanged) if is_skipped => {}
@@ -307,31 +378,98 @@ impl BulkRun {
         change.is_expired(self.now()) || change.is_contained_in(pin, self.options.if_absent)
     }
 
-    async fn apply(&self, change: PinChange, pin: &KnownPin) -> Result<ChangeEffect, ClusterError> {
+    /// Gives a replacement the options that the leader will decide. Returns its intent, and what the pin loses.
+    fn compare(
+        &self,
+        change: &mut PinChange,
+        existing: Existing,
+        pin: &KnownPin,
+    ) -> (Option<PinIntent>, Option<ReplacedPin>) {
+        let (PinChange::Pin(wanted), false) = (change, self.options.if_absent) else {
+            return (None, None);
+        };
+        let intent = Some(PinIntent::new(
+            Claimant::Operator,
+            (**wanted).clone(),
+            existing,
+        ));
+        let KnownPin::Exists { spec: own, .. } = pin else {
+            return (intent, None);
+        };
+        let Ok(merged) = merge(existing, own, wanted) else {
+            return (intent, None);
+        };
+        **wanted = merged;
+        (
+            intent,
+            ReplacedPin::new(own, wanted, existing != Existing::Replace),
+        )
+    }
+
+    /// `replacement` is the intent of a change that replaces options.
+    async fn apply(
+        &self,
+        change: PinChange,
+        replacement: Option<PinIntent>,
+        pin: &KnownPin,
+    ) -> Result<ChangeEffect, ClusterError> {
         let BulkOptions { if_absent, dry_run } = self.options;
-        let minimum = change.minimum(if_absent).cloned();
-        let is_weaker = minimum.is_some() && matches!(pin, KnownPin::Exists { .. });
+        let raise = change
+            .minimum(if_absent)
+            .map(|minimum| PinIntent::new(Claimant::Operator, minimum.clone(), Existing::Raise));
+        let (is_raise, exists) = (raise.is_some(), matches!(pin, KnownPin::Exists { .. }));
         match (dry_run, &change) {
             (true, PinChange::Unpin(cid)) => return self.planned_unpin(*cid).await,
-            (true, _) if is_weaker => return Ok(ChangeEffect::Raised),
+            (true, _) if is_raise && exists => return Ok(ChangeEffect::Raised),
             (true, _) => return Ok(ChangeEffect::Applied),
             (false, _) => {}
         }
-        if !is_weaker {
-            let effect = self.write(change.into_write(if_absent)).await?;
+        let Some(intent) = raise.or(replacement) else {
+            return self.write(change.into_write(if_absent)).await;
+        };
+        // For a new pin, the leader then reads nothing.
+        if *pin == KnownPin::Absent || is_raise && !exists {
+            let effect = self.write(change.into_write(true)).await?;
             // Otherwise another client has just pinned the CID.
             if effect != ChangeEffect::Unchanged {
                 return Ok(effect);
             }
         }
-        let Some(minimum) = minimum else {
-            return Ok(ChangeEffect::Unchanged);
-        };
-        let raise = WriteRequest::Claim(Box::new(ClaimRequest::Raise(minimum)));
-        Ok(match Box::pin(self.write(raise)).await? {
-            ChangeEffect::Applied => ChangeEffect::Raised,
+        let request = Box::pin(self.cluster.request_for(intent)).await?;
+        Ok(match Box::pin(self.write(request)).await? {
+            ChangeEffect::Applied if is_raise => ChangeEffect::Raised,
             effect => effect,
         })
+    }
+
+    /// Changes the claim of a list. The client has compared the list.
+    async fn sync(&self, change: PinChange, list: ListId) -> Result<ChangeEffect, ClusterError> {
+        self.cluster.require_trash().await?;
+        let request = match (change, self.options.dry_run) {
+            (PinChange::Unpin(cid), true)
+                if self
+                    .cluster
+                    .keeper(cid, Some(list.clone()))
+                    .await?
+                    .is_some() =>
+            {
+                return Ok(ChangeEffect::Kept);
+            }
+            (_, true) => return Ok(ChangeEffect::Applied),
+            (PinChange::Unpin(cid), _) => ClaimRequest::Command(ClaimCommand::Prune(cid, list)),
+            (PinChange::Pin(mut spec), _) => {
+                list.write_to(&mut spec.metadata);
+                ClaimRequest::Pin(
+                    PinIntent::new(Claimant::List(list), *spec, Existing::Replace).into(),
+                )
+            }
+            _ => {
+                return Err(ClusterError::invalid(
+                    "a list can neither raise nor restore pins",
+                ));
+            }
+        };
+        self.write(WriteRequest::Claim(request.into())).await
     }
 
     async fn planned_unpin(&self, cid: Cid) -> Result<ChangeEffect, ClusterError> {
@@ -356,6 +494,7 @@ impl BulkRun {
         mut saved: SavedPin,
         pin: &KnownPin,
     ) -> Result<ChangeEffect, ClusterError> {
+        let has_earlier_rules = saved.earlier_rules().is_some();
         let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
         claims.retain(|claim| !has_expired(&claim.spec, self.now()) && !claim.owner.is_temporary());
         let missing = self.cluster.read_state(move |state| {
@@ -365,6 +504,13 @@ impl BulkRun {
         });
         let mut missing = missing.await?;
         let is_changed = !missing.is_empty();
+        if has_earlier_rules
+            && !matches!(pin, KnownPin::Exists { .. })
+            && let Some(own) = own.clone()
+        {
+            self.apply(PinChange::Restore(own.into()), None, pin)
+                .await?;
+        }
         while !missing.is_empty() && !self.options.dry_run {
             let mut bytes = 0;
             let fitting = missing.iter().take_while(|claim| {
@@ -378,7 +524,7 @@ impl BulkRun {
         }
         let own = own.map(|own| PinChange::Restore(Box::new(own)));
         let effect = match own.filter(|own| !self.skips(own, pin)) {
-            Some(own) => self.apply(own, pin).await?,
+            Some(own) => self.apply(own, None, pin).await?,
             None => ChangeEffect::Unchanged,
         };
         Ok(match effect {
@@ -391,7 +537,8 @@ impl BulkRun {
         if let Some(error) = self.unavailable.get() {
             return Err(error.clone());
         }
-        let is_removal = matches!(request, WriteRequest::Unpin { .. });
+        let is_removal = request.pinned_cid().is_none();
+        let is_prune = is_removal && matches!(request, WriteRequest::Claim(_));
         match self.cluster.write(request).await {
             Ok(written) if written.index == LogIndex(0) => Ok(ChangeEffect::Unchanged),
             Ok(written) => {
@@ -400,7 +547,7 @@ impl BulkRun {
                 Ok(
                     match written
                         .pin
-                        .is_some_and(|pin| is_removal && pin.claims.is_some())
+                        .is_some_and(|pin| is_prune || is_removal && pin.claims.is_some())
                     {
                         true => ChangeEffect::Kept,
                         false => ChangeEffect::Applied,

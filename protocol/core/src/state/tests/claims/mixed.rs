@@ -164,6 +164,8 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         let state = &mut history.state;
         state.run(draw(runner, of_tenants(state.clock)));
         state.run(draw(runner, of_previews_and_catalogs(state.clock)));
+        let command = draw(runner, super::trash::any_command(state));
+        state.run(command);
     }
     history.state.log
 }

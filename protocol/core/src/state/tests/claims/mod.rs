@@ -10,6 +10,7 @@ pub(super) mod random;
 mod steps;
 mod tenants;
 mod transfer;
+mod trash;
 
 use std::collections::BTreeMap;
 

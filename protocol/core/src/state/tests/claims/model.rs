@@ -326,9 +326,8 @@ impl Model {
                 upload,
                 root,
                 parts,
-            } => {
-                self.finish_upload(&Owner::Upload(*upload), root, *parts)?;
-            }
+                ..
+            } => self.finish_upload(&Owner::Upload(*upload), root, *parts)?,
             ClaimCommand::AdoptParts {
                 root,
                 parts,
@@ -339,6 +338,10 @@ impl Model {
             }
             ClaimCommand::FinishAdoption(_)
             | ClaimCommand::EndPreview { .. }
+            | ClaimCommand::Sync(..)
+            | ClaimCommand::Prune(..)
+            | ClaimCommand::Edit(..)
+            | ClaimCommand::Dispose(..)
             | ClaimCommand::PublishCatalog { .. } => {}
             ClaimCommand::EndAll(cid) => {
                 self.pin(*cid)?;
@@ -439,6 +442,7 @@ impl Model {
             Owner::Update(to) => self.claims_on(*to).keys().all(is_update),
             Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
             Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
+            Owner::List(..) => true,
         };
         self.claims_on(cid).into_keys().filter(ends).collect()
     }

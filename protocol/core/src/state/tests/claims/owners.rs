@@ -94,6 +94,7 @@ fn refusals_name_the_upload_or_the_update() {
         upload: 7,
         root: Box::new(of_type(4, PinType::Meta)),
         parts: 1,
+        if_rev: None,
     }));
     assert_eq!(
         refusal(&mut cluster, 2),

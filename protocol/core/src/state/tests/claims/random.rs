@@ -121,6 +121,7 @@ impl History {
                 upload,
                 root,
                 parts,
+                ..
             }) => {
                 self.date(root);
                 *parts += self.model.cids_of(&Owner::Upload(*upload)).len() as u64;

@@ -180,6 +180,7 @@ fn of_shards() -> impl Strategy<Value = Command> {
             upload,
             root: Box::new(root),
             parts: u64::from(lot == 0),
+            if_rev: None,
         }
     });
     // The leader replaces revision 1 with the current one. Revision 0 is outdated.

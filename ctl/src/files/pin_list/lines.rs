@@ -1,8 +1,9 @@
 //! Splits the pins of a backup into lines, and checks that all have arrived.
 
-use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::limits::JSON_BODY_BYTES_MAX;
 use serde::Deserialize;
+
+use crate::client::Error;
 
 #[derive(Debug, PartialEq, Deserialize)]
 struct Line {
@@ -11,7 +12,7 @@ struct Line {
 
 /// Receiver of the chunks of a backup.
 #[derive(Debug, Default)]
-pub(in crate::cmd) struct PinLines {
+pub(super) struct PinLines {
     rest: Vec<u8>,
     last: Option<Line>,
     pins: u64,
@@ -19,7 +20,7 @@ pub(in crate::cmd) struct PinLines {
 
 impl PinLines {
     /// Returns the lines that a chunk completes.
-    pub(in crate::cmd) fn push(&mut self, chunk: &[u8]) -> Result<Vec<u8>, Error> {
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<Vec<u8>, Error> {
         let end = chunk.iter().rposition(|byte| *byte == b'\n');
         let end = end.map_or(0, |at| self.rest.len() + at + 1);
         self.rest.extend_from_slice(chunk);
@@ -37,7 +38,7 @@ impl PinLines {
     }
 
     /// Fails unless the lines are whole, and have the announced number of pins.
-    pub(in crate::cmd) fn finish(self, announced: Option<u64>) -> Result<(), Error> {
+    pub(super) fn finish(self, announced: Option<u64>) -> Result<(), Error> {
         Err(Error::Decode(
             match announced.filter(|count| *count != self.pins) {
                 Some(count) => format!("the peer has sent {} of {count} pins", self.pins),

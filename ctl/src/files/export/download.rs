@@ -1,17 +1,12 @@
 //! Downloads the blocks that the archives of an export lack.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
 
 use futures::{
     StreamExt, TryFutureExt, TryStreamExt,
     stream::{self, LocalBoxStream, SelectAll},
 };
 use indicatif::ProgressBar;
-use ipfs_cluster_ctl::client::{Client, Error};
-use ipfs_cluster_ctl::files::archives::{
-    Archives,
-    walk::{Subtree, Walk},
-};
 use ipfs_cluster_protocol::{
     api::blocks::BlockResult,
     content::{
@@ -20,17 +15,56 @@ use ipfs_cluster_protocol::{
         links::links,
     },
     export::ExportedPin,
+    id::Cid,
     units::format_size,
 };
 use tokio::task::coop::consume_budget;
 
-use crate::{exit::CommandError, output::table::printable};
-use ipfs_cluster_ctl::files::archive_writer::ArchiveWriter;
+use super::{ExportError, FileError};
+use crate::{
+    client::{Client, Error},
+    files::{
+        archive_writer::ArchiveWriter,
+        archives::{
+            Archives,
+            walk::{Subtree, Walk},
+        },
+    },
+};
 
-const CONCURRENT_REQUESTS: usize = 3;
-const BLOCKS_PER_REQUEST: usize = 256;
 /// Maximum number of blocks whose errors are kept.
 const ERRORS_MAX: usize = 100_000;
+
+/// Source of the blocks of an export.
+pub trait BlockBatches {
+    const CONCURRENT_REQUESTS: usize = 1;
+    const BLOCKS_PER_REQUEST: usize = 1;
+
+    /// Returns an unverified block or a failure for each CID, in their order. An error ends the run.
+    fn read(&self, cids: Vec<Cid>) -> LocalBoxStream<'_, Result<BlockResult, Error>>;
+
+    /// Returns whether a pin still exists, or `None` if the source cannot tell.
+    fn is_pinned(&self, _cid: Cid) -> impl Future<Output = Option<bool>> {
+        async { None }
+    }
+}
+
+impl BlockBatches for Client {
+    const CONCURRENT_REQUESTS: usize = 3;
+    const BLOCKS_PER_REQUEST: usize = 256;
+
+    fn read(&self, cids: Vec<Cid>) -> LocalBoxStream<'_, Result<BlockResult, Error>> {
+        let blocks = async move { self.blocks(&cids).await };
+        blocks.try_flatten_stream().boxed_local()
+    }
+
+    async fn is_pinned(&self, cid: Cid) -> Option<bool> {
+        match self.allocation(cid).await {
+            Ok(_) => Some(true),
+            Err(error) => (error.status() == 404).then_some(false),
+        }
+    }
+}
 
 /// Block to request.
 #[derive(Debug, Clone, Copy)]
@@ -41,10 +75,9 @@ struct Wanted {
 
 /// Download of the content of pins.
 pub(super) struct Download<'a> {
-    pub(super) pins: &'a mut dyn Iterator<Item = Result<ExportedPin, CommandError>>,
+    pub(super) pins: &'a mut dyn Iterator<Item = Result<ExportedPin, FileError>>,
     pub(super) walk: Walk,
-    /// Archives of earlier runs that are not in `archives` yet. A run without new pins needs none.
-    pub(super) unread: Vec<PathBuf>,
+    /// Blocks of earlier runs.
     pub(super) archives: Archives,
     pub(super) writer: &'a mut ArchiveWriter,
     pub(super) bar: &'a ProgressBar,
@@ -65,27 +98,20 @@ impl Failures {
     }
 }
 
-/// Adds the blocks of archives to an index. The blocks after a fault count as missing.
-pub(super) async fn skim_all(archives: &mut Archives, paths: Vec<PathBuf>, bar: &ProgressBar) {
-    for path in paths {
-        bar.set_message(format!("reading {}", path.display()));
-        if let Err(fault) = archives.skim(&path) {
-            let text = printable(&format!("{}: {fault}", path.display()));
-            bar.suspend(|| eprintln!("warning: {text}; move this file away and export again"));
-        }
-        tokio::task::yield_now().await;
-    }
-}
-
 impl Download<'_> {
-    pub(super) async fn run(mut self, client: &Client) -> Result<Failures, CommandError> {
+    pub(super) async fn run<S: BlockBatches>(
+        mut self,
+        source: &S,
+    ) -> Result<Failures, ExportError> {
         let (mut running, mut failures) = (SelectAll::new(), Failures::default());
         loop {
-            while running.len() < CONCURRENT_REQUESTS
-                && let batch = self.next_batch(&mut failures).await?
+            while running.len() < S::CONCURRENT_REQUESTS
+                && let batch = self
+                    .next_batch(S::BLOCKS_PER_REQUEST, &mut failures)
+                    .await?
                 && !batch.is_empty()
             {
-                running.push(request(client, batch));
+                running.push(request(source, batch));
             }
             let was_idle = running.is_empty();
             match running.try_next().await? {
@@ -97,15 +123,17 @@ impl Download<'_> {
     }
 
     /// Walks through the earlier archives until it has found enough blocks that they lack.
-    async fn next_batch(&mut self, failures: &mut Failures) -> Result<Vec<Wanted>, CommandError> {
+    async fn next_batch(
+        &mut self,
+        len: usize,
+        failures: &mut Failures,
+    ) -> Result<Vec<Wanted>, FileError> {
         let mut batch = Vec::new();
-        while batch.len() < BLOCKS_PER_REQUEST {
+        while batch.len() < len {
             consume_budget().await;
             if let Some(retry) = failures.retries.pop() {
                 batch.push(retry);
             } else if let Some(subtree) = self.walk.pop() {
-                let unread = std::mem::take(&mut self.unread);
-                skim_all(&mut self.archives, unread, self.bar).await;
                 match self.walk.descend(&self.archives, &subtree) {
                     Ok(_) => {}
                     Err(error) if inline_data(&subtree.cid).is_some() => {
@@ -131,7 +159,7 @@ impl Download<'_> {
         Wanted { subtree, is_retry }: Wanted,
         block: BlockResult,
         failures: &mut Failures,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), FileError> {
         let cid = &subtree.cid;
         let verified = block.and_then(|data| match verify(cid, &data) {
             Ok(()) => Ok(data),
@@ -160,18 +188,16 @@ impl Download<'_> {
 }
 
 fn request(
-    client: &Client,
+    source: &impl BlockBatches,
     batch: Vec<Wanted>,
 ) -> LocalBoxStream<'_, Result<(Wanted, BlockResult), Error>> {
-    let blocks = async move {
-        let cids = Vec::from_iter(batch.iter().map(|wanted| wanted.subtree.cid));
-        // The end of the response is read too, so that the connection can be used again.
-        let wanted = stream::iter(batch.into_iter().map(Some).chain([None]));
-        let blocks = client.blocks(&cids).await?.zip(wanted);
-        Ok(blocks.filter_map(async |(block, wanted)| match block {
-            Ok(block) => Some(Ok((wanted?, block))),
-            Err(error) => Some(Err(error)),
-        }))
-    };
-    blocks.try_flatten_stream().boxed_local()
+    let cids = Vec::from_iter(batch.iter().map(|wanted| wanted.subtree.cid));
+    // The end of the response is read too, so that the connection can be used again.
+    let wanted = stream::iter(batch.into_iter().map(Some).chain([None]));
+    let blocks = source.read(cids).zip(wanted);
+    let blocks = blocks.filter_map(async |(block, wanted)| match block {
+        Ok(block) => Some(Ok((wanted?, block))),
+        Err(error) => Some(Err(error)),
+    });
+    blocks.boxed_local()
 }

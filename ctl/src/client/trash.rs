@@ -1,0 +1,61 @@
+//! API calls for the trash, for edits of pins and for synced lists.
+
+use http::Method;
+use ipfs_cluster_protocol::{
+    api::{
+        edit::PinChanges,
+        pin::Pin,
+        query::{Query, escape_component},
+        trash::{TrashEntry, TrashInfo, TrashReport},
+    },
+    id::Cid,
+};
+
+use super::{Client, Error, response::ItemStream};
+
+#[doc(hidden)]
+impl Client {
+    /// Returns the size of the trash, or `None` if the peer is older than all of these calls.
+    pub async fn trash_info(&self) -> Result<Option<TrashInfo>, Error> {
+        match self
+            .get_object(
+                Method::GET,
+                &format!("/trash/info?min-index={}", self.last_index()),
+            )
+            .await
+        {
+            Err(error) if error.is_unsupported() => Ok(None),
+            info => info.map(Some),
+        }
+    }
+
+    pub async fn trash(&self, selection: &Query) -> Result<ItemStream<TrashEntry>, Error> {
+        self.get_stream(Method::GET, &format!("/trash?{selection}"))
+            .await
+    }
+
+    pub async fn restore_trash(&self, selection: &Query) -> Result<ItemStream<TrashReport>, Error> {
+        self.get_stream(Method::POST, &format!("/trash/restore?{selection}"))
+            .await
+    }
+
+    pub async fn empty_trash(&self, selection: &Query) -> Result<ItemStream<TrashReport>, Error> {
+        self.get_stream(Method::POST, &format!("/trash/empty?{selection}"))
+            .await
+    }
+
+    pub async fn edit_pin(&self, cid: Cid, changes: &PinChanges) -> Result<Pin, Error> {
+        self.post_json(&format!("/pins/{cid}/options"), changes)
+            .await?
+            .json()
+            .await
+    }
+
+    pub async fn synced_pins(&self, list: &str) -> Result<ItemStream<Pin>, Error> {
+        self.get_stream(
+            Method::GET,
+            &format!("/synced?list={}", escape_component(list)),
+        )
+        .await
+    }
+}

@@ -1,0 +1,327 @@
+//! `trash`: lists, restores and gives up removed pins.
+
+use clap::Subcommand;
+use futures::{Stream, TryStreamExt};
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{
+        query::Query,
+        time::Time,
+        trash::{TrashEntry, TrashReport},
+    },
+    id::Cid,
+    time::{Timestamp, millis},
+    trash::Removal,
+    units::{format_count, format_size},
+};
+
+use super::{
+    CommandContext,
+    flags::confirm,
+    selection::{name_conditions, parse_pair},
+    status::progress_bar,
+};
+use crate::{
+    args::help,
+    exit::{CommandError, ExitReason},
+    output::{self, Encoding, Text, table::printable, units::counted},
+};
+
+/// Tolerated difference between the clocks of the peers, in milliseconds.
+const CLOCK_OFFSET_MS: u64 = 10_000;
+const EXAMPLES: &str = "\
+Examples:
+  ipfs-cluster-ctl trash restore CID
+  ipfs-cluster-ctl trash restore --since 1h
+  ipfs-cluster-ctl trash restore --name 'photos*'
+
+Exits with 4 if no peer confirms the content of a restored pin.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TrashArgs {
+    /// List removed pins, the newest first
+    Ls {
+        #[command(flatten)]
+        rows: RowFlags,
+        /// List at most this many pins
+        #[arg(long, value_name = "N")]
+        limit: Option<u32>,
+        /// Only print the CIDs
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    /// Bring back removed pins with their options
+    #[command(after_help = EXAMPLES)]
+    Restore {
+        #[command(flatten)]
+        rows: RowFlags,
+        /// Restore the whole trash
+        #[arg(long, required_unless_present = "RowFlags")]
+        all: bool,
+    },
+    /// Give up all or some removed pins, so that the peers can delete their content
+    Empty {
+        #[command(flatten)]
+        rows: RowFlags,
+        /// Empty the trash without asking
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+/// Conditions of rows.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RowFlags {
+    /// Select these CIDs
+    #[arg(value_name = "CID")]
+    cids: Vec<String>,
+    /// Select pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part in any case
+    #[arg(long)]
+    name: Option<String>,
+    /// Select pins with this metadata; repeat the option for several keys
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    meta: Vec<(String, String)>,
+    /// Select pins that were removed since this time, such as 2h, 2026-12-31 or 2026-12-31T09:00:00Z
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Select pins that were removed up to this time
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// Select pins that were removed for this cause
+    #[arg(long, value_parser = ["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant"])]
+    reason: Option<String>,
+}
+
+fn name_of(reason: Removal) -> String {
+    format!("{reason:?}").to_lowercase()
+}
+
+impl Text for TrashEntry {
+    fn text(&self) -> String {
+        let size = if self.size == 0 {
+            "-".to_owned()
+        } else {
+            format_size(self.size)
+        };
+        let by = if self.removed_by.is_empty() {
+            String::new()
+        } else {
+            format!(" by {}", self.removed_by)
+        };
+        let owner = &self.claim.owner;
+        let owner = match (&*owner.kind, &owner.tenant) {
+            ("tenant", Some(tenant)) => format!("tenant {tenant}"),
+            (kind, _) => format!("{kind} {}", owner.id),
+        };
+        let (reason, at) = (name_of(self.reason), self.removed_at.whole_seconds());
+        let line = format!(
+            "{} | {} | {size} | {} | {at} | {reason}{by}",
+            self.cid,
+            self.claim.name,
+            owner.trim_end()
+        );
+        format!("{}\n", printable(&line))
+    }
+}
+
+impl Text for TrashReport {
+    fn text(&self) -> String {
+        let [rows, failed, stored, missing] =
+            [self.rows, self.failed, self.stored, self.missing].map(format_count);
+        let lines = String::from_iter(
+            self.missing_cids
+                .iter()
+                .map(|cid| format!("not found yet: {cid}\n")),
+        );
+        format!(
+            "{lines}{rows} restored, {failed} failed; content: {stored} stored, {missing} not found yet\n"
+        )
+    }
+}
+
+/// Shows the progress of a change, and returns its result.
+async fn follow(
+    mut reports: impl Stream<Item = Result<TrashReport, Error>> + Unpin,
+) -> Result<TrashReport, Error> {
+    let bar = progress_bar("{spinner} {human_pos} pins {msg} {elapsed}");
+    while let Some(report) = reports.try_next().await? {
+        if report.done {
+            bar.finish_and_clear();
+            return Ok(report);
+        }
+        bar.set_position(report.rows);
+        if report.missing > 0 {
+            bar.set_message(format!(
+                "restored, {} to check",
+                format_count(report.missing)
+            ));
+        }
+    }
+    Err(Error::Decode(
+        "the response has no result; repeat the command".to_owned(),
+    ))
+}
+
+impl CommandContext {
+    pub(super) async fn trash(
+        &self,
+        command: Option<TrashArgs>,
+    ) -> Result<ExitReason, CommandError> {
+        match command {
+            None => return Ok(help(&["trash"])),
+            Some(TrashArgs::Restore { rows, .. }) => {
+                return self.restore_rows(&self.select_rows(rows).await?).await;
+            }
+            Some(TrashArgs::Empty { rows, yes }) => {
+                return self.empty_rows(self.select_rows(rows).await?, yes).await;
+            }
+            Some(TrashArgs::Ls { rows, limit, quiet }) => {
+                let mut query = self.select_rows(rows).await?;
+                if let Some(limit) = limit {
+                    query.push("limit", limit);
+                }
+                let mut rows = self.client.trash(&query).await?;
+                while let Some(row) = rows.try_next().await? {
+                    match quiet {
+                        true => output::write(&format!("{}\n", row.cid))?,
+                        false => self.encoding.print(&row)?,
+                    }
+                }
+            }
+        }
+        Ok(ExitReason::Success)
+    }
+
+    async fn select_rows(&self, rows: RowFlags) -> Result<Query, CommandError> {
+        let mut query = Query::default();
+        query.push("all", true);
+        for cid in &rows.cids {
+            query.push("cids", self.cid(cid).await?);
+        }
+        let mut conditions = rows
+            .name
+            .as_deref()
+            .map(name_conditions)
+            .transpose()?
+            .unwrap_or_default();
+        conditions.metadata.extend(rows.meta);
+        conditions.add_to(&mut query);
+        for (key, text) in [
+            ("reason", rows.reason),
+            ("since", rows.since),
+            ("until", rows.until),
+        ] {
+            if let Some(text) = text {
+                query.push(key, text.trim());
+            }
+        }
+        Ok(query)
+    }
+
+    async fn restore_rows(&self, query: &Query) -> Result<ExitReason, CommandError> {
+        let report = follow(self.client.restore_trash(query).await?).await?;
+        if report.rows + report.failed == 0 {
+            let error = CommandError::local("restoring pins", "the trash has no such pin");
+            return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`, and that of a tenant with --tenant"));
+        }
+        report
+            .errors
+            .iter()
+            .for_each(|error| eprintln!("{}", printable(error)));
+        if report.without_expiry > 0 {
+            eprintln!(
+                "{} had expired, and returned without an expiry",
+                counted(report.without_expiry, "pin")
+            );
+        }
+        self.encoding.print(&report)?;
+        if report.missing > 0 {
+            eprintln!(
+                "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; add collected content again"
+            );
+        }
+        Ok(match report {
+            TrashReport { failed: 1.., .. } => ExitReason::ServerError,
+            TrashReport { missing: 1.., .. } => ExitReason::ProblemFound,
+            _ => ExitReason::Success,
+        })
+    }
+
+    async fn empty_rows(
+        &self,
+        mut query: Query,
+        is_confirmed: bool,
+    ) -> Result<ExitReason, CommandError> {
+        if !is_confirmed {
+            // The confirmation does not cover later removals.
+            if query.get("until").is_empty()
+                && let Some(info) = self.client.trash_info().await?
+            {
+                query.push("until", info.now);
+            }
+            let rows = self
+                .client
+                .trash(&query)
+                .await?
+                .try_fold(0, async |count, _| Ok(count + 1))
+                .await?;
+            eprintln!("{} will be gone for good", counted(rows, "removed pin"));
+            if !confirm()? {
+                return Ok(ExitReason::Cancelled);
+            }
+        }
+        let report = follow(self.client.empty_trash(&query).await?).await?;
+        match self.encoding {
+            Encoding::Text => output::write(&format!(
+                "{} deleted from the trash\n",
+                counted(report.rows, "pin")
+            ))?,
+            encoding => encoding.print(&report)?,
+        }
+        Ok(ExitReason::Success)
+    }
+
+    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
+    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
+        let now = match self.client.trash_info().await {
+            Ok(Some(info)) if info.enabled => info.now,
+            Ok(_) => {
+                return eprintln!(
+                    "warning: this removal has no undo, because a peer is older than version 0.5.0"
+                );
+            }
+            // The removal itself has succeeded.
+            Err(_) => return,
+        };
+        let rows = match cid {
+            Some(cid) => cid.to_string(),
+            None => {
+                // The leader continues the removal of a tenant, with its own clock.
+                let margin = if reason == Removal::Tenant {
+                    CLOCK_OFFSET_MS
+                } else {
+                    1
+                };
+                let (now, reason) = (now.timestamp().unwrap_or_default(), name_of(reason));
+                let since = Timestamp(
+                    now.0
+                        .saturating_sub(millis(self.started_at.elapsed()) + margin),
+                );
+                let [since, until] = [since, now.plus_ms(margin)].map(Time::from);
+                let first = Query::parse(&format!("reason={reason}&since={since}&limit=1"));
+                if let Ok(mut rows) = self.client.trash(&first).await
+                    && let Ok(None) = rows.try_next().await
+                {
+                    return;
+                }
+                format!("--reason {reason} --since {since} --until {until}")
+            }
+        };
+        let tenant = self
+            .tenant
+            .as_ref()
+            .map(|name| format!(" --tenant {name}"))
+            .unwrap_or_default();
+        eprintln!("undo within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
+    }
+}

@@ -1,0 +1,133 @@
+//! Reads the manifest and the backups of an export.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Read},
+    path::{Path, PathBuf},
+};
+
+use ipfs_cluster_protocol::{
+    api::{backup::RecordBackup, input::decode_file},
+    export::ExportedPin,
+    units::format_size,
+};
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+use super::{BACKUPS, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
+
+const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const CHANGED: &str = "the file was cut off, edited or damaged";
+
+/// Backup whose files are intact.
+#[derive(Debug)]
+pub struct Backup {
+    pub dir: PathBuf,
+    pub records: RecordBackup,
+    pub(super) records_sha256: String,
+}
+
+impl Backup {
+    /// Opens the backup that a manifest names.
+    pub fn of(export: &Path, manifest: &Manifest) -> Result<Self, ExportError> {
+        let backup = Self::open(&export.join(BACKUPS).join(&manifest.backup))?;
+        match backup.records_sha256 == manifest.records_sha256 {
+            true => Ok(backup),
+            false => Err(damaged(&backup.dir.join(RECORDS), CHANGED)),
+        }
+    }
+
+    pub fn open(dir: &Path) -> Result<Self, ExportError> {
+        let (path, pins) = (dir.join(RECORDS), dir.join(PINS));
+        let text = read_file(&path, RECORDS_BYTES_MAX).map_err(|e| damaged(&path, e))?;
+        let records = RecordBackup::parse(&decode_file(&text)).map_err(|e| damaged(&path, e))?;
+        if hash_file(&pins).map_err(|e| damaged(&pins, e))? != records.summary.pins_sha256 {
+            return Err(damaged(&pins, CHANGED));
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            records,
+            records_sha256: hex::encode(Sha256::digest(text)),
+        })
+    }
+
+    pub fn pins(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<ExportedPin, FileError>> + use<>, FileError> {
+        let path = self.dir.join(PINS);
+        let file = File::open(&path).map_err(|e| FileError::reading(&path, e))?;
+        Ok(BufReader::new(file).split(b'\n').map(move |line| {
+            let pin = line.and_then(|line| Ok(serde_json::from_slice(&line)?));
+            pin.map_err(|e| FileError::reading(&path, e))
+        }))
+    }
+}
+
+fn damaged(path: &Path, cause: impl ToString) -> ExportError {
+    ExportError::Invalid {
+        path: path.to_owned(),
+        cause: cause.to_string(),
+        hint: "use another copy of the export or another directory in backups, or import only its CAR files",
+    }
+}
+
+/// Returns a directory in the `backups` of an export as an absolute path, and that export.
+pub fn export_of_backup(dir: &Path) -> Option<(PathBuf, PathBuf)> {
+    let dir = fs::canonicalize(dir.join(".")).ok();
+    let dir = dir.filter(|dir| dir.join(PINS).is_file())?;
+    let export = dir.parent().filter(|up| up.ends_with(BACKUPS))?.parent()?;
+    Some((dir.clone(), export.to_owned()))
+}
+
+/// Returns `None` if no run has finished in the directory.
+pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
+    let path = dir.join(MANIFEST);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let invalid = |cause, hint| ExportError::Invalid {
+        path: path.clone(),
+        cause,
+        hint,
+    };
+    let hint = "the archives do not need this file: import a directory in backups, or move the file away and export again";
+    let text = read_file(&path, MANIFEST_BYTES_MAX).map_err(|e| invalid(e.to_string(), hint))?;
+    let text = decode_file(&text);
+    let damaged = |e| invalid(format!("not the manifest of an export: {e}"), hint);
+    match serde_json::from_slice(&text).map_err(damaged)? {
+        Versioned { format: FORMAT } => serde_json::from_slice(&text).map_err(damaged),
+        Versioned { format } => Err(invalid(
+            format!("unknown format {format}"),
+            "upgrade ipfs-cluster-ctl",
+        )),
+    }
+}
+
+fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if File::open(path)?
+        .take(bytes_max + 1)
+        .read_to_end(&mut bytes)? as u64
+        > bytes_max
+    {
+        return Err(io::Error::other(format!(
+            "larger than {}",
+            format_size(bytes_max)
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Returns the SHA-256 of a file in hex.
+pub fn hash_file(path: &Path) -> io::Result<String> {
+    let (mut file, mut hasher, mut buffer) = (File::open(path)?, Sha256::new(), vec![0; 64 * 1024]);
+    while let read @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..read]);
+    }
+    Ok(hex::encode(hasher.finalize()))
+}

@@ -1,0 +1,174 @@
+//! Selects, writes and hashes the list of pins in a backup or an export.
+
+mod lines;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufWriter, Write},
+};
+
+use bytes::Bytes;
+use futures::{TryStreamExt, stream::BoxStream};
+use ipfs_cluster_protocol::{
+    export::ExportedPin,
+    id::Cid,
+    pin::{PinMode, PinType},
+};
+use sha2::{Digest, Sha256};
+
+use self::lines::PinLines;
+use crate::client::Error;
+
+/// Part of a list of pins. The default is the whole list.
+#[derive(Debug, Default)]
+pub struct Selection {
+    tenant: Option<String>,
+    /// Binary CIDs, and whether the list had each of them.
+    cids: Option<BTreeMap<Box<[u8]>, bool>>,
+}
+
+impl Selection {
+    /// Selects the pins of a tenant, or all pins.
+    pub fn of_tenant(tenant: Option<String>) -> Self {
+        Self { tenant, cids: None }
+    }
+
+    /// Limits the selection to this CID and those of other calls.
+    pub fn add(&mut self, cid: &Cid) {
+        self.cids
+            .get_or_insert_default()
+            .insert(cid.to_bytes().into(), false);
+    }
+
+    /// Returns whether the selection consists of single pins, which have no records.
+    pub fn has_cids(&self) -> bool {
+        self.cids.is_some()
+    }
+
+    /// Returns the selected CIDs that [`Self::apply`] has not found yet.
+    pub fn unmatched(&self) -> impl Iterator<Item = Cid> {
+        let unmatched = self
+            .cids
+            .iter()
+            .flatten()
+            .filter(|(_, is_found)| !**is_found);
+        unmatched.flat_map(|(cid, _)| Cid::from_bytes(cid))
+    }
+
+    /// Returns the selected part of a line. A single pin loses all owners but the selected tenant,
+    /// and its sharded content becomes one pin.
+    pub fn apply(&mut self, mut exported: ExportedPin) -> Option<ExportedPin> {
+        if let Some(tenant) = &self.tenant {
+            exported = exported.of_tenant(tenant)?;
+        }
+        let Some(cids) = &mut self.cids else {
+            return Some(exported);
+        };
+        let pin = &mut exported.pin;
+        if matches!(pin.pin_type, PinType::Shard | PinType::ClusterDag) {
+            return None;
+        }
+        let is_repeated = std::mem::replace(cids.get_mut(&pin.cid.to_bytes()[..])?, true);
+        if self.tenant.is_some() {
+            return Some(exported);
+        }
+        if pin.pin_type == PinType::Meta {
+            (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);
+            (pin.max_depth, pin.reference) = (-1, None);
+        }
+        pin.claims = None;
+        // Further lines of a pin only add owners.
+        (!is_repeated).then_some(exported)
+    }
+}
+
+/// Failure to copy a list.
+#[derive(Debug, thiserror::Error)]
+pub enum ListError {
+    #[error(transparent)]
+    Receive(#[from] Error),
+    #[error(transparent)]
+    Write(#[from] io::Error),
+}
+
+/// Complete list.
+#[derive(Debug)]
+pub struct PinList<W> {
+    pub output: W,
+    pub pins: u64,
+    pub bytes: u64,
+    pub sha256: String,
+}
+
+/// Writer of one pin per line.
+#[derive(Debug)]
+pub struct ListWriter<W: Write> {
+    output: BufWriter<W>,
+    hasher: Sha256,
+    pins: u64,
+    bytes: u64,
+}
+
+impl<W: Write> ListWriter<W> {
+    pub fn new(output: W) -> Self {
+        Self {
+            output: BufWriter::new(output),
+            hasher: Sha256::new(),
+            pins: 0,
+            bytes: 0,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pins == 0
+    }
+
+    pub fn push(&mut self, pin: &ExportedPin) -> io::Result<()> {
+        let mut line = serde_json::to_vec(pin)?;
+        line.push(b'\n');
+        self.push_line(&line)
+    }
+
+    fn push_line(&mut self, line: &[u8]) -> io::Result<()> {
+        self.hasher.update(line);
+        self.pins += 1;
+        self.bytes += line.len() as u64;
+        self.output.write_all(line)
+    }
+
+    /// Writes the selected pins of a peer. Fails unless the announced number of pins arrives.
+    pub async fn receive(
+        &mut self,
+        mut chunks: BoxStream<'_, Result<Bytes, Error>>,
+        announced: Option<u64>,
+        only: &mut Selection,
+    ) -> Result<(), ListError> {
+        let mut received = PinLines::default();
+        while let Some(chunk) = chunks.try_next().await? {
+            for line in received
+                .push(&chunk)?
+                .split_inclusive(|byte| *byte == b'\n')
+            {
+                if only.tenant.is_none() && !only.has_cids() {
+                    self.push_line(line)?;
+                    continue;
+                }
+                let pin = serde_json::from_slice(line).map_err(|e| Error::Decode(e.to_string()))?;
+                if let Some(pin) = only.apply(pin) {
+                    self.push(&pin)?;
+                }
+            }
+        }
+        Ok(received.finish(announced)?)
+    }
+
+    pub fn finish(mut self) -> io::Result<PinList<W>> {
+        self.output.flush()?;
+        Ok(PinList {
+            output: self.output.into_inner()?,
+            pins: self.pins,
+            bytes: self.bytes,
+            sha256: hex::encode(self.hasher.finalize()),
+        })
+    }
+}

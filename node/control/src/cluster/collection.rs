@@ -1,0 +1,101 @@
+//! Finds the pins whose blocks on this node may be their last ones, although the node does not pin them.
+
+use std::{
+    collections::BTreeSet,
+    future::ready,
+    sync::{Arc, OnceLock, Weak},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{status::PinTypeFilter, tally::Tally},
+    id::PeerId,
+    pin::{Holders, Pin, PinPhase},
+    rpc::Confirmation,
+    time::Timestamp,
+};
+use parking_lot::Mutex;
+use tokio::time::{Duration, Instant};
+
+use super::{Cluster, ClusterError, Inner, ItemStream};
+
+/// Number of pins that are examined at a time.
+const CONCURRENT_PINS: usize = 32;
+/// Duration of a failed query after which the holder counts as silent.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+
+/// Access to the cluster for the IPFS node, which starts first. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct LateCluster(Arc<OnceLock<Weak<Inner>>>);
+
+impl LateCluster {
+    pub fn attach(&self, cluster: &Cluster) {
+        let _ = self.0.set(Arc::downgrade(&cluster.0));
+    }
+
+    fn get(&self) -> Option<Cluster> {
+        Some(Cluster(self.0.get()?.upgrade()?, None, None))
+    }
+
+    /// Returns a time that has surely come.
+    #[must_use]
+    pub fn earliest_time(&self) -> Option<Timestamp> {
+        self.get()?.monitor().earliest_time()
+    }
+
+    /// Returns the pins that need the blocks on this node, because they lack copies elsewhere.
+    #[must_use]
+    pub fn endangered_pins(&self) -> ItemStream<Pin> {
+        match self.get() {
+            Some(cluster) => cluster.endangered_pins(),
+            None => stream::iter([Err(ClusterError::unavailable("the peer is not ready"))]).boxed(),
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) fn endangered_pins(&self) -> ItemStream<Pin> {
+        let (cluster, silent) = (self.clone(), Arc::default());
+        let examined = self.allocations(PinTypeFilter::ALL).map_ok(move |pin| {
+            let (cluster, silent) = (cluster.clone(), Arc::clone(&silent));
+            async move { Ok(cluster.is_endangered(&pin, &silent).await.then_some(pin)) }
+        });
+        examined
+            .try_buffer_unordered(CONCURRENT_PINS)
+            .try_filter_map(|pin| ready(Ok(pin)))
+            .boxed()
+    }
+
+    /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
+    async fn is_endangered(&self, pin: &Pin, silent: &Mutex<BTreeSet<PeerId>>) -> bool {
+        let local = &self.0.local_peer;
+        let is_pinned = pin.is_held_by(local) && self.own_phase(pin.seq) == Some(PinPhase::Pinned);
+        if is_pinned
+            || pin.spec.holders() == Holders::NoPeer
+            || self.0.ipfs.lacks_block(pin.spec.cid).await
+        {
+            return false;
+        }
+        let members = self.member_watch().borrow().clone();
+        let minimum = Tally::new(pin.spec.holders(), members.members.len(), []).minimum();
+        // A holder fetches its own copy again.
+        let mut missing = minimum.saturating_sub(pin.is_held_by(local).into()).max(1);
+        for peer in members
+            .members
+            .keys()
+            .filter(|peer| *peer != local && pin.is_held_by(peer))
+        {
+            if missing > 0 && self.is_reachable(peer) && !silent.lock().contains(peer) {
+                let asked_at = Instant::now();
+                match self.ask_for_copy(peer, pin.seq, pin.rev).await {
+                    Confirmation::Hashed => missing -= 1,
+                    Confirmation::Unknown(_) if asked_at.elapsed() >= SILENT_AFTER => {
+                        silent.lock().insert(peer.clone());
+                    }
+                    _ => {}
+                }
+            }
+        }
+        missing > 0
+    }
+}

@@ -1,0 +1,213 @@
+//! Selects the holders for the write of a pin.
+
+use ipfs_cluster_protocol::{
+    api::tally::{CopyState, Holder, Tally},
+    claim::{Claim, Owner},
+    edit::PinEdit,
+    id::PeerId,
+    pin::{Holders, Pin, PinPhase, PinSpec, PinType},
+    records::CommandError,
+    rpc::{Claimant, Existing, Peers, PinIntent, WriteError},
+    state::query,
+};
+
+use super::{Leader, decision::Known};
+
+impl Leader {
+    /// Returns the peers for the command that gives an owner `spec`. The state machine keeps the present ones.
+    pub(super) async fn holders(
+        &self,
+        intent: &PinIntent,
+        owner: Owner,
+        spec: &PinSpec,
+        known: &Known,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let current = known.pin.as_ref();
+        let is_raise =
+            matches!(intent.existing, Existing::RaiseByUpload { .. }) && known.own.is_some();
+        match (&intent.claimant, &intent.peers, current) {
+            (Claimant::Edited(edit), _, Some(pin)) => {
+                self.holders_after_edit(pin, edit.clone()).await
+            }
+            (Claimant::Edited(_), _, None) => Ok(Vec::new()),
+            (Claimant::Saved(claims), Peers::Saved(saved), _) => {
+                let planned = self
+                    .planned_spec(claims.clone())
+                    .await?
+                    .ok_or(WriteError::NotPinned)?;
+                match current {
+                    Some(pin) if pin.spec.replication == planned.replication => Ok(Vec::new()),
+                    Some(pin) => self.restored_allocations(&planned, &pin.allocations).await,
+                    None => self.restored_allocations(&planned, saved).await,
+                }
+            }
+            (_, Peers::Saved(saved), _) => {
+                let shared = self.shared_spec(current, owner, spec).await?;
+                self.restored_allocations(shared.as_ref().unwrap_or(spec), saved)
+                    .await
+            }
+            (_, Peers::Stored(receivers), Some(pin)) if is_raise => {
+                // The present copies may be damaged, so the receivers stay until the others have hashed theirs.
+                let (candidates, rules) = (self.candidates().await?, spec.placement().rules);
+                let new = receivers.iter().filter(|peer| {
+                    !pin.allocations.contains(peer) && candidates.permit(&rules, peer)
+                });
+                let mut all = Vec::from_iter(pin.allocations.iter().chain(new).cloned());
+                all.sort_by_key(|peer| !spec.user_allocations.contains(peer));
+                self.allocate(spec, current, Some(&all), owner).await
+            }
+            (_, Peers::Stored(peers), _) => self.allocate(spec, current, Some(peers), owner).await,
+            (_, Peers::Select, _) => self.allocate(spec, current, None, owner).await,
+        }
+    }
+
+    async fn holders_after_edit(
+        &self,
+        pin: &Pin,
+        edit: Box<PinEdit>,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let cid = pin.spec.cid;
+        let planned =
+            self.read_state(
+                move |state| match query::edited_claims(state, None, &cid, &edit) {
+                    Ok(claims) => query::planned_spec(state, &claims),
+                    Err(CommandError::Store(error)) => Err(error),
+                    // The state machine names the cause.
+                    Err(_) => Ok(None),
+                },
+            );
+        let copies = |spec: &PinSpec| {
+            (
+                spec.replication,
+                spec.placement().rules,
+                spec.user_allocations.clone(),
+            )
+        };
+        match planned.await? {
+            Some(spec)
+                if matches!(spec.holders(), Holders::Allocated { .. })
+                    && copies(&spec) != copies(&pin.spec) =>
+            {
+                self.select_peers(&spec, &pin.allocations, spec.size).await
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Selects the peers that all claims of a pin need after an owner has claimed `spec`.
+    async fn allocate(
+        &self,
+        spec: &PinSpec,
+        current: Option<&Pin>,
+        holders: Option<&[PeerId]>,
+        owner: Owner,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let is_operator = owner == Owner::Operator;
+        let shared = self.shared_spec(current, owner, spec).await?;
+        let planned = shared.as_ref().unwrap_or(spec);
+        if !matches!(planned.holders(), Holders::Allocated { .. }) {
+            return Ok(Vec::new());
+        }
+        let present = current.map_or(&[][..], |pin| &pin.allocations);
+        // The state machine keeps the present holders.
+        let is_placed = shared.is_some()
+            && current.is_some_and(|pin| {
+                pin.spec.replication == planned.replication
+                    && pin.spec.placement().rules == planned.placement().rules
+            });
+        let Some(peers) = holders else {
+            return match is_placed && !is_operator {
+                true => Ok(Vec::new()),
+                false => self.select_peers(planned, present, planned.size).await,
+            };
+        };
+        // The metrics of these peers do not include the new content yet. A second reservation for a
+        // shard would take the space of the next ones.
+        if spec.pin_type != PinType::Shard {
+            self.reserve(peers, planned.size);
+        }
+        let is_enough = peers.len() >= usize::try_from(planned.replication.min()).unwrap_or(0);
+        if is_placed || planned.replication == spec.replication && (is_enough || present.is_empty())
+        {
+            return self.enforce_rules(planned, peers.to_vec()).await;
+        }
+        let others = present.iter().filter(|peer| !peers.contains(peer));
+        let known: Vec<PeerId> = peers.iter().chain(others).cloned().collect();
+        self.select_peers(planned, &known, planned.size).await
+    }
+
+    /// Returns the allocations of a restored pin. Allocations to members remain, also while a
+    /// member is down. Other members replace the peers that have left the cluster.
+    async fn restored_allocations(
+        &self,
+        spec: &PinSpec,
+        saved: &[PeerId],
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let Holders::Allocated { min, max } = spec.holders() else {
+            return Ok(Vec::new());
+        };
+        let as_usize = |factor: u32| usize::try_from(factor).unwrap_or(usize::MAX);
+        let mut kept: Vec<PeerId> = Vec::new();
+        {
+            let members = self.0.consensus.members();
+            let members = members.borrow();
+            for peer in saved {
+                if members.members.contains_key(peer) && !kept.contains(peer) {
+                    kept.push(peer.clone());
+                }
+            }
+        }
+        let wanted = saved.len().min(as_usize(max)).max(as_usize(min));
+        if kept.len() < wanted {
+            let selected = self.select_peers(spec, &kept, spec.size).await?;
+            let added = selected.into_iter().filter(|peer| !kept.contains(peer));
+            let added: Vec<PeerId> = added.take(wanted - kept.len()).collect();
+            kept.extend(added);
+        }
+        self.enforce_rules(spec, kept).await
+    }
+
+    /// Returns the options of a pin with further claims, or `None` below the level of claims.
+    async fn planned_spec(&self, claims: Vec<Claim>) -> Result<Option<PinSpec>, WriteError> {
+        self.read_state(move |state| query::planned_spec(state, &claims))
+            .await
+    }
+
+    /// Returns the options of a pin after an owner has claimed `spec`, or `None` if they are `spec`.
+    async fn shared_spec(
+        &self,
+        current: Option<&Pin>,
+        owner: Owner,
+        spec: &PinSpec,
+    ) -> Result<Option<PinSpec>, WriteError> {
+        match current {
+            Some(pin) if pin.claims.is_some() || owner != Owner::Operator => {
+                self.planned_spec(vec![Claim::new(owner, spec.clone())])
+                    .await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the copies of a pin, and the holders that report a whole one.
+    pub(crate) fn reported_copies(&self, pin: &Pin) -> (Tally, Vec<PeerId>) {
+        let members = self.0.consensus.members().borrow().clone();
+        let mut tally = Tally::new(pin.spec.holders(), members.members.len(), []);
+        let mut whole = Vec::new();
+        for peer in members.members.keys().filter(|peer| pin.is_held_by(peer)) {
+            let phase = self
+                .0
+                .tables
+                .read(|tables| Some(tables.status(peer, pin.seq, pin.rev)?.0));
+            let copy = match phase {
+                Some(PinPhase::Pinned) => {
+                    whole.push(peer.clone());
+                    CopyState::Whole
+                }
+                _ => CopyState::Fetching,
+            };
+            tally.holders.push(Holder { is_up: true, copy });
+        }
+        (tally, whole)
+    }
+}

@@ -1,0 +1,273 @@
+//! Lists and empties the trash. All operations read it page by page.
+
+mod restore;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        claim::ClaimInfo,
+        hint::Reason,
+        trash::{TrashEntry, TrashInfo, TrashReport, TrashSelection},
+    },
+    claim::ClaimCommand,
+    command::LEVEL_TRASH,
+    id::{Cid, MemberNo, PeerId},
+    pin::PinType,
+    placement::RULES_KEY,
+    rpc::{ClaimRequest, WriteRequest},
+    state::{
+        StateRead, StoreError,
+        trash::{self, Scan},
+    },
+    trash::{Disposal, ROWS_PER_COMMAND, TrashRow},
+};
+
+use super::{Cluster, ClusterError, ItemStream};
+use crate::monitor::CLOCK_OFFSET_MAX_MS;
+
+pub(super) fn needs_upgrade() -> ClusterError {
+    ClusterError::Invalid(Reason::new(
+        "the trash, edits of pins and claims of lists need version 0.5.0 on all peers",
+        "upgrade the other peers, and start those that are down",
+    ))
+}
+
+/// Selected rows that a reader has not seen yet.
+#[derive(Debug, Default)]
+struct Rows {
+    selection: TrashSelection,
+    scans: VecDeque<Scan>,
+}
+
+impl Rows {
+    fn new(tenant: Option<&str>, selection: TrashSelection) -> Self {
+        let scans = match &selection.cids[..] {
+            [] => [Scan::newest_first(tenant)].into(),
+            cids => cids.iter().map(|cid| Scan::of_cid(tenant, cid)).collect(),
+        };
+        Self { selection, scans }
+    }
+
+    /// Returns the next rows, or `None` at the end.
+    async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<TrashRow>>, ClusterError> {
+        if self.scans.is_empty() {
+            return Ok(None);
+        }
+        let page;
+        let mut rest = std::mem::take(self);
+        (page, *self) = cluster
+            .read_state(move |state| Ok((rest.page(state)?, rest)))
+            .await?;
+        tokio::task::yield_now().await;
+        Ok(Some(page))
+    }
+
+    fn page(&mut self, state: &dyn StateRead) -> Result<Vec<TrashRow>, StoreError> {
+        let mut rows = Vec::new();
+        while rows.len() < ROWS_PER_COMMAND
+            && let Some(scan) = self.scans.front_mut()
+        {
+            match scan.page(state, ROWS_PER_COMMAND - rows.len())? {
+                page if page.is_empty() => drop(self.scans.pop_front()),
+                page => rows.extend(page),
+            }
+        }
+        // The times of the rows rise, apart from the differences between the clocks.
+        let is_earlier = |row: &TrashRow| {
+            Some(row.remover.at.plus_ms(2 * CLOCK_OFFSET_MAX_MS)) < self.selection.since
+        };
+        if self.selection.cids.is_empty() && rows.iter().all(is_earlier) {
+            self.scans.clear();
+        }
+        rows.retain(|row| self.selection.matches(row));
+        Ok(rows)
+    }
+
+    /// Returns the rows of a sharded root, which include its parts.
+    fn of_root(root: &TrashRow) -> Option<Self> {
+        let is_root = root.claim.spec.pin_type == PinType::Meta && root.part_of().is_none();
+        is_root.then(|| Self {
+            scans: [Scan::of_cid(root.tenant.as_deref(), &root.claim.spec.cid)].into(),
+            ..Self::default()
+        })
+    }
+}
+
+/// IDs of the present members.
+struct Members(BTreeMap<MemberNo, PeerId>);
+
+impl Members {
+    async fn of(cluster: &Cluster) -> Result<Self, ClusterError> {
+        Ok(Self(
+            cluster
+                .members()
+                .await?
+                .into_iter()
+                .map(|member| (member.number, member.peer))
+                .collect(),
+        ))
+    }
+
+    fn holders(&self, row: &TrashRow) -> Vec<PeerId> {
+        row.holders
+            .iter()
+            .filter_map(|number| self.0.get(number))
+            .cloned()
+            .collect()
+    }
+
+    fn entry(&self, row: TrashRow) -> TrashEntry {
+        let (mut claim, mut holders) = (ClaimInfo::from(&row.claim), self.holders(&row));
+        claim.user_allocations = row.claim.spec.user_allocations;
+        if row.tenant.is_some() {
+            claim.metadata.remove(RULES_KEY);
+            holders.clear();
+        }
+        TrashEntry {
+            cid: row.claim.spec.cid,
+            claim,
+            size: row.claim.spec.size,
+            holders,
+            removed_at: row.remover.at.into(),
+            removed_by: row.remover.by,
+            reason: row.reason,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Cluster {
+    pub(crate) async fn has_trash(&self) -> Result<bool, ClusterError> {
+        Ok(self.0.leader.has_level(LEVEL_TRASH).await?)
+    }
+
+    pub(super) async fn require_trash(&self) -> Result<(), ClusterError> {
+        self.has_trash()
+            .await?
+            .then_some(())
+            .ok_or_else(needs_upgrade)
+    }
+
+    /// Returns the size of the caller's trash.
+    pub async fn trash_info(&self) -> Result<TrashInfo, ClusterError> {
+        let tenant = self.tenant().map(str::to_owned);
+        let size = self
+            .read_state(move |state| trash::size(state, tenant.as_deref()))
+            .await?;
+        Ok(TrashInfo {
+            enabled: self.has_trash().await?,
+            rows: size.rows,
+            bytes: size.bytes,
+            now: self.now().into(),
+        })
+    }
+
+    /// Lists rows of the caller's trash, the newest first. Without a quorum, the latest ones may be missing.
+    pub async fn list_trash(
+        &self,
+        selection: TrashSelection,
+    ) -> Result<ItemStream<TrashEntry>, ClusterError> {
+        self.require_trash().await?;
+        self.wait_briefly_for_writes().await;
+        let members = Members::of(self).await?;
+        let pages = stream::try_unfold(
+            (self.clone(), Rows::new(self.tenant(), selection)),
+            |(cluster, mut rows)| async move {
+                let page = rows.next(&cluster).await?;
+                let roots = page.map(|page| {
+                    stream::iter(
+                        page.into_iter()
+                            .filter(|row| row.part_of().is_none())
+                            .map(Ok),
+                    )
+                });
+                Ok::<_, ClusterError>(roots.map(|roots| (roots, (cluster, rows))))
+            },
+        );
+        Ok(pages
+            .try_flatten()
+            .map_ok(move |row| members.entry(row))
+            .boxed())
+    }
+
+    /// Deletes rows of the caller's trash while the caller reads the stream.
+    pub async fn empty_trash(
+        &self,
+        selection: TrashSelection,
+    ) -> Result<ItemStream<TrashReport>, ClusterError> {
+        self.require_trash().await?;
+        self.wait_for_latest_writes().await?;
+        let start = (
+            self.clone(),
+            Rows::new(self.tenant(), selection),
+            TrashReport::default(),
+        );
+        let reports = stream::try_unfold(start, |(cluster, mut rows, mut report)| async move {
+            if report.done {
+                return Ok(None);
+            }
+            let page = rows.next(&cluster).await?;
+            report.done = page.is_none();
+            let mut page = page.unwrap_or_default();
+            if rows.selection != TrashSelection::default() {
+                page.retain(|row| row.part_of().is_none());
+            }
+            cluster.dispose(&page, Disposal::Emptied).await?;
+            for root in &page {
+                cluster.empty_parts(root).await?;
+            }
+            report.rows += page.iter().filter(|row| row.part_of().is_none()).count() as u64;
+            Ok(Some((report.clone(), (cluster, rows, report))))
+        });
+        Ok(reports.boxed())
+    }
+
+    /// Deletes the rows of some CIDs from the trash of all owners.
+    pub(crate) async fn purge_trash(&self, cids: Vec<Cid>) -> Result<(), ClusterError> {
+        self.empty_rows(Rows {
+            scans: cids.iter().map(Scan::of_all_owners).collect(),
+            ..Rows::default()
+        })
+        .await
+    }
+
+    /// Deletes the parts of a sharded root, unless another row of the root needs them.
+    async fn empty_parts(&self, root: &TrashRow) -> Result<(), ClusterError> {
+        let mut rows = Rows::of_root(root).unwrap_or_default();
+        while let Some(page) = rows.next(self).await? {
+            if page.iter().any(|row| row.part_of().is_none()) {
+                return Ok(());
+            }
+        }
+        self.empty_rows(Rows::of_root(root).unwrap_or_default())
+            .await
+    }
+
+    async fn empty_rows(&self, mut rows: Rows) -> Result<(), ClusterError> {
+        while let Some(page) = rows.next(self).await? {
+            self.dispose(&page, Disposal::Emptied).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes rows that this handle has read.
+    async fn dispose(&self, rows: &[TrashRow], why: Disposal) -> Result<(), ClusterError> {
+        let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
+        for row in rows {
+            by_tenant
+                .entry(row.tenant.clone())
+                .or_default()
+                .push(row.id);
+        }
+        for (tenant, ids) in by_tenant {
+            let command = ClaimRequest::Command(ClaimCommand::Dispose(tenant, ids, why));
+            let written = self
+                .write_unlimited(WriteRequest::Claim(command.into()))
+                .await?;
+            self.wait_for_events(written.index).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,288 @@
+//! Brings back the claims in the trash through ordinary writes, and then finds out which content is still there.
+//!
+//! **Invariant:** a row leaves the trash only after its claim is committed. An interrupted restore can be repeated.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use futures::{StreamExt, stream};
+use ipfs_cluster_protocol::{
+    api::{
+        pin::PinOptions,
+        trash::{LISTED_MAX, TrashReport, TrashSelection},
+    },
+    claim::Owner,
+    id::{PinSeq, Rev},
+    pin::{Holders, PinPhase, PinSpec},
+    placement::RULES_KEY,
+    request::PinRequestKey,
+    rpc::{Peers, TenantWrite, WriteRequest},
+    state::{
+        StateRead, query,
+        restore::{RestoredPin, SavedPin},
+    },
+    tenant::WantedPin,
+    trash::{Disposal, TrashRow},
+};
+use roaring::RoaringTreemap;
+use tokio::time::{Instant, sleep};
+
+use super::{Members, Rows};
+use crate::cluster::{BulkOptions, Cluster, ClusterError, ItemStream, PinChange};
+
+/// Time without a further copy after which the remaining content counts as missing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two counts of the copies.
+const COUNT_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of concurrent writes of a tenant.
+const CONCURRENT_WRITES: usize = 64;
+
+struct Restore {
+    cluster: Cluster,
+    members: Members,
+    rows: Rows,
+    report: TrashReport,
+    /// Restored pins, and those among them without a reported copy.
+    pins: RoaringTreemap,
+    unconfirmed: RoaringTreemap,
+    /// Last change of these pins. An earlier status may be from before their removal.
+    rev: Rev,
+    progress_at: Instant,
+}
+
+impl Cluster {
+    /// Restores rows of the caller's trash while the caller reads the stream. Existing pins are only raised.
+    #[doc(hidden)]
+    pub async fn restore_trash(
+        &self,
+        selection: TrashSelection,
+    ) -> Result<ItemStream<TrashReport>, ClusterError> {
+        self.require_trash().await?;
+        self.wait_for_latest_writes().await?;
+        let restore = Restore {
+            cluster: self.clone(),
+            members: Members::of(self).await?,
+            rows: Rows::new(self.tenant(), selection),
+            report: TrashReport::default(),
+            pins: RoaringTreemap::new(),
+            unconfirmed: RoaringTreemap::new(),
+            rev: Rev(0),
+            progress_at: Instant::now(),
+        };
+        let reports = stream::try_unfold(restore, |mut restore| async move {
+            match restore.rows.next(&restore.cluster).await? {
+                _ if restore.report.done => return Ok(None),
+                Some(page) => Box::pin(restore.restore_page(page)).await?,
+                None => restore.count_copies().await?,
+            }
+            Ok(Some((restore.report.clone(), restore)))
+        });
+        Ok(reports.boxed())
+    }
+}
+
+impl Restore {
+    async fn restore_page(&mut self, mut page: Vec<TrashRow>) -> Result<(), ClusterError> {
+        page.retain(|row| row.part_of().is_none());
+        // A CID stands for its last removal. Earlier rows have other options.
+        if !self.rows.selection.cids.is_empty() {
+            let mut last = BTreeMap::new();
+            page.sort_by_key(|row| Reverse(row.id));
+            page.retain(|row| *last.entry(row.claim.spec.cid).or_insert(row.id.0) == row.id.0);
+        }
+        let mut ready = Vec::new();
+        for row in page {
+            let (mut parts, failed) = (Rows::of_root(&row).unwrap_or_default(), self.report.failed);
+            while let Some(mut page) = parts.next(&self.cluster).await? {
+                page.retain(|row| row.part_of().is_some());
+                self.restore_rows(page).await?;
+            }
+            ready.extend((self.report.failed == failed).then_some(row));
+        }
+        // The rules of the operator limit the later claims.
+        ready.sort_by_key(|row| row.claim.owner != Owner::Operator);
+        self.restore_rows(ready).await
+    }
+
+    async fn restore_rows(&mut self, rows: Vec<TrashRow>) -> Result<(), ClusterError> {
+        let results = match self.cluster.tenant() {
+            Some(tenant) => self.pin_for_tenant(tenant, &rows).await,
+            None => self.pin_for_operator(&rows).await?,
+        };
+        let mut restored = Vec::new();
+        for (row, result) in rows.into_iter().zip(results) {
+            match result {
+                Ok(()) => {
+                    self.report.rows += u64::from(row.part_of().is_none());
+                    self.report.without_expiry += u64::from(self.has_expired(&row));
+                    restored.push(row);
+                }
+                Err(error) => {
+                    self.report.failed += 1;
+                    self.report
+                        .errors
+                        .push(format!("{}: {error}", row.claim.spec.cid));
+                    self.report.errors.truncate(LISTED_MAX);
+                }
+            }
+        }
+        self.cluster.dispose(&restored, Disposal::Restored).await?;
+        self.cluster.wait_for_latest_writes().await?;
+        let cids = Vec::from_iter(restored.iter().map(|row| row.claim.spec.cid));
+        let pins = self
+            .cluster
+            .read_state(move |state| query::pins_by_cid(state, &cids))
+            .await?;
+        for pin in pins
+            .into_iter()
+            .flatten()
+            .filter(|pin| pin.spec.holders() != Holders::NoPeer)
+        {
+            self.pins.insert(pin.seq.0);
+            self.unconfirmed.insert(pin.seq.0);
+            self.rev = self.rev.max(pin.rev);
+        }
+        self.progress_at = Instant::now();
+        Ok(())
+    }
+
+    /// The margin covers the time until the write, which skips an expired pin.
+    fn has_expired(&self, row: &TrashRow) -> bool {
+        row.claim
+            .spec
+            .expire_at
+            .is_some_and(|at| at <= self.cluster.now().plus_ms(60_000))
+    }
+
+    /// Requests, lists and parts return as such. The content of other owners becomes a pin of the operator.
+    async fn pin_for_operator(
+        &self,
+        rows: &[TrashRow],
+    ) -> Result<Vec<Result<(), ClusterError>>, ClusterError> {
+        let (mut changes, mut positions) = (Vec::new(), Vec::new());
+        for (position, row) in rows.iter().enumerate() {
+            let mut claim = row.claim.clone();
+            if self.has_expired(row) {
+                claim.spec.expire_at = None;
+            }
+            let pin = RestoredPin {
+                spec: claim.spec.clone(),
+                allocations: self.members.holders(row),
+                submitted_at: claim.since,
+                requests: Vec::new(),
+            };
+            match claim.owner {
+                Owner::Request(_) | Owner::List(..) | Owner::Root(_) => changes.push(
+                    PinChange::RestoreClaims(SavedPin::new(pin, vec![claim]).into()),
+                ),
+                // The raise gives a new pin of the same CID the name and the metadata that it lacks.
+                _ => changes.extend([
+                    PinChange::Restore(pin.into()),
+                    PinChange::Raise(claim.spec.into()),
+                ]),
+            }
+            positions.resize(changes.len(), position);
+        }
+        let outcome = self
+            .cluster
+            .change_pins(
+                changes,
+                BulkOptions {
+                    if_absent: true,
+                    dry_run: false,
+                },
+            )
+            .await?;
+        let mut results = vec![Ok(()); rows.len()];
+        for (position, result) in positions.into_iter().zip(outcome.results) {
+            if let Err(error) = result {
+                results[position] = Err(error);
+            }
+        }
+        Ok(results)
+    }
+
+    /// The pins get the present factors of the tenant, and count for its quotas.
+    async fn pin_for_tenant(
+        &self,
+        tenant: &str,
+        rows: &[TrashRow],
+    ) -> Vec<Result<(), ClusterError>> {
+        let pin = |position: usize| async move {
+            let (row, cluster) = (&rows[position], &self.cluster);
+            let PinSpec {
+                cid,
+                name,
+                mut metadata,
+                origins,
+                size,
+                ..
+            } = row.claim.spec.clone();
+            metadata.remove(RULES_KEY);
+            let spec = PinSpec {
+                size,
+                ..cluster.pin_spec(
+                    cid,
+                    &PinOptions {
+                        name,
+                        metadata,
+                        origins,
+                        ..PinOptions::default()
+                    },
+                )?
+            };
+            let mut pin = WantedPin::from(PinSpec {
+                shard_size: 0,
+                ..spec
+            });
+            if let Owner::Tenant(tenant, id) = row.claim.owner.clone()
+                && !id.is_assigned()
+            {
+                let exists = move |state: &dyn StateRead| {
+                    query::tenant_requests(state, &tenant, PinRequestKey::Id(id))
+                };
+                pin.id = cluster.read_state(exists).await?.is_empty().then_some(id);
+            }
+            let write = TenantWrite::Raise(pin.into(), Peers::Saved(self.members.holders(row)));
+            cluster
+                .write_unlimited(WriteRequest::Tenant(tenant.to_owned(), write.into()))
+                .await
+                .map(drop)
+        };
+        stream::iter(0..rows.len())
+            .map(pin)
+            .buffered(CONCURRENT_WRITES)
+            .collect()
+            .await
+    }
+
+    /// A node reports a new pin only after it has found all blocks.
+    async fn count_copies(&mut self) -> Result<(), ClusterError> {
+        let (cluster, before) = (&self.cluster, self.unconfirmed.len());
+        if before > 0 {
+            sleep(COUNT_INTERVAL).await;
+        }
+        for peer in self.members.0.values().filter(|peer| {
+            cluster.is_reachable(peer) && cluster.monitor().uncounted_store(peer).is_none()
+        }) {
+            cluster.0.tables.read(|tables| {
+                if tables.as_of(peer) >= self.rev {
+                    self.unconfirmed -= tables.in_phase(peer, PinPhase::Pinned, &self.unconfirmed);
+                }
+            });
+        }
+        let missing = self.unconfirmed.len();
+        (self.report.stored, self.report.missing) = (self.pins.len() - missing, missing);
+        if missing < before {
+            self.progress_at = Instant::now();
+        }
+        if missing == 0 || self.progress_at.elapsed() >= STALL_TIMEOUT {
+            let seqs = Vec::from_iter(self.unconfirmed.iter().take(LISTED_MAX).map(PinSeq));
+            let pins = cluster
+                .read_state(move |state| query::live_pins(state, &seqs))
+                .await?;
+            self.report.missing_cids = pins.iter().map(|pin| pin.spec.cid).collect();
+            self.report.done = true;
+        }
+        Ok(())
+    }
+}

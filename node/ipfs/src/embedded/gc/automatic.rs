@@ -1,0 +1,152 @@
+//! Collects garbage when the store is nearly full. The trash goes last, and its oldest pins first.
+
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
+
+use futures::TryStreamExt;
+use ipfs_cluster_protocol::{id::Rev, time::Timestamp, trash::Disposals};
+use tokio::time::{Instant, timeout};
+
+use super::{Embedded, marking::Marks};
+use crate::{GcEvent, IpfsError};
+
+/// Percentage of the storage limit above which a collection starts, and may take trash.
+const START_PERCENT: u64 = 90;
+/// Percentage of the storage limit at which a collection ends.
+const STOP_PERCENT: u64 = 80;
+/// Delay between two collections.
+const PAUSE: Duration = Duration::from_secs(60);
+/// Delay after which a store that stays full tries again, because its trash gets older.
+const FULL_PAUSE: Duration = Duration::from_secs(3600);
+/// Interval at which a well-filled store checks whether the operator has emptied the trash.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of sweeps in a collection, and of markings before a sweep.
+const ROUNDS_MAX: usize = 4;
+/// Maximum number of times in a [`TrashByAge`].
+const TIMES_MAX: usize = 1 << 18;
+
+/// Sizes of the oldest pins in the trash, by the times of their removal.
+#[derive(Debug, Default)]
+pub(super) struct TrashByAge(BTreeMap<Timestamp, u64>);
+
+impl TrashByAge {
+    pub(super) fn add(&mut self, removed_at: Timestamp, size: u64) {
+        let sum = self.0.entry(removed_at).or_default();
+        *sum = sum.saturating_add(size);
+        if self.0.len() > TIMES_MAX {
+            self.0.pop_last();
+        }
+    }
+
+    /// Returns the time up to which the pins have this size, or else the last time.
+    fn covering(&self, mut bytes: u64) -> Option<Timestamp> {
+        let enough = self.0.iter().find(|(_, size)| {
+            bytes = bytes.saturating_sub(**size);
+            bytes == 0
+        });
+        Some(*enough.or(self.0.last_key_value())?.0)
+    }
+}
+
+impl Embedded {
+    async fn bytes_above(&self, percent: u64) -> Result<u64, IpfsError> {
+        Ok(self
+            .store
+            .used_bytes()
+            .await?
+            .saturating_sub(self.store.storage_max() / 100 * percent))
+    }
+
+    async fn disposals(&self) -> Result<Disposals, IpfsError> {
+        match &self.wanted {
+            Some(wanted) => wanted.disposals().await,
+            None => Ok(Disposals::default()),
+        }
+    }
+
+    /// Removes blocks down to a percentage of the limit. Returns their number.
+    async fn make_room(&self, percent: u64) -> Result<u64, IpfsError> {
+        let (mut removed, mut taken) = (0, None);
+        for _ in 0..ROUNDS_MAX {
+            let mut next = TrashByAge::default();
+            let mut garbage = self
+                .sweep_unmarked(async |unfinished| {
+                    let mut marks = Marks::default();
+                    // A pin that returns between the two lists is in neither of them.
+                    for _ in 0..ROUNDS_MAX {
+                        let before = self.disposals().await?.restored;
+                        self.mark_live_pins(&mut marks, unfinished.clone(), false)
+                            .await?;
+                        next.0.extend(self.mark_trash(&mut marks, taken).await?.0);
+                        if self.disposals().await?.restored == before {
+                            break;
+                        }
+                    }
+                    Ok(marks.blocks)
+                })
+                .await?;
+            while self.bytes_above(percent).await? > 0
+                && let Some(event) = garbage.try_next().await?
+            {
+                match event {
+                    GcEvent::Removed(_) => removed += 1,
+                    GcEvent::Failed(error) => tracing::warn!(error, "failed to remove block"),
+                }
+            }
+            taken = next.covering(self.bytes_above(STOP_PERCENT).await?);
+            if taken.is_none() || self.bytes_above(START_PERCENT).await? == 0 {
+                break;
+            }
+        }
+        Ok(removed)
+    }
+}
+
+/// Last automatic collection.
+#[derive(Default)]
+struct LastRun {
+    at: Option<Instant>,
+    emptied: Option<Rev>,
+    has_grown: bool,
+}
+
+impl LastRun {
+    async fn collect_if_due(&mut self, node: &Embedded) -> Result<(), IpfsError> {
+        if self.emptied.is_some() && node.bytes_above(STOP_PERCENT).await? == 0 {
+            return Ok(());
+        }
+        let emptied = node.disposals().await?.emptied;
+        let is_emptied = self
+            .emptied
+            .replace(emptied)
+            .is_some_and(|last| last != emptied);
+        let pause = if self.has_grown { PAUSE } else { FULL_PAUSE };
+        let is_due = self.at.is_none_or(|at| at.elapsed() >= pause);
+        if is_emptied || is_due && node.bytes_above(START_PERCENT).await? > 0 {
+            let removed = node
+                .make_room(if is_emptied { 0 } else { STOP_PERCENT })
+                .await;
+            (self.at, self.has_grown) = (Some(Instant::now()), removed.is_err());
+            let blocks = removed?;
+            tracing::info!(
+                blocks,
+                "collected garbage because IPFS store was nearly full"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Runs until the node stops.
+pub(in super::super) async fn run_automatic_gc(node: Weak<Embedded>) {
+    let mut last = LastRun::default();
+    while let Some(store) = node.upgrade().map(|node| node.store.clone()) {
+        last.has_grown |= timeout(CHECK_INTERVAL, store.wait_for_growth())
+            .await
+            .is_ok();
+        drop(store);
+        let Some(node) = node.upgrade() else { return };
+        if let Err(error) = last.collect_if_due(&node).await {
+            tracing::warn!(%error, "failed to collect garbage in nearly full IPFS store");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Changes of existing pins: the body of `POST /pins/CID/options`, and what a replacement costs.
+
+use std::collections::BTreeMap;
+
+use ipfs_cluster_core::{
+    edit::PinEdit,
+    id::{Cid, PeerId},
+    pin::{PinMode, PinSpec, PinType, Replication},
+    placement::{MAX_SIZE_KEY, RULES_KEY},
+    time::{Timestamp, millis},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    error::truncate_for_error,
+    time::{Time, parse_go_duration},
+};
+
+/// New options of a pin. Absent ones stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PinChanges {
+    /// Name of the pin.
+    pub name: Option<String>,
+    /// Minimum number of copies. -1: all peers.
+    pub replication_factor_min: Option<i32>,
+    /// Maximum number of copies. -1: all peers.
+    pub replication_factor_max: Option<i32>,
+    /// Time at which the cluster removes the pin.
+    pub expire_at: Option<Time>,
+    /// Duration such as `90d` after which the cluster removes the pin.
+    pub expire_in: Option<String>,
+    /// Whether to remove the expiry.
+    pub no_expiry: bool,
+    /// Entries of the metadata, including `placement-on` for the rules. `null` removes an entry.
+    pub metadata: BTreeMap<String, Option<String>>,
+    /// Preferred peers.
+    pub user_allocations: Option<Vec<PeerId>>,
+    /// Whether sites, names and requests get the factors and rules even if the operator has a claim.
+    pub all_owners: bool,
+}
+
+impl PinChanges {
+    /// Checks the changes. `expire_in` counts from `now`.
+    pub fn into_edit(self, now: Timestamp) -> Result<PinEdit, String> {
+        let expire_at = match (self.expire_at, self.expire_in, self.no_expiry) {
+            (None, None, _) => None,
+            (Some(at), None, false) => Some(at.timestamp().unwrap_or_default()),
+            (None, Some(text), false) => {
+                Some(now.plus_ms(millis(parse_go_duration(&text).map_err(|e| e.to_string())?)))
+            }
+            _ => return Err("use only one of expire_at, expire_in and no_expiry".to_owned()),
+        };
+        let (min, max) = (self.replication_factor_min, self.replication_factor_max);
+        if expire_at.is_some_and(|at| at <= now) {
+            return Err("the expiry is not in the future".to_owned());
+        }
+        if [min, max].contains(&Some(0)) {
+            return Err(
+                "invalid number of copies 0: use at least 1, or -1 for all peers".to_owned(),
+            );
+        }
+        Ok(PinEdit {
+            name: self.name,
+            factors: (min.unwrap_or(0), max.unwrap_or(0)),
+            expire_at,
+            is_lasting: self.no_expiry,
+            metadata: self.metadata,
+            user_allocations: self.user_allocations,
+            all_owners: self.all_owners,
+        })
+    }
+}
+
+/// Effects of new options that the client may not expect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplacedPin {
+    /// Pinned CID.
+    pub cid: Cid,
+    /// Options that got weaker or were erased, such as `fewer copies (1--1 instead of 2--2)`.
+    pub weaker: Vec<String>,
+    /// Rules that stay although the request has none.
+    pub kept_rules: Option<String>,
+}
+
+impl ReplacedPin {
+    /// Compares the options of a pin. Returns `None` if there is nothing to tell.
+    #[must_use]
+    pub fn new(old: &PinSpec, new: &PinSpec, keeps_rules: bool) -> Option<Self> {
+        let mut weaker = weakenings(old, new);
+        if new.name.is_empty() && !old.name.is_empty() {
+            weaker.push(format!(
+                "no name instead of {:?}",
+                truncate_for_error(&old.name)
+            ));
+        }
+        let erased = old
+            .metadata
+            .iter()
+            .filter(|(key, _)| *key != RULES_KEY && !new.metadata.contains_key(*key));
+        let erased = Vec::from_iter(erased.map(|(key, value)| format!("{key}={value}")));
+        if !erased.is_empty() {
+            weaker.push(format!(
+                "no metadata {}",
+                truncate_for_error(&erased.join(" "))
+            ));
+        }
+        for (option, is_erased) in [
+            (
+                "no origins",
+                new.origins.is_empty() && !old.origins.is_empty(),
+            ),
+            (
+                "no preferred peers",
+                new.user_allocations.is_empty() && !old.user_allocations.is_empty(),
+            ),
+            (
+                "a size limit",
+                new.metadata.contains_key(MAX_SIZE_KEY) && !old.metadata.contains_key(MAX_SIZE_KEY),
+            ),
+        ] {
+            weaker.extend(is_erased.then(|| option.to_owned()));
+        }
+        let kept_rules = if keeps_rules {
+            rules(old).cloned()
+        } else {
+            None
+        };
+        (kept_rules.is_some() || !weaker.is_empty()).then_some(Self {
+            cid: new.cid,
+            weaker,
+            kept_rules,
+        })
+    }
+}
+
+fn rules(spec: &PinSpec) -> Option<&String> {
+    spec.metadata
+        .get(RULES_KEY)
+        .filter(|rules| !rules.is_empty())
+}
+
+/// Describes the options in which `new` keeps the content less well than `old`.
+#[must_use]
+pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
+    let mut found = Vec::new();
+    if new.replication.join(old.replication) != new.replication {
+        let [new, old] = [new, old]
+            .map(|spec| Replication::into(spec.replication))
+            .map(|(min, max)| format_factors(min, max));
+        found.push(format!("fewer copies ({new} instead of {old})"));
+    }
+    if let Some(at) = new.expire_at
+        && old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000)
+    {
+        found.push(format!("an expiry ({})", Time::from(at).whole_seconds()));
+    }
+    if new.pin_type == PinType::Data && !new.mode.covers(old.mode) {
+        found.push(format!("the mode {}", PinMode::Direct));
+    }
+    match (rules(new), rules(old)) {
+        (None, Some(old)) => found.push(format!("no rules instead of {old}")),
+        (Some(new), Some(old)) if new != old => {
+            found.push(format!("the rules {new} instead of {old}"))
+        }
+        _ => {}
+    }
+    found
+}
+
+/// Formats replication factors as in the list of pins.
+#[must_use]
+pub fn format_factors(min: i32, max: i32) -> String {
+    match (min, max) {
+        (-1, -1) => "-1".to_owned(),
+        _ => format!("{min}--{max}"),
+    }
+}

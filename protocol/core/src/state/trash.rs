@@ -1,0 +1,419 @@
+//! Rows of the [trash](crate::trash) in [`Table::Trash`].
+//!
+//! | key | value |
+//! |---|---|
+//! | `c`, CID of the pin or of its root, tenant, part, size, row ID | key of the row |
+//! | `d` | [`Disposals`] |
+//! | `r`, tenant, row ID | [`TrashRow`] |
+//! | `s`, tenant | [`TrashSize`] |
+//!
+//! The operator is the last tenant in this order, so a scan also finds rows that pass to the operator.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    StateViolation,
+    claims::store::above,
+    invariants::each_row,
+    pin_commands::CommandContext,
+    query,
+    rows::{self, LiveRow, ROW_FORMAT},
+    tx::{Row, StateRead, StoreError, Table},
+};
+use crate::{
+    claim::{Claim, Owner},
+    command::{Command, LEVEL_TRASH},
+    id::{Cid, PinSeq},
+    limits::TOKEN_NAME_BYTES_MAX,
+    time::Timestamp,
+    trash::{
+        Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, Remover, RowId, TrashRow,
+        TrashSize,
+    },
+};
+
+fn tenant_key(table: u8, tenant: Option<&str>) -> Vec<u8> {
+    [
+        &[table][..],
+        tenant.map_or(&[0xff][..], str::as_bytes),
+        &[0],
+    ]
+    .concat()
+}
+
+fn id_key(id: RowId) -> Vec<u8> {
+    [&id.0.0.to_be_bytes()[..], &id.1.to_be_bytes()].concat()
+}
+
+fn row_key(tenant: Option<&str>, id: RowId) -> Vec<u8> {
+    [tenant_key(b'r', tenant), id_key(id)].concat()
+}
+
+fn cid_prefix(cid: &Cid) -> Vec<u8> {
+    [vec![b'c'], cid.to_bytes()].concat()
+}
+
+/// Returns the start of the index keys of the rows whose content counts once.
+fn content_prefix(row: &TrashRow) -> Vec<u8> {
+    let spec = &row.claim.spec;
+    let part = row
+        .part_of()
+        .map(|_| spec.cid.to_bytes())
+        .unwrap_or_default();
+    let kind = u8::from(!part.is_empty());
+    let owner = tenant_key(0, row.tenant.as_deref());
+    [
+        cid_prefix(&row.part_of().unwrap_or(spec.cid)),
+        owner,
+        vec![kind],
+        part,
+        spec.size.to_be_bytes().to_vec(),
+    ]
+    .concat()
+}
+
+fn index_key(row: &TrashRow) -> Vec<u8> {
+    [content_prefix(row), id_key(row.id)].concat()
+}
+
+fn starting_with(
+    read: &dyn StateRead,
+    prefix: &[u8],
+    limit: usize,
+) -> Result<Vec<Row>, StoreError> {
+    read.range(Table::Trash, prefix, Some(&above(prefix)), limit)
+}
+
+/// Part of the trash that a reader has not seen yet.
+#[derive(Debug, Clone)]
+pub struct Scan {
+    from: Vec<u8>,
+    below: Vec<u8>,
+    is_backward: bool,
+}
+
+impl Scan {
+    fn new(prefix: Vec<u8>, is_backward: bool) -> Self {
+        Self {
+            below: above(&prefix),
+            from: prefix,
+            is_backward,
+        }
+    }
+
+    /// Scans the rows of all tenants and of the operator.
+    #[must_use]
+    pub fn all() -> Self {
+        Self::new(vec![b'r'], false)
+    }
+
+    /// Scans the rows of the operator or of a tenant in the order of their removal.
+    #[must_use]
+    pub fn oldest_first(tenant: Option<&str>) -> Self {
+        Self::new(tenant_key(b'r', tenant), false)
+    }
+
+    /// Scans the same rows in the opposite order.
+    #[must_use]
+    pub fn newest_first(tenant: Option<&str>) -> Self {
+        Self::new(tenant_key(b'r', tenant), true)
+    }
+
+    /// Scans the parts of a CID, and then its own rows.
+    #[must_use]
+    pub fn of_cid(tenant: Option<&str>, cid: &Cid) -> Self {
+        Self::new([cid_prefix(cid), tenant_key(0, tenant)].concat(), true)
+    }
+
+    /// Scans the rows and parts of a CID in the trash of all owners.
+    #[must_use]
+    pub fn of_all_owners(cid: &Cid) -> Self {
+        Self::new(cid_prefix(cid), false)
+    }
+
+    /// Returns the next rows. Returns none at the end.
+    pub fn page(
+        &mut self,
+        read: &dyn StateRead,
+        limit: usize,
+    ) -> Result<Vec<TrashRow>, StoreError> {
+        let found = match self.is_backward {
+            true => read.range_back(Table::Trash, &self.from, Some(&self.below), limit)?,
+            false => read.range(Table::Trash, &self.from, Some(&self.below), limit)?,
+        };
+        match found.last() {
+            Some((key, _)) if self.is_backward => self.below.clone_from(key),
+            Some((key, _)) => self.from = [key, &[0][..]].concat(),
+            None => {}
+        }
+        let load = |(key, value): &Row| match key.first() {
+            Some(b'c') => rows::load(read, Table::Trash, value)?
+                .ok_or_else(|| rows::invalid_row(Table::Trash, key, "missing row")),
+            _ => rows::decode(Table::Trash, key, value),
+        };
+        found.iter().map(load).collect()
+    }
+}
+
+/// Returns the size of the trash of the operator or of a tenant.
+pub fn size(read: &dyn StateRead, tenant: Option<&str>) -> Result<TrashSize, StoreError> {
+    Ok(rows::load(read, Table::Trash, &tenant_key(b's', tenant))?.unwrap_or_default())
+}
+
+/// Returns the tenants that have rows. `None` is the operator.
+pub fn owners(read: &dyn StateRead) -> Result<Vec<Option<String>>, StoreError> {
+    let name = |(key, _): Row| String::from_utf8(key.get(1..key.len() - 1)?.to_vec()).ok();
+    Ok(starting_with(read, b"s", usize::MAX)?
+        .into_iter()
+        .map(name)
+        .collect())
+}
+
+/// Returns when rows last left the trash.
+pub fn disposals(read: &dyn StateRead) -> Result<Disposals, StoreError> {
+    Ok(rows::load(read, Table::Trash, b"d")?.unwrap_or_default())
+}
+
+/// Returns whether a trash exceeds its limits. The newest row always stays.
+pub fn is_overfull(read: &dyn StateRead, tenant: Option<&str>) -> Result<bool, StoreError> {
+    let TrashSize { rows, bytes } = size(read, tenant)?;
+    let quotas = tenant
+        .map(|name| query::tenant(read, name))
+        .transpose()?
+        .flatten();
+    let exceeds = quotas
+        .is_some_and(|own| rows > own.max_pins || own.max_size.is_some_and(|max| bytes > max));
+    Ok(rows > ROWS_MAX || rows > 1 && exceeds)
+}
+
+/// Command whose ended claims leave rows.
+#[derive(Debug)]
+pub(crate) struct Removing {
+    reason: Removal,
+    remover: Remover,
+    is_of_tenant: bool,
+    rows: u32,
+}
+
+impl CommandContext<'_> {
+    pub(crate) fn has_trash(&self) -> bool {
+        self.header.feature_level >= LEVEL_TRASH
+    }
+
+    /// Decides whether the claims that the next command ends leave rows.
+    pub(crate) fn prepare_removal(&mut self, command: &Command, remover: Option<&Remover>) {
+        let reason = if self.has_trash() {
+            Removal::of(command)
+        } else {
+            None
+        };
+        self.effects.removing = reason.map(|reason| {
+            let mut remover = remover.cloned().unwrap_or(Remover {
+                by: String::new(),
+                at: self.log_time,
+            });
+            remover
+                .by
+                .truncate(remover.by.floor_char_boundary(TOKEN_NAME_BYTES_MAX));
+            Removing {
+                reason,
+                remover,
+                is_of_tenant: matches!(command, Command::Tenant(..)),
+                rows: 0,
+            }
+        });
+    }
+
+    pub(crate) fn removal(&self) -> Option<Removal> {
+        Some(self.effects.removing.as_ref()?.reason)
+    }
+
+    /// Returns the time up to which claims have expired.
+    pub(crate) fn expiry_time(&self) -> Timestamp {
+        self.effects
+            .removing
+            .as_ref()
+            .map_or(self.log_time, |removing| {
+                removing.remover.at.min(self.log_time)
+            })
+    }
+
+    /// Leaves rows for the claim of an owner that is about to end.
+    pub(crate) fn trash_claim(
+        &mut self,
+        seq: PinSeq,
+        pin: &LiveRow,
+        owner: &Owner,
+    ) -> Result<(), StoreError> {
+        if self.removal().is_none() || owner.is_temporary() {
+            return Ok(());
+        }
+        let (own, requests) = match owner {
+            Owner::Operator => (
+                super::claims::store::of_operator(pin),
+                self.claims_for_requests(seq, pin)?,
+            ),
+            _ => (super::claims::store::get(self.tx, seq, owner)?, Vec::new()),
+        };
+        for claim in requests.into_iter().chain(own) {
+            if query::catalog_of(self.tx, &claim)?.is_none() {
+                self.add_row(pin, claim)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_row(&mut self, pin: &LiveRow, mut claim: Claim) -> Result<(), StoreError> {
+        let holders = self.holders(pin);
+        let Some(removing) = &mut self.effects.removing else {
+            return Ok(());
+        };
+        removing.rows += 1;
+        let spec = &mut claim.spec;
+        (spec.pin_type, spec.related_cid, spec.shard_size) =
+            (pin.spec.pin_type, pin.spec.related_cid, pin.spec.shard_size);
+        if spec.mode == pin.spec.mode {
+            spec.size = pin.spec.size;
+        }
+        let (reason, mut remover) = (removing.reason, removing.remover.clone());
+        let tenant = if reason == Removal::Tenant {
+            None
+        } else {
+            claim.tenant().map(str::to_owned)
+        };
+        // A tenant does not learn the users of the operator.
+        if tenant.is_some() && !removing.is_of_tenant && !remover.by.is_empty() {
+            "operator".clone_into(&mut remover.by);
+        }
+        let row = TrashRow {
+            id: RowId(self.rev, removing.rows),
+            tenant,
+            claim,
+            holders,
+            reason,
+            remover,
+        };
+        self.set_row(&row, true)?;
+        self.trim_trash(row.tenant.as_deref())
+    }
+
+    /// Stores or deletes a row, and counts it.
+    fn set_row(&mut self, row: &TrashRow, exists: bool) -> Result<(), StoreError> {
+        let (tenant, index) = (row.tenant.as_deref(), index_key(row));
+        let key = row_key(tenant, row.id);
+        let is_alone = starting_with(self.tx, &content_prefix(row), 2)?
+            .iter()
+            .all(|(other, _)| *other == index);
+        let step = if exists {
+            self.tx.put(Table::Trash, &index, &key)?;
+            self.tx.put(Table::Trash, &key, &ROW_FORMAT.encode(row))?;
+            u64::saturating_add
+        } else {
+            self.tx.delete(Table::Trash, &index)?;
+            self.tx.delete(Table::Trash, &key)?;
+            u64::saturating_sub
+        };
+        let mut size = size(self.tx, tenant)?;
+        size.rows = step(size.rows, 1);
+        size.bytes = step(size.bytes, if is_alone { row.claim.spec.size } else { 0 });
+        match size.rows {
+            0 => self.tx.delete(Table::Trash, &tenant_key(b's', tenant)),
+            _ => self.tx.put(
+                Table::Trash,
+                &tenant_key(b's', tenant),
+                &ROW_FORMAT.encode(&size),
+            ),
+        }
+    }
+
+    /// Deletes the oldest rows of an overfull trash. The leader continues what one command leaves.
+    fn trim_trash(&mut self, tenant: Option<&str>) -> Result<(), StoreError> {
+        let mut oldest = Scan::oldest_first(tenant);
+        for _ in 0..ROWS_PER_COMMAND {
+            if !is_overfull(self.tx, tenant)? {
+                break;
+            }
+            for row in oldest.page(self.tx, 1)? {
+                self.set_row(&row, false)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn dispose(
+        &mut self,
+        tenant: Option<&str>,
+        ids: &[RowId],
+        why: Disposal,
+    ) -> Result<(), StoreError> {
+        for id in ids.iter().take(ROWS_PER_COMMAND) {
+            if let Some(row) = rows::load(self.tx, Table::Trash, &row_key(tenant, *id))? {
+                self.set_row(&row, false)?;
+            }
+        }
+        let mut last = disposals(self.tx)?;
+        match (why, tenant) {
+            (Disposal::Restored, _) => last.restored = self.rev,
+            (Disposal::Emptied, None) => last.emptied = self.rev,
+            _ => return self.trim_trash(tenant),
+        }
+        self.tx.put(Table::Trash, b"d", &ROW_FORMAT.encode(&last))
+    }
+
+    /// Gives the operator some rows of a removed tenant. Returns whether none is left.
+    pub(crate) fn inherit_trash(&mut self, tenant: &str) -> Result<bool, StoreError> {
+        for row in Scan::oldest_first(Some(tenant)).page(self.tx, ROWS_PER_COMMAND)? {
+            self.set_row(&row, false)?;
+            self.set_row(
+                &TrashRow {
+                    tenant: None,
+                    ..row
+                },
+                true,
+            )?;
+        }
+        Ok(size(self.tx, Some(tenant))?.rows == 0)
+    }
+}
+
+/// Checks that the index and the sizes follow from the rows, and that their tenants exist.
+pub(crate) fn check_trash(read: &dyn StateRead) -> Result<(), StateViolation> {
+    let (mut found, mut expected) = (BTreeMap::new(), BTreeMap::new());
+    let (mut sizes, mut counted) = (
+        BTreeMap::<Option<String>, TrashSize>::new(),
+        BTreeSet::new(),
+    );
+    each_row(read, Table::Trash, |key, value| {
+        if key.starts_with(b"r") {
+            let row: TrashRow = rows::decode(Table::Trash, &key, &value)?;
+            let size = sizes.entry(row.tenant.clone()).or_default();
+            size.rows += 1;
+            if counted.insert(content_prefix(&row)) {
+                size.bytes = size.bytes.saturating_add(row.claim.spec.size);
+            }
+            expected.insert(index_key(&row), key);
+        } else if key != b"d" {
+            found.insert(key, value);
+        }
+        Ok(())
+    })?;
+    for (tenant, size) in sizes {
+        if let Some(name) = &tenant
+            && query::tenant(read, name)?.is_none()
+        {
+            return Err(StateViolation::System(format!(
+                "tenant {name} has a trash but no row"
+            )));
+        }
+        expected.insert(
+            tenant_key(b's', tenant.as_deref()),
+            ROW_FORMAT.encode(&size),
+        );
+    }
+    match found == expected {
+        true => Ok(()),
+        false => Err(StateViolation::System(
+            "the index of the trash does not match its rows".to_owned(),
+        )),
+    }
+}

@@ -1,0 +1,159 @@
+//! The trash: claims that a command or an expiry has ended, and that a client can bring back.
+//!
+//! The operator and each tenant have their own rows. A row pins nothing, and counts for no quota.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    claim::{Claim, ClaimCommand, Owner},
+    command::Command,
+    id::{Cid, MemberNo, Rev},
+    name::Name,
+    site::Site,
+    tenant::TenantAction,
+    time::Timestamp,
+};
+
+/// Time for which a row stays, in milliseconds.
+pub const KEPT_MS: u64 = 7 * 24 * 3600 * 1000;
+/// Time in which no automatic collection takes what a command has removed, in milliseconds.
+pub const GRACE_MS: u64 = 24 * 3600 * 1000;
+/// Maximum number of rows of the operator. The quotas of a tenant limit its rows.
+pub const ROWS_MAX: u64 = 10_000_000;
+/// Maximum number of rows that one command deletes or passes to the operator.
+pub const ROWS_PER_COMMAND: usize = 1024;
+
+/// Revision of a removal, and the number of a row among those of the removal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RowId(pub Rev, pub u32);
+
+/// Cause of the end of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Removal {
+    /// A client removed the pin or the request.
+    Unpin,
+    /// A synced list no longer had the CID.
+    Prune,
+    /// The claim expired.
+    Expiry,
+    /// A deployment kept only later versions.
+    Keep,
+    /// The successor of an update got its copies.
+    Update,
+    /// A client removed the site.
+    Site,
+    /// A client removed the key of the name.
+    Key,
+    /// The operator removed the tenant.
+    Tenant,
+}
+
+impl Removal {
+    /// Returns the cause for the claims that a command ends, or `None` if they leave no rows.
+    #[must_use]
+    pub fn of(command: &Command) -> Option<Self> {
+        Some(match command {
+            Command::Unpin { .. }
+            | Command::RemoveRequest { .. }
+            | Command::Tenant(_, TenantAction::Unpin(_)) => Self::Unpin,
+            Command::RemoveExpired { .. } | Command::RemoveExpiredPins { .. } => Self::Expiry,
+            Command::Tenant(_, TenantAction::Remove { .. } | TenantAction::ContinueRemoval) => {
+                Self::Tenant
+            }
+            Command::SetSite { .. } => Self::Site,
+            Command::ChangeName { .. } | Command::Tenant(_, TenantAction::Name(..)) => Self::Key,
+            Command::ChangeRecord(change) if change.decode::<Site>().is_some() => Self::Site,
+            Command::ChangeRecord(change) if change.decode::<Name>().is_some() => Self::Key,
+            Command::Claim(command) | Command::Tenant(_, TenantAction::Claim(command)) => {
+                match command {
+                    ClaimCommand::RemoveRequests(_) => Self::Unpin,
+                    ClaimCommand::Prune(..) => Self::Prune,
+                    ClaimCommand::EndPreview { if_ended: true, .. } => Self::Expiry,
+                    ClaimCommand::RemoveSite { .. } | ClaimCommand::EndPreview { .. } => Self::Site,
+                    ClaimCommand::Deploy(_) => Self::Keep,
+                    ClaimCommand::FinishUpdate { .. } => Self::Update,
+                    _ => return None,
+                }
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Sender and time of a removal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Remover {
+    /// Token or user. Empty without a login, and for the cluster itself.
+    #[serde(rename = "b", default, skip_serializing_if = "String::is_empty")]
+    pub by: String,
+    /// Time by the clocks of the members. One wrong clock can have moved the log time for good.
+    #[serde(rename = "t")]
+    pub at: Timestamp,
+}
+
+/// Ended claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TrashRow {
+    /// Position in the trash.
+    #[serde(rename = "i")]
+    pub id: RowId,
+    /// Tenant in whose trash the row is.
+    #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// Claim, with the type and the size of its pin.
+    #[serde(rename = "c")]
+    pub claim: Claim,
+    /// Members that stored the pin.
+    #[serde(rename = "h")]
+    pub holders: Vec<MemberNo>,
+    /// Cause of the removal.
+    #[serde(rename = "w")]
+    pub reason: Removal,
+    /// Sender and time of the removal.
+    #[serde(rename = "r")]
+    pub remover: Remover,
+}
+
+impl TrashRow {
+    /// Returns the root of the sharded content of which the row is a part. Users only name the root.
+    #[must_use]
+    pub fn part_of(&self) -> Option<Cid> {
+        match self.claim.owner {
+            Owner::Root(root) => Some(root),
+            _ => None,
+        }
+    }
+}
+
+/// Reason why rows leave the trash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Disposal {
+    /// A client has restored the claims.
+    Restored,
+    /// A client has given them up.
+    Emptied,
+    /// The rows have reached their maximum age.
+    Expired,
+}
+
+/// Size of the trash of the operator or of a tenant.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrashSize {
+    /// Number of the rows.
+    pub rows: u64,
+    /// Known size of their distinct pins in bytes.
+    pub bytes: u64,
+}
+
+/// Last revisions at which rows left the trash. Collections watch them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disposals {
+    /// Last restore.
+    pub restored: Rev,
+    /// Last time that the operator emptied its trash.
+    pub emptied: Rev,
+}

@@ -1,0 +1,175 @@
+//! Writes of pins that exist: uploads, replacements, edits and lists.
+
+use futures::future::join_all;
+use ipfs_cluster_tests::{Cluster, Setup, http, random_cid};
+
+use crate::{
+    add, get,
+    owners::{assert_prints, list, run},
+    run_test,
+};
+
+#[test]
+fn upload_weakens_pin_only_on_request() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[1];
+        let cid = add(
+            peer,
+            "replication=2&name=archive&meta-placement-on=group=default",
+            b"same",
+        )
+        .await;
+        let (file, show) = (list(peer, "same"), format!("pin ls {cid}"));
+        let again = format!(
+            "add --cid-version={} --replication 1 --expire-in 1h {file}",
+            u8::from(!cid.starts_with("Qm"))
+        );
+        assert_prints(
+            peer,
+            0,
+            &again,
+            &[&cid, "keeps its longer life and further copies"],
+        );
+        add(peer, "replication=1&expire-in=1h", b"same").await;
+        assert_prints(peer, 0, &show, &["| archive |", "Factor: 2--2", "Exp: ∞"]);
+        assert_eq!(
+            get(peer, &format!("/allocations/{cid}")).await["metadata"]["placement-on"],
+            "group=default"
+        );
+        run(peer, 0, &format!("{again} --replace"));
+        peer.wait_for_ctl(&["pin", "ls", &cid], "Factor: 1--1")
+            .await;
+    });
+}
+
+#[test]
+fn list_keeps_rules_and_names_erased_options() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(
+            peer,
+            "name=survey&meta-doi=1&meta-placement-on=group=default",
+            b"a",
+        )
+        .await;
+        let texts = [
+            "keeps the rules group=default",
+            "no name instead of \"survey\"",
+            "no metadata doi=1",
+        ];
+        assert_prints(
+            peer,
+            0,
+            &format!("pin add --from {}", list(peer, &cid)),
+            &texts,
+        );
+        assert_eq!(
+            get(peer, &format!("/allocations/{cid}")).await["metadata"]["placement-on"],
+            "group=default"
+        );
+    });
+}
+
+#[test]
+fn concurrent_edits_and_uploads_lose_no_option() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peers = &cluster.peers;
+        let cid = add(&peers[0], "replication=1&name=a&expire-in=1h", b"a").await;
+        let uploads = join_all((0..8).map(async |n| {
+            add(
+                &peers[n % 2],
+                &format!("replication=1&expire-in=1h&meta-u{n}=1"),
+                b"a",
+            )
+            .await
+        }));
+        let edits = join_all((0..8).map(async |n| {
+            let (request, body) = (
+                format!("POST /pins/{cid}/options"),
+                format!(r#"{{"metadata":{{"e{n}":"1"}}}}"#),
+            );
+            let response = ipfs_cluster_tests::tenants::User(String::new())
+                .call(peers[n % 2].rest_port(), &request, &body)
+                .await;
+            assert_eq!(response.status, 200, "{}", response.text());
+        }));
+        tokio::join!(uploads, edits);
+        assert_prints(
+            &peers[1],
+            0,
+            "pin set --yes --where-name a -r 2 --no-expiry",
+            &["| a |", "Factor: 2--2", "Exp: ∞"],
+        );
+        let pin = get(
+            &peers[0],
+            &format!("/allocations/{cid}?consistency=linearizable"),
+        )
+        .await;
+        assert_eq!(pin["metadata"].as_object().unwrap().len(), 16);
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        assert_prints(
+            &peers[0],
+            2,
+            &format!("pin set -r 1 {}", random_cid()),
+            &["not part of the pinset"],
+        );
+    });
+}
+
+#[test]
+fn content_of_two_lists_survives_one_prune() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, cid) = (&cluster.peers[0], random_cid());
+        let sync = |name: &str, lines: &str| {
+            run(
+                peer,
+                0,
+                &format!(
+                    "pin sync --yes --prune --allow-empty --list {name} {}",
+                    list(peer, lines)
+                ),
+            )
+        };
+        sync("a", &cid);
+        sync("b", &cid);
+        run(peer, 0, &format!("pin set --on group=default {cid}"));
+        let ruled = add(peer, "no-pin=true", b"ruled").await;
+        run(
+            peer,
+            0,
+            &format!(
+                "pin sync --yes --list c --on group=default {}",
+                list(peer, &ruled)
+            ),
+        );
+        add(peer, "", b"ruled").await;
+        sync("c", "");
+        assert_eq!(
+            get(peer, &format!("/allocations/{ruled}")).await["metadata"]["placement-on"],
+            "group=default"
+        );
+        run(peer, 0, &format!("pin rm {ruled}"));
+        let backup = peer.dir.join("backup").display().to_string();
+        for command in [
+            format!("backup {backup}"),
+            format!("pin rm {cid}"),
+            format!("restore {backup}"),
+        ] {
+            run(peer, 0, &command);
+        }
+        assert!(sync("a", "").contains("the list b"));
+        assert_eq!(
+            http::request(peer.pinning_port(), "GET", &format!("/pins/{cid}"))
+                .await
+                .unwrap()
+                .status,
+            200
+        );
+        assert!(sync("b", "").contains("1 removed"));
+        assert_eq!(run(peer, 0, "pin ls"), "");
+    });
+}

@@ -1,0 +1,189 @@
+//! The trash, and what collections spare.
+
+use std::time::Duration;
+
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, blocks, http, random_bytes, tenants::start_with_login, wait_until,
+};
+
+use crate::{
+    add, cat, get, id,
+    owners::{assert_prints, run},
+    run_test,
+};
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+fn has_blocks(peer: &Peer, cid: &str) -> bool {
+    blocks::verify_dag(&blocks::ipfs_dir(&peer.dir), cid).is_ok()
+}
+
+async fn until_logged(peer: &Peer, text: &str) {
+    wait_until(text, LIMIT, || async {
+        peer.log()
+            .contains(text)
+            .then_some(())
+            .ok_or(peer.log_tail())
+    })
+    .await;
+}
+
+#[test]
+fn printed_command_restores_pins_with_all_options() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, data) = (&cluster.peers[1], random_bytes(900_000));
+        let earlier = add(peer, "", b"earlier").await;
+        run(peer, 0, &format!("pin rm --wait {earlier}"));
+        let plain = add(peer, "replication=1&name=a&meta-k=v&expire-in=9h", b"plain").await;
+        let sharded = add(peer, "shard=true&shard-size=400000&name=s", &data).await;
+        let path = format!("/allocations/{plain}?consistency=linearizable");
+        let (before, pins) = (
+            get(peer, &path).await,
+            run(peer, 0, "pin ls").lines().count(),
+        );
+        let printed = run(peer, 0, &format!("pin rm {plain} {sharded}"));
+        let undo = printed
+            .split("ipfs-cluster-ctl ")
+            .nth(1)
+            .unwrap()
+            .lines()
+            .next()
+            .unwrap();
+        assert_eq!(run(peer, 0, "trash ls").lines().count(), 3);
+        cluster.peers[1].kill();
+        cluster.restart(1).await;
+        let peer = &cluster.peers[1];
+        assert_prints(peer, 0, undo, &["2 restored, 0 failed", " 0 not found"]);
+        assert_eq!(
+            (
+                get(peer, &path).await,
+                run(peer, 0, "pin ls").lines().count()
+            ),
+            (before, pins)
+        );
+        assert_eq!(cat(peer, &sharded).await, data);
+
+        assert_prints(peer, 0, "ipfs gc", &["blocks that were in the trash: 1"]);
+        assert_prints(
+            peer,
+            4,
+            "trash restore --all",
+            &[&format!("not found yet: {earlier}")],
+        );
+        run(peer, 0, &format!("pin rm {sharded}"));
+        run(peer, 0, &format!("deny add --unpin {plain} {sharded}"));
+        assert_eq!(get(peer, "/trash/info").await["rows"], 0);
+    });
+}
+
+#[test]
+fn tenant_restores_its_own_pins_within_quota() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (alice, bob) = (
+            operator.tenant(peer, "alice", "--max-pins 1"),
+            operator.tenant(peer, "bob", "--max-pins 1"),
+        );
+        let first = alice.add(peer, "name=first", "first").await;
+        alice.ctl(peer, &format!("pin set --name photo {first}"));
+        alice.refused(peer, &format!("pin set -r 1 {first}"), "only the name");
+        alice.ctl(peer, &format!("pin rm {first}"));
+        bob.refused(peer, &format!("trash restore {first}"), "no such pin");
+        bob.ctl(peer, "trash empty --yes");
+        alice.add(peer, "", "second").await;
+        alice.refused(peer, "trash restore --all", "quota exceeded");
+        operator.ctl(peer, "tenant set alice --max-pins 2");
+        alice.ctl(peer, "trash restore --name photo");
+        assert!(alice.ctl(peer, "pin ls").contains("| photo |"));
+        operator.ctl(peer, "tenant rm --purge --yes alice");
+        assert!(operator.ctl(peer, "trash ls").contains("| tenant by "));
+        assert!(
+            operator
+                .ctl(peer, "trash restore --since 1h")
+                .contains("2 stored")
+        );
+    });
+}
+
+#[test]
+fn full_store_takes_only_oldest_expired_trash() {
+    run_test(async {
+        let cluster = Cluster::start(
+            Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "10000000"),
+        )
+        .await;
+        let peer = &cluster.peers[0];
+        let removed = add(peer, "", &random_bytes(4_000_000)).await;
+        run(peer, 0, &format!("pin rm --wait {removed}"));
+        let mut expired = Vec::new();
+        for _ in 0..2 {
+            let cid = add(peer, "expire-in=5s", &random_bytes(2_000_000)).await;
+            cluster.wait_for_status(0, &cid, "unpinned", 1).await;
+            expired.push(cid);
+        }
+        let upload = async |bytes| {
+            let response = http::upload(peer.rest_port(), "/add", &random_bytes(bytes))
+                .await
+                .unwrap();
+            format!("{response:?}{}", response.text())
+        };
+        upload(1_300_000).await;
+        until_logged(peer, "collected garbage").await;
+        assert_prints(
+            peer,
+            4,
+            "trash restore --all",
+            &["2 stored, 1 not found", &expired[0], "2 pins had expired"],
+        );
+        run(peer, 0, &format!("pin rm --wait {removed}"));
+        upload(1_000_000).await;
+        assert!(upload(3_000_000).await.contains("trash empty"));
+        run(peer, 0, "trash empty --yes");
+        wait_until("room", LIMIT, || async {
+            (!upload(3_000_000).await.contains("trash empty"))
+                .then_some(())
+                .ok_or("full")
+        })
+        .await;
+    });
+}
+
+#[test]
+fn collection_keeps_copy_whose_holder_is_down() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(
+            peer,
+            &format!("replication=1&user-allocations={}", id(&cluster, 2)),
+            b"cached",
+        )
+        .await;
+        run(
+            peer,
+            0,
+            &format!(
+                "pin add --wait -r 2 --allocations {},{} {cid}",
+                id(&cluster, 2),
+                id(&cluster, 0)
+            ),
+        );
+        run(
+            peer,
+            0,
+            &format!("pin set -r 1 --allocations {} {cid}", id(&cluster, 2)),
+        );
+        cluster.wait_for_status(0, &cid, "remote", 2).await;
+        cluster.peers[2].kill();
+        cluster.peers[0]
+            .wait_for_ctl(&["--enc=json", "ipfs", "gc", "--local"], "keys")
+            .await;
+        assert!(has_blocks(&cluster.peers[0], &cid));
+        cluster.restart(2).await;
+        cluster.peers[0]
+            .wait_for_ctl(&["ipfs", "gc", "--local"], " - ")
+            .await;
+    });
+}
