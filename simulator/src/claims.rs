@@ -160,6 +160,11 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
+/// Returns whether the uploads of a round replace the options of a pin. The other ones only raise them.
+pub(crate) fn uploads_replace(round: u64) -> bool {
+    round % 3 == 2
+}
+
 /// Request with its outcome.
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
@@ -175,6 +180,17 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
+    /// Returns whether the request is an upload that cannot weaken the claim of the operator.
+    pub(crate) fn only_raises(&self) -> bool {
+        matches!(
+            self.action,
+            Action::Pin {
+                is_upload: true,
+                ..
+            }
+        ) && !uploads_replace(self.round)
+    }
+
     pub(crate) fn outcome(&self) -> Outcome {
         self.end.map_or(Outcome::Unknown, |(_, outcome)| outcome)
     }

@@ -103,6 +103,7 @@ impl<'a> Round<'a> {
         let is_unpin = matches!(later.action, Action::Unpin { file: own } if Some(own) == file);
         let as_operator = || match later.action {
             _ if is_unpin => Threat::End,
+            _ if later.only_raises() => Threat::None,
             // The old content of an update stays while no node has the new one.
             Action::Update { from, to }
                 if Some(from) == file
@@ -181,7 +182,40 @@ impl<'a> Round<'a> {
                 _ => false,
             };
             is_claim && !self.is_ended(number, claim, file)
+                || self.may_give_back(number, claim, file)
         })
+    }
+
+    /// Returns whether an operation is an update whose cancellation may leave a file with its owner.
+    fn may_give_back(&self, number: usize, update: &Operation, file: u64) -> bool {
+        let mut possible = self.after(number, update).map(|op| op.action);
+        let certain = self
+            .effective()
+            .map(|(_, op)| op)
+            .filter(|op| op.is_acknowledged() && !op.may_precede(update));
+        let mut certain = certain.map(|op| op.action);
+        match update.action {
+            Action::Update { from, to } if from == file => {
+                let cancels = |action| match action {
+                    Action::Unpin { file: own } | Action::Update { from: own, .. } => own == to,
+                    _ => false,
+                };
+                (self.may_expire(to) || possible.any(cancels))
+                    && !certain.any(|action| action == Action::Unpin { file })
+            }
+            Action::OfTenant {
+                tenant,
+                action: own @ TenantAction::Update { from, .. },
+            } if from == file => {
+                let cancels =
+                    |action| action != TenantAction::Purge && ends_for_tenant(action, own);
+                let ends =
+                    |action| [TenantAction::Purge, TenantAction::Unpin(file)].contains(&action);
+                possible.any(|action| of_tenant(action, tenant).is_some_and(cancels))
+                    && !certain.any(|action| of_tenant(action, tenant).is_some_and(ends))
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether a later request has certainly ended a claim of the operator or of a request.
@@ -189,14 +223,19 @@ impl<'a> Round<'a> {
         let is_request = matches!(claim.action, Action::Request { .. });
         let mut later = self.effective().filter(|(_, op)| !op.may_precede(claim));
         later.any(|(_, op)| match op.action {
-            Action::OfTenant { tenant, action: later } => {
-  let is_done = op.is_acknowledged() || matches!(later, TenantAction::Unpin(_)) && op.outcome() == Outcome::Refused;
-  is_done && matches!(claim.action, Action::OfTenant { tenant: owner, action } if owner == tenant && ends_for_tenant(later, action))
-}
-_ if matches!(claim.action, Action::OfTenant { .. }) => false,
-// A refusal states that nothing of that kind is left.
+            Action::OfTenant {
+                tenant,
+                action: later,
+            } => {
+                let is_unpin = matches!(later, TenantAction::Unpin(_));
+                let is_done = op.is_acknowledged() || is_unpin && op.outcome() == Outcome::Refused;
+                let own = of_tenant(claim.action, tenant);
+                is_done && own.is_some_and(|action| ends_for_tenant(later, action))
+            }
+            _ if matches!(claim.action, Action::OfTenant { .. }) => false,
+            // A refusal states that nothing of that kind is left.
             Action::Unpin { file: own } => own == file && op.outcome() != Outcome::Unknown,
-            _ if !op.is_acknowledged() => false,
+            _ if !op.is_acknowledged() || op.only_raises() => false,
             action if is_request => withdraws(action, number),
             Action::Update { from, .. } if from == file => true,
             Action::Pin { file: own, .. } | Action::Update { to: own, .. } => own == file,
@@ -226,6 +265,13 @@ _ if matches!(claim.action, Action::OfTenant { .. }) => false,
             .iter()
             .filter(|(_, op)| op.action.claimed() == Some(file));
         self.may_expire(file) || own.any(|(_, op)| is_lingering(op))
+    }
+}
+
+fn of_tenant(action: Action, wanted: u64) -> Option<TenantAction> {
+    match action {
+        Action::OfTenant { tenant, action } if tenant == wanted => Some(action),
+        _ => None,
     }
 }
 
@@ -344,6 +390,36 @@ mod tests {
         assert_eq!(verdict(&[live, removal(true)]), (None, false));
         assert_eq!(verdict(&[live, removal(false)]), (Some(3), true));
         assert_eq!(verdict(&[live, removal(false), unpin]), (None, false));
+    }
+
+    #[test]
+    fn weaker_upload_keeps_the_claim() {
+        let file = files().0;
+        let upload = Action::Pin {
+            file,
+            factors: (1, 1),
+            expires_at: Some(9),
+            is_upload: true,
+        };
+        assert_eq!(
+            verdict(&[(pin(file, 3, None), DONE), (upload, DONE)]),
+            (Some(3), true)
+        );
+    }
+
+    #[test]
+    fn cancelled_update_may_keep_the_old_content() {
+        let (from, to, _) = files();
+        let unpin = |file| Action::Unpin { file };
+        let steps = [
+            pin(from, 2, None),
+            Action::Update { from, to },
+            unpin(to),
+            unpin(from),
+        ]
+        .map(|action| (action, DONE));
+        assert_eq!(verdict(&steps[..3]), (None, true));
+        assert_eq!(verdict(&steps), (None, false));
     }
 
     #[test]

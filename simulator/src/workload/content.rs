@@ -14,6 +14,11 @@ const LARGE_BYTES: usize = 48 * 1024;
 const SMALL_BYTES: usize = 200;
 /// Numbers of the files that only the gateway has. They have the form of uploaded files.
 pub(crate) const GATEWAY_FILES: Range<u64> = 900_000..900_008;
+/// Numbers of the files that clients remove and restore. They have the form of uploaded files.
+pub(crate) const TRASH_FILES: Range<u64> = 910_000..910_200;
+/// Numbers of the blocks that fill a store, and their size.
+pub(crate) const BALLAST: Range<u64> = 920_000..921_000;
+const BALLAST_BYTES: usize = 64 * 1024;
 /// Numbers of the content that only clients have. Each [`Form`] has a part of the range.
 pub(crate) const UPLOADS: Range<u64> = 1_000_000..4_000_000;
 /// Size of an uploaded file, and of its chunks.
@@ -123,7 +128,10 @@ impl Part {
 
 /// Returns the content with this number.
 pub(crate) fn bytes(number: u64) -> Vec<u8> {
-    if GATEWAY_FILES.contains(&number) {
+    if BALLAST.contains(&number) {
+        return number.to_be_bytes().repeat(BALLAST_BYTES / 8);
+    }
+    if GATEWAY_FILES.contains(&number) || TRASH_FILES.contains(&number) {
         return words(number).take(UPLOAD_BYTES).collect();
     }
     if let Some(form) = Form::of(number) {
@@ -167,7 +175,9 @@ pub(super) fn add_params(number: u64) -> AddParams {
             UPLOAD_CHUNKER.clone_into(&mut params.chunker);
             (params.shard, params.options.shard_size) = (true, SHARED_SHARD_BYTES);
         }
-        None if GATEWAY_FILES.contains(&number) => UPLOAD_CHUNKER.clone_into(&mut params.chunker),
+        None if GATEWAY_FILES.contains(&number) || TRASH_FILES.contains(&number) => {
+            UPLOAD_CHUNKER.clone_into(&mut params.chunker);
+        }
         Some(Form::Block) | None => {}
     }
     params

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::Operations;
 use crate::{
-    claims::{Action, Outcome},
+    claims::{Action, Outcome, uploads_replace},
     interpose,
     machines::peer::{PINNING_PORT, PROXY_PORT, REST_PORT},
     workload::{
@@ -81,6 +81,7 @@ impl ClaimClient {
             } => {
                 let query = self.query(file, factors, expires_at);
                 if is_upload {
+                    let query = format!("{query}&replace={}", uploads_replace(self.round));
                     return self.upload(file, &query).await;
                 }
                 (REST_PORT, format!("POST /pins/{}?{query}", cid(file)))
