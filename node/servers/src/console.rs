@@ -44,8 +44,8 @@ const FILES: &[(&str, &str, &str)] = files! {
         "add.js" "api.js" "app.js" "catalogs.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
         "errors.js" "events.js" "files.js" "format.js" "html.js" "http.js" "input.js"
         "names.js" "overview.js" "parts.js" "peer.js" "picker.js" "pin-actions.js" "pin.js"
-        "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "uploads.js"
-        "verify.js" "viewer.js";
+        "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "trash.js"
+        "uploads.js" "verify.js" "viewer.js";
 };
 
 /// Entity tag of all files.

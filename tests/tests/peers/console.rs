@@ -55,6 +55,10 @@ pub(crate) fn catalogs() {
     run_with_peers("catalogs", "1");
 }
 
+pub(crate) fn trash() {
+    run_with_peers("trash", "1");
+}
+
 pub(crate) fn login() {
     run_test(async {
         let setup = Setup::with_peers(1).with_closed_api();

@@ -132,6 +132,7 @@ const TESTS: &[(&str, &str, fn())] = &[
     ("console_sorts_and_edits_pins", BROWSER, console::list),
     ("console_manages_names_and_rules", BROWSER, console::names),
     ("console_publishes_catalogs", BROWSER, console::catalogs),
+    ("console_restores_removed_pins", BROWSER, console::trash),
     ("console_requires_login", BROWSER, console::login),
     ("console_deploys_sites", BROWSER, console::sites),
     (

@@ -83,7 +83,7 @@ export const explain = (cid) => get(at`/pins/${cid}/explain`, written);
 /** @type {(cid: string, cursor?: string, limit?: number) => Promise<{values: Claim[], cursor: string}>} */
 export const claims = (cid, cursor, limit = 20) => request('GET', at`/pins/${cid}/claims`, { query: { ...written, limit, cursor } });
 /** @type {(cid: string) => Promise<Pin | null>} */
-const allocation = (cid) => get(at`/allocations/${cid}`, written).catch(except(404));
+export const allocation = (cid) => get(at`/allocations/${cid}`, written).catch(except(404));
 
 /** @type {(cid: string) => Promise<Pin & ListedPin | null>} Returns a pin of a tenant with the statuses of its copies. */
 export async function tenantPin(cid) {
@@ -147,28 +147,6 @@ export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 5
   return pinPage({ ...filter, order, 'name-contains': text }, cursor, limit);
 }
 
-/**
- * Returns the options that the caller has on a CID, without those of other owners, as a line for `setPin` and `addPins`.
- * @type {(cid: string) => Promise<PinOptions & {cid: string} | null>}
- */
-export async function ownPin(cid) {
-  const pin = await allocation(cid);
-  // With several owners, the pin has the strongest of their options. Only a claim has the chosen peers.
-  const own = state.cluster.tenant || !pin ? pin : (await claims(cid, '', 1)).values.find(({ owner }) => owner.kind === 'operator');
-  if (!own) return null;
-  const { name, mode, expire_at, metadata, origins, user_allocations, replication_factor_min, replication_factor_max } = own;
-  // The operator sets the copies of a tenant.
-  const factors = state.cluster.tenant ? { replication_factor_min: 0, replication_factor_max: 0 } : { replication_factor_min, replication_factor_max };
-  return { cid, name, mode, expire_at, metadata, origins, user_allocations, shard_size: pin?.shard_size, ...factors, ...mode === 'direct' && { max_depth: 0 } };
-}
-/** @type {(cid: string, name: string) => Promise<boolean>} A tenant can look up the content of its sites and names, but its list has only its own pins. */
-export async function isUnlisted(cid, name) {
-  const page = await pinPage({ name }, '', 1000);
-  return !page.cursor && !page.pins.some((pin) => pin.cid === cid);
-}
-/** @param {string[]} cids */
-export const ownPins = async (cids) => (await each(cids, ownPin)).done.filter((pin) => pin !== null);
-
 /** A request has at most 10,000 lines and 16 MiB. */
 const BULK_LINES = 5000;
 /** @type {(changes: object[], query?: Record<string, unknown>) => Promise<BulkResult>} */
@@ -185,13 +163,10 @@ async function change(changes, query) {
   }
   return sum;
 }
-/** @type {(added: object[], options?: Record<string, unknown>) => Promise<BulkResult>} Pins CIDs, or with `restore` pins that `unpin` returned. */
+/** @type {(added: object[], options?: Record<string, unknown>) => Promise<BulkResult>} Pins CIDs. Existing pins stay as they are. */
 export const addPins = (added, options) => change(added, { ...options, 'if-absent': true });
-/** @type {(pin: PinOptions) => Promise<void>} Replaces all options of the caller's claim. */
-export async function setPin(pin) {
-  const [failed] = (await change([pin])).failed;
-  if (failed) throw new Failure(failed.code, failed.message, failed.hint);
-}
+/** @type {(cid: string, changes: PinChanges) => Promise<Pin>} Changes only the given options. */
+export const editPin = (cid, changes) => post(at`/pins/${cid}/options`, changes);
 /** @type {(cids: string[]) => Promise<BulkResult>} Returns the effects that `unpin` would have. */
 export const planUnpin = (cids) => change(cids.map((cid) => ({ cid, unpin: true })), { 'dry-run': true });
 /** @type {(cids: string[], stop: AbortSignal, onEach: () => void) => Promise<{done: Pin[], error: Failure | null}>} Returns the former pins. A pin with `claims` stays. */
@@ -202,6 +177,48 @@ export const retry = (cids) => each(cids, (cid) => post(at`/pins/${cid}/recover`
 export const waitForCopies = (cid) => get('/copies', { ...written, cids: cid, wait: '5s' });
 /** @type {(cid: string, method?: string) => Promise<{peers: VerifyingPeer[]}>} Returns, starts (`POST`) or ends (`DELETE`) a verification. */
 export const verification = (cid, method = 'GET') => object(method, '/verify', { query: { cids: cid } });
+
+// Trash
+
+/** @typedef {{cids?: string[], since: string, until?: string}} TrashSelection */
+
+/** @type {() => Promise<TrashInfo>} */
+export const trashInfo = () => get('/trash/info', written);
+
+/** @type {(q: string, limit: number) => Promise<TrashEntry[]>} Returns the newest entries. `q` is a CID or a part of a name. */
+export async function trash(q, limit) {
+  const text = q.trim(), cids = cidOfLink(text);
+  const exact = cids ? await request('GET', '/trash', { query: { cids, limit } }).catch(except(400)) : null;
+  return (exact?.values.length ? exact : await request('GET', '/trash', { query: { 'name-contains': text, limit } })).values;
+}
+
+/** @type {(path: string, query: Record<string, unknown>, onProgress?: (report: TrashReport) => void) => Promise<TrashReport>} */
+async function changeTrash(path, query, onProgress) {
+  let report;
+  for await (const line of lines((await open('POST', path, { query })).body)) {
+    report = JSON.parse(line);
+    onProgress?.(report);
+  }
+  if (!report?.done) throw new Failure(0, 'the response is incomplete', 'repeat the action for the remaining entries');
+  return report;
+}
+/** @param {string} until */
+export const emptyTrash = (until) => changeTrash('/trash/empty', { until });
+
+/** Number of CIDs in an address. Servers and proxies limit its length. */
+const QUERY_CIDS = 50;
+/** @type {(selection: TrashSelection, onProgress?: (report: TrashReport) => void) => Promise<TrashReport>} Reports progress only without `cids`. */
+export async function restoreTrash({ cids, ...times }, onProgress) {
+  if (!cids) return changeTrash('/trash/restore', times, onProgress);
+  const groups = Array.from({ length: Math.ceil(cids.length / QUERY_CIDS) }, (_, i) => cids.slice(i * QUERY_CIDS, (i + 1) * QUERY_CIDS).join());
+  const { done, error } = await each(groups, (group) => changeTrash('/trash/restore', { ...times, cids: group }));
+  if (error) throw error;
+  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids'>} */ key) => done.reduce((n, report) => n + report[key], 0);
+  return {
+    rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'),
+    errors: done.flatMap((report) => report.errors), missing_cids: done.flatMap((report) => report.missing_cids),
+  };
+}
 
 // Content
 

@@ -26,13 +26,14 @@ import * as sites from './sites.js';
 import { keep, may, route, state } from './state.js';
 import * as tenants from './tenants.js';
 import * as tokens from './tokens.js';
+import * as trash from './trash.js';
 import * as uploads from './uploads.js';
 import * as verify from './verify.js';
 
 const REFRESH_INTERVAL = 5000;
 
 /** @type {Record<string, View>} */
-const SHARED_VIEWS = { pins: pins.view, files: files.view, sites: sites.view, site: site.view, names: names.view, tokens: tokens.view };
+const SHARED_VIEWS = { pins: pins.view, files: files.view, sites: sites.view, site: site.view, names: names.view, tokens: tokens.view, trash: trash.view };
 /** @type {Record<string, View>} */
 const TENANT_VIEWS = { ...SHARED_VIEWS, '': tenants.homeView, pin: pin.tenantView };
 /** @type {Record<string, View>} */
@@ -130,6 +131,6 @@ addEventListener('click', ({ target }) => target instanceof Element && scrolled.
 addEventListener('refresh', render);
 setInterval(() => document.hidden || isDialogOpen() || running || render(), REFRESH_INTERVAL);
 
-const modules = [add, catalogs, denylist, deploy, errors, files, names, peer, pinActions, pins, site, tenants, tokens, uploads, verify];
+const modules = [add, catalogs, denylist, deploy, errors, files, names, peer, pinActions, pins, site, tenants, tokens, trash, uploads, verify];
 listen(Object.assign({}, ...modules.map((module) => module.actions)), render);
 render();

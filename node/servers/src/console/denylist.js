@@ -38,7 +38,7 @@ export const actions = {
     content: html`<label>Content<textarea name="rules" rows="3" required placeholder="One CID, path or link per line" spellcheck="false"></textarea></label>
       <label>Note<input name="note" maxlength="256" placeholder="Optional, such as the number of the complaint"></label>
       <label class="check"><input type="checkbox" name="unpin">Also unpin these CIDs for all owners, including sites and tenants</label>
-      <p class="quiet">Live sites stop showing denied content at once.</p>`,
+      <p class="quiet">Live sites stop showing denied content at once. An unpin from here has no undo: it leaves nothing in the trash.</p>`,
     async send({ rules, note, unpin }) {
       const { changed, unpinned } = await api.deny(rules.split('\n').map((line) => line.trim()).filter(Boolean), note, Boolean(unpin));
       notify(`${count(changed, 'rule')} added${unpinned === undefined ? '' : `, ${count(unpinned, 'pin')} unpinned`}.`);

@@ -6,6 +6,7 @@ import { html } from './html.js';
 import { Failure } from './http.js';
 import { ACTIONS, act, buttons, copyable, empty, gatewayUrl, heading, outside, searchable, table, targetLink } from './parts.js';
 import { state } from './state.js';
+import { undoText } from './trash.js';
 
 /** @param {Name} entry */
 function row({ name, key, target, valid_until: end, error, unpinned, denied }) {
@@ -48,10 +49,11 @@ export const actions = {
       notify(`${label} published.`);
     },
   }),
-  removeKey: (label) => ask({
+  removeKey: async (label) => ask({
     title: `Delete the key ${label}?`, label: 'Delete key', danger: true,
     content: html`<p>Without the key, nobody can publish this name again. The name stops keeping its content.
-      To save the key first, use <code>ipfs-cluster-ctl key export</code>.</p>${field('Type the label to confirm', 'typed')}`,
+      To save the key first, use <code>ipfs-cluster-ctl key export</code>.</p>
+      ${undoText(await api.trashInfo(), 'The key has no undo. You can restore the content on the page Trash within 7 days.')}${field('Type the label to confirm', 'typed')}`,
     send({ typed }) {
       if (typed.trim() !== label) throw new Failure(400, `the label is ${label}`);
       return api.removeKey(label);

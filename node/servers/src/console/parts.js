@@ -38,6 +38,9 @@ export const empty = (title, text = '') => html`<div class="empty"><h2>${title}<
 export const options = (now, list) => list.map(([value, label]) => html`<option value="${value}"${value === now && html` selected`}>${label}</option>`);
 /** @type {(list: (unknown[] | false)[]) => Html} */
 export const facts = (list) => html`<dl>${list.map((fact) => fact && html`<dt>${fact[0]}</dt><dd>${fact[1]}</dd>`)}</dl>`;
+/** @type {(texts: string[], total?: number) => Html} */
+export const firstOf = (texts, total = texts.length) => html`<ul class="names">${texts.slice(0, 5).map((text) => html`<li>${text}</li>`)}${
+  total > 5 && html`<li>and ${number(total - 5)} more</li>`}</ul>`;
 
 export const ACTIONS = html`<span class="unseen">Actions</span>`;
 /**

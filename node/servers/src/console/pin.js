@@ -6,6 +6,7 @@ import { bytes, clock, count, nextStep, sentence, short, time, wrapping } from '
 import { html } from './html.js';
 import { Failure } from './http.js';
 import { CLASS, LEVEL, act, buttons, copies, copyLink, copyable, facts, gatewayUrl, go, outside, pages, peerLink, table } from './parts.js';
+import { isEditable } from './pin-actions.js';
 import { link } from './state.js';
 import { drawImage } from './viewer.js';
 
@@ -52,14 +53,13 @@ export async function view(cid, query) {
   const { values: claims, cursor } = await api.claims(cid, query.cursor), name = pin.name || short(cid), path = `/ipfs/${cid}`;
   const isStored = peers.some(({ status }) => status === 'pinned') || (pin.type === 'meta-pin' && found.class === 'replicated');
   const isFailing = peers.some(({ attempts, status }) => attempts && ['fetching', 'waiting', 'queued'].includes(status));
-  const isOwn = pin.type === 'pin' && (!pin.claims || pin.claims.owners[0]?.kind === 'operator');
   const rows = peers.map((copy) => [peerLink(copy.id), statusText(copy.status), time(copy.since), copy.attempts || '',
     copy.error && `${copy.error}${copy.next_attempt ? `, next attempt ${clock(copy.next_attempt)}` : ''}`]);
   const { replication_factor_min: min, replication_factor_max: max } = pin;
   return [name, html`<section class="verdict"><a href="#/pins">Pins</a><h1><span>${wrapping(name)}</span></h1>
       <p><b class="${isFailing ? 'bad' : LEVEL[found.class]}">${found.cause === 'lost' ? 'Lost' : isFailing ? 'Failing' : CLASS[found.class]}</b>: ${found.message}. ${nextStep(found.hint)}</p>
       ${buttons(isStored && outside(gatewayUrl(path, pin.name), 'Open in gateway', 'button'), copyLink(path, pin.name), isFailing && act('retry', 'Retry now', cid),
-        isOwn && act('edit', 'Edit…', cid), act('verify', 'Verify', cid, 'admin'), act('unpin', 'Unpin…', cid))}</section>
+        isEditable(pin) && act('edit', 'Edit…', cid), act('verify', 'Verify', cid, 'admin'), act('unpin', 'Unpin…', cid))}</section>
     <div class="columns">
       <div class="first">${content(pin, isStored)}${copiesSection(['Peer', 'State', 'Since', 'Attempts', 'Last error'], rows)}</div>
       ${factsSection(pin, found.size, [['Copies', max < 0 ? 'on every peer' : min === max ? max : `${min} to ${max}`]])}

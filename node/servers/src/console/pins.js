@@ -11,7 +11,7 @@ const ROWS = 50, SELECTED_MAX = 10_000;
 const SORTED_MAX = 1000;
 const ORDERS = [['', 'Newest first'], ['oldest', 'Oldest first'], ['name', 'By name'], ['size', 'Largest first']];
 
-/** @type {Map<string, {name?: string, size?: number}>} Selected pins, by CID. */
+/** @type {Map<string, {name?: string}>} Selected pins, by CID. */
 export const selected = new Map();
 /** @type {Map<string, string | undefined>} Cursor of the page before each page. */
 const previous = new Map();
@@ -70,7 +70,7 @@ async function selectAll() {
   const { query } = state.shown, order = localOrder(query.order) ? '' : query.order;
   for (let cursor = ''; ;) {
     const page = await api.pins({ ...query, order, cursor }, 1000);
-    for (const { cid, name, size } of page.pins) selected.set(cid, { name, size });
+    for (const { cid, name } of page.pins) selected.set(cid, { name });
     ({ cursor } = page);
     if (!cursor) return;
     if (selected.size >= SELECTED_MAX) return notify(`Only the first ${number(selected.size)} pins are selected.`);

@@ -6,6 +6,7 @@ import { html } from './html.js';
 import { ACTIONS, act, buttons, facts, go, mark, outside, pages, table, targetLink } from './parts.js';
 import { gatewayWarning, health, problemCount } from './sites.js';
 import { link, state } from './state.js';
+import { undoText } from './trash.js';
 
 /** Number of versions on a page. */
 const ROWS = 20;
@@ -42,7 +43,7 @@ export async function view(host, { before }) {
   const meaning = problemCount(site) ? 'Visitors get errors.' : site.checked ? 'This peer has checked the front page and the rules, but not DNS.' : 'This peer has not read the content.';
   return [site.host, html`<section class="verdict"><a href="#/sites">Sites</a><h1><span>${wrapping(site.host)}</span></h1><p>${health(site)} · ${meaning}</p>
       ${buttons(outside(site.url, 'Open site', 'button'), act('deploy', 'Deploy…', site.host), act('deployPreview', 'New preview…', site.host),
-        (state.cluster.tenant || !site.tenant) && act('createToken', 'New token…', site.host, 'admin'), act('removeSite', 'Remove…', site.host, 'admin'))}</section>
+        isOwn(site) && act('createToken', 'New token…', site.host, 'admin'), act('removeSite', 'Remove…', site.host, 'admin'))}</section>
     ${gatewayWarning(site)}
     <div class="columns"><div class="first">${problemsSection(site)}</div>
       <div class="side"><section><h2>Live version</h2>${facts([site.version !== null && ['Version', site.version], ['Content', targetLink(site)],
@@ -58,6 +59,9 @@ export async function view(host, { before }) {
     </div>`];
 }
 
+/** @type {(site: Site) => boolean} Returns false if the operator looks at the site of a tenant. */
+const isOwn = (site) => Boolean(state.cluster.tenant || !site.tenant);
+
 /** @type {Actions} */
 export const actions = {
   async rollBack(version) {
@@ -70,16 +74,20 @@ export const actions = {
     if (await ask({ title: `Roll back ${host}?`, content, label: 'Roll back', send: () => api.setSite(host, target) })) notify(`${host} shows its previous version.`);
   },
   async removePreview(name) {
-    const host = state.shown.id, content = html`<p>The gateways stop serving this preview of ${host}. The peers delete its content, unless others pin it.</p>`;
+    const host = state.shown.id, [site, trash] = await Promise.all([api.site(host), api.trashInfo()]);
+    const content = html`<p>The gateways stop serving this preview of ${host}.</p>${undoText(trash,
+      `To undo this, ${isOwn(site) ? 'you' : `the tenant ${site.tenant}`} can restore its content on the page Trash within 7 days, and create the preview again.`)}`;
     if (await ask({ title: `Remove preview ${name}?`, content, label: 'Remove', danger: true, send: () => api.removePreview(host, name) })) notify(`Preview ${name} removed.`);
   },
   async removeSite(host) {
     const site = await api.site(host), aliases = (await api.sites()).filter(({ target }) => `${target}/`.startsWith(`/ipns/${host}/`));
     const content = html`<p>The gateways stop serving this domain${Boolean(site.previews?.length) && ' and its previews'}. The content of its versions stays pinned.</p>
+      <p>To undo this, ${isOwn(site) ? 'choose Undo afterwards, or' : `the tenant ${site.tenant} can`} point the domain to <code>${site.target}</code> again.
+        The list of versions and the previews do not return.</p>
       ${aliases.length > 0 && html`<p class="warn">This also breaks ${count(aliases.length, 'site')} with its content, such as ${aliases[0].host}.</p>`}`;
     if (!await ask({ title: `Remove ${host}?`, content, label: 'Remove', danger: true, send: () => api.removeSite(host) })) return;
     location.hash = '#/sites';
     // After an undo, the operator would own the site of a tenant.
-    notify(`${host} removed.`, Boolean(state.cluster.tenant || !site.tenant) && (() => api.setSite(host, site.target, true)));
+    notify(`${host} removed.`, isOwn(site) && (() => api.setSite(host, site.target, true)));
   },
 };

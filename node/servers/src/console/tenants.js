@@ -9,6 +9,7 @@ import { act, buttons, empty, facts, go, heading, searchable, table } from './pa
 import { siteSummary } from './sites.js';
 import { link, may, state } from './state.js';
 import { tokenTable } from './tokens.js';
+import { undoText } from './trash.js';
 
 /** @type {(used: number, max: number | null, format: (n: number) => string) => Html} */
 const quota = (used, max, format) => max === null ? html`${format(used)}`
@@ -110,11 +111,12 @@ export const actions = {
   }),
   activate: (name) => api.setTenant(name, { exists: true, suspended: false }),
   async removeTenant(name) {
-    const { usage } = await tenantOf(name);
+    const [{ usage }, trash] = await Promise.all([tenantOf(name), api.trashInfo()]);
     await ask({
       title: `Remove ${name}?`, label: 'Remove', danger: true,
-      content: html`<p>The tenant and its tokens end. This cannot be undone.</p>
-        <label class="check"><input type="checkbox" name="purge"${usage.pins > 0 && html` required`}>Also delete its ${count(usage.pins, 'pin')} (${bytes(usage.bytes)}), its sites and its names</label>`,
+      content: html`<p>The tenant and its tokens end.</p>
+        ${undoText(trash, 'Its tokens, sites and keys have no undo. You can restore its content as your own pins on the page Trash within 7 days.')}
+        <label class="check"><input type="checkbox" name="purge"${usage.pins > 0 && html` required`}>Also remove its ${count(usage.pins, 'pin')} (${bytes(usage.bytes)}), its sites and its names</label>`,
       async send({ purge }) {
         await api.removeTenant(name, Boolean(purge));
         location.hash = '#/tenants';

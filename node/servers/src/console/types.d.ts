@@ -35,10 +35,10 @@ interface ClusterEvent { index: number; time: string; type: string; peer: string
 /** Options of one owner. */
 interface PinOptions {
   name?: string; mode: string; replication_factor_min: number; replication_factor_max: number;
-  expire_at?: string; shard_size?: number; metadata?: Record<string, string> | null; origins?: string[] | null; user_allocations?: string[] | null;
+  expire_at?: string; metadata?: Record<string, string> | null;
 }
 interface Pin extends PinOptions { cid: string; name: string; type: string; timestamp: string; claims?: { count: number; owners: Owner[] } }
-interface Owner { kind: string; id?: string }
+interface Owner { kind: string; id?: string; version?: number; tenant?: string }
 interface Claim extends PinOptions { owner: Owner; role: string; ending: string }
 interface Copy { peername: string; status: string; error?: string; attempt_count?: number }
 interface ListedPin { cid: string; name: string; created: string; size?: number; class?: string | null; peer_map: Record<string, Copy> }
@@ -49,6 +49,10 @@ interface Explanation {
 interface BulkResult {
   applied: number; unchanged: number; failed: { line: number; cid: string; code: number; message: string; hint: string }[]; kept: { cid: string; claim: Claim }[];
 }
+interface PinChanges { name?: string; replication_factor_min?: number; replication_factor_max?: number; all_owners?: boolean }
+interface TrashInfo { enabled: boolean; rows: number; bytes: number; now: string }
+interface TrashEntry { cid: string; claim: PinOptions & { owner: Owner }; size: number; removed_at: string; removed_by: string; reason: string }
+interface TrashReport { rows: number; without_expiry: number; failed: number; errors: string[]; stored: number; missing: number; missing_cids: string[] }
 interface VerifyingPeer {
   id: string; name: string; state: string; error: string | null; requested_at: string | null; ended_at: string | null;
   total: number; bytes: number; copies: Record<string, number>; failures: { cid: string; name: string; error: string }[];

@@ -72,11 +72,12 @@ export async function login(page, dir, user, password) {
   await row(page, MARKUP).waitFor({ state: 'hidden' })
   assert.equal((await fetch(new URL('/id', url), { headers: { authorization: `Bearer ${tokens.admin}` } })).status, 401)
 
+  await call(`DELETE /pins/${await add({ file: 'old' }, { name: 'old' }, tokens.pin)}`, undefined, tokens.pin)
   const permitted = { read: [], pin: ['Add content', 'Edit…', 'Unpin…', 'Add content', 'Deploy…', 'New preview…', 'Add content', 'Add content'] }
   for (const [scope, expected] of Object.entries(permitted)) {
     await signOut(page)
     await signIn(page, tokens[scope], 'Your content is safe.')
-    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Catalogs', 'Events', 'Denylist'])
+    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Trash', 'Catalogs', 'Events', 'Denylist'])
     const buttons = []
     for (const [address, text] of [[`pin/${cid}`, 'Kept as'], ['site/shop.test', 'Version 1'], ['names', 'No names yet'], ['denylist', 'No rules yet']]) {
       await page.goto(`${url}#/${address}`)
@@ -84,6 +85,9 @@ export async function login(page, dir, user, password) {
       buttons.push(...await page.locator('button.write:visible').allInnerTexts())
     }
     assert.deepEqual(buttons, expected)
+    await view(page, 'Trash')
+    await see(row(page, 'old'), /by .*may-pin/)
+    assert.deepEqual(await page.locator('main button.write').allInnerTexts(), scope === 'pin' ? ['Restore all since…', 'Restore'] : [])
     await page.goto(`${url}#/tokens`)
     await heading(page, 'Not permitted')
   }
@@ -95,7 +99,7 @@ export async function tenants(page, dir, operator, alice) {
   await signIn(page, alice, 'alice')
   await see(page, 'of 1 MB')
   await check(page, 'overview of a tenant')
-  assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Tokens'])
+  assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Trash', 'Tokens'])
   const site = await writeFiles(join(dir, 'holiday'), { 'index.html': '<h1>Holiday</h1>' })
   await drop(page, [site])
   await confirm(page, 'Add')
@@ -140,7 +144,18 @@ export async function tenants(page, dir, operator, alice) {
   await check(page, 'site of a tenant')
   await row(page, 'Version 1').getByRole('link').click()
   await click(page, 'Rename…')
+  await dialog(page).getByLabel('Name').fill('other')
+  await click(page, 'Save')
   await see(page, 'has the name of the site')
+  await confirm(page, 'Cancel')
+
+  for (const token of [alice, operator]) await call(`DELETE /pins/${cid}`, undefined, token)
+  await view(page, 'Trash')
+  await see(row(page, MARKUP), 'Tenant alice')
+  assert.equal(await row(page, 'of-operator').count(), 0)
+  await check(page, 'trash of a tenant')
+  await click(page, `Restore ${MARKUP}`)
+  await see(page, 'The trash is empty')
   await view(page, 'Names')
   await view(page, 'Tokens')
   await row(page, 'alice-admin').waitFor()
@@ -169,6 +184,7 @@ export async function tenants(page, dir, operator, alice) {
   await click(page, 'Activate')
   await see(page, /^Active$/)
   await click(page, 'Remove…')
+  await see(page, 'You can restore its content as your own pins')
   await confirm(page, 'Remove')
   await heading(page, 'Tenants')
   await row(page, 'carol').waitFor({ state: 'hidden' })

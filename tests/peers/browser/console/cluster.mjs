@@ -70,7 +70,6 @@ async function checkOwners(page) {
   await click(page, 'Unpin…')
   await see(page, `Cannot unpin ${cid}: it is the live version`)
   await click(page, 'Close')
-  await page.getByRole('button', { name: 'Edit…' }).waitFor({ state: 'hidden' })
   await view(page, 'Pins')
   await page.getByLabel('Select holiday').check()
   await see(page, '2 pins selected')

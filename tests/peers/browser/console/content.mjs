@@ -174,6 +174,23 @@ async function checkEdit(page) {
   await edit(cid, () => page.getByLabel('Keep a copy on every peer').check().then(() => confirm(page, 'Save')), { replication_factor_min: -1, replication_factor_max: -1 })
   await check(page, 'pin with markup')
 
+  const save = async (fields) => (await Promise.all([page.waitForRequest('**/options'), confirm(page, 'Save', fields)]))[0].postDataJSON()
+  const copies = (n) => ({ 'Minimum copies': `${n}`, 'Maximum copies': `${n}` })
+  await click(page, 'Edit…')
+  await page.getByLabel('Keep a copy on every peer').uncheck()
+  await page.getByLabel('Also set these copies').check()
+  assert.deepEqual(await save(copies(2)), { replication_factor_min: 2, replication_factor_max: 2, all_owners: true })
+  await click(page, 'Edit…')
+  await save(copies(1))
+  await see(page, 'Other owners or rules still decide')
+  // Only the live site keeps the content now.
+  await call(`DELETE /pins/${cid}`)
+  await page.getByRole('heading', { name: 'Kept as 1 claim' }).waitFor()
+  await click(page, 'Edit…')
+  assert.deepEqual(await save(copies(1)), { replication_factor_min: 1, replication_factor_max: 1 })
+  await see(page.locator('.side'), /^1$/)
+  await call(`POST /pins/${cid}?${new URLSearchParams({ name: MARKUP })}`)
+
   const raised = await add({ raised: 'raised' }, { name: 'raised', replication: 1 })
   await edit(raised, async () => {
     await dialog(page).getByLabel('Minimum copies').waitFor()
@@ -209,11 +226,16 @@ async function checkUnpin(page) {
   await page.locator('dialog').waitFor({ state: 'detached' })
   release()
   await see(page, '8 pins unpinned, 92 skipped.')
-  await page.route('**/pins?*if-absent*', (route) => route.abort(), { times: 1 })
+  await page.route('**/trash/restore?*', (route) => route.abort(), { times: 1 })
   await click(page, 'Undo')
   await see(page, 'The undo failed.')
-  await click(page, 'Dismiss')
-  await click(page, 'Clear')
+  await click(page, 'Undo')
+  await see(page, '8 entries restored.')
+  // The undo of the other pins needs several requests.
+  await click(page, 'Unpin…')
+  await confirm(page, 'Unpin')
+  await click(page, 'Undo')
+  await see(page, '92 entries restored.')
 
   await add({ file: 'y'.repeat(321) }, { name: 'a=b report' })
   await page.getByRole('searchbox').fill('a=b report')

@@ -98,6 +98,7 @@ export async function sites(page, dir) {
   await call('POST /sites/www.localhost', { target: '/ipns/blog.localhost' })
   await click(page, 'Remove…')
   await see(page, 'such as www.localhost')
+  await see(page, 'To undo this, choose Undo')
   await call('DELETE /sites/www.localhost')
   await confirm(page, 'Remove')
   await heading(page, 'Sites')
