@@ -157,6 +157,7 @@ impl CommandContext {
             backup => backup?,
         };
         self.select_records(&mut records)?;
+        records.summary.tenant.clone_from(&self.tenant);
         earlier::keep(&args, Some(&records.summary))?;
         let (index, count) = (records.summary.index, Some(records.summary.pins));
         let pins = Pins {

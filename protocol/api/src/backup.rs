@@ -107,6 +107,11 @@ pub struct BackupSummary {
     /// SHA-256 of the file with the pins, in hex. The client adds it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub pins_sha256: String,
+    /// Tenant whose part the files have. The client adds it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub tenant: Option<String>,
 }
 
 impl BackupSummary {
@@ -119,6 +124,7 @@ impl BackupSummary {
             pins,
             is_latest,
             pins_sha256: String::new(),
+            tenant: None,
         }
     }
 }

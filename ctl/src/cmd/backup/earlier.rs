@@ -24,8 +24,8 @@ pub(super) fn keep(args: &BackupArgs, new: Option<&BackupSummary>) -> Result<(),
     let records = FILE.path(args.records.as_deref(), &args.file);
     let expects_records = new.is_some() && args.records.is_none() && !is_stream(&args.file);
     let (origin, hashed) = if has_content(&records) {
-        match (read_records(&records).map(|(old, _)| old.summary), new) {
-            (Ok(old), Some(new)) => match Conflict::between(&old.cluster, old.index, new) {
+        match (read_records(&records), new) {
+            (Ok((old, _)), Some(new)) => match conflict(&old.summary, new) {
                 Some(conflict) => (conflict.to_string(), &records),
                 None => return Ok(()),
             },
@@ -63,6 +63,11 @@ pub(super) fn keep(args: &BackupArgs, new: Option<&BackupSummary>) -> Result<(),
         kept.display()
     );
     Ok(())
+}
+
+fn conflict(old: &BackupSummary, new: &BackupSummary) -> Option<Conflict> {
+    let is_narrower = new.tenant.is_some() && new.tenant != old.tenant;
+    Conflict::between(&old.cluster, old.index, new).or(is_narrower.then_some(Conflict::Selection))
 }
 
 fn is_file(path: &Path) -> bool {

@@ -44,7 +44,7 @@ use crate::files::{
 pub enum Conflict {
     #[error("another cluster")]
     Cluster,
-    #[error("a later state than this peer has without a quorum")]
+    #[error("a later state than this peer has")]
     LaterState,
     #[error("other pins")]
     Selection,
@@ -56,7 +56,7 @@ impl Conflict {
         if cluster != new.cluster {
             return Some(Self::Cluster);
         }
-        (!new.is_latest && index > new.index).then_some(Self::LaterState)
+        (index > new.index).then_some(Self::LaterState)
     }
 }
 
