@@ -37,7 +37,7 @@ use super::{
     },
     claims::rules_of,
     flags::{PlacementFlags, confirm},
-    list::{Columns, Entry},
+    list::{Columns, Entry, Unread},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -185,7 +185,7 @@ impl SyncPlan {
     }
 
     /// Compares the options of one claim. A new claim of the list starts with those of the operator.
-    fn compare_claim(&mut self, pin: Pin, wanted: &mut WantedPins) {
+    fn compare_claim(&mut self, mut pin: Pin, wanted: &mut WantedPins) {
         let (id, metadata) = (self.id(), pin.metadata.clone().unwrap_or_default());
         let has_name = metadata.get(LIST_KEY) == Some(&self.list);
         if wanted.contains_key(&pin.cid)
@@ -198,6 +198,10 @@ impl SyncPlan {
                 wanted.remove(&pin.cid);
             }
             return;
+        }
+        // The expiry of the operator must not end a line of the list.
+        if self.has_claims && !has_name {
+            pin.expire_at = Default::default();
         }
         match wanted.remove(&pin.cid) {
             None if id.owns(&metadata) => self.remove.push(pin.into()),
@@ -266,6 +270,32 @@ impl SyncPlan {
         self.add = missing.into_values().map(PlannedPin::from).collect();
     }
 
+    /// Refuses removals that look like damage of the file.
+    fn check_prune(&self, is_empty: bool, unread: &Unread) -> Result<(), CommandError> {
+        let (text, hint) = match self
+            .remove
+            .iter()
+            .find(|pin| unread.mentions(&pin.cid, &pin.name))
+        {
+            Some(pin) => (
+                format!(
+                    "--prune would unpin {} {:?}, which is still in a skipped part of the file",
+                    pin.cid, pin.name
+                ),
+                "give the pin its own row, or delete it from the file",
+            ),
+            None if is_empty && !self.remove.is_empty() => (
+                format!(
+                    "the file contains no pins, and --prune would unpin {}",
+                    format_count(self.remove.len() as u64)
+                ),
+                "check the file, or confirm with --allow-empty",
+            ),
+            None => return Ok(()),
+        };
+        Err(CommandError::local("reading the list", text).with_hint(hint))
+    }
+
     fn with_list(&self, mut pin: Pin) -> Pin {
         self.id().write_to(pin.metadata.get_or_insert_default());
         pin
@@ -303,6 +333,19 @@ impl SyncReport {
     /// Stores the failed and the kept lines of the last changes.
     fn set_result(&mut self, sent: BulkReport) {
         (self.failed, self.kept) = (sent.sum.failed, sent.sum.kept);
+        let failed: HashSet<Cid> = self
+            .failed
+            .iter()
+            .filter_map(|line| line.cid.parse().ok())
+            .collect();
+        for pins in [
+            &mut self.plan.add,
+            &mut self.plan.change,
+            &mut self.plan.remove,
+        ] {
+            pins.retain(|pin| !failed.contains(&pin.cid));
+        }
+
         self.kept_count = sent.kept;
     }
 
@@ -417,7 +460,8 @@ impl CommandContext {
             path: args.file,
             columns: args.columns,
         };
-        let (mut plan, mut wanted) = SyncPlan::new(list, self.read_pins(source.into()).await?);
+        let (lines, unread) = self.read_pins(source.into()).await?;
+        let (mut plan, mut wanted) = SyncPlan::new(list, lines);
         plan.placement = placement;
         plan.file = file.map(|path| path.to_string_lossy().into_owned());
         let is_empty = wanted.is_empty();
@@ -442,14 +486,11 @@ impl CommandContext {
         }
         let mut of_list = self.pinning_with(&parameters);
         plan.add_missing(wanted);
-        if args.prune && is_empty && !args.allow_empty && !plan.remove.is_empty() {
-            let pins = format_count(plan.remove.len() as u64);
-            let text = format!("the file contains no pins, and --prune would unpin {pins}");
-            let hint = "check the file, or confirm with --allow-empty";
-            return Err(CommandError::local("reading the list", text).with_hint(hint));
-        }
         let mut report = SyncReport::new(plan, args.prune);
         if args.prune {
+            report
+                .plan
+                .check_prune(is_empty && !args.allow_empty, &unread)?;
             report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
             report.kept_count = report.kept.len() as u64;
         }

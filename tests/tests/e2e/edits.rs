@@ -173,3 +173,61 @@ fn content_of_two_lists_survives_one_prune() {
         assert_eq!(run(peer, 0, "pin ls"), "");
     });
 }
+
+#[test]
+fn prune_refuses_pins_in_skipped_parts_of_the_file() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, photo, video) = (&cluster.peers[0], random_cid(), random_cid());
+        let sync = |lines: String| {
+            peer.ctl(&[
+                "pin",
+                "sync",
+                "--yes",
+                "--prune",
+                "--list",
+                "a",
+                &list(peer, &lines),
+            ])
+        };
+        assert_eq!(sync(format!("{photo} photo\n{video} video")).0, 0);
+        for damaged in [
+            format!("{photo} photo {video} video"),
+            format!("photo,\nvideo,{video}"),
+        ] {
+            let (code, _, error) = sync(damaged);
+            assert!(code != 0 && error.contains("skipped part"), "{error}");
+        }
+        assert_eq!(peer.ctl(&["pin", "ls"]).1.lines().count(), 2);
+    });
+}
+
+#[test]
+fn backup_of_tenant_keeps_copy_of_full_backup() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let file = list(peer, "");
+        run(peer, 0, "tenant create alice");
+        run(peer, 0, &format!("backup {file}"));
+        for is_first in [true, false] {
+            let (code, _, log) = peer.ctl(&["--tenant", "alice", "backup", &file]);
+            assert_eq!((code, log.contains("a copy is in")), (0, is_first), "{log}");
+        }
+    });
+}
+
+#[test]
+fn list_does_not_inherit_expiry() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, cid) = (&cluster.peers[0], random_cid());
+        run(
+            peer,
+            0,
+            &format!("pin add --no-status --expire-in 1h {cid}"),
+        );
+        run(peer, 0, &format!("pin sync --yes {}", list(peer, &cid)));
+        assert!(run(peer, 0, "pin ls").contains("Exp: ∞"));
+    });
+}

@@ -22,7 +22,9 @@ use tokio::sync::mpsc;
 
 use super::{BulkAction, CONCURRENT_REQUESTS};
 use crate::{
-    cmd::list::{ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, read_list},
+    cmd::list::{
+        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, Unread, read_list,
+    },
     exit::CommandError,
 };
 
@@ -111,6 +113,8 @@ pub(super) struct Batch {
     pub(super) is_restore: bool,
     /// Number of all pins, or 0 if it is unknown.
     pub(super) expected: u64,
+    /// Unused parts of the file, in the last batch.
+    pub(super) unread: Unread,
 }
 
 /// Starts a thread that reads the input. Unlike a task, the thread does not delay the exit of the
@@ -224,10 +228,12 @@ impl BatchReader {
         let read = read_list(file, selection, &mut |number, entry| {
             self.add(number, entry)
         });
-        read.map(|unread| unread.print()).map_err(|e| match e {
-            ListError::Ended => ReadError::Ended,
-            e => ReadError::Failed(e.into_error("")),
-        })
+        read.inspect(Unread::print)
+            .map(|unread| self.batch.unread = unread)
+            .map_err(|e| match e {
+                ListError::Ended => ReadError::Ended,
+                e => ReadError::Failed(e.into_error("")),
+            })
     }
 
     fn read_pages(&mut self, mut pages: mpsc::Receiver<ServicePins>) -> Result<(), ReadError> {

@@ -34,7 +34,7 @@ pub(super) use self::{
 };
 use super::{
     CommandContext,
-    list::Columns,
+    list::{Columns, Unread},
     tenant::{remove_factors, select_line},
 };
 use crate::{
@@ -183,12 +183,14 @@ impl CommandContext {
     pub(super) async fn read_pins(
         &self,
         input: BulkInput,
-    ) -> Result<Vec<(Cid, BulkLine)>, CommandError> {
+    ) -> Result<(Vec<(Cid, BulkLine)>, Unread), CommandError> {
         let action = "reading the list";
         let mut batches = start_reader(BulkAction::Pin, input)?;
-        let (mut pins, mut failures) = (Vec::new(), 0);
+        let (mut pins, mut failures, mut unread) = (Vec::new(), 0, Unread::default());
         while let Some(batch) = batches.recv().await {
-            let mut encoded = self.encode_batch(batch?).await?;
+            let mut batch = batch?;
+            unread = std::mem::take(&mut batch.unread);
+            let mut encoded = self.encode_batch(batch).await?;
             let lines = encoded.body.split(|byte| *byte == b'\n');
             for (line, (number, cid)) in lines.zip(encoded.lines) {
                 let parsed = serde_json::from_slice::<BulkLine>(line).map_err(|e| e.to_string());
@@ -209,7 +211,7 @@ impl CommandContext {
             }
         }
         match failures {
-            0 => Ok(pins),
+            0 => Ok((pins, unread)),
             _ => {
                 let text = format!("{failures} lines are invalid, so nothing was changed");
                 Err(CommandError::local(action, text).with_hint("correct these lines"))

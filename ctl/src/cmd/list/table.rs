@@ -412,11 +412,11 @@ impl Table {
                     .iter()
                     .any(|title| is_cid_heading(title) || name_heading_rank(title).is_some())
                 {
-                    unread.lines.push(number);
+                    unread.add_title(number, &fields);
                 }
             } else if !self.is_blank(&fields) {
                 if !has_started && self.is_title(at, &fields) {
-                    unread.lines.push(number);
+                    unread.add_title(number, &fields);
                     continue;
                 }
                 has_started |= self.heading.is_none_or(|heading| at > heading);

@@ -25,6 +25,8 @@ const NO_CONTENT_PREFIXES: [&str; 4] = ["bagb", "baga6", "bafkzcib", "bafz"];
 pub(in crate::cmd) struct Unread {
     /// Numbers of the lines with titles or units.
     pub(super) lines: Vec<u64>,
+    /// Hashes of the fields of these lines.
+    titles: HashSet<u64>,
     /// Labels of the columns with unused values, by position.
     pub(super) columns: BTreeMap<usize, String>,
     /// Hashes of the CIDs that have an entry.
@@ -55,6 +57,23 @@ impl Unread {
                 }
             }
         }
+    }
+
+    /// Records a line with titles or units.
+    pub(super) fn add_title(&mut self, number: u64, fields: &[Vec<u8>]) {
+        self.lines.push(number);
+        self.titles.extend(
+            fields
+                .iter()
+                .map(|field| hash_of(String::from_utf8_lossy(field).trim())),
+        );
+    }
+
+    /// Returns whether an unused part of the list may be the damaged entry of a pin.
+    pub(in crate::cmd) fn mentions(&self, cid: &Cid, name: &str) -> bool {
+        let cid = cid_hash(cid);
+        !self.listed.contains(&cid) && self.others.values().any(|cids| cids.contains(&cid))
+            || !name.is_empty() && self.titles.contains(&hash_of(name))
     }
 
     /// Records an unused value of a table.
