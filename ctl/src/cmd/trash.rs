@@ -139,6 +139,8 @@ impl Text for TrashReport {
     }
 }
 
+const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
+
 /// Shows the progress of a change, and returns its result.
 async fn follow(
     mut reports: impl Stream<Item = Result<TrashReport, Error>> + Unpin,
@@ -187,9 +189,22 @@ impl CommandContext {
                         false => self.encoding.print(&row)?,
                     }
                 }
+                self.note_tenants().await;
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    /// Names the tenants whose rows a command of the operator omits.
+    async fn note_tenants(&self) {
+        if let Ok(Some(info)) = self.client.trash_info().await
+            && !info.tenants.is_empty()
+        {
+            eprintln!(
+                "note: select the trash of these tenants with --tenant: {}",
+                printable(&info.tenants.join(", "))
+            );
+        }
     }
 
     async fn select_rows(&self, rows: RowFlags) -> Result<Query, CommandError> {
@@ -221,13 +236,22 @@ impl CommandContext {
     async fn restore_rows(&self, query: &Query) -> Result<ExitReason, CommandError> {
         let report = follow(self.client.restore_trash(query).await?).await?;
         if report.rows + report.failed == 0 {
-            let error = CommandError::local("restoring pins", "the trash has no such pin");
+            let error = CommandError::local(
+                "restoring pins",
+                "the trash has no such pin, or it is already restored",
+            );
             return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`, and that of a tenant with --tenant"));
         }
         report
             .errors
             .iter()
             .for_each(|error| eprintln!("{}", printable(error)));
+        if report.failed > 0
+            && let Ok(Some(info)) = self.client.trash_info().await
+            && info.has_quota
+        {
+            eprintln!("{QUOTA_NOTE}");
+        }
         if report.without_expiry > 0 {
             eprintln!(
                 "{} had expired, and returned without an expiry",
@@ -278,13 +302,14 @@ impl CommandContext {
             ))?,
             encoding => encoding.print(&report)?,
         }
+        self.note_tenants().await;
         Ok(ExitReason::Success)
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
     pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
-        let now = match self.client.trash_info().await {
-            Ok(Some(info)) if info.enabled => info.now,
+        let (now, has_quota) = match self.client.trash_info().await {
+            Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
             Ok(_) => {
                 return eprintln!(
                     "warning: this removal has no undo, because a peer is older than version 0.5.0"
@@ -322,6 +347,13 @@ impl CommandContext {
             .as_ref()
             .map(|name| format!(" --tenant {name}"))
             .unwrap_or_default();
-        eprintln!("undo within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
+        if has_quota {
+            eprintln!("{QUOTA_NOTE}");
+        }
+        let undo = match reason {
+            Removal::Unpin | Removal::Prune => "undo",
+            _ => "restore only the content",
+        };
+        eprintln!("{undo} within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
     }
 }

@@ -24,6 +24,10 @@ pub const LISTED_MAX: usize = 100;
 pub struct TrashInfo {
     /// Whether removals leave rows. False until all peers run version 0.5.0 or later.
     pub enabled: bool,
+    /// Whether the quotas of a tenant limit this trash.
+    pub has_quota: bool,
+    /// First 100 tenants with rows, for the operator.
+    pub tenants: Vec<String>,
     /// Number of the rows, including the parts of sharded content.
     pub rows: u64,
     /// Known size of their distinct pins in bytes.

@@ -36,7 +36,8 @@ fn printed_command_restores_pins_with_all_options() {
         let earlier = add(peer, "", b"earlier").await;
         run(peer, 0, &format!("pin rm --wait {earlier}"));
         let plain = add(peer, "replication=1&name=a&meta-k=v&expire-in=9h", b"plain").await;
-        let sharded = add(peer, "shard=true&shard-size=400000&name=s", &data).await;
+        add(peer, "shard=true&shard-size=400000&name=s", &data).await;
+        let sharded = add(peer, "only-hash=true", &data).await;
         let path = format!("/allocations/{plain}?consistency=linearizable");
         let (before, pins) = (
             get(peer, &path).await,
@@ -92,6 +93,11 @@ fn tenant_restores_its_own_pins_within_quota() {
         alice.ctl(peer, &format!("pin rm {first}"));
         bob.refused(peer, &format!("trash restore {first}"), "no such pin");
         bob.ctl(peer, "trash empty --yes");
+        assert_eq!(
+            operator.get(peer, "/trash/info").await["tenants"][0],
+            "alice"
+        );
+        assert!(bob.get(peer, "/trash/info").await["tenants"][0].is_null());
         alice.add(peer, "", "second").await;
         alice.refused(peer, "trash restore --all", "quota exceeded");
         operator.ctl(peer, "tenant set alice --max-pins 2");

@@ -46,13 +46,14 @@ impl Cluster {
         // The embedded node spares such blocks itself.
         if !self.0.ipfs.has_member_source() {
             self.wait_for_latest_writes().await?;
-            // A node that does not respond lacks no block.
-            self.0.ipfs.repo_stat().await?;
             // A pin that no peer has ever completed would prevent collections for good.
             let mut once_whole = self
                 .endangered_pins()
                 .try_filter(|pin| std::future::ready(!pin.spec.needs_size()));
             if let Some(pin) = once_whole.try_next().await? {
+                // A node that does not respond lacks no block.
+                self.0.ipfs.repo_stat().await?;
+
                 return Err(ClusterError::invalid(format!(
                     "refused to collect garbage: the IPFS node has blocks of {}, which lacks copies \
                      elsewhere; wait for these copies, or unpin it",

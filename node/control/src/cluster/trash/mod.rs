@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     api::{
         claim::ClaimInfo,
         hint::Reason,
-        trash::{TrashEntry, TrashInfo, TrashReport, TrashSelection},
+        trash::{LISTED_MAX, TrashEntry, TrashInfo, TrashReport, TrashSelection},
     },
     claim::ClaimCommand,
     command::LEVEL_TRASH,
@@ -156,7 +156,13 @@ impl Cluster {
         let size = self
             .read_state(move |state| trash::size(state, tenant.as_deref()))
             .await?;
+        let owners = match self.tenant() {
+            Some(_) => Vec::new(),
+            None => self.read_state(trash::owners).await?,
+        };
         Ok(TrashInfo {
+            has_quota: self.tenant().is_some(),
+            tenants: owners.into_iter().flatten().take(LISTED_MAX).collect(),
             enabled: self.has_trash().await?,
             rows: size.rows,
             bytes: size.bytes,

@@ -84,7 +84,7 @@ impl Restore {
     async fn restore_page(&mut self, mut page: Vec<TrashRow>) -> Result<(), ClusterError> {
         page.retain(|row| row.part_of().is_none());
         // A CID stands for its last removal. Earlier rows have other options.
-        if !self.rows.selection.cids.is_empty() {
+        if !self.rows.selection.cids.is_empty() && self.rows.selection.since.is_none() {
             let mut last = BTreeMap::new();
             page.sort_by_key(|row| Reverse(row.id));
             page.retain(|row| *last.entry(row.claim.spec.cid).or_insert(row.id.0) == row.id.0);

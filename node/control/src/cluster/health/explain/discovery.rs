@@ -77,7 +77,7 @@ fn next_step(status: DiscoveryStatus, cid: Cid) -> String {
         DiscoveryStatus::Disabled => {
             "to announce pins, set Routing.Type to autoclient in ipfs_connector.embedded"
         }
-        DiscoveryStatus::Sharded => "add the content again without --shard",
+        DiscoveryStatus::Sharded => "unpin the content, and add it again without shards",
         DiscoveryStatus::Announced | DiscoveryStatus::NoReplica | DiscoveryStatus::Unknown => "",
     };
     hint.to_owned()
