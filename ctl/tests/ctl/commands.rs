@@ -226,9 +226,21 @@ fn commands_send_requests_and_print_text() {
         let server = StubServer::start(routes());
         let split_args: Vec<&str> = args.split(' ').collect();
         let run = server.run(&split_args);
-        assert_eq!((run.code, run.err.as_str()), (0, ""), "{args}: {}", run.out);
+        let warning = match args.starts_with("pin rm") {
+            true => {
+                "warning: this removal has no undo, because a peer is older than version 0.5.0\n"
+            }
+            false => "",
+        };
+        assert_eq!(
+            (run.code, run.err.as_str()),
+            (0, warning),
+            "{args}: {}",
+            run.out
+        );
         assert_eq!(run.out, out, "{args}");
-        let made = server.requests();
+        let mut made = server.requests();
+        made.retain(|made| !made.contains("/trash/info"));
         // Commands with the name of a peer read the overview first.
         let last = made.last().unwrap();
         assert!(last.starts_with(&request), "{args}: {made:?}");

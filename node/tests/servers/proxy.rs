@@ -249,10 +249,10 @@ async fn pin_commands_use_cluster_pinset() {
     let update = format!("pin/update?arg={OTHER_CID}&arg=/ipfs/{CID}");
     let expected = format!(r#"{{"Pins":["{OTHER_CID}","{CID}"]}}"#);
     assert_eq!(proxy.command(&update).await.text, expected);
-    // No node has the new content, so the old one stays until the new pin ends.
+    // No node has the new content, so the old one stays, also after the end of the new pin.
     assert_eq!(peer.pins().await, [OTHER_CID, CID]);
     proxy.command(&format!("pin/rm?arg={CID}")).await;
-    assert!(peer.pins().await.is_empty());
+    assert_eq!(peer.pins().await, [OTHER_CID]);
     for (query, message) in [
         ("", r#"argument "from-path" is required"#),
         ("?arg=a", r#"argument "to-path" is required"#),

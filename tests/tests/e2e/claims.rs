@@ -141,7 +141,7 @@ fn expiring_upload_leaves_site_and_request() {
         for cid in [&site, &file] {
             let path = format!("/ipfs/{cid}?format=car");
             let car = http::ok(http::request(peer.gateway_port(), "GET", &path).await).unwrap();
-            let preview = "format=car&name=preview&expire-in=3s";
+            let preview = "format=car&name=preview&expire-in=3s&replace=true";
             assert_eq!(add(peer, preview, &car.body).await, *cid);
         }
         wait_for_owners(peer, &site, "site").await;
@@ -450,7 +450,7 @@ fn raising_upload_weakens_no_pin() {
             "{raised}"
         );
         assert_eq!(
-            upload(0, "name=b&replication=1").await["replication_factor_max"],
+            upload(0, "replace=true&name=b&replication=1").await["replication_factor_max"],
             1
         );
     });

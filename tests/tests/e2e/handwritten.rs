@@ -58,11 +58,11 @@ fn lists_and_links_are_pinned() {
 
         fs::write(
             &file,
-            format!("{{\"cid\":\"{first}\",\"expires\":\"2030-01-01\"}}\n"),
+            format!("{{\"cid\":\"{first}\",\"exipres\":\"2030-01-01\"}}\n"),
         )
         .unwrap();
         let (code, _, err) = peer.ctl(&from);
-        assert!(code == 2 && err.contains("`expires`"), "{err}");
+        assert!(code == 2 && err.contains("`exipres`"), "{err}");
         ctl(peer, &["pin", "add", "--ns", "--expire-in", "1d", &first]);
     });
 }

@@ -39,8 +39,7 @@ fn fourth_peer_joins_leaves_and_rejoins() {
         cluster.wait_for_status(3, &everywhere, "pinned", 4).await;
         assert!(cat(&cluster.peers[3], &everywhere).await == bytes);
         let id = id(&cluster, 3);
-        let query = format!("replication=2&user-allocations={id}");
-
+        let query = format!("replace=true&replication=2&user-allocations={id}");
         let cid = add(&cluster.peers[0], &query, &bytes).await;
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         check_drain(&mut cluster).await;

@@ -348,8 +348,9 @@ impl TrashClient {
         }
     }
 
+    /// Selects all removals of the file.
     fn selection(&self) -> Query {
-        Query::parse(&format!("cids={}", self.cid))
+        Query::parse(&format!("cids={}&since=2001-01-01T00:00:00Z", self.cid))
     }
 
     fn api(&self) -> Result<Client> {

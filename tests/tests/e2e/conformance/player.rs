@@ -216,7 +216,11 @@ impl Replay {
             })
             .collect();
         let port = self.api.port(&cluster.peers[0]);
-        let path = self.names.translate(&record.path);
+        let mut path = self.names.translate(&record.path);
+        // In Go IPFS Cluster, this repeated upload erases the name. Here, the client has to ask for that.
+        if record.name == "add-dir-nonrecursive" && path == "/add" {
+            path.push_str("?replace=true");
+        }
         let body = match String::from_utf8(body) {
             Ok(text) => self.names.translate(&text).into_bytes(),
             Err(e) => e.into_bytes(),

@@ -169,9 +169,10 @@ fn tenant_imports_archives_and_lists_beyond_its_pending_pins() {
                 .contains("5 added, 1 unchanged")
         );
         alice.wait_for(peer, "tenant show", "pending  0 of").await;
+        // The list has its own claim on the imported pin.
         for (lines, count) in [
-            (format!("{} photo\n{}", cids[1], random_cid()), 7),
-            (cids[1].clone(), 6),
+            (format!("{} photo\n{}", cids[1], random_cid()), 8),
+            (cids[1].clone(), 7),
         ] {
             fs::write(peer.dir.join("list"), lines).unwrap();
             operator.ctl(peer, &format!("tenant set alice --rmin 1 --rmax {count}"));

@@ -246,7 +246,8 @@ async fn full_store_rejects_put_and_keeps_blocks() {
     assert_eq!(
         error.to_string(),
         "the IPFS store is full: 5 of 10 bytes used, 6 more needed; raise \
-         ipfs_connector.embedded.storage_max_bytes, or set it to 0 to use the whole disk"
+         ipfs_connector.embedded.storage_max_bytes, or set it to 0 to use the whole disk, or free \
+         removed content with `ipfs-cluster-ctl trash empty` and `ipfs gc`"
     );
     assert_eq!(
         store.block_sizes(vec![a.cid, b.cid]).await,

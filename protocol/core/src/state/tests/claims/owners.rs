@@ -116,9 +116,7 @@ fn refusals_name_the_upload_or_the_update() {
     );
     assert_eq!(
         refusal(&mut cluster, 1),
-        format!(
-            r#"the predecessor of {new}; wait until that has its copies or run "pin rm {new}""#
-        )
+        format!("the predecessor of {new}; wait until that has its copies")
     );
 }
 
