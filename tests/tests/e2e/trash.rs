@@ -94,10 +94,10 @@ fn tenant_restores_its_own_pins_within_quota() {
         bob.refused(peer, &format!("trash restore {first}"), "no such pin");
         bob.ctl(peer, "trash empty --yes");
         assert_eq!(
-            operator.get(peer, "/trash/info").await["tenants"][0],
+            operator.get(peer, "/trash/info").await[0]["tenants"][0],
             "alice"
         );
-        assert!(bob.get(peer, "/trash/info").await["tenants"][0].is_null());
+        assert!(bob.get(peer, "/trash/info").await[0]["tenants"][0].is_null());
         alice.add(peer, "", "second").await;
         alice.refused(peer, "trash restore --all", "quota exceeded");
         operator.ctl(peer, "tenant set alice --max-pins 2");
