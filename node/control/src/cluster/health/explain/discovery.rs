@@ -145,7 +145,7 @@ mod tests {
             ),
             (
                 DiscoveryStatus::Sharded,
-                "sharded content is not announced (add",
+                "sharded content is not announced (unpin",
             ),
         ] {
             let text = text(&[("peer1", status.into()), ("peer2", status.into())]);
