@@ -88,7 +88,7 @@ pub(crate) struct RowFlags {
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Select pins that were removed for this cause
-    #[arg(long, value_parser = ["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant"])]
+    #[arg(long, value_parser = ["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant", "interrupted"])]
     reason: Option<String>,
 }
 

@@ -12,7 +12,7 @@
 //!
 //! **Limit:** if all members with the lost entries are down, the others continue without these entries.
 //! The difference shows at the return of such a member, by the [`Landmarks`]. The member keeps its pins and blocks.
-//! Only entries of the last 100 ms before a crash look uncommitted: the member then drops them, and logs their CIDs.
+//! Its last entries before a crash can look uncommitted. Their pins then become [`dropped`](crate::dropped) ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

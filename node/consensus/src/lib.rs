@@ -18,6 +18,7 @@
 //!  peer_streams           streams to and from the other peers
 //!  state_check            comparison of the state with the other members
 //!  history                detection of old snapshots and copies of a machine
+//!  dropped                pins of entries that a new leader has replaced
 //!  fence                  rejection of writes after a recovery without this peer
 //!  recovery               recovery without a quorum, on a stopped peer
 //! ```
@@ -27,6 +28,8 @@
 //! **Architecture invariant:** only this crate uses openraft's types. Stored and sent data has the
 //! types in `raft::wire`, so a new version of openraft never changes the bytes.
 
+#[doc(hidden)]
+pub mod dropped;
 pub mod events;
 mod fence;
 mod files;
@@ -77,6 +80,7 @@ use tokio::{
 use tracing::Instrument as _;
 
 use self::{
+    dropped::DroppedPins,
     files::ConsensusFiles,
     peer_streams::PeerStreams,
     raft::{
@@ -188,6 +192,12 @@ impl Consensus {
     #[must_use]
     pub fn state(&self) -> &StateStore {
         &self.0.state
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dropped_pins(&self) -> &DroppedPins {
+        &self.0.log_store.dropped
     }
 
     /// Returns the data directory.
@@ -378,7 +388,8 @@ impl Consensus {
     ) -> Result<Self, StorageError> {
         let files = ConsensusFiles::open(&env, &config.config_dir).await?;
         let boot = files.next_boot().await?;
-        let log_store = LogStore::new(files.log.clone(), &files.recovered)
+        let dropped = DroppedPins::open(files.data_dir.file("dropped-pins"), &env).await;
+        let log_store = LogStore::new(files.log.clone(), &files.recovered, dropped)
             .map_err(StorageError::io(&files.data_dir.file(DataDir::RAFT_LOG)))?;
         let members = streams.members();
         let applied = *files.state.applied().borrow();

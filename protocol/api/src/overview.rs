@@ -441,6 +441,8 @@ pub enum ProblemCode {
     IgnoredKey,
     /// A peer fails to send a notification.
     Notifications,
+    /// The trash has pins whose writes a new leader lacked.
+    WritesInterrupted,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -448,7 +450,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -485,6 +487,7 @@ impl ProblemCode {
         Self::SettingsDiffer,
         Self::IgnoredKey,
         Self::Notifications,
+        Self::WritesInterrupted,
     ];
 
     /// Returns the name in the API.
@@ -517,6 +520,7 @@ impl ProblemCode {
             Self::IpfsUnwritable => "ipfs_unwritable",
             Self::SharedStore => "shared_store",
             Self::QueueStalled => "queue_stalled",
+            Self::WritesInterrupted => "writes_interrupted",
             Self::DhtUnreachable => "dht_unreachable",
             Self::ShardsMissing => "shards_missing",
             Self::DamageRepaired => "damage_repaired",

@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     catalog::Catalog,
-    command::{IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_TENANTS, LEVEL_TRASH},
+    command::{
+        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS,
+        LEVEL_TRASH,
+    },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
     list::ListId,
@@ -390,6 +393,9 @@ pub enum ClaimCommand {
     /// Deletes rows from the trash of the operator or of a tenant.
     #[doc(hidden)]
     Dispose(Option<String>, Vec<RowId>, Disposal),
+    /// Puts the pin of an interrupted write into the trash of the operator.
+    #[doc(hidden)]
+    Salvage(Box<PinSpec>),
 }
 
 impl ClaimCommand {
@@ -403,6 +409,7 @@ impl ClaimCommand {
             })
             | Self::EndPreview { .. } => LEVEL_PREVIEWS,
             Self::PublishCatalog { .. } => LEVEL_CATALOGS,
+            Self::Salvage(_) => LEVEL_SALVAGE,
             Self::Sync(..)
             | Self::Prune(..)
             | Self::Edit(..)

@@ -60,11 +60,14 @@ pub const LEVEL_GROWTH: u32 = 15;
 /// Feature level from which ended claims go to the trash, lists have claims, and clients edit pins.
 #[doc(hidden)]
 pub const LEVEL_TRASH: u32 = 16;
+/// Feature level from which interrupted writes go to the trash, and an unpin cancels an update to shared content.
+#[doc(hidden)]
+pub const LEVEL_SALVAGE: u32 = 17;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_TRASH {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_SALVAGE {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_TRASH
+    LEVEL_SALVAGE
 };
 
 /// Format of the body of a log entry, on disk and between peers.

@@ -47,6 +47,8 @@ pub enum Removal {
     Key,
     /// The operator removed the tenant.
     Tenant,
+    /// A new leader lacked the write that made the claim.
+    Interrupted,
 }
 
 impl Removal {
@@ -72,6 +74,7 @@ impl Removal {
                     ClaimCommand::EndPreview { if_ended: true, .. } => Self::Expiry,
                     ClaimCommand::RemoveSite { .. } | ClaimCommand::EndPreview { .. } => Self::Site,
                     ClaimCommand::Deploy(_) => Self::Keep,
+                    ClaimCommand::Salvage(_) => Self::Interrupted,
                     ClaimCommand::FinishUpdate { .. } => Self::Update,
                     _ => return None,
                 }

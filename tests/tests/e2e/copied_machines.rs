@@ -7,7 +7,7 @@ use ipfs_cluster_tests::{
 };
 use tempfile::TempDir;
 
-use crate::{add, cat, run_test, until_problem};
+use crate::{add, cat, get, id, run_test, until_problem};
 
 fn copy(from: &Path, to: &Path) {
     assert!(
@@ -158,6 +158,45 @@ fn only_peer_with_lost_writes_keeps_them() {
 
         cluster.peers[1].ctl(&["import", file]);
         cluster.wait_for_status(1, &cid, "pinned", 3).await;
+    });
+}
+
+/// The leader cannot know whether the voter had confirmed the entry before its return to the snapshot.
+#[test]
+fn replaced_entry_goes_to_trash() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        write(&cluster, 0, 3).await;
+        let overview = get(&cluster.peers[0], "/health/overview").await;
+        let leader = (0..3)
+            .find(|n| overview["leader"] == id(&cluster, *n).to_string())
+            .unwrap();
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        let cid = add(
+            &cluster.peers[leader],
+            "local=true&no-pin=true",
+            b"last write",
+        )
+        .await;
+        for peer in others {
+            signal(&cluster.peers[peer], "-STOP");
+        }
+        let path = format!("/pins/{cid}?name=last");
+        assert!(http::ok(cluster.peers[leader].request("POST", &path).await).is_err());
+        cluster.peers.iter_mut().for_each(Peer::kill);
+        for peer in others {
+            cluster.peers[peer].spawn(&[]);
+        }
+        cluster.peers[others[0]].wait_ready().await;
+        until_writable(&cluster.peers[others[0]]).await;
+        cluster.restart(leader).await;
+
+        let peer = &cluster.peers[others[0]];
+        until_problem(peer, "writes_interrupted").await;
+        peer.wait_for_ctl(&["trash", "ls"], "| last |").await;
+        peer.ctl(&["trash", "restore", "--reason", "interrupted"]);
+        cluster.wait_for_status(leader, &cid, "pinned", 3).await;
+        peer.wait_for_ctl(&["overview"], "no problems").await;
     });
 }
 

@@ -20,6 +20,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Entry, LogId, TypeConfig, Vote, wire};
 use crate::{
     Consensus,
+    dropped::DroppedPins,
     storage::{LogRecord, MetadataKey, RaftLog, RecoveredLog},
 };
 
@@ -28,6 +29,7 @@ use crate::{
 pub(crate) struct LogStore {
     log: RaftLog,
     metadata: Arc<Mutex<LogMetadata>>,
+    pub(crate) dropped: Arc<DroppedPins>,
 }
 
 /// Values that the log file contains in addition to the entries.
@@ -42,22 +44,13 @@ fn invalid(e: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, e.to_string())
 }
 
-/// Names the pins of a replaced entry. Clients have seen them succeed if another voter has lost writes.
-fn log_dropped_pins(entry: &Entry) {
-    let commands = crate::recovery::offline::commands_of(entry).unwrap_or_default();
-    let specs = commands
-        .iter()
-        .filter_map(|sent| sent.command.pinned_spec());
-    let cids = Vec::from_iter(specs.map(|spec| spec.cid.to_string()));
-    if !cids.is_empty() {
-        let hint = "if a machine has returned to a snapshot, pin them again";
-        tracing::info!(cids = cids.join(" "), hint, "dropping uncommitted pins");
-    }
-}
-
 impl LogStore {
     /// Creates the store with the recovered values of the log file.
-    pub(crate) fn new(log: RaftLog, recovered: &RecoveredLog) -> io::Result<Self> {
+    pub(crate) fn new(
+        log: RaftLog,
+        recovered: &RecoveredLog,
+        dropped: DroppedPins,
+    ) -> io::Result<Self> {
         let id = |bytes: &Option<bytes::Bytes>| {
             bytes
                 .as_deref()
@@ -74,7 +67,29 @@ impl LogStore {
         Ok(Self {
             log,
             metadata: Arc::new(Mutex::new(metadata)),
+            dropped: Arc::new(dropped),
         })
+    }
+
+    async fn save_pins_from(&mut self, mut next: u64) -> io::Result<()> {
+        loop {
+            let entries = self.limited_get_log_entries(next, u64::MAX).await?;
+            let Some(last) = entries.last() else {
+                return Ok(());
+            };
+            next = last.log_id.index + 1;
+            self.dropped.add(&entries).await;
+        }
+    }
+
+    /// Saves the pins of the uncommitted entries if a snapshot replaces the whole log.
+    async fn prepare_jump(&mut self, to: LogId) -> io::Result<()> {
+        if self.log.last().is_some_and(|last| last.index < to.index) {
+            let committed = self.metadata.lock().committed;
+            self.save_pins_from(committed.map_or(0, |id| id.index + 1))
+                .await?;
+        }
+        Ok(())
     }
 }
 
@@ -153,6 +168,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(id) = &committed {
+            self.prepare_jump(*id).await?;
             self.log.set_committed_later(wire::encode_log_id(id));
         }
         self.metadata.lock().committed = committed;
@@ -175,17 +191,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let first = last.map_or(0, |id| id.index + 1);
-        let mut next = first;
-        while let Ok(entries) = self.limited_get_log_entries(next, u64::MAX).await
-            && let Some(last) = entries.last()
-        {
-            next = last.log_id.index + 1;
-            entries.iter().for_each(log_dropped_pins);
-        }
+        self.save_pins_from(first).await?;
         self.log.truncate_from(first).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
+        self.prepare_jump(id).await?;
         self.log.purge(id.index, wire::encode_log_id(&id)).await?;
         self.metadata.lock().purged = Some(id);
         Ok(())

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::cluster::peer;
 use crate::{
+    dropped::DroppedPins,
     events::EventLog,
     raft::{TypeConfig, log_store::LogStore, state_machine::StateMachine},
     state_check::StateCheck,
@@ -28,7 +29,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Files {
         let state = StateStore::open(&env, path, StateStoreOptions::default())
             .await
             .unwrap();
-        let store = LogStore::new(log, &recovered).unwrap();
+        let dropped = DroppedPins::open(dir.path().join("dropped"), &env).await;
+        let store = LogStore::new(log, &recovered, dropped).unwrap();
         let state_check = StateCheck::new(watch::Sender::default().subscribe());
         let machine = StateMachine {
             store: state,

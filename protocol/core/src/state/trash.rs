@@ -23,7 +23,7 @@ use super::{
 use crate::{
     claim::{Claim, Owner},
     command::{Command, LEVEL_TRASH},
-    id::{Cid, PinSeq},
+    id::{Cid, MemberNo, PinSeq},
     limits::TOKEN_NAME_BYTES_MAX,
     time::Timestamp,
     trash::{
@@ -255,26 +255,30 @@ impl CommandContext<'_> {
             ),
             _ => (super::claims::store::get(self.tx, seq, owner)?, Vec::new()),
         };
-        for claim in requests.into_iter().chain(own) {
+        for mut claim in requests.into_iter().chain(own) {
             if query::catalog_of(self.tx, &claim)?.is_none() {
-                self.add_row(pin, claim)?;
+                let spec = &mut claim.spec;
+                (spec.pin_type, spec.related_cid, spec.shard_size) =
+                    (pin.spec.pin_type, pin.spec.related_cid, pin.spec.shard_size);
+                if spec.mode == pin.spec.mode {
+                    spec.size = pin.spec.size;
+                }
+                self.add_row(claim, self.holders(pin))?;
             }
         }
         Ok(())
     }
 
-    fn add_row(&mut self, pin: &LiveRow, mut claim: Claim) -> Result<(), StoreError> {
-        let holders = self.holders(pin);
+    pub(crate) fn add_row(
+        &mut self,
+        claim: Claim,
+        holders: Vec<MemberNo>,
+    ) -> Result<(), StoreError> {
         let Some(removing) = &mut self.effects.removing else {
             return Ok(());
         };
         removing.rows += 1;
-        let spec = &mut claim.spec;
-        (spec.pin_type, spec.related_cid, spec.shard_size) =
-            (pin.spec.pin_type, pin.spec.related_cid, pin.spec.shard_size);
-        if spec.mode == pin.spec.mode {
-            spec.size = pin.spec.size;
-        }
+
         let (reason, mut remover) = (removing.reason, removing.remover.clone());
         let tenant = if reason == Removal::Tenant {
             None

@@ -60,6 +60,7 @@ impl Cluster {
                 self.check_writes(interval),
                 self.check_progress(),
                 self.check_shards(),
+                self.salvage_dropped_pins(),
             );
         })
     }

@@ -235,10 +235,13 @@ impl CommandContext<'_> {
         }
     }
 
-    /// Gives the old content of the updates to a removed pin back to its owners.
-    fn cancel_updates(&mut self, to: &Cid) -> Result<(), StoreError> {
+    /// Gives the old content of the updates to a CID back to its owners. Those of tenants last while the CID has a pin.
+    pub(super) fn cancel_updates(&mut self, to: &Cid) -> Result<(), StoreError> {
+        let is_removed = self.live_row(to)?.is_none();
         for claim in store::of_owner(self.tx, &Owner::Update(*to))? {
-            self.cancel_update(claim)?;
+            if is_removed || claim.tenant().is_none() {
+                self.cancel_update(claim)?;
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     catalog::{Catalog, CatalogChange},
     claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
-    command::{IfRev, LEVEL_CLAIMS, Rejection},
+    command::{IfRev, LEVEL_CLAIMS, LEVEL_SALVAGE, Rejection},
     event::EventType,
     id::{Cid, PeerId, PinSeq},
     limited_token::LimitedToken,
@@ -101,6 +101,14 @@ impl CommandContext<'_> {
             }
             ClaimCommand::Dispose(tenant, ids, why) => {
                 self.dispose(tenant.as_deref(), ids, *why)?
+            }
+            ClaimCommand::Salvage(spec) => {
+                let claim = Claim {
+                    since: self.log_time,
+                    ..Claim::new(Owner::Operator, (**spec).clone())
+                };
+                check_claim(&claim, &spec.cid, None)?;
+                self.add_row(claim, Vec::new())?;
             }
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
@@ -337,7 +345,23 @@ impl CommandContext<'_> {
         let update = update.map(|claim| self.raised_claim(claim)).transpose()?;
         let owners: Vec<Owner> = ended.into_iter().map(|claim| claim.owner).collect();
         self.forget_versions(&owners)?;
-        self.change_claims(cid, ClaimChange::new(owners, update))
+        self.change_claims(cid, ClaimChange::new(owners, update))?;
+        if self.header.feature_level >= LEVEL_SALVAGE && self.is_given_up(cid)? {
+            self.cancel_updates(cid)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a pin stays, but only for owners that cannot have started an update of the operator.
+    fn is_given_up(&self, cid: &Cid) -> Result<bool, StoreError> {
+        let Some((seq, row)) = self.live_row(cid)? else {
+            return Ok(false);
+        };
+        Ok(row.operator_spec().is_none()
+            && store::page(self.tx, seq, &[kind::REQUEST], None, 1)?.is_empty()
+            && store::of_pin(self.tx, seq, &[kind::UPDATE])?
+                .iter()
+                .all(|claim| claim.tenant().is_some()))
     }
 
     /// Ends the expired claims of a pin.

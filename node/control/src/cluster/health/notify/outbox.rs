@@ -30,7 +30,7 @@ pub(super) struct Outbox {
 fn needs_person(problem: &Problem) -> bool {
     match problem.code {
         ProblemCode::Notifications => false,
-        ProblemCode::DamageRepaired => true,
+        ProblemCode::DamageRepaired | ProblemCode::WritesInterrupted => true,
         _ => problem.severity > Severity::Info,
     }
 }

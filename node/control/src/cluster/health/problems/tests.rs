@@ -340,6 +340,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::OtherCluster
         | ProblemCode::HistoryDiffers
         | ProblemCode::IgnoredKey
+        | ProblemCode::WritesInterrupted
         | ProblemCode::Notifications => {
             let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
             s.members[0].report.problems.insert(code, own);

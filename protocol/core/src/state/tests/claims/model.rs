@@ -342,6 +342,7 @@ impl Model {
             | ClaimCommand::Prune(..)
             | ClaimCommand::Edit(..)
             | ClaimCommand::Dispose(..)
+            | ClaimCommand::Salvage(_)
             | ClaimCommand::PublishCatalog { .. } => {}
             ClaimCommand::EndAll(cid) => {
                 self.pin(*cid)?;

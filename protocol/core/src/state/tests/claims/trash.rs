@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     claim::{ClaimCommand, Owner},
-    command::{Command, IfRev, LEVEL_GROWTH, LEVEL_TRASH},
+    command::{Command, IfRev, LEVEL_GROWTH, LEVEL_SALVAGE, LEVEL_TRASH},
     edit::PinEdit,
     list::ListId,
     pin::{PinSpec, Replication},
@@ -62,10 +62,10 @@ fn by_ann(at: u64, command: Command) -> Command {
     )
 }
 
-/// Draws a command of [`LEVEL_TRASH`].
+/// Draws a command of [`LEVEL_TRASH`] or later.
 pub(super) fn any_command(state: &TestState) -> impl Strategy<Value = Command> + use<> {
     let (all, now) = (Scan::all().page(&state.model, 3).unwrap(), state.clock);
-    (0..9, 1..=3_u8, "[xy]", option::of(Just("a"))).prop_map(move |(kind, n, name, tenant)| {
+    (0..10, 1..=3_u8, "[xy]", option::of(Just("a"))).prop_map(move |(kind, n, name, tenant)| {
         let send = |command| match tenant {
             Some(tenant) => act(tenant, TenantAction::Claim(command)),
             None => Command::Claim(command),
@@ -90,6 +90,7 @@ pub(super) fn any_command(state: &TestState) -> impl Strategy<Value = Command> +
                 },
             )),
             7 => by_ann(now, unpin(n)),
+            8 => Command::Claim(ClaimCommand::Salvage(named(n, &name).into())),
             _ => {
                 let why =
                     [Disposal::Restored, Disposal::Emptied, Disposal::Expired][usize::from(n - 1)];
@@ -182,6 +183,24 @@ fn cancelled_update_returns_old_content() {
         .unwrap()
         .unwrap();
     assert!(matches!(claim.owner, Owner::Tenant(..)) && claim.spec.name == "old");
+}
+
+#[test]
+fn unpin_cancels_own_update_to_shared_content() {
+    let mut state = at_level(3, LEVEL_SALVAGE);
+    state.apply_ok(set("a", |_| {}));
+    state.pin(named(1, "old"), &[1]);
+    state.apply_ok(Command::Claim(ClaimCommand::Update {
+        from: cid(1),
+        spec: spec(2, 1, 1).into(),
+        allocations: peers(&[1]),
+        if_rev: IfRev::Any,
+    }));
+    state.apply_ok(request("a", spec(3, 1, 1), None, None));
+    state.apply_ok(request("a", spec(2, 1, 1), None, Some(3)));
+    state.apply_ok(unpin(2));
+    assert_eq!(state.get(1).operator_spec(), Some(&named(1, "old")));
+    assert_eq!(owners(&state, 3), [Owner::TenantUpdate("a".into(), cid(2))]);
 }
 
 #[test]

@@ -1,0 +1,120 @@
+//! Puts [dropped pins](ipfs_cluster_consensus::dropped) into the trash, and reports them while they are there.
+
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_consensus::dropped::DroppedPin;
+use ipfs_cluster_protocol::{
+    api::overview::{ProblemCode, Severity},
+    claim::ClaimCommand,
+    rpc::{ClaimRequest, WriteRequest},
+    state::{StateRead, StoreError, query, trash::Scan},
+    trash::{ROWS_PER_COMMAND, Removal},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cluster::{Cluster, ClusterError},
+    monitor::OwnProblem,
+};
+
+/// Pause between two passes over the pins.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CONCURRENT_PINS: usize = 64;
+
+enum Fate {
+    /// A client has pinned or removed the content since the write.
+    Settled,
+    InTrash,
+    Absent,
+}
+
+fn fate(state: &dyn StateRead, dropped: &DroppedPin) -> Result<Fate, StoreError> {
+    let DroppedPin {
+        spec, written_at, ..
+    } = dropped;
+    let pin = query::pin_by_cid(state, &spec.cid)?;
+    if pin.is_some_and(|pin| pin.spec.expire_at.is_none() || spec.expire_at.is_some()) {
+        return Ok(Fate::Settled);
+    }
+    let rows = Scan::of_all_owners(&spec.cid).page(state, ROWS_PER_COMMAND)?;
+    Ok(
+        if rows.iter().any(|row| row.reason == Removal::Interrupted) {
+            Fate::InTrash
+        } else if rows
+            .iter()
+            .any(|row| row.reason != Removal::Expiry && row.remover.at > *written_at)
+        {
+            Fate::Settled
+        } else {
+            Fate::Absent
+        },
+    )
+}
+
+impl Cluster {
+    /// Never returns.
+    pub(in crate::cluster) async fn salvage_dropped_pins(&self) {
+        loop {
+            match Box::pin(self.salvage_all()).await {
+                Ok(left) => self
+                    .monitor()
+                    .report_problem(ProblemCode::WritesInterrupted, problem(&left)),
+                Err(error) => tracing::debug!(%error, "failed to salvage dropped pins"),
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the pins that need a decision of the operator.
+    async fn salvage_all(&self) -> Result<Vec<DroppedPin>, ClusterError> {
+        let dropped = self.0.consensus.dropped_pins();
+        let listed = dropped.list().await;
+        if listed.is_empty() {
+            return Ok(listed);
+        }
+        self.wait_for_latest_writes().await?;
+        let examined = stream::iter(listed.clone()).map(|pin| self.salvage(pin));
+        let left: Vec<_> = examined.buffered(CONCURRENT_PINS).try_collect().await?;
+        let left = Vec::from_iter(left.into_iter().flatten());
+        dropped.replace(&listed, left.clone()).await;
+        Ok(left)
+    }
+
+    async fn salvage(&self, pin: DroppedPin) -> Result<Option<DroppedPin>, ClusterError> {
+        let (fate, pin) = self
+            .read_state(move |state| Ok((fate(state, &pin)?, pin)))
+            .await?;
+        let is_denied = self.0.ipfs.denylist().check_cid(&pin.spec.cid).is_err();
+        match fate {
+            Fate::InTrash => {}
+            Fate::Absent
+                if !pin.is_salvaged && !is_denied && pin.spec.check_restored_limits().is_ok() =>
+            {
+                let command = ClaimRequest::Command(ClaimCommand::Salvage(pin.spec.clone().into()));
+                let deadline = Instant::now() + self.0.settings.write_timeout;
+                self.write_until(WriteRequest::Claim(command.into()), deadline)
+                    .await?;
+            }
+            Fate::Absent | Fate::Settled => return Ok(None),
+        }
+        Ok(Some(DroppedPin {
+            is_salvaged: true,
+            ..pin
+        }))
+    }
+}
+
+fn problem(pins: &[DroppedPin]) -> Option<OwnProblem> {
+    let first = pins.first()?.spec.cid;
+    let more = match pins.len() - 1 {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Some(OwnProblem::new(
+        Severity::Info,
+        format!("a change of the leader has interrupted the pin of {first}{more}"),
+        "if a machine has returned to a snapshot, clients may have seen a success, so restore these pins within 7 days: \
+         ipfs-cluster-ctl trash ls --reason interrupted",
+    ))
+}
