@@ -168,6 +168,11 @@ impl ReplicaIndex {
         self.pins(from, limit, &|count| &count.lost)
     }
 
+    /// Returns the pins without a reported copy whose content the cluster has received before.
+    pub(crate) fn unconfirmed_pins(&self) -> RoaringTreemap {
+        self.collect(|block| Some(block.count.as_ref()?.1.unconfirmed.clone()))
+    }
+
     /// Returns whether a pin had a replica, and had none at the last count.
     pub(crate) fn is_lost(&self, seq: PinSeq) -> bool {
         self.lost_pins(seq, 1) == [seq]

@@ -12,6 +12,7 @@ mod problems;
 pub(super) mod replicas;
 mod shards;
 pub(super) mod stalls;
+mod unconfirmed;
 
 use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};
 

@@ -41,6 +41,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     history::History,
     problems::{MemberSituation, ProblemLog, Situation},
+    unconfirmed::UnconfirmedPins,
 };
 use crate::{
     cluster::{Cluster, ClusterError, entries_left},
@@ -93,6 +94,7 @@ pub(crate) struct Observer {
 #[derive(Debug)]
 struct ObserverState {
     problems: ProblemLog,
+    unconfirmed: UnconfirmedPins,
     /// Last time at which a leader with a quorum was available.
     quorum_at: Instant,
 }
@@ -106,6 +108,7 @@ impl Default for Observer {
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
+                unconfirmed: UnconfirmedPins::default(),
                 quorum_at: Instant::now(),
             }),
         }
@@ -347,6 +350,9 @@ impl Cluster {
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
+        let unconfirmed_pins = observer
+            .unconfirmed
+            .update(self.0.replicas.unconfirmed_pins(), started);
         let lost = self.first_lost_pins().await;
         let has_lost_shard = lost.iter().any(|spec| spec.pin_type != PinType::Data);
         let lost_pins = lost.into_iter().map(|spec| (spec.name, spec.cid)).collect();
@@ -379,6 +385,7 @@ impl Cluster {
             pins: stored.pins,
             lost_pins,
             has_lost_shard,
+            unconfirmed_pins,
             pin_error: self.last_pin_error(),
             counts,
             repair,

@@ -54,6 +54,8 @@ pub(super) struct Situation {
     pub(super) lost_pins: Vec<(String, Cid)>,
     /// Whether one of these pins is a part of sharded content.
     pub(super) has_lost_shard: bool,
+    /// Number of pins whose holders are late with their first report of received content.
+    pub(super) unconfirmed_pins: u64,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<PinFailure>,
     /// Report of the leader.
@@ -279,6 +281,14 @@ impl Detector<'_> {
             let cause = Finding::new(message, self.wait_step());
             return self.add_general(code, Severity::Warning, cause);
         };
+        if situation.unconfirmed_pins > 0 {
+            let message = format!(
+                "no peer has confirmed the content of {} yet",
+                pin_count(situation.unconfirmed_pins)
+            );
+            let hint = "keep the originals, and follow the pins: ipfs-cluster-ctl pin ls --replicas pending";
+            self.add_general(code, Severity::Warning, Finding::new(message, hint));
+        }
         for member in &situation.members {
             let (peer, name) = (member.peer.as_ref(), &member.name);
             let pins = peer.and_then(|peer| counts.members.get(peer));

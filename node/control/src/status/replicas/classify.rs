@@ -91,6 +91,8 @@ pub(super) struct BlockCount {
     pub(super) failing: RoaringBitmap,
     /// Pending pins without a complete replica on any member.
     pub(super) without_copy: RoaringBitmap,
+    /// Those among them whose content the cluster has received before.
+    pub(super) unconfirmed: RoaringBitmap,
     /// Unavailable pins that had a replica, and have none on any member.
     pub(super) lost: RoaringBitmap,
     /// Pins with a replica that the state does not know.
@@ -220,6 +222,7 @@ pub(super) fn classify(
         ],
         stuck: (others & &readable).intersection_len(&failing),
         failing,
+        unconfirmed: (&without_copy - &lost) & (&history.sized | &history.had_copy),
         without_copy: without_copy - &lost,
         lost,
         unrecorded: unrecorded - &history.had_copy,

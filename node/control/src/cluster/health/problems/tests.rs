@@ -209,8 +209,9 @@ fn pins_without_any_copy_are_a_warning() {
 
 #[test]
 fn unknown_state_is_never_ok() {
-    let changes: [fn(&mut Situation); 4] = [
+    let changes: [fn(&mut Situation); 5] = [
         |s| s.counts = None,
+        |s| s.unconfirmed_pins = 1,
         |s| s.members.clear(),
         |s| (s.members[1].is_up, s.members[1].is_unknown) = (false, true),
         |s| {
