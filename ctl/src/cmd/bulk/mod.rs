@@ -127,6 +127,9 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
+        if job.action == BulkAction::Pin && input.source.is_some() {
+            self.read_clock().await;
+        }
         let mut batches = start_reader(job.action, input)?;
         let started_at = Instant::now();
         let mut progress = Progress::new(job);
@@ -185,6 +188,7 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<(Vec<(Cid, BulkLine)>, Unread), CommandError> {
         let action = "reading the list";
+        self.read_clock().await;
         let mut batches = start_reader(BulkAction::Pin, input)?;
         let (mut pins, mut failures, mut unread) = (Vec::new(), 0, Unread::default());
         while let Some(batch) = batches.recv().await {

@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 
 use super::account::{Account, LeftOut};
 use crate::{
+    cmd::clock::now,
     cmd::{
         CommandContext,
         bulk::{BulkJob, PinSource, ServicePins},
         list::{DELETED_KEY, Entry, InvalidLine, OPTIONS},
     },
     exit::CommandError,
-    output::units::now,
 };
 
 /// Number of pages that wait for the cluster.

@@ -140,6 +140,7 @@ impl CommandContext {
             },
         };
         let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
+        self.read_clock().await;
         let mut account = Account::new(args.only != archives::OnlyFlags::default());
         let archives = self.import_archives(&job, &mut paths, &services, &args.only, &mut account);
         if !archives.await? {

@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
 use serde_json::{Map, Value};
 
 use super::{InvalidLine, date::parse_time, row::text_values, table::normalize};
-use crate::output::units::now;
+use crate::cmd::clock::now;
 
 const MIN: &str = "replication_factor_min";
 const MAX: &str = "replication_factor_max";

@@ -2,6 +2,7 @@
 //!
 //! Members check each other's clocks. A single peer can only compare its clock with earlier readings, and cannot
 //! tell a wrong clock from a long stop. So it doubts a jump for as long as the jump is, but at most for a day.
+//! That limit does not apply to a jump that would expire the whole trash.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -36,6 +37,9 @@ struct Reading {
     jump_ms: i64,
     /// Time for which the peer has run with this doubt.
     doubted_ms: u64,
+    /// Whether one of the jumps is longer than the life of the trash.
+    #[serde(default)]
+    is_far: bool,
 }
 
 impl Reading {
@@ -52,10 +56,17 @@ impl Reading {
                 self.doubted_ms = 0;
             }
             self.jump_ms = self.jump_ms.saturating_add(jump);
+            self.is_far |= jump.unsigned_abs() > KEPT_MS;
         }
         let size = self.jump_ms.unsigned_abs();
-        if size < JUMP_MS_MIN || self.doubted_ms >= size.min(DOUBT_MS_MAX) {
-            (self.jump_ms, self.doubted_ms) = (0, 0);
+        self.is_far &= size > KEPT_MS;
+        let doubt = if self.is_far {
+            size
+        } else {
+            size.min(DOUBT_MS_MAX)
+        };
+        if size < JUMP_MS_MIN || self.doubted_ms >= doubt {
+            (self.jump_ms, self.doubted_ms, self.is_far) = (0, 0, false);
         }
     }
 }
@@ -112,15 +123,15 @@ impl Monitor {
                 let size = reading.jump_ms.unsigned_abs();
                 // Shorter jumps are usually stops, and the trash outlasts them.
                 let problem =
-                    (size > KEPT_MS && self.0.state.lock().members.len() <= 1).then(|| {
+                    (reading.is_far && self.0.state.lock().members.len() <= 1).then(|| {
                         let message = format!(
-                            "the clock has jumped by {}, which counts for expiries after a day",
+                            "the clock has jumped by {}, so pins and the trash expire that much later",
                             format_span(Duration::from_millis(size))
                         );
                         OwnProblem::new(
                             Severity::Warning,
                             message,
-                            "check the date of the machine; after a long stop, wait",
+                            "correct the date of the machine; if it is right, stop the peer, delete the file `clock` next to service.json, and start it",
                         )
                     });
                 self.report_problem(ProblemCode::ClockOff, problem);
@@ -149,9 +160,12 @@ mod tests {
             (120, 0, -3),
             (123, 0, 0),
             (9723, 0, 9600),
-            (9747, 24, 0),
-            (9749, 0, 2),
-            (9751, 2, 0),
+            (9923, 200, 9600),
+            (323, 0, 0),
+            (423, 0, 100),
+            (447, 24, 0),
+            (449, 0, 2),
+            (451, 2, 0),
         ] {
             reading.advance(Timestamp(now * HOUR), elapsed * HOUR);
             assert_eq!(reading.jump_ms / HOUR.cast_signed(), jump, "hour {now}");
