@@ -1,5 +1,7 @@
 //! `trash`: lists, restores and gives up removed pins.
 
+use std::io::IsTerminal;
+
 use clap::Subcommand;
 use futures::{Stream, TryStreamExt};
 use ipfs_cluster_ctl::client::Error;
@@ -9,7 +11,7 @@ use ipfs_cluster_protocol::{
         time::Time,
         trash::{TrashEntry, TrashReport},
     },
-    id::Cid,
+    id::{Cid, PeerId},
     time::{Timestamp, millis},
     trash::Removal,
     units::{format_count, format_size},
@@ -24,7 +26,7 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{self, Encoding, Text, table::printable, units::counted},
+    output::{self, Encoding, Text, maintenance::leaving_trash, table::printable, units::counted},
 };
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
@@ -56,7 +58,7 @@ pub(crate) enum TrashArgs {
         #[command(flatten)]
         rows: RowFlags,
         /// Restore the whole trash
-        #[arg(long, required_unless_present = "RowFlags")]
+        #[arg(long)]
         all: bool,
     },
     /// Give up all or some removed pins, so that the peers can delete their content
@@ -70,7 +72,7 @@ pub(crate) enum TrashArgs {
 }
 
 /// Conditions of rows.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct RowFlags {
     /// Select these CIDs
     #[arg(value_name = "CID")]
@@ -171,7 +173,10 @@ impl CommandContext {
     ) -> Result<ExitReason, CommandError> {
         match command {
             None => return Ok(help(&["trash"])),
-            Some(TrashArgs::Restore { rows, .. }) => {
+            Some(TrashArgs::Restore { rows, all }) => {
+                if !all && rows == RowFlags::default() {
+                    return Err(CommandError::local("restoring pins", "no pin is selected").with_hint("name a CID from `ipfs-cluster-ctl trash ls`, or use --since 1h, --name or --all"));
+                }
                 return self.restore_rows(&self.select_rows(rows).await?).await;
             }
             Some(TrashArgs::Empty { rows, yes }) => {
@@ -304,6 +309,17 @@ impl CommandContext {
         }
         self.note_tenants().await;
         Ok(ExitReason::Success)
+    }
+
+    /// Names the trash that leaves with a peer, and asks on a terminal. Scripts continue, as with older peers.
+    pub(super) async fn confirm_loss_of_trash(&self, peer: &PeerId) -> Result<bool, CommandError> {
+        let rows = self
+            .client
+            .peer_impact(peer)
+            .await
+            .map_or(0, |impact| impact.if_drained.trash);
+        eprint!("{}", leaving_trash(rows));
+        Ok(rows == 0 || !std::io::stdin().is_terminal() || confirm()?)
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.

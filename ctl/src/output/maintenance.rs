@@ -139,6 +139,19 @@ impl Text for DrainPreview<'_> {
             );
         }
         out + &unmovable_pins(&self.impact.if_drained)
+            + &leaving_trash(self.impact.if_drained.trash)
+    }
+}
+
+/// Describes the rows of the trash whose content only a leaving peer has.
+pub(crate) fn leaving_trash(rows: u64) -> String {
+    match rows {
+        0 => String::new(),
+        rows => format!(
+            "The trash has {} whose content leaves the cluster with this peer.\n\
+             next: check `ipfs-cluster-ctl trash ls`, and restore what you need before the removal\n",
+            counted(rows, "pin")
+        ),
     }
 }
 

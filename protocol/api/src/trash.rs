@@ -132,6 +132,9 @@ impl TrashSelection {
                 _ => return Err(invalid("the trash has no such condition")),
             }
         }
+        if selection.until.is_some() && selection.since > selection.until {
+            return Err("parameter since invalid: it is later than until".to_owned());
+        }
         selection.cids.sort_unstable();
         selection.cids.dedup();
         Ok(selection)

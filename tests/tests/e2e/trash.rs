@@ -52,10 +52,29 @@ fn printed_command_restores_pins_with_all_options() {
             .next()
             .unwrap();
         assert_eq!(run(peer, 0, "trash ls").lines().count(), 3);
+        let holder = before["allocations"][0].as_str().unwrap();
+        assert_prints(
+            peer,
+            0,
+            &format!("peers rm --dry-run {holder}"),
+            &["The trash has 1 pin whose"],
+        );
+        assert_prints(peer, 1, "trash restore", &["no pin is selected"]);
+        assert_prints(
+            peer,
+            2,
+            "trash ls --since 1h --until 2h",
+            &["later than until"],
+        );
         cluster.peers[1].kill();
         cluster.restart(1).await;
         let peer = &cluster.peers[1];
-        assert_prints(peer, 0, undo, &["2 restored, 0 failed", " 0 not found"]);
+        assert_prints(
+            peer,
+            0,
+            undo,
+            &["2 restored, 0 failed", "2 stored, 0 not found"],
+        );
         assert_eq!(
             (
                 get(peer, &path).await,

@@ -24,6 +24,7 @@ const choice = (title, lines, ...all) => html`<li><h3>${title}</h3><ul>${lines.m
 function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
   const { id } = peer, postpone = act('postpone', 'Postpone repair for 30 min', id, 'admin'), remove = act('removePeer', 'Remove…', id, 'admin');
   const uncounted = stopped.unavailable === null && 'The copies on other peers are not counted yet.';
+  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash leaves with it: restore what you need first.`);
   if (is(peer, 'down')) {
     const waits = state.cluster.repair?.peers.some((other) => other.peer === id && other.state === 'grace');
     return html`<section><h2>What to do</h2><ul class="choices">
@@ -32,7 +33,7 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       ${choice('Remove it, if it is lost for good', stopped.unavailable
         ? [bad(`${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`),
           html`To accept the loss, run <code>ipfs-cluster-ctl peers rm --no-drain ${id}</code>.`]
-        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !stopped.unavailable && remove)}</ul></section>`;
+        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.', trash], !stopped.unavailable && remove)}</ul></section>`;
   }
   return html`<section><h2>Maintenance</h2><ul class="choices">
     ${choice('Restart or update', [stopped.quorum ? 'The cluster stays writable meanwhile.' : bad('Nothing can be changed meanwhile: too few voting peers remain.'),
@@ -45,7 +46,7 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       drained.free_bytes !== null && html`The others have ${bytes(drained.free_bytes)} free${
         drained.bytes > 0 && html`: ${drained.free_bytes > drained.bytes ? 'enough' : bad('not enough')}`}.`,
       drained.no_target > 0 && bad(`${number(drained.no_target)} of ${number(drained.examined)} examined pins cannot move: add a peer first.`),
-      'You can cancel until the last pin is copied.'], !is(peer, 'draining') && [act('drain', 'Drain…', id, 'admin'), remove])}</ul></section>`;
+      trash, 'You can cancel until the last pin is copied.'], !is(peer, 'draining') && [act('drain', 'Drain…', id, 'admin'), remove])}</ul></section>`;
 }
 
 /** @type {View} */

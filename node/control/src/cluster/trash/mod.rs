@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     placement::RULES_KEY,
     rpc::{ClaimRequest, WriteRequest},
     state::{
-        StateRead, StoreError,
+        StateRead, StoreError, query,
         trash::{self, Scan},
     },
     trash::{Disposal, ROWS_PER_COMMAND, TrashRow},
@@ -229,6 +229,33 @@ impl Cluster {
             Ok(Some((report.clone(), (cluster, rows, report))))
         });
         Ok(reports.boxed())
+    }
+
+    /// Counts the rows of all owners whose content leaves the cluster with a member.
+    pub(super) async fn trash_only_on(&self, leaving: MemberNo) -> Result<u64, ClusterError> {
+        let mut staying = self.members().await?;
+        staying.retain(|member| member.number != leaving && !member.is_removing());
+        let (mut rows, mut count) = (
+            Rows {
+                scans: [Scan::all()].into(),
+                ..Rows::default()
+            },
+            0,
+        );
+        while let Some(mut page) = rows.next(self).await? {
+            page.retain(|row| {
+                row.holders.contains(&leaving)
+                    && !staying
+                        .iter()
+                        .any(|member| row.holders.contains(&member.number))
+            });
+            let cids = Vec::from_iter(page.iter().map(|row| row.claim.spec.cid));
+            let pins = self
+                .read_state(move |state| query::pins_by_cid(state, &cids))
+                .await?;
+            count += pins.iter().filter(|pin| pin.is_none()).count() as u64;
+        }
+        Ok(count)
     }
 
     /// Deletes the rows of some CIDs from the trash of all owners.

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
         trash::{LISTED_MAX, TrashReport, TrashSelection},
     },
     claim::Owner,
-    id::{PinSeq, Rev},
+    id::{Cid, PinSeq, Rev},
     pin::{Holders, PinPhase, PinSpec},
     placement::RULES_KEY,
     request::PinRequestKey,
@@ -41,9 +41,12 @@ struct Restore {
     members: Members,
     rows: Rows,
     report: TrashReport,
-    /// Restored pins, and those among them without a reported copy.
+    /// Restored pins, apart from sharded content.
     pins: RoaringTreemap,
+    /// Pins and parts without a reported copy.
     unconfirmed: RoaringTreemap,
+    /// Parts of the restored sharded roots.
+    parts: BTreeMap<Cid, RoaringTreemap>,
     /// Last change of these pins. An earlier status may be from before their removal.
     rev: Rev,
     progress_at: Instant,
@@ -65,6 +68,7 @@ impl Cluster {
             report: TrashReport::default(),
             pins: RoaringTreemap::new(),
             unconfirmed: RoaringTreemap::new(),
+            parts: BTreeMap::new(),
             rev: Rev(0),
             progress_at: Instant::now(),
         };
@@ -132,12 +136,14 @@ impl Restore {
             .cluster
             .read_state(move |state| query::pins_by_cid(state, &cids))
             .await?;
-        for pin in pins
-            .into_iter()
-            .flatten()
-            .filter(|pin| pin.spec.holders() != Holders::NoPeer)
-        {
-            self.pins.insert(pin.seq.0);
+        for (row, pin) in restored.iter().zip(pins) {
+            let Some(pin) = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer) else {
+                continue;
+            };
+            match row.part_of() {
+                Some(root) => self.parts.entry(root).or_default().insert(pin.seq.0),
+                None => self.pins.insert(pin.seq.0),
+            };
             self.unconfirmed.insert(pin.seq.0);
             self.rev = self.rev.max(pin.rev);
         }
@@ -270,17 +276,29 @@ impl Restore {
                 }
             });
         }
-        let missing = self.unconfirmed.len();
-        (self.report.stored, self.report.missing) = (self.pins.len() - missing, missing);
-        if missing < before {
+        let pins = &self.pins & &self.unconfirmed;
+        let roots = self
+            .parts
+            .iter()
+            .filter(|(_, parts)| !parts.is_disjoint(&self.unconfirmed));
+        let roots = Vec::from_iter(roots.map(|(root, _)| *root));
+        let missing = pins.len() + roots.len() as u64;
+        (self.report.stored, self.report.missing) =
+            (self.pins.len() + self.parts.len() as u64 - missing, missing);
+        if self.unconfirmed.len() < before {
             self.progress_at = Instant::now();
         }
         if missing == 0 || self.progress_at.elapsed() >= STALL_TIMEOUT {
-            let seqs = Vec::from_iter(self.unconfirmed.iter().take(LISTED_MAX).map(PinSeq));
+            let seqs = Vec::from_iter(pins.iter().take(LISTED_MAX).map(PinSeq));
             let pins = cluster
                 .read_state(move |state| query::live_pins(state, &seqs))
                 .await?;
-            self.report.missing_cids = pins.iter().map(|pin| pin.spec.cid).collect();
+            self.report.missing_cids = pins
+                .iter()
+                .map(|pin| pin.spec.cid)
+                .chain(roots)
+                .take(LISTED_MAX)
+                .collect();
             self.report.done = true;
         }
         Ok(())
