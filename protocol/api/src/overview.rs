@@ -443,6 +443,8 @@ pub enum ProblemCode {
     Notifications,
     /// The trash has pins whose writes a new leader lacked.
     WritesInterrupted,
+    /// No peer reports a copy of content that the cluster has received.
+    PinsUnconfirmed,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -450,7 +452,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -488,6 +490,7 @@ impl ProblemCode {
         Self::IgnoredKey,
         Self::Notifications,
         Self::WritesInterrupted,
+        Self::PinsUnconfirmed,
     ];
 
     /// Returns the name in the API.
@@ -521,6 +524,7 @@ impl ProblemCode {
             Self::SharedStore => "shared_store",
             Self::QueueStalled => "queue_stalled",
             Self::WritesInterrupted => "writes_interrupted",
+            Self::PinsUnconfirmed => "pins_unconfirmed",
             Self::DhtUnreachable => "dht_unreachable",
             Self::ShardsMissing => "shards_missing",
             Self::DamageRepaired => "damage_repaired",

@@ -7,7 +7,7 @@ use ipfs_cluster_tests::{
 };
 use tempfile::TempDir;
 
-use crate::{add, cat, get, id, run_test, until_problem};
+use crate::{add, cat, run_test, until_problem};
 
 fn copy(from: &Path, to: &Path) {
     assert!(
@@ -167,10 +167,7 @@ fn replaced_entry_goes_to_trash() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;
         write(&cluster, 0, 3).await;
-        let overview = get(&cluster.peers[0], "/health/overview").await;
-        let leader = (0..3)
-            .find(|n| overview["leader"] == id(&cluster, *n).to_string())
-            .unwrap();
+        let leader = cluster.leader().await;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let cid = add(
             &cluster.peers[leader],
@@ -287,6 +284,7 @@ fn clone_stops_when_frozen_original_continues() {
         until_problem(&cluster.peers[2], "fenced").await;
         cluster.peers[2].stop().await;
         cluster.restart(2).await;
+        until_problem(&cluster.peers[0], "pins_").await;
         let new = cluster.init().await;
         fs::remove_file(clone.dir.join("ipfs/key")).unwrap();
         copy(

@@ -33,7 +33,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
       : !n || isCounting ? 'Nothing can be changed, and the copies are not known.' : 'Your content can be read, but nothing can be changed.',
     `Only ${up} of ${voters} voting peers respond. Start the others: ${Math.floor(voters / 2) + 1} are needed for uploads, changes and repair.`];
   }
-  if (!n || (isCounting && !n.unavailable && !n.without_copy)) return ['warn', 'The pins are being counted.', 'It is not known yet whether your content is safe, because a peer has just started or does not respond.'];
+  if (!n || (isCounting && !n.unavailable)) return ['warn', 'The pins are being counted.', 'It is not known yet whether your content is safe, because a peer has just started or does not respond.'];
   if (!n.total) return ['', 'Nothing is pinned yet.', may('pin') ? 'The cluster is ready for its first content.' : 'Your token can only read.'];
   if (n.unavailable) {
     return ['bad', `${count(n.unavailable, 'pin')} cannot be read now.`,

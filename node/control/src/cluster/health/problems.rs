@@ -281,14 +281,7 @@ impl Detector<'_> {
             let cause = Finding::new(message, self.wait_step());
             return self.add_general(code, Severity::Warning, cause);
         };
-        if situation.unconfirmed_pins > 0 {
-            let message = format!(
-                "no peer has confirmed the content of {} yet",
-                pin_count(situation.unconfirmed_pins)
-            );
-            let hint = "keep the originals, and follow the pins: ipfs-cluster-ctl pin ls --replicas pending";
-            self.add_general(code, Severity::Warning, Finding::new(message, hint));
-        }
+
         for member in &situation.members {
             let (peer, name) = (member.peer.as_ref(), &member.name);
             let pins = peer.and_then(|peer| counts.members.get(peer));

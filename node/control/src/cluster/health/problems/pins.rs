@@ -42,6 +42,18 @@ impl Detector<'_> {
             let cause = unavailable_pins(unavailable, &holders.collect::<Vec<_>>());
             self.add_general(ProblemCode::PinsUnavailable, Severity::Critical, cause);
         }
+        if situation.unconfirmed_pins > 0 {
+            let message = format!(
+                "no peer has confirmed the content of {} yet",
+                pin_count(situation.unconfirmed_pins)
+            );
+            let hint = "keep the originals, and follow the pins: ipfs-cluster-ctl pin ls --replicas pending";
+            self.add_general(
+                ProblemCode::PinsUnconfirmed,
+                Severity::Warning,
+                Finding::new(message, hint),
+            );
+        }
         self.check_failing_pins(counts);
     }
 

@@ -209,9 +209,8 @@ fn pins_without_any_copy_are_a_warning() {
 
 #[test]
 fn unknown_state_is_never_ok() {
-    let changes: [fn(&mut Situation); 5] = [
+    let changes: [fn(&mut Situation); 4] = [
         |s| s.counts = None,
-        |s| s.unconfirmed_pins = 1,
         |s| s.members.clear(),
         |s| (s.members[1].is_up, s.members[1].is_unknown) = (false, true),
         |s| {
@@ -346,6 +345,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
             let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
             s.members[0].report.problems.insert(code, own);
         }
+        ProblemCode::PinsUnconfirmed => s.unconfirmed_pins = 1,
         ProblemCode::Unknown => {}
     }
     s.counts = Some(Arc::new(counts));
