@@ -13,6 +13,7 @@ use ipfs_cluster_ipfs::{
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
+    mutation::{Mutation, is_injected},
     pin::{PinSpec, PinType},
     reconcile::Desired,
     state::{
@@ -123,7 +124,9 @@ fn trashed_pin(row: &TrashRow, now: Option<Timestamp>) -> Option<TrashedPin> {
     let (root, depth) = root_and_depth(spec);
     let may_yield = row.reason == Removal::Expiry || Some(removed_at.plus_ms(GRACE_MS)) <= now;
     // No quota limits the blocks of an incomplete fetch. The parts of a sharded root have their own rows.
-    let is_spared = !(row.tenant.is_some() && spec.needs_size()) && spec.pin_type != PinType::Meta;
+    let is_spared = !(row.tenant.is_some() && spec.needs_size())
+        && spec.pin_type != PinType::Meta
+        && !is_injected(Mutation::CollectionIgnoresTrash);
     is_spared.then_some(TrashedPin {
         root,
         depth,

@@ -64,6 +64,8 @@ pub enum Mutation {
     LevelRaisedEarly,
     /// A peer does not check its IPFS node between the periodic comparisons.
     StoreUnchecked,
+    /// An automatic collection deletes the content of the trash.
+    CollectionIgnoresTrash,
 }
 
 thread_local! {

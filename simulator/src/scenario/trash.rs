@@ -23,6 +23,8 @@ pub(crate) struct TrashConfig {
     pub(crate) full_stores: bool,
     /// Minimum number of files that are readable after an automatic collection found them in the trash.
     pub(crate) spared_min: usize,
+    /// Whether every third file belongs to a tenant.
+    pub(crate) tenant: bool,
 }
 
 impl TrashConfig {
@@ -38,6 +40,8 @@ impl Scenario {
         let clients = *rng.pick(&CLIENT_COUNTS).unwrap_or(&0);
         if clients > 0 && self.permits_trash() && self.clock_error_max() < GRACE_MS / 1_000 {
             self.peer_config.trash.clients = clients;
+            self.peer_config.trash.tenant =
+                self.workload.records_per_second == 0 && rng.chance_ppm(500_000);
             self.peer_config.trash.full_stores = self.permits_full_stores();
         }
     }

@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
         query::Query,
     },
     id::Cid,
+    tenant::TenantSettings,
     time::Timestamp,
 };
 use serde_json::json;
@@ -47,6 +48,7 @@ const RAISED_FACTOR: i32 = 3;
 pub(super) struct TrashClient {
     pub(super) file: u64,
     pub(super) cid: Cid,
+    pub(super) tenant: Option<&'static str>,
     pub(super) rng: Mutex<Rng>,
     pub(super) peers: usize,
     pub(super) clients: Clients,
@@ -84,6 +86,15 @@ fn if_pinned(result: Result<Pin, Error>) -> Result<Option<Pin>> {
 
 impl TrashClient {
     pub(super) async fn run(self) {
+        if let Some(tenant) = self.tenant {
+            self.repeat("requests-completed", |api| async move {
+                Ok(api
+                    .acting_as(None)
+                    .set_tenant(tenant, &TenantSettings::default())
+                    .await?)
+            })
+            .await;
+        }
         let result = Box::pin(self.remove_and_restore()).await;
         self.note(&format!("ends: {:?}", result.map_err(|e| e.to_string())));
         // A pin whose content is lost would block the removal of its peers.
@@ -93,8 +104,11 @@ impl TrashClient {
     }
 
     async fn remove_and_restore(&self) -> Result<()> {
-        let info = self.api()?.trash_info().await?;
+        let info = self.api()?.acting_as(None).trash_info().await?;
         ensure!(info.is_some_and(|info| info.enabled), "no trash yet");
+        if self.tenant.is_some() {
+            return self.restore_as_tenant().await;
+        }
         let options = self.named("own");
         self.once(|api| self.upload(api, &options)).await?;
         self.once(|api| self.unpin(api)).await?.context("no pin")?;
@@ -106,6 +120,25 @@ impl TrashClient {
         self.expect_options("restored-options-kept", self.pin().await, &options)?;
         self.read().await;
         self.race(&options).await
+    }
+
+    /// A tenant chooses neither factors nor an expiry.
+    async fn restore_as_tenant(&self) -> Result<()> {
+        let PinOptions { name, metadata, .. } = self.named("tenant");
+        let options = PinOptions {
+            name,
+            metadata,
+            ..PinOptions::default()
+        };
+        self.once(|api| self.upload(api, &options)).await?;
+        self.once(|api| self.unpin(api)).await?.context("no pin")?;
+        self.enter(Stage::Trashed);
+        self.restore_later().await;
+        let labels = self.pin().await.map(|pin| (pin.name, pin.metadata));
+        let is_kept = labels == Some((options.name, Some(options.metadata)));
+        self.require("restored-options-kept", is_kept, &format!("{labels:?}"))?;
+        self.read().await;
+        Ok(())
     }
 
     /// Puts the file into two lists, and prunes it from one or both.
@@ -355,7 +388,7 @@ impl TrashClient {
 
     fn api(&self) -> Result<Client> {
         let peer = 1 + usize::try_from(self.draw(self.peers as u64 - 1))?;
-        Ok(self.clients.of(tcp(peer), TIMEOUT)?)
+        Ok(self.clients.of(tcp(peer), TIMEOUT)?.acting_as(self.tenant))
     }
 
     fn draw(&self, max: u64) -> u64 {

@@ -67,6 +67,7 @@ impl TrashFiles {
 pub(super) struct TrashWorkload {
     rng: Rng,
     clients: usize,
+    has_tenant: bool,
     files: TrashFiles,
 }
 
@@ -75,6 +76,7 @@ impl TrashWorkload {
         Self {
             rng: Rng::new(scenario.seed, "trash"),
             clients: scenario.peer_config.trash.clients.into(),
+            has_tenant: scenario.peer_config.trash.tenant,
             files: TrashFiles::default(),
         }
     }
@@ -105,6 +107,7 @@ impl Workload {
             file,
             cid,
             rng: Mutex::new(Rng::new(self.trash.rng.next_u64(), "file")),
+            tenant: (self.trash.has_tenant && file.is_multiple_of(3)).then_some("trash"),
             peers: self.peers.len(),
             clients: self.clients.clone(),
             files: self.trash.files.clone(),
