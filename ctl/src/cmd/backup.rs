@@ -33,10 +33,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{
-        Text,
-        units::{counted, now},
-    },
+    output::{Text, units::counted},
 };
 
 /// Ends of the default names of the parts of a backup.
@@ -267,7 +264,9 @@ async fn write_pins<W: Write>(
 }
 
 pub(super) fn has_expired(pin: &Pin) -> bool {
-    pin.expire_at.timestamp().is_some_and(|at| at <= now())
+    pin.expire_at
+        .timestamp()
+        .is_some_and(|at| at <= super::clock::earliest())
 }
 
 impl CommandContext {

@@ -313,11 +313,18 @@ impl CommandContext {
 
     /// Names the trash that leaves with a peer, and asks on a terminal. Scripts continue, as with older peers.
     pub(super) async fn confirm_loss_of_trash(&self, peer: &PeerId) -> Result<bool, CommandError> {
-        let rows = self
-            .client
-            .peer_impact(peer)
-            .await
-            .map_or(0, |impact| impact.if_drained.trash);
+        let rows = match self.client.peer_impact(peer).await {
+            Ok(impact) => impact.if_drained.trash,
+            // The removal itself reports an unknown peer, a missing right or a missing connection.
+            Err(Error::Api { code: ..500, .. } | Error::Connect { .. }) => 0,
+            Err(error) => {
+                eprintln!(
+                    "warning: failed to check the trash: {}",
+                    printable(&error.to_string())
+                );
+                0
+            }
+        };
         eprint!("{}", leaving_trash(rows));
         Ok(rows == 0 || !std::io::stdin().is_terminal() || confirm()?)
     }

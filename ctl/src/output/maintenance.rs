@@ -148,7 +148,7 @@ pub(crate) fn leaving_trash(rows: u64) -> String {
     match rows {
         0 => String::new(),
         rows => format!(
-            "The trash has {} whose content leaves the cluster with this peer.\n\
+            "The trash has {} whose content may leave the cluster with this peer.\n\
              next: check `ipfs-cluster-ctl trash ls`, and restore what you need before the removal\n",
             counted(rows, "pin")
         ),

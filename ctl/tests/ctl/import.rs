@@ -102,7 +102,12 @@ fn weaker_pin_on_old_peer_is_not_safe() {
     );
     let cause = "fewer copies (1--1 instead of 2--2), and this peer is too old";
     assert!(more.err.contains(cause), "{more:?}");
-    assert!(server.requests()[0].contains("&if-absent=true&raise=true"));
+    assert!(
+        server
+            .requests()
+            .iter()
+            .any(|request| request.contains("&if-absent=true&raise=true"))
+    );
 }
 
 /// Runs `import --dry-run` with a source that has these responses.

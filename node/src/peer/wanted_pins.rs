@@ -47,9 +47,13 @@ impl WantedPins for AllocatedPins {
             .cluster
             .endangered_pins()
             .map_ok(|pin| root_and_depth(&pin.spec));
-        Ok(self
-            .read(allocated_pins)
-            .await?
+        let allocated = self.read(allocated_pins).await?;
+        let dropped = self.consensus.dropped_pins().list().await.into_iter();
+        let without_row = dropped
+            .filter(|pin| !pin.is_salvaged)
+            .map(|pin| Ok(root_and_depth(&pin.spec)));
+        Ok(allocated
+            .chain(stream::iter(without_row))
             .chain(endangered.map_err(IpfsError::rejected))
             .boxed())
     }

@@ -203,6 +203,17 @@ impl<'a> Round<'a> {
                 (self.may_expire(to) || possible.any(cancels))
                     && !certain.any(|action| action == Action::Unpin { file })
             }
+            Action::Request {
+                file: to,
+                replaces: Some(old),
+            } if self
+                .effective()
+                .any(|(n, op)| n == old && op.action.claimed() == Some(file)) =>
+            {
+                possible
+                    .any(|action| action == Action::Unpin { file: to } || withdraws(action, number))
+                    && !certain.any(|action| action == Action::Unpin { file })
+            }
             Action::OfTenant {
                 tenant,
                 action: own @ TenantAction::Update { from, .. },

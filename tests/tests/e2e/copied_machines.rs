@@ -284,7 +284,9 @@ fn clone_stops_when_frozen_original_continues() {
         until_problem(&cluster.peers[2], "fenced").await;
         cluster.peers[2].stop().await;
         cluster.restart(2).await;
-        until_problem(&cluster.peers[0], "pins_").await;
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "no peer has confirmed")
+            .await;
         let new = cluster.init().await;
         fs::remove_file(clone.dir.join("ipfs/key")).unwrap();
         copy(

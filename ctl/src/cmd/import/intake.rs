@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::account::{Account, LeftOut};
 use crate::{
-    cmd::clock::now,
+    cmd::clock,
     cmd::{
         CommandContext,
         bulk::{BulkJob, PinSource, ServicePins},
@@ -116,7 +116,7 @@ impl<'a> Selection<'a> {
     fn new(options: &'a PinOptions) -> Self {
         Self {
             options,
-            now: now(),
+            now: clock::earliest(),
             seen: HashSet::new(),
         }
     }

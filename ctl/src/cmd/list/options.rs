@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
 use serde_json::{Map, Value};
 
 use super::{InvalidLine, date::parse_time, row::text_values, table::normalize};
-use crate::cmd::clock::now;
+use crate::cmd::clock;
 
 const MIN: &str = "replication_factor_min";
 const MAX: &str = "replication_factor_max";
@@ -158,7 +158,7 @@ fn time_after(duration: &str) -> Option<Time> {
         text.replace(from, to)
     });
     let ms = u64::try_from(parse_go_duration(&duration).ok()?.as_millis()).ok()?;
-    (ms > 0).then(|| Timestamp(now().0.saturating_add(ms)).into())
+    (ms > 0).then(|| Timestamp(clock::latest().0.saturating_add(ms)).into())
 }
 
 fn add_metadata(keys: &mut Object, pairs: impl IntoIterator<Item = (String, Value)>) {

@@ -81,16 +81,6 @@ impl LogStore {
             self.dropped.add(&entries).await;
         }
     }
-
-    /// Saves the pins of the uncommitted entries if a snapshot replaces the whole log.
-    async fn prepare_jump(&mut self, to: LogId) -> io::Result<()> {
-        if self.log.last().is_some_and(|last| last.index < to.index) {
-            let committed = self.metadata.lock().committed;
-            self.save_pins_from(committed.map_or(0, |id| id.index + 1))
-                .await?;
-        }
-        Ok(())
-    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -168,7 +158,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(id) = &committed {
-            self.prepare_jump(*id).await?;
             self.log.set_committed_later(wire::encode_log_id(id));
         }
         self.metadata.lock().committed = committed;
@@ -196,7 +185,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        self.prepare_jump(id).await?;
+        // A snapshot replaces the whole log, whose last entries may not be part of it.
+        if self.log.last().is_some_and(|last| last.index < id.index) {
+            let committed = self.metadata.lock().committed;
+            self.save_pins_from(committed.map_or(0, |id| id.index + 1))
+                .await?;
+        }
         self.log.purge(id.index, wire::encode_log_id(&id)).await?;
         self.metadata.lock().purged = Some(id);
         Ok(())

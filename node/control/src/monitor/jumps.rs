@@ -96,6 +96,12 @@ impl Monitor {
         ))
     }
 
+    /// Returns the time up to which claims have expired, even without a confirmed clock.
+    pub(crate) fn expiry_time(&self) -> Timestamp {
+        self.earliest_time()
+            .unwrap_or_else(|| self.corrected_clock())
+    }
+
     /// Returns the time from which a lifetime counts. In doubt, it is the later one.
     pub(crate) fn latest_time(&self) -> Timestamp {
         let mut offsets = self.clock_offsets_ms();

@@ -24,7 +24,7 @@ const choice = (title, lines, ...all) => html`<li><h3>${title}</h3><ul>${lines.m
 function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
   const { id } = peer, postpone = act('postpone', 'Postpone repair for 30 min', id, 'admin'), remove = act('removePeer', 'Remove…', id, 'admin');
   const uncounted = stopped.unavailable === null && 'The copies on other peers are not counted yet.';
-  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash leaves with it: restore what you need first.`);
+  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash may leave with it: restore what you need first.`);
   if (is(peer, 'down')) {
     const waits = state.cluster.repair?.peers.some((other) => other.peer === id && other.state === 'grace');
     return html`<section><h2>What to do</h2><ul class="choices">

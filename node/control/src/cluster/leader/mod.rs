@@ -245,11 +245,7 @@ impl Leader {
             && self.has_level(LEVEL_TRASH).await?
         {
             let now = match reason {
-                Removal::Expiry => self
-                    .0
-                    .monitor
-                    .earliest_time()
-                    .unwrap_or(self.0.monitor.corrected_clock()),
+                Removal::Expiry => self.0.monitor.expiry_time(),
                 _ => self.0.monitor.latest_time(),
             };
             let mut remover = remover.unwrap_or_default();

@@ -3,7 +3,7 @@
 mod restore;
 mod salvage;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
@@ -22,11 +22,14 @@ use ipfs_cluster_protocol::{
         StateRead, StoreError, query,
         trash::{self, Scan},
     },
-    trash::{Disposal, ROWS_PER_COMMAND, TrashRow},
+    trash::{Disposal, ROWS_PER_COMMAND, Removal, TrashRow},
 };
 
 use super::{Cluster, ClusterError, ItemStream};
 use crate::monitor::CLOCK_OFFSET_MAX_MS;
+
+/// Maximum number of pages that an estimate reads. The console repeats it every few seconds.
+const EXAMINED_PAGES_MAX: usize = 100;
 
 pub(super) fn needs_upgrade() -> ClusterError {
     ClusterError::Invalid(Reason::new(
@@ -231,29 +234,44 @@ impl Cluster {
         Ok(reports.boxed())
     }
 
-    /// Counts the rows of all owners whose content leaves the cluster with a member.
+    /// Counts the rows of all owners whose content may leave the cluster with a member. Unexamined rows count.
     pub(super) async fn trash_only_on(&self, leaving: MemberNo) -> Result<u64, ClusterError> {
         let mut staying = self.members().await?;
         staying.retain(|member| member.number != leaving && !member.is_removing());
-        let (mut rows, mut count) = (
-            Rows {
-                scans: [Scan::all()].into(),
-                ..Rows::default()
-            },
-            0,
-        );
-        while let Some(mut page) = rows.next(self).await? {
-            page.retain(|row| {
-                row.holders.contains(&leaving)
-                    && !staying
-                        .iter()
-                        .any(|member| row.holders.contains(&member.number))
-            });
-            let cids = Vec::from_iter(page.iter().map(|row| row.claim.spec.cid));
+        let mut count: u64 = self
+            .read_state(|state| {
+                trash::owners(state)?
+                    .iter()
+                    .map(|owner| Ok(trash::size(state, owner.as_deref())?.rows))
+                    .sum()
+            })
+            .await?;
+        let mut rows = Rows {
+            scans: [Scan::all()].into(),
+            ..Rows::default()
+        };
+        for _ in 0..EXAMINED_PAGES_MAX {
+            let Some(page) = rows.next(self).await? else {
+                break;
+            };
+            // The holders of an interrupted write are unknown.
+            let leaves = |row: &&TrashRow| {
+                row.reason == Removal::Interrupted
+                    || row.holders.contains(&leaving)
+                        && !staying
+                            .iter()
+                            .any(|member| row.holders.contains(&member.number))
+            };
+            let cids = page
+                .iter()
+                .filter(leaves)
+                .map(|row| row.part_of().unwrap_or(row.claim.spec.cid));
+            let cids = Vec::from_iter(BTreeSet::from_iter(cids));
             let pins = self
                 .read_state(move |state| query::pins_by_cid(state, &cids))
                 .await?;
-            count += pins.iter().filter(|pin| pin.is_none()).count() as u64;
+            let unpinned = pins.iter().filter(|pin| pin.is_none()).count();
+            count = count.saturating_sub((page.len() - unpinned) as u64);
         }
         Ok(count)
     }

@@ -151,7 +151,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The margin covers the time until the write, which skips an expired pin.
+    /// In doubt, the pin loses its expiry. The margin covers the time until the write, which skips an expired pin.
     fn has_expired(&self, row: &TrashRow) -> bool {
         row.claim
             .spec

@@ -7,6 +7,7 @@ use ipfs_cluster_consensus::dropped::DroppedPin;
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
     claim::ClaimCommand,
+    command::LEVEL_SALVAGE,
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, trash::Scan},
     trash::{ROWS_PER_COMMAND, Removal},
@@ -34,7 +35,10 @@ fn fate(state: &dyn StateRead, dropped: &DroppedPin) -> Result<Fate, StoreError>
         spec, written_at, ..
     } = dropped;
     let pin = query::pin_by_cid(state, &spec.cid)?;
-    if pin.is_some_and(|pin| pin.spec.expire_at.is_none() || spec.expire_at.is_some()) {
+    let lasts = |end| spec.expire_at.is_some_and(|wanted| wanted <= end);
+    if pin
+        .is_some_and(|pin| pin.spec.mode.covers(spec.mode) && pin.spec.expire_at.is_none_or(lasts))
+    {
         return Ok(Fate::Settled);
     }
     let rows = Scan::of_all_owners(&spec.cid).page(state, ROWS_PER_COMMAND)?;
@@ -93,6 +97,10 @@ impl Cluster {
             {
                 let command = ClaimRequest::Command(ClaimCommand::Salvage(pin.spec.clone().into()));
                 let deadline = Instant::now() + self.0.settings.write_timeout;
+                // With older members, the pin stays in the file. Collections on this peer spare it.
+                if !self.0.leader.has_level(LEVEL_SALVAGE).await? {
+                    return Ok(Some(pin));
+                }
                 self.write_until(WriteRequest::Claim(command.into()), deadline)
                     .await?;
             }
@@ -111,10 +119,15 @@ fn problem(pins: &[DroppedPin]) -> Option<OwnProblem> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
+    let step = match pins.iter().all(|pin| pin.is_salvaged) {
+        true => "restore these pins within 7 days: ipfs-cluster-ctl trash ls --reason interrupted",
+        false => "upgrade all peers, and then restore these pins from the trash",
+    };
     Some(OwnProblem::new(
         Severity::Info,
         format!("a change of the leader has interrupted the pin of {first}{more}"),
-        "if a machine has returned to a snapshot, clients may have seen a success, so restore these pins within 7 days: \
-         ipfs-cluster-ctl trash ls --reason interrupted",
+        format!(
+            "if a machine has returned to a snapshot, clients may have seen a success, so {step}"
+        ),
     ))
 }

@@ -346,22 +346,22 @@ impl CommandContext<'_> {
         let owners: Vec<Owner> = ended.into_iter().map(|claim| claim.owner).collect();
         self.forget_versions(&owners)?;
         self.change_claims(cid, ClaimChange::new(owners, update))?;
-        if self.header.feature_level >= LEVEL_SALVAGE && self.is_given_up(cid)? {
-            self.cancel_updates(cid)?;
-        }
-        Ok(())
+        self.cancel_abandoned_updates(cid)
     }
 
-    /// Returns whether a pin stays, but only for owners that cannot have started an update of the operator.
-    fn is_given_up(&self, cid: &Cid) -> Result<bool, StoreError> {
-        let Some((seq, row)) = self.live_row(cid)? else {
-            return Ok(false);
-        };
-        Ok(row.operator_spec().is_none()
+    /// Cancels the operator's updates to a pin that stays, but only for owners that cannot have started them.
+    fn cancel_abandoned_updates(&mut self, cid: &Cid) -> Result<(), StoreError> {
+        if self.header.feature_level >= LEVEL_SALVAGE
+            && let Some((seq, row)) = self.live_row(cid)?
+            && row.operator_spec().is_none()
             && store::page(self.tx, seq, &[kind::REQUEST], None, 1)?.is_empty()
             && store::of_pin(self.tx, seq, &[kind::UPDATE])?
                 .iter()
-                .all(|claim| claim.tenant().is_some()))
+                .all(|claim| claim.tenant().is_some())
+        {
+            self.cancel_updates(cid)?;
+        }
+        Ok(())
     }
 
     /// Ends the expired claims of a pin.
@@ -375,7 +375,8 @@ impl CommandContext<'_> {
             return Err(Rejection::NotExpired.into());
         }
         change.removal = EventType::PinExpired;
-        Ok(self.change_claims(&row.spec.cid, change)?)
+        self.change_claims(&row.spec.cid, change)?;
+        Ok(self.cancel_abandoned_updates(&row.spec.cid)?)
     }
 
     /// Adds a request with its claim. The content of a replaced request stays until the new content

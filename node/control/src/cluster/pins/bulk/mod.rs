@@ -226,6 +226,7 @@ impl Cluster {
         let run = Arc::new(BulkRun {
             cluster: self.clone(),
             options,
+            now: self.0.monitor.expiry_time(),
             last_index: AtomicU64::new(0),
             unavailable: OnceLock::new(),
             replaced: Mutex::default(),
@@ -296,6 +297,8 @@ impl Cluster {
 struct BulkRun {
     cluster: Cluster,
     options: BulkOptions,
+    /// Time up to which restored claims have expired.
+    now: Timestamp,
     /// Log index of the last write, or 0.
     last_index: AtomicU64,
     /// Error after which the remaining writes fail without an attempt. Otherwise, each of them
@@ -370,12 +373,8 @@ impl BulkRun {
         results
     }
 
-    fn now(&self) -> Timestamp {
-        self.cluster.0.monitor.corrected_clock()
-    }
-
     fn skips(&self, change: &PinChange, pin: &KnownPin) -> bool {
-        change.is_expired(self.now()) || change.is_contained_in(pin, self.options.if_absent)
+        change.is_expired(self.now) || change.is_contained_in(pin, self.options.if_absent)
     }
 
     /// Gives a replacement the options that the leader will decide. Returns its intent, and what the pin loses.
@@ -496,7 +495,7 @@ impl BulkRun {
     ) -> Result<ChangeEffect, ClusterError> {
         let has_earlier_rules = saved.earlier_rules().is_some();
         let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
-        claims.retain(|claim| !has_expired(&claim.spec, self.now()) && !claim.owner.is_temporary());
+        claims.retain(|claim| !has_expired(&claim.spec, self.now) && !claim.owner.is_temporary());
         let missing = self.cluster.read_state(move |state| {
             Ok(Vec::from_iter(
                 query::missing_claims(state, &claims)?.into_iter().cloned(),
