@@ -296,6 +296,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Returns whether the node knows without I/O that it cannot pin a CID locally.
+    #[doc(hidden)]
+    fn must_fetch(&self, _cid: &Cid) -> bool {
+        false
+    }
+
     /// Pins a CID if the node already stores every block of the pin. Otherwise, returns false and
     /// changes nothing. The node does not use the network.
     ///

@@ -134,7 +134,8 @@ impl Cluster {
                 if let Some(result) = attempts.finish(result) {
                     let result = match result {
                         Err(ClusterError::Unknown(_)) => {
-                            let earlier = self.earlier_result(&number, reported, deadline).await;
+                            let earlier =
+                                Box::pin(self.earlier_result(&number, reported, deadline)).await;
                             earlier.map_or(result, Ok)
                         }
                         result => result,

@@ -292,6 +292,13 @@ impl JobQueue {
         Some((seq, ReservedPlace(kind, ticket)))
     }
 
+    /// Omits the local attempt of a pin. A list of new CIDs would otherwise cost one job for each.
+    pub(super) fn skip_local(&mut self, seq: PinSeq) {
+        if let Some(Position::Waiting(_, ticket)) = self.positions.get(&seq) {
+            self.untried_locally.remove(ticket);
+        }
+    }
+
     /// Returns a pin to its place, because the IPFS node lacks some of its blocks.
     pub(super) fn return_to(&mut self, seq: PinSeq, ReservedPlace(kind, ticket): ReservedPlace) {
         self.waiting.entry(kind).or_default().insert(ticket, seq);

@@ -84,6 +84,10 @@ impl IpfsNode for Embedded {
         matches!(self.has_block(cid).await, Ok(true))
     }
 
+    fn must_fetch(&self, cid: &Cid) -> bool {
+        self.store.is_known_missing(cid)
+    }
+
     async fn pin_local(&self, request: NodePinRequest) -> Result<bool, IpfsError> {
         self.pin_dag(request, None, Box::new(|_| {})).await
     }

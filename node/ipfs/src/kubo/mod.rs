@@ -426,6 +426,10 @@ impl IpfsNode for Kubo {
         Ok(())
     }
 
+    fn must_fetch(&self, _: &Cid) -> bool {
+        true
+    }
+
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         for mode in [PinMode::Recursive, PinMode::Direct] {
             if self.pin_name(cid, mode, false).await?.is_some() {

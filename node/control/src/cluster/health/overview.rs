@@ -350,12 +350,9 @@ impl Cluster {
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
-        let unconfirmed_pins = observer
-            .unconfirmed
-            .update(self.0.replicas.unconfirmed_pins(), started);
+        let without_copy = self.0.replicas.unconfirmed_pins();
         let lost = self.first_lost_pins().await;
-        let has_lost_shard = lost.iter().any(|spec| spec.pin_type != PinType::Data);
-        let lost_pins = lost.into_iter().map(|spec| (spec.name, spec.cid)).collect();
+
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
@@ -383,9 +380,9 @@ impl Cluster {
             voters,
             members: members.into_iter().map(|(_, found)| found).collect(),
             pins: stored.pins,
-            lost_pins,
-            has_lost_shard,
-            unconfirmed_pins,
+            has_lost_shard: lost.iter().any(|spec| spec.pin_type != PinType::Data),
+            lost_pins: lost.into_iter().map(|spec| (spec.name, spec.cid)).collect(),
+            unconfirmed_pins: observer.unconfirmed.update(without_copy, started),
             pin_error: self.last_pin_error(),
             counts,
             repair,

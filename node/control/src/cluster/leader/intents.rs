@@ -48,7 +48,7 @@ impl Leader {
                 name,
                 expire_at,
             } => {
-                let (mut spec, holders) = self.updated_spec(from, to, deadline).await?;
+                let (mut spec, holders) = Box::pin(self.updated_spec(from, to, deadline)).await?;
                 if !name.is_empty() {
                     spec.name = name;
                 }

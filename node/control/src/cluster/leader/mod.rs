@@ -139,6 +139,8 @@ impl Leader {
     }
 
     /// Decides a write and commits it. `session` identifies the write across retries.
+    ///
+    /// Each pin of a list copies this future, so the steps of other requests are boxed.
     #[expect(clippy::too_many_lines, reason = "one arm per request")]
     pub(crate) async fn execute(
         &self,
@@ -176,23 +178,23 @@ impl Leader {
                 write => return pin(WriteRequest::Tenant(tenant, write.into())).await,
             },
             WriteRequest::Unpin { cid } => {
-                return self.unpin(session, cid, remover, deadline).await;
+                return Box::pin(self.unpin(session, cid, remover, deadline)).await;
             }
             WriteRequest::RemovePeer { peer, drain } => {
-                return self.remove_member(session, peer, drain, deadline).await;
+                return Box::pin(self.remove_member(session, peer, drain, deadline)).await;
             }
-            WriteRequest::Leave => return self.remove_origin(session, deadline).await,
+            WriteRequest::Leave => return Box::pin(self.remove_origin(session, deadline)).await,
             WriteRequest::SetMaintenance { peer, change } => {
                 let set = self.set_maintenance(session, peer, change, deadline);
-                return set.await;
+                return Box::pin(set).await;
             }
             WriteRequest::PauseRepair { for_ms } => {
                 let paused = self.set_repair_pause(session, Some(for_ms), false, deadline);
-                return paused.await;
+                return Box::pin(paused).await;
             }
             WriteRequest::ResumeRepair { force } => {
                 let resumed = self.set_repair_pause(session, None, force, deadline);
-                return resumed.await;
+                return Box::pin(resumed).await;
             }
             WriteRequest::SetBalance { on } => Command::SetBalance { on },
             WriteRequest::RemoveRequest { id } => Command::RemoveRequest { id },
@@ -229,7 +231,7 @@ impl Leader {
             }
         }
         let Committed { index, pin, .. } =
-            self.propose(session, command, remover, deadline).await?;
+            Box::pin(self.propose(session, command, remover, deadline)).await?;
         Ok(Written { index, pin })
     }
 
@@ -309,10 +311,14 @@ impl Leader {
 
     /// Raises the feature level to at least `level`. All members must support this level.
     async fn ensure_feature_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
-        let known_level = &self.0.feature_level;
-        if known_level.load(Ordering::Relaxed) >= level {
+        if self.0.feature_level.load(Ordering::Relaxed) >= level {
             return Ok(());
         }
+        Box::pin(self.raise_feature_level(level, deadline)).await
+    }
+
+    async fn raise_feature_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
+        let known_level = &self.0.feature_level;
         let _change = self.0.level_change.lock().await;
         let read = move |state: &dyn StateRead| {
             let current = StateHeader::load(state)?.feature_level;

@@ -332,7 +332,7 @@ impl Leader {
 
     /// Waits until the state of this peer contains all committed writes.
     pub(super) async fn read_barrier(&self, deadline: Instant) -> Result<(), WriteError> {
-        let barrier = self.0.consensus.read_barrier(deadline).await;
+        let barrier = Box::pin(self.0.consensus.read_barrier(deadline)).await;
         barrier
             .map(drop)
             .map_err(|e| WriteError::Unavailable(e.to_string()))

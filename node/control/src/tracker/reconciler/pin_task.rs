@@ -206,6 +206,9 @@ impl Reconciler {
                 PinPhase::PinQueued
             };
             self.schedule(seq, goal, kind, phase);
+            if self.context.parts.ipfs.must_fetch(&spec.cid) {
+                self.queue.skip_local(seq);
+            }
             if matches!(trigger, Trigger::Refilled { has_failed: true }) {
                 self.queue.remove(seq);
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);

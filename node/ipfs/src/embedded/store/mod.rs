@@ -190,6 +190,10 @@ impl BlockStore {
         *self.0.indexed.borrow()
     }
 
+    pub(super) fn is_known_missing(&self, cid: &Cid) -> bool {
+        self.is_indexed() && self.0.is_missing(cid)
+    }
+
     pub(super) fn removals(&self) -> u64 {
         self.0.removals.load(Ordering::Acquire)
     }

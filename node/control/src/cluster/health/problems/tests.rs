@@ -277,6 +277,7 @@ fn full_peer_without_destination_names_only_its_limit() {
 }
 
 /// Adds a problem to a healthy cluster.
+#[expect(clippy::too_many_lines, reason = "one arm per problem")]
 fn add_problem(code: ProblemCode, s: &mut Situation) {
     let mut counts = ReplicaCounts::default();
     let repair = s.repair.as_mut().unwrap();

@@ -243,7 +243,8 @@ impl Cluster {
             async move { Ok::<_, ClusterError>(run.apply_changes(pin, changes).await) }
         });
         let mut finished = finished.try_buffer_unordered(CONCURRENT_WRITES_MAX).boxed();
-        while let Some(group) = finished.try_next().await? {
+        // With its budget used up, the task would poll all finished writes in vain.
+        while let Some(group) = tokio::task::unconstrained(finished.try_next()).await? {
             for (position, result) in group {
                 results[position] = result;
             }
@@ -418,7 +419,7 @@ impl BulkRun {
             .map(|minimum| PinIntent::new(Claimant::Operator, minimum.clone(), Existing::Raise));
         let (is_raise, exists) = (raise.is_some(), matches!(pin, KnownPin::Exists { .. }));
         match (dry_run, &change) {
-            (true, PinChange::Unpin(cid)) => return self.planned_unpin(*cid).await,
+            (true, PinChange::Unpin(cid)) => return Box::pin(self.planned_unpin(*cid)).await,
             (true, _) if is_raise && exists => return Ok(ChangeEffect::Raised),
             (true, _) => return Ok(ChangeEffect::Applied),
             (false, _) => {}
