@@ -1,12 +1,14 @@
 //! `pin sync`: makes the pins of the cluster match a list.
 //!
-//! Each [list](ListId) has its own claim on its CIDs, and changes and ends no other. A pin that other owners keep
+//! Each list has its own claim on its CIDs, and changes and ends no other. A pin that other owners keep
 //! after a prune is not a failure, because the list is fulfilled.
 //!
 //! With older peers, a list marks the claim of the operator instead, so a CID can be in only one list.
 
+mod plan;
+
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     fmt::Write as _,
     path::{Path, PathBuf},
 };
@@ -15,29 +17,27 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::{BulkMode, Consistency};
 use ipfs_cluster_protocol::{
     api::{
-        bulk::{BULK_LINES_MAX, BulkLine, FailedLine, KeptLine},
+        bulk::{BULK_LINES_MAX, FailedLine, KeptLine},
         claim::PinClaims,
         pin::{Pin, PinOptions},
         query::Query,
     },
     id::Cid,
-    list::{LIST_KEY, ListId},
-    pin::PinType,
-    placement::PlacementOptions,
     trash::Removal,
     units::format_count,
 };
 use serde::Serialize;
 use serde_json::json;
 
+pub(super) use self::plan::adapt_factors;
+use self::plan::{PlannedPin, SyncPlan, WantedPins};
 use super::{
     CommandContext,
     bulk::{
         BulkAction, BulkInput, BulkJob, BulkReport, CONCURRENT_LOOKUPS, PinSource, count_if_any,
     },
-    claims::rules_of,
     flags::{PlacementFlags, confirm},
-    list::{Columns, Entry, Unread},
+    list::{Columns, Entry},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -88,53 +88,6 @@ pub(crate) struct SyncArgs {
     placement: PlacementFlags,
 }
 
-/// Pin in a plan.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct PlannedPin {
-    cid: Cid,
-    name: String,
-    /// Line of the request.
-    #[serde(skip)]
-    pin: Box<Pin>,
-}
-
-impl From<Pin> for PlannedPin {
-    fn from(pin: Pin) -> Self {
-        Self {
-            cid: pin.cid,
-            name: pin.name.clone(),
-            pin: Box::new(pin),
-        }
-    }
-}
-
-/// Difference between a list and the cluster.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct SyncPlan {
-    /// Name of the list.
-    list: String,
-    add: Vec<PlannedPin>,
-    change: Vec<PlannedPin>,
-    /// Pins of this list that the file lacks. They stay without `--prune`.
-    remove: Vec<PlannedPin>,
-    unchanged: u64,
-    /// Whether lists have their own claims.
-    #[serde(skip)]
-    has_claims: bool,
-    /// Pins in the file that belong to another list.
-    other_lists: u64,
-    /// Pins with the name of this list that stay unchanged, because their file is another or unknown.
-    other_files: u64,
-    /// Absolute path of the file, if the list is named after it.
-    #[serde(skip)]
-    file: Option<String>,
-    /// Pins outside the list that sites, names or other owners keep.
-    other_owners: u64,
-    /// Rules and size limit for the lines without their own, as metadata.
-    #[serde(skip)]
-    placement: BTreeMap<String, String>,
-}
-
 /// Plan and its result.
 #[derive(Debug, Serialize)]
 struct SyncReport {
@@ -150,173 +103,6 @@ struct SyncReport {
     #[serde(skip)]
     kept_count: u64,
 }
-
-impl SyncPlan {
-    /// Creates the plan for a new list.
-    fn new(list: String, wanted: Vec<(Cid, BulkLine)>) -> (Self, WantedPins) {
-        let plan = Self {
-            list,
-            ..Self::default()
-        };
-        let wanted = wanted.into_iter().enumerate();
-        // The last line of a CID decides.
-        let wanted = wanted.map(|(number, (cid, line))| (cid, (number, line)));
-        (plan, wanted.collect())
-    }
-
-    fn id(&self) -> ListId {
-        ListId {
-            name: self.list.clone(),
-            file: self.file.clone(),
-        }
-    }
-
-    /// Compares a pin on which the list has no claim. If the list contains its CID, the pin has the options of the operator.
-    fn compare(&mut self, pin: Pin, wanted: &mut WantedPins) {
-        let Some(others) = pin.claims.as_ref().filter(|all| !all.has_operator()) else {
-            return self.compare_claim(pin, wanted);
-        };
-        let mut owners = others.owners.iter();
-        if !wanted.contains_key(&pin.cid) {
-            self.other_owners += u64::from(owners.any(|owner| owner.kind != "list"));
-        } else {
-            self.other_lists += u64::from(owners.any(|owner| owner.kind == "list"));
-        }
-    }
-
-    /// Compares the options of one claim. A new claim of the list starts with those of the operator.
-    fn compare_claim(&mut self, mut pin: Pin, wanted: &mut WantedPins) {
-        let (id, metadata) = (self.id(), pin.metadata.clone().unwrap_or_default());
-        let has_name = metadata.get(LIST_KEY) == Some(&self.list);
-        if wanted.contains_key(&pin.cid)
-            && metadata.contains_key(LIST_KEY)
-            && !id.replaces(&metadata)
-        {
-            self.other_lists += 1;
-            self.other_files += u64::from(has_name);
-            if !self.has_claims {
-                wanted.remove(&pin.cid);
-            }
-            return;
-        }
-        // The expiry of the operator must not end a line of the list.
-        if self.has_claims && !has_name {
-            pin.expire_at = Default::default();
-        }
-        match wanted.remove(&pin.cid) {
-            None if id.owns(&metadata) => self.remove.push(pin.into()),
-            None if has_name => self.other_files += 1,
-            None => self.other_owners += u64::from(pin.claims.is_some()),
-            // A sharded upload keeps its type.
-            Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
-            Some((_, line)) => match self.changed(&pin, line) {
-                Some(changed) => {
-                    if self.has_claims && !has_name && rules_of(&changed) != rules_of(&pin) {
-                        eprintln!(
-                            "warning: {} keeps the placement of its earlier pin; change it with `pin set --on`",
-                            pin.cid
-                        );
-                    }
-                    self.change.push(changed.into());
-                }
-                None => self.unchanged += 1,
-            },
-        }
-    }
-
-    /// Returns the pin with the options of a line, or `None` if the pin has them.
-    fn changed(&self, pin: &Pin, line: BulkLine) -> Option<Pin> {
-        let mut metadata = pin.metadata.clone().unwrap_or_default();
-        metadata.extend(self.placement.clone());
-        let options = PinOptions {
-            replication_factor_min: pin.replication_factor_min,
-            replication_factor_max: pin.replication_factor_max,
-            name: pin.name.clone(),
-            mode: pin.mode,
-            shard_size: pin.shard_size,
-            expire_at: pin.expire_at.timestamp(),
-            metadata,
-            origins: pin.origins.clone().unwrap_or_default(),
-            ..PinOptions::default()
-        };
-        let of_line = (
-            line.replication_factor_min.unwrap_or(0),
-            line.replication_factor_max.unwrap_or(0),
-        );
-        let mut wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
-        adapt_factors(&mut wanted, of_line);
-        let is_same = wanted.name == pin.name
-            && wanted.mode == pin.mode
-            && wanted.replication_factor_min == pin.replication_factor_min
-            && wanted.replication_factor_max == pin.replication_factor_max
-            && wanted.expire_at.whole_seconds() == pin.expire_at.whole_seconds()
-            && wanted.metadata == pin.metadata
-            && wanted.origins.as_deref().unwrap_or_default()
-                == pin.origins.as_deref().unwrap_or_default();
-        (!is_same).then_some(wanted)
-    }
-
-    /// Adds the lines whose CIDs are not pinned, in the order of the file.
-    fn add_missing(&mut self, wanted: WantedPins) {
-        let options = PinOptions {
-            metadata: self.placement.clone(),
-            ..PinOptions::default()
-        };
-        let missing = wanted.into_iter().map(|(cid, (number, line))| {
-            let pin = line.into_pin(cid, &options).pin;
-            (number, self.with_list(pin))
-        });
-        let missing: BTreeMap<usize, Pin> = missing.collect();
-        self.add = missing.into_values().map(PlannedPin::from).collect();
-    }
-
-    /// Refuses removals that look like damage of the file.
-    fn check_prune(&self, is_empty: bool, unread: &Unread) -> Result<(), CommandError> {
-        let (text, hint) = match self
-            .remove
-            .iter()
-            .find(|pin| unread.mentions(&pin.cid, &pin.name))
-        {
-            Some(pin) => (
-                format!(
-                    "--prune would unpin {} {:?}, which is still in a skipped part of the file",
-                    pin.cid, pin.name
-                ),
-                "give the pin its own row, or delete it from the file",
-            ),
-            None if is_empty && !self.remove.is_empty() => (
-                format!(
-                    "the file contains no pins, and --prune would unpin {}",
-                    format_count(self.remove.len() as u64)
-                ),
-                "check the file, or confirm with --allow-empty",
-            ),
-            None => return Ok(()),
-        };
-        Err(CommandError::local("reading the list", text).with_hint(hint))
-    }
-
-    fn with_list(&self, mut pin: Pin) -> Pin {
-        self.id().write_to(pin.metadata.get_or_insert_default());
-        pin
-    }
-}
-
-/// Adapts the replication factors of a line to its rules as the cluster does, so that the next run
-/// finds no difference. `of_line` contains 0 for a factor that the line lacks.
-pub(super) fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
-    let current = (pin.replication_factor_min, pin.replication_factor_max);
-    // The cluster reports invalid rules with the number of their line.
-    if let Some(Ok(options)) = pin.metadata.as_ref().map(PlacementOptions::parse)
-        && !options.rules.is_empty()
-        && let Ok(adapted) = options.factors(of_line, current)
-    {
-        (pin.replication_factor_min, pin.replication_factor_max) = adapted;
-    }
-}
-
-/// Lines of a list with their positions.
-type WantedPins = HashMap<Cid, (usize, BulkLine)>;
 
 impl SyncReport {
     fn new(plan: SyncPlan, prune: bool) -> Self {
@@ -422,6 +208,13 @@ impl Text for SyncReport {
             text,
             "list {list:?}: {add} to add, {change} to change, {remove} {verb}{kept}, {unchanged} unchanged"
         );
+        if plan.repeated > 0 {
+            let _ = writeln!(
+                text,
+                "lines that repeat a CID: {}; the last name and the strongest options count",
+                format_count(plan.repeated)
+            );
+        }
         if plan.other_lists > 0 {
             let others = format_count(plan.other_lists);
             let _ = writeln!(
@@ -486,6 +279,7 @@ impl CommandContext {
         }
         let mut of_list = self.pinning_with(&parameters);
         plan.add_missing(wanted);
+        plan.warn_of_ignored_rules();
         let mut report = SyncReport::new(plan, args.prune);
         if args.prune {
             report
@@ -547,6 +341,9 @@ impl CommandContext {
         let mut existing = existing.await?;
         let mut shared = Vec::new();
         while let Some(pin) = existing.try_next().await? {
+            if claimed.contains(&pin.cid) || wanted.contains_key(&pin.cid) {
+                plan.add_rules(&pin);
+            }
             match pin.claims.as_ref().is_some_and(PinClaims::has_operator)
                 && wanted.contains_key(&pin.cid)
             {
@@ -638,6 +435,8 @@ fn list_name(args: &SyncArgs) -> Result<String, CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use ipfs_cluster_protocol::list::LIST_KEY;
+
     use super::*;
 
     const CIDS: [&str; 4] = [
@@ -702,6 +501,30 @@ mod tests {
         // Options that the line lacks stay.
         assert_eq!(plan.change[0].pin.replication_factor_max, 3);
         assert_eq!(plan.add[0].pin.metadata.as_ref().unwrap()[LIST_KEY], "a");
+    }
+
+    #[test]
+    fn repeated_line_weakens_nothing() {
+        let lines = [
+            (
+                0,
+                r#","replication_factor_min":3,"replication_factor_max":3"#,
+            ),
+            (
+                0,
+                r#","replication_factor_min":1,"expire_at":"2040-01-01T00:00:00Z""#,
+            ),
+        ];
+        let (plan, _) = plan(&lines, Vec::new());
+        let pin = &plan.add[0].pin;
+        assert_eq!(
+            (
+                plan.repeated,
+                pin.replication_factor_min,
+                pin.expire_at.timestamp()
+            ),
+            (1, 3, None)
+        );
     }
 
     #[test]

@@ -44,9 +44,9 @@ pub struct DroppedPins {
 }
 
 /// Returns a pin that keeps the content of which the success of a command assures its client.
-fn promised_pin(command: &Command) -> Option<PinSpec> {
+fn pin_of(command: &Command) -> Option<PinSpec> {
     match command {
-        Command::Removal(_, command) => promised_pin(command),
+        Command::Removal(_, command) => pin_of(command),
         Command::Claim(ClaimCommand::Deploy(site))
         | Command::Tenant(_, TenantAction::Claim(ClaimCommand::Deploy(site))) => Some(PinSpec {
             name: site.host.clone(),
@@ -84,9 +84,7 @@ impl DroppedPins {
                 && let Ok(CommandBatch { time, commands }) =
                     ENTRY_FORMAT.decode(bytes, STORED_ENTRY_BYTES_MAX)
             {
-                let specs = commands
-                    .iter()
-                    .filter_map(|sent| promised_pin(&sent.command));
+                let specs = commands.iter().filter_map(|sent| pin_of(&sent.command));
                 pins.extend(specs.map(|spec| DroppedPin {
                     spec,
                     written_at: time,

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
     pin::{PinMode, PinType},
-    placement::PlacementOptions,
+    placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
+    time::Timestamp,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,9 @@ use crate::export::{ExportedPin, ExportedRequest};
 
 /// Maximum number of lines in a request.
 pub const BULK_LINES_MAX: usize = 10_000;
+/// Expiry of a line that has none in spite of a default: the last second of the year 9999.
+#[doc(hidden)]
+pub const NEVER: Timestamp = Timestamp(253_402_300_799_000);
 /// Maximum size of a request in bytes.
 pub const BULK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -97,8 +101,19 @@ impl BulkLine {
     /// further origins.
     #[must_use]
     pub fn into_pin(self, cid: Cid, options: &PinOptions) -> ExportedPin {
-        let metadata = self.metadata.filter(|metadata| !metadata.is_empty());
-        let mut metadata = metadata.unwrap_or_else(|| options.metadata.clone());
+        let mut metadata = self.metadata.unwrap_or_default();
+        // Rules and size limits are options of their own.
+        if metadata
+            .keys()
+            .all(|key| key == RULES_KEY || key == MAX_SIZE_KEY)
+        {
+            metadata = options
+                .metadata
+                .clone()
+                .into_iter()
+                .chain(metadata)
+                .collect();
+        }
         PlacementOptions::inherit(&mut metadata, &options.metadata);
         let pin = Pin {
             replication_factor_min: or(self.replication_factor_min, options.replication_factor_min),
@@ -107,7 +122,10 @@ impl BulkLine {
             mode: self.mode.unwrap_or(options.mode),
             shard_size: or(self.shard_size, options.shard_size),
             user_allocations: Some(or_clone(self.user_allocations, &options.user_allocations)),
-            expire_at: or(self.expire_at, Time::from_option(options.expire_at)),
+            expire_at: match self.expire_at {
+                Some(at) if at == NEVER.into() => Time::ZERO,
+                at => or(at, Time::from_option(options.expire_at)),
+            },
             metadata: Some(metadata),
             pin_update: self.pin_update,
             origins: Some(join_origins(&options.origins, self.origins)),

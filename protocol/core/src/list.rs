@@ -45,6 +45,11 @@ impl ListId {
         metadata.extend(self.file.clone().map(|file| (FILE_KEY.to_owned(), file)));
     }
 
+    /// Removes the name of any list from some metadata. A prune would end a claim that has inherited it.
+    pub fn erase(metadata: &mut BTreeMap<String, String>) {
+        metadata.retain(|key, _| key != LIST_KEY && key != FILE_KEY);
+    }
+
     /// Returns whether a prune of this list ends the claim with this metadata.
     #[must_use]
     pub fn owns(&self, metadata: &BTreeMap<String, String>) -> bool {

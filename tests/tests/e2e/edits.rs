@@ -231,3 +231,36 @@ fn list_does_not_inherit_expiry() {
         assert!(run(peer, 0, "pin ls").contains("Exp: ∞"));
     });
 }
+
+#[test]
+fn listed_pin_keeps_its_options() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (old, new) = (
+            add(peer, "no-pin=true", b"old").await,
+            add(peer, "no-pin=true", b"new").await,
+        );
+        let (file, path) = (peer.dir.join("pins.csv"), format!("/allocations/{old}"));
+        let sync = |heading: &str, value: &str| {
+            std::fs::write(&file, format!("cid,name,{heading}\n{old},report,{value}\n")).unwrap();
+            run(
+                peer,
+                0,
+                &format!("pin sync --prune --yes {}", file.display()),
+            )
+        };
+        sync("expires,metadata", r#"90d,"{""team"":""a""}""#);
+        sync("expires,on", "never,group=default");
+        assert_eq!(get(peer, &path).await["expire_at"], "0001-01-01T00:00:00Z");
+        run(peer, 0, &format!("pin update {old} {new}"));
+        assert!(sync("expires", "never").contains("0 to remove, 1 unchanged"));
+        add(peer, "raise=true&name=old.txt", b"old").await;
+        let pin = get(peer, &path).await;
+        assert!(
+            pin["name"] == "report" && pin["metadata"]["team"] == "a",
+            "{pin}"
+        );
+        assert!(sync("on", "group=default:1").contains("keeps the placement"));
+    });
+}

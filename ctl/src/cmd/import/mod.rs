@@ -130,6 +130,9 @@ impl CommandContext {
     async fn import_sources(&self, args: ImportArgs) -> Result<ExitReason, CommandError> {
         let timeout = optional_duration("parsing wait-timeout", &args.wait_timeout)?;
         let token = read_token(args.token_file.as_deref())?;
+
+        let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
+        self.read_clock().await;
         let job = BulkJob {
             action: BulkAction::Import,
             options: args.pin.with_peer_ids(&self.client).await?.options(0)?,
@@ -139,8 +142,7 @@ impl CommandContext {
                 restore: false,
             },
         };
-        let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
-        self.read_clock().await;
+
         let mut account = Account::new(args.only != archives::OnlyFlags::default());
         let archives = self.import_archives(&job, &mut paths, &services, &args.only, &mut account);
         if !archives.await? {

@@ -2,7 +2,7 @@
 
 use ipfs_cluster_protocol::{
     api::{
-        bulk::BulkLine,
+        bulk::{BulkLine, NEVER},
         error::truncate_for_error,
         pin::origin,
         time::{Time, parse_go_duration},
@@ -98,7 +98,9 @@ impl PinOption {
             _ => parse_whole(text)
                 .ok_or_else(|| invalid("use a number of copies, or -1 for all peers")),
         };
+        let never = || Value::from(Time::from(NEVER).to_string());
         match self {
+            Self::Expiry if lower == "never" => _ = keys.entry("expire_at").or_insert_with(never),
             _ if UNSET.contains(&lower.as_str()) => {}
             Self::Factor(key) => drop(keys.insert(key.to_owned(), copies()?.into())),
             Self::Copies => {
@@ -111,12 +113,13 @@ impl PinOption {
             }
             Self::Mode => return Ok(false),
             Self::Expiry => {
-                let time = parse_time(text).or_else(|| time_after(&lower));
+                let time = parse_time(text).or_else(|| time_after(text));
                 let time = time.ok_or_else(|| {
                     invalid("use a date such as 2030-12-31, or a duration such as 90d")
                 })?;
                 let time = Value::from(time.to_string());
-                if *keys.entry("expire_at").or_insert(time.clone()) != time {
+                let other = keys.insert("expire_at".to_owned(), time.clone());
+                if other.is_some_and(|other| other != time && other != never()) {
                     return Err(invalid("remove one of the two expiry times"));
                 }
             }
@@ -153,8 +156,12 @@ fn parse_whole(text: &str) -> Option<i32> {
 }
 
 fn time_after(duration: &str) -> Option<Time> {
+    // People also write months like this.
+    if duration.ends_with('M') {
+        return None;
+    }
     let units = [(" ", ""), ("days", "d"), ("day", "d")].iter();
-    let duration = units.fold(duration.to_owned(), |text, (from, to)| {
+    let duration = units.fold(duration.to_lowercase(), |text, (from, to)| {
         text.replace(from, to)
     });
     let ms = u64::try_from(parse_go_duration(&duration).ok()?.as_millis()).ok()?;
@@ -246,7 +253,7 @@ mod tests {
 
     #[test]
     fn invalid_option_fails_its_row() {
-        for fields in ["two,,", ",01/02/2030,", ",2030-01-01,90d"] {
+        for fields in ["two,,", ",,6M", ",01/02/2030,", ",2030-01-01,90d"] {
             let file = format!("cid,copies,expires,expire-in\n{A},{fields}\n{A},,never,90 days");
             let found = read_with(file.as_bytes(), None).unwrap();
             assert!(found[0].starts_with("2 error"), "{found:?}");

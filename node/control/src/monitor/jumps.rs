@@ -37,7 +37,7 @@ struct Reading {
     jump_ms: i64,
     /// Time for which the peer has run with this doubt.
     doubted_ms: u64,
-    /// Whether one of the jumps is longer than the life of the trash.
+    /// Whether one of the jumps would expire the whole trash.
     #[serde(default)]
     is_far: bool,
 }

@@ -2,7 +2,7 @@
 
 use ipfs_cluster_protocol::{
     command::LEVEL_CLAIMS,
-    list::{FILE_KEY, LIST_KEY, ListId},
+    list::ListId,
     pin::{Pin, PinSpec, PinType, Replication},
     placement::{PlacementOptions, RULES_KEY},
     request::PinRequestKey,
@@ -55,7 +55,17 @@ pub(in crate::cluster) fn decide(
 ) -> Result<Option<PinSpec>, WriteError> {
     let (wanted, existing) = (&intent.spec, intent.existing);
     let mut spec = match (&known.own, &intent.claimant) {
-        (None, Claimant::Operator) => with_present_rules(intent, known)?,
+        (None, Claimant::Operator) => {
+            let spec = with_present_rules(intent, known)?;
+            match (existing, &known.pin) {
+                (Existing::RaiseByUpload { relabels: false }, Some(pin))
+                    if ListId::of(&pin.spec.metadata).is_some() =>
+                {
+                    with_labels_of(&pin.spec, spec)
+                }
+                _ => spec,
+            }
+        }
         (None, _) => wanted.clone(),
         // The state machine refuses the other type.
         (Some(own), Claimant::Successor(_)) if own.pin_type != wanted.pin_type => wanted.clone(),
@@ -111,15 +121,33 @@ fn with_present_rules(intent: &PinIntent, known: &Known) -> Result<PinSpec, Writ
     };
     let keeping = match intent.existing {
         Existing::Replace | Existing::ReplaceKeepingRules { .. } => intent.existing,
-        Existing::Keep | Existing::Raise if wanted.metadata.contains_key(RULES_KEY) => {
-            Existing::Replace
-        }
+
         _ => Existing::ReplaceKeepingRules {
             requested: (0, 0),
             default: wanted.replication.into(),
         },
     };
     merge(keeping, &pin.spec, wanted)
+}
+
+/// Returns the first claim of an upload. The name of its file would hide the labels in a list.
+fn with_labels_of(listed: &PinSpec, wanted: PinSpec) -> PinSpec {
+    let mut spec = wanted.clone();
+    spec.metadata.extend(
+        listed
+            .metadata
+            .clone()
+            .into_iter()
+            .filter(|(key, _)| !is_controlling(key)),
+    );
+    if !listed.name.is_empty() {
+        spec.name.clone_from(&listed.name);
+    }
+    if spec.check_limits().is_ok() {
+        spec
+    } else {
+        wanted
+    }
 }
 
 /// Returns the options of an existing claim after a write.
@@ -172,8 +200,7 @@ fn raised_by_upload(
     let (mut own, mut wanted) = (own.clone(), wanted.clone());
     wanted.metadata.remove(RULES_KEY);
     // A prune must not end the claim that a list has marked before lists had claims.
-    own.metadata
-        .retain(|key, _| key != LIST_KEY && key != FILE_KEY);
+    ListId::erase(&mut own.metadata);
     if relabels {
         let labels = wanted.metadata.clone().into_iter();
         own.metadata

@@ -6,6 +6,7 @@ use ipfs_cluster_protocol::{
     command::LEVEL_LONG_NAMES,
     id::{Cid, PeerId},
     limits::PIN_BYTES_MAX,
+    list::ListId,
     pin::{Pin, PinSpec, PinType},
     placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
@@ -167,9 +168,10 @@ impl Leader {
         to: Cid,
         deadline: Instant,
     ) -> Result<(PinSpec, Option<Vec<PeerId>>), WriteError> {
-        let (source, holders) = self
+        let (mut source, holders) = self
             .updatable_pin(PinRequestKey::Cid(from), deadline)
             .await?;
+        ListId::erase(&mut source.metadata);
         let spec = PinSpec {
             cid: to,
             pin_update: Some(from),

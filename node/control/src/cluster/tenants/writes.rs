@@ -6,6 +6,7 @@ use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
     claim::Owner,
     id::{Cid, PeerId},
+    list::ListId,
     pin::{PinMode, PinSpec},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestKey,
@@ -227,10 +228,11 @@ impl Cluster {
         self.wait_for_latest_writes().await?;
         let PinSpec {
             name,
-            metadata,
+            mut metadata,
             origins,
             ..
         } = self.allocation(from).await?.spec;
+        ListId::erase(&mut metadata);
         self.pin_spec(
             to,
             &PinOptions {

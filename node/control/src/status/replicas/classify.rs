@@ -91,7 +91,7 @@ pub(super) struct BlockCount {
     pub(super) failing: RoaringBitmap,
     /// Pending pins without a complete replica on any member.
     pub(super) without_copy: RoaringBitmap,
-    /// Those among them whose content the cluster has received before.
+    /// Pins without a replica whose content the cluster has received before.
     pub(super) unconfirmed: RoaringBitmap,
     /// Unavailable pins that had a replica, and have none on any member.
     pub(super) lost: RoaringBitmap,

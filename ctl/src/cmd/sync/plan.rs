@@ -1,0 +1,297 @@
+//! Compares a list with the pins of the cluster.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ipfs_cluster_protocol::{
+    api::{
+        bulk::{BulkLine, NEVER},
+        pin::{Pin, PinOptions},
+    },
+    id::Cid,
+    list::{LIST_KEY, ListId},
+    pin::{PinMode, PinType},
+    placement::PlacementOptions,
+    units::format_count,
+};
+use serde::Serialize;
+
+use crate::{
+    cmd::{claims::rules_of, list::Unread},
+    exit::CommandError,
+};
+
+/// Pin in a plan.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct PlannedPin {
+    pub(super) cid: Cid,
+    pub(super) name: String,
+    /// Line of the request.
+    #[serde(skip)]
+    pub(super) pin: Box<Pin>,
+}
+
+impl From<Pin> for PlannedPin {
+    fn from(pin: Pin) -> Self {
+        Self {
+            cid: pin.cid,
+            name: pin.name.clone(),
+            pin: Box::new(pin),
+        }
+    }
+}
+
+/// Difference between a list and the cluster.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct SyncPlan {
+    /// Name of the list.
+    pub(super) list: String,
+    pub(super) add: Vec<PlannedPin>,
+    pub(super) change: Vec<PlannedPin>,
+    /// Pins of this list that the file lacks. They stay without `--prune`.
+    pub(super) remove: Vec<PlannedPin>,
+    pub(super) unchanged: u64,
+    /// Lines with the CID of an earlier one.
+    pub(super) repeated: u64,
+    /// Rules of the pins in the file whose placement another owner decides.
+    #[serde(skip)]
+    pub(super) other_rules: HashMap<Cid, Option<String>>,
+    /// Whether lists have their own claims.
+    #[serde(skip)]
+    pub(super) has_claims: bool,
+    /// Pins in the file that belong to another list.
+    pub(super) other_lists: u64,
+    /// Pins with the name of this list that stay unchanged, because their file is another or unknown.
+    pub(super) other_files: u64,
+    /// Absolute path of the file, if the list is named after it.
+    #[serde(skip)]
+    pub(super) file: Option<String>,
+    /// Pins outside the list that sites, names or other owners keep.
+    pub(super) other_owners: u64,
+    /// Rules and size limit for the lines without their own, as metadata.
+    #[serde(skip)]
+    pub(super) placement: BTreeMap<String, String>,
+}
+
+impl SyncPlan {
+    /// Creates the plan for a new list.
+    pub(super) fn new(list: String, wanted: Vec<(Cid, BulkLine)>) -> (Self, WantedPins) {
+        let (mut plan, mut lines) = (
+            Self {
+                list,
+                ..Self::default()
+            },
+            WantedPins::new(),
+        );
+        for (number, (cid, mut line)) in wanted.into_iter().enumerate() {
+            if let Some((_, earlier)) = lines.remove(&cid) {
+                plan.repeated += 1;
+                raise_line(&mut line, earlier);
+            }
+            lines.insert(cid, (number, line));
+        }
+        (plan, lines)
+    }
+
+    pub(super) fn id(&self) -> ListId {
+        ListId {
+            name: self.list.clone(),
+            file: self.file.clone(),
+        }
+    }
+
+    /// Compares a pin on which the list has no claim. If the list contains its CID, the pin has the options of the operator.
+    pub(super) fn compare(&mut self, pin: Pin, wanted: &mut WantedPins) {
+        let Some(others) = pin.claims.as_ref().filter(|all| !all.has_operator()) else {
+            return self.compare_claim(pin, wanted);
+        };
+        let mut owners = others.owners.iter();
+        if !wanted.contains_key(&pin.cid) {
+            self.other_owners += u64::from(owners.any(|owner| owner.kind != "list"));
+        } else {
+            self.other_lists += u64::from(owners.any(|owner| owner.kind == "list"));
+        }
+    }
+
+    /// Compares the options of one claim. A new claim of the list starts with those of the operator.
+    pub(super) fn compare_claim(&mut self, mut pin: Pin, wanted: &mut WantedPins) {
+        let (id, metadata) = (self.id(), pin.metadata.clone().unwrap_or_default());
+        let has_name = metadata.get(LIST_KEY) == Some(&self.list);
+        if wanted.contains_key(&pin.cid)
+            && metadata.contains_key(LIST_KEY)
+            && !id.replaces(&metadata)
+        {
+            self.other_lists += 1;
+            self.other_files += u64::from(has_name);
+            if !self.has_claims {
+                wanted.remove(&pin.cid);
+            }
+            return;
+        }
+        // The expiry of the operator must not end a line of the list.
+        if self.has_claims && !has_name {
+            pin.expire_at = Default::default();
+        }
+        match wanted.remove(&pin.cid) {
+            None if id.owns(&metadata) => self.remove.push(pin.into()),
+            None if has_name => self.other_files += 1,
+            None => self.other_owners += u64::from(pin.claims.is_some()),
+            // A sharded upload keeps its type.
+            Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
+            Some((_, line)) => match self.changed(&pin, line) {
+                Some(changed) => self.change.push(changed.into()),
+                None => self.unchanged += 1,
+            },
+        }
+    }
+
+    /// Returns the pin with the options of a line, or `None` if the pin has them.
+    fn changed(&self, pin: &Pin, line: BulkLine) -> Option<Pin> {
+        let mut metadata = pin.metadata.clone().unwrap_or_default();
+        metadata.extend(self.placement.clone());
+        let options = PinOptions {
+            replication_factor_min: pin.replication_factor_min,
+            replication_factor_max: pin.replication_factor_max,
+            name: pin.name.clone(),
+            mode: pin.mode,
+            shard_size: pin.shard_size,
+            expire_at: pin.expire_at.timestamp(),
+            metadata,
+            origins: pin.origins.clone().unwrap_or_default(),
+            ..PinOptions::default()
+        };
+        let of_line = (
+            line.replication_factor_min.unwrap_or(0),
+            line.replication_factor_max.unwrap_or(0),
+        );
+        let mut wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
+        adapt_factors(&mut wanted, of_line);
+        let is_same = wanted.name == pin.name
+            && wanted.mode == pin.mode
+            && wanted.replication_factor_min == pin.replication_factor_min
+            && wanted.replication_factor_max == pin.replication_factor_max
+            && wanted.expire_at.whole_seconds() == pin.expire_at.whole_seconds()
+            && wanted.metadata == pin.metadata
+            && wanted.origins.as_deref().unwrap_or_default()
+                == pin.origins.as_deref().unwrap_or_default();
+        (!is_same).then_some(wanted)
+    }
+
+    /// Adds the lines whose CIDs are not pinned, in the order of the file.
+    pub(super) fn add_missing(&mut self, wanted: WantedPins) {
+        let options = PinOptions {
+            metadata: self.placement.clone(),
+            ..PinOptions::default()
+        };
+        let missing = wanted.into_iter().map(|(cid, (number, line))| {
+            let pin = line.into_pin(cid, &options).pin;
+            (number, self.with_list(pin))
+        });
+        let missing: BTreeMap<usize, Pin> = missing.collect();
+        self.add = missing.into_values().map(PlannedPin::from).collect();
+    }
+
+    /// Records the rules of a pin in the file, unless the list decides them.
+    pub(super) fn add_rules(&mut self, pin: &Pin) {
+        let is_own = pin
+            .metadata
+            .as_ref()
+            .is_some_and(|metadata| self.id().replaces(metadata));
+        let is_of_tenants = pin
+            .claims
+            .as_ref()
+            .is_some_and(|all| all.owners.iter().all(|owner| owner.tenant.is_some()));
+        if self.has_claims && !is_own && !is_of_tenants {
+            self.other_rules.insert(pin.cid, rules_of(pin).cloned());
+        }
+    }
+
+    pub(super) fn warn_of_ignored_rules(&self) {
+        for PlannedPin { cid, pin, .. } in self.add.iter().chain(&self.change) {
+            if let (Some(wanted), Some(rules)) = (rules_of(pin), self.other_rules.get(cid))
+                && rules.as_ref() != Some(wanted)
+            {
+                eprintln!(
+                    "warning: {cid} keeps the placement of its earlier pin; change it with `pin set --on`"
+                );
+            }
+        }
+    }
+
+    /// Refuses removals that look like damage of the file.
+    pub(super) fn check_prune(&self, is_empty: bool, unread: &Unread) -> Result<(), CommandError> {
+        let (text, hint) = match self
+            .remove
+            .iter()
+            .find(|pin| unread.mentions(&pin.cid, &pin.name))
+        {
+            Some(pin) => (
+                format!(
+                    "--prune would unpin {} {:?}, which is still in a skipped part of the file",
+                    pin.cid, pin.name
+                ),
+                "give the pin its own row, or delete it from the file",
+            ),
+            None if is_empty && !self.remove.is_empty() => (
+                format!(
+                    "the file contains no pins, and --prune would unpin {}",
+                    format_count(self.remove.len() as u64)
+                ),
+                "check the file, or confirm with --allow-empty",
+            ),
+            None => return Ok(()),
+        };
+        Err(CommandError::local("reading the list", text).with_hint(hint))
+    }
+
+    fn with_list(&self, mut pin: Pin) -> Pin {
+        self.id().write_to(pin.metadata.get_or_insert_default());
+        pin
+    }
+}
+
+/// Gives the last line of a CID the copies and the lifetime that an earlier one needs.
+fn raise_line(line: &mut BulkLine, earlier: BulkLine) {
+    // -1 is the highest factor.
+    let most = |factors: [Option<i32>; 2]| {
+        factors
+            .into_iter()
+            .flatten()
+            .max_by_key(|n| n.cast_unsigned())
+    };
+    let min = most([line.replication_factor_min, earlier.replication_factor_min]);
+    let max = most([line.replication_factor_max, earlier.replication_factor_max]);
+    (line.replication_factor_min, line.replication_factor_max) = (min, max.and(most([min, max])));
+    let ends = [line.expire_at, earlier.expire_at].map(|at| at?.timestamp());
+    if ends != [None, None] {
+        line.expire_at = ends
+            .map(|end| end.unwrap_or(NEVER))
+            .into_iter()
+            .max()
+            .map(Into::into);
+    }
+    if line.mode == Some(PinMode::Direct) {
+        line.mode = earlier.mode;
+    }
+    for (key, value) in earlier.metadata.into_iter().flatten() {
+        line.metadata
+            .get_or_insert_default()
+            .entry(key)
+            .or_insert(value);
+    }
+}
+
+/// Adapts the replication factors of a line to its rules as the cluster does, so that the next run
+/// finds no difference. `of_line` contains 0 for a factor that the line lacks.
+pub(in crate::cmd) fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
+    let current = (pin.replication_factor_min, pin.replication_factor_max);
+    // The cluster reports invalid rules with the number of their line.
+    if let Some(Ok(options)) = pin.metadata.as_ref().map(PlacementOptions::parse)
+        && !options.rules.is_empty()
+        && let Ok(adapted) = options.factors(of_line, current)
+    {
+        (pin.replication_factor_min, pin.replication_factor_max) = adapted;
+    }
+}
+
+/// Lines of a list with their positions.
+pub(super) type WantedPins = HashMap<Cid, (usize, BulkLine)>;
