@@ -201,14 +201,15 @@ impl SyncPlan {
             .as_ref()
             .is_some_and(|all| all.owners.iter().all(|owner| owner.tenant.is_some()));
         if self.has_claims && !is_own && !is_of_tenants {
-            self.other_rules.insert(pin.cid, rules_of(pin).cloned());
+            self.other_rules
+                .insert(pin.cid, rules_of(pin).map(str::to_owned));
         }
     }
 
     pub(super) fn warn_of_ignored_rules(&self) {
         for PlannedPin { cid, pin, .. } in self.add.iter().chain(&self.change) {
             if let (Some(wanted), Some(rules)) = (rules_of(pin), self.other_rules.get(cid))
-                && rules.as_ref() != Some(wanted)
+                && rules.as_deref() != Some(wanted)
             {
                 eprintln!(
                     "warning: {cid} keeps the placement of its earlier pin; change it with `pin set --on`"
