@@ -184,7 +184,9 @@ fn replaced_entry_goes_to_trash() {
         for peer in others {
             cluster.peers[peer].spawn(&[]);
         }
-        cluster.peers[others[0]].wait_ready().await;
+        for peer in others {
+            cluster.peers[peer].wait_ready().await;
+        }
         until_writable(&cluster.peers[others[0]]).await;
         cluster.restart(leader).await;
 

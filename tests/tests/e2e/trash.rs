@@ -69,6 +69,7 @@ fn printed_command_restores_pins_with_all_options() {
         cluster.peers[1].kill();
         cluster.restart(1).await;
         let peer = &cluster.peers[1];
+        peer.wait_for_ctl(&["trash", "ls"], &plain).await;
         assert_prints(
             peer,
             0,
