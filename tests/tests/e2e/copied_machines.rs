@@ -279,6 +279,10 @@ fn clone_stops_when_frozen_original_continues() {
         .await;
         clone.wait_ready().await;
         until_writable(&clone).await;
+        // An upload needs metrics, which can reach the clone later than the log does.
+        clone
+            .wait_for_ctl(&["health", "metrics", "freespace"], &crate::id(&cluster, 0))
+            .await;
         let cid = add(&clone, "local=true&replication=1", b"only on the clone").await;
         signal(&cluster.peers[2], "-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
