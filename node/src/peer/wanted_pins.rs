@@ -48,12 +48,14 @@ impl WantedPins for AllocatedPins {
             .endangered_pins()
             .map_ok(|pin| root_and_depth(&pin.spec));
         let allocated = self.read(allocated_pins).await?;
-        let dropped = self.consensus.dropped_pins().list().await.into_iter();
-        let without_row = dropped
-            .filter(|pin| !pin.is_salvaged)
-            .map(|pin| Ok(root_and_depth(&pin.spec)));
+        // The other streams read later, so they contain a pin that is restored meanwhile.
+        let interrupted = self
+            .cluster
+            .interrupted_pins()
+            .await
+            .map_err(IpfsError::rejected)?;
         Ok(allocated
-            .chain(stream::iter(without_row))
+            .chain(stream::iter(interrupted).map(|spec| Ok(root_and_depth(&spec))))
             .chain(endangered.map_err(IpfsError::rejected))
             .boxed())
     }

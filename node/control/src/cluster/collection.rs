@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{status::PinTypeFilter, tally::Tally},
     id::PeerId,
-    pin::{Holders, Pin, PinPhase},
+    pin::{Holders, Pin, PinPhase, PinSpec},
     rpc::Confirmation,
     time::Timestamp,
 };
@@ -28,6 +28,10 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub struct LateCluster(Arc<OnceLock<Weak<Inner>>>);
 
+fn not_ready() -> ClusterError {
+    ClusterError::unavailable("the peer is not ready")
+}
+
 impl LateCluster {
     pub fn attach(&self, cluster: &Cluster) {
         let _ = self.0.set(Arc::downgrade(&cluster.0));
@@ -43,12 +47,17 @@ impl LateCluster {
         self.get()?.monitor().earliest_time()
     }
 
+    /// Returns the pins of interrupted writes that the operator has not dealt with.
+    pub async fn interrupted_pins(&self) -> Result<Vec<PinSpec>, ClusterError> {
+        self.get().ok_or_else(not_ready)?.interrupted_pins().await
+    }
+
     /// Returns the pins that need the blocks on this node, because they lack copies elsewhere.
     #[must_use]
     pub fn endangered_pins(&self) -> ItemStream<Pin> {
         match self.get() {
             Some(cluster) => cluster.endangered_pins(),
-            None => stream::iter([Err(ClusterError::unavailable("the peer is not ready"))]).boxed(),
+            None => stream::iter([Err(not_ready())]).boxed(),
         }
     }
 }

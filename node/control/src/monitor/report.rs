@@ -30,12 +30,15 @@ pub(crate) struct PeerReport {
     pub(crate) settings: Option<BTreeMap<String, String>>,
 }
 
-/// Problem that only the affected member can detect. Its step needs no quorum.
+/// Problem that only the affected member can detect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnProblem {
     pub(crate) severity: Severity,
     pub(crate) message: String,
     pub(crate) hint: String,
+    /// Whether the hint names a write.
+    #[serde(default)]
+    pub(crate) needs_quorum: bool,
 }
 
 impl OwnProblem {
@@ -45,6 +48,7 @@ impl OwnProblem {
             severity,
             message,
             hint: hint.into(),
+            needs_quorum: false,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! One command removes many pins. Clusters with an older member need a command for each pin.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
@@ -23,7 +23,7 @@ use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::monitor::CLOCK_OFFSET_MAX_MS;
+use crate::{cluster::trash::salvage::open_rows, monitor::CLOCK_OFFSET_MAX_MS};
 
 /// Maximum interval between two searches for expired pins.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -116,19 +116,25 @@ impl Leader {
             let mut scan = Scan::oldest_first(tenant.as_deref());
             // The oldest row is rarely due.
             for limit in [1].into_iter().chain([ROWS_PER_COMMAND; TRASH_PAGES_MAX]) {
-                let (rows, is_overfull);
+                let (rows, open, is_overfull);
                 let owner = tenant.clone();
                 let read = move |state: &dyn StateRead| {
+                    let rows = scan.page(state, limit)?;
+                    let open =
+                        BTreeSet::from_iter(open_rows(state, &rows)?.iter().map(|row| row.id));
                     Ok((
-                        scan.page(state, limit)?,
+                        rows,
+                        open,
                         trash::is_overfull(state, owner.as_deref())?,
                         scan,
                     ))
                 };
-                (rows, is_overfull, scan) = self.read_state(read).await?;
+                (rows, open, is_overfull, scan) = self.read_state(read).await?;
                 let ids = Vec::from_iter(
                     rows.iter()
-                        .filter(|row| row.remover.at.plus_ms(KEPT_MS) <= now)
+                        .filter(|row| {
+                            row.remover.at.plus_ms(KEPT_MS) <= now && !open.contains(&row.id)
+                        })
                         .map(|row| row.id),
                 );
                 if is_overfull || !ids.is_empty() {
@@ -138,8 +144,11 @@ impl Leader {
                         Disposal::Expired,
                     )))
                     .await?;
-                } else if rows.last().is_none_or(|row| row.remover.at <= now) {
-                    // Only a row with the time of a wrong clock can precede expired ones.
+                } else if rows
+                    .last()
+                    .is_none_or(|row| row.remover.at <= now && !open.contains(&row.id))
+                {
+                    // Only open rows and those with the time of a wrong clock can precede expired ones.
                     break;
                 }
             }

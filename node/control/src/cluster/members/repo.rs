@@ -41,25 +41,37 @@ impl Cluster {
         Ok(all)
     }
 
+    /// Describes content that the IPFS node has without a pin and must keep, with the next step.
+    async fn needed_content(&self) -> Result<Option<String>, ClusterError> {
+        for spec in self.interrupted_pins().await? {
+            if !self.0.ipfs.lacks_block(spec.cid).await {
+                return Ok(Some(format!(
+                    "{}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`",
+                    spec.cid
+                )));
+            }
+        }
+        // A pin that no peer has ever completed would prevent collections for good.
+        let mut once_whole = self
+            .endangered_pins()
+            .try_filter(|pin| std::future::ready(!pin.spec.needs_size()));
+        let cid = once_whole.try_next().await?.map(|pin| pin.spec.cid);
+        Ok(cid.map(|cid| {
+            format!("{cid}, which lacks copies elsewhere; wait for these copies, or unpin it")
+        }))
+    }
+
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
         // The embedded node spares such blocks itself.
-        if !self.0.ipfs.has_member_source() {
-            self.wait_for_latest_writes().await?;
-            // A pin that no peer has ever completed would prevent collections for good.
-            let mut once_whole = self
-                .endangered_pins()
-                .try_filter(|pin| std::future::ready(!pin.spec.needs_size()));
-            if let Some(pin) = once_whole.try_next().await? {
-                // A node that does not respond lacks no block.
-                self.0.ipfs.repo_stat().await?;
-
-                return Err(ClusterError::invalid(format!(
-                    "refused to collect garbage: the IPFS node has blocks of {}, which lacks copies \
-                     elsewhere; wait for these copies, or unpin it",
-                    pin.spec.cid
-                )));
-            }
+        if !self.0.ipfs.has_member_source()
+            && let Some(content) = self.needed_content().await?
+        {
+            // A node that does not respond lacks no block.
+            self.0.ipfs.repo_stat().await?;
+            return Err(ClusterError::invalid(format!(
+                "refused to collect garbage: the IPFS node has blocks of {content}"
+            )));
         }
         let mut collected = self.0.ipfs.repo_gc().await?;
         let mut own = RepoGcPeer {

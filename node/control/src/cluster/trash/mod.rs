@@ -1,7 +1,7 @@
 //! Lists and empties the trash. All operations read it page by page.
 
 mod restore;
-mod salvage;
+pub(super) mod salvage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

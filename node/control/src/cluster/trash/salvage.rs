@@ -5,15 +5,21 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_consensus::dropped::DroppedPin;
 use ipfs_cluster_protocol::{
-    api::overview::{ProblemCode, Severity},
+    api::{
+        overview::{ProblemCode, Severity},
+        trash::TrashSelection,
+    },
     claim::ClaimCommand,
     command::LEVEL_SALVAGE,
+    pin::PinSpec,
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, trash::Scan},
-    trash::{ROWS_PER_COMMAND, Removal},
+    time::Timestamp,
+    trash::{ROWS_PER_COMMAND, Removal, TrashRow},
 };
 use tokio::time::{Instant, sleep};
 
+use super::Rows;
 use crate::{
     cluster::{Cluster, ClusterError},
     monitor::OwnProblem,
@@ -30,10 +36,21 @@ enum Fate {
     Absent,
 }
 
-fn fate(state: &dyn StateRead, dropped: &DroppedPin) -> Result<Fate, StoreError> {
-    let DroppedPin {
-        spec, written_at, ..
-    } = dropped;
+/// Returns the rows of interrupted writes that no client has settled. They do not expire.
+pub(in crate::cluster) fn open_rows(
+    state: &dyn StateRead,
+    rows: &[TrashRow],
+) -> Result<Vec<TrashRow>, StoreError> {
+    let mut open = Vec::new();
+    for row in rows.iter().filter(|row| row.reason == Removal::Interrupted) {
+        if let Fate::InTrash = fate(state, &row.claim.spec, row.remover.at)? {
+            open.push(row.clone());
+        }
+    }
+    Ok(open)
+}
+
+fn fate(state: &dyn StateRead, spec: &PinSpec, written_at: Timestamp) -> Result<Fate, StoreError> {
     let pin = query::pin_by_cid(state, &spec.cid)?;
     let lasts = |end| spec.expire_at.is_some_and(|wanted| wanted <= end);
     if pin
@@ -42,18 +59,16 @@ fn fate(state: &dyn StateRead, dropped: &DroppedPin) -> Result<Fate, StoreError>
         return Ok(Fate::Settled);
     }
     let rows = Scan::of_all_owners(&spec.cid).page(state, ROWS_PER_COMMAND)?;
-    Ok(
-        if rows.iter().any(|row| row.reason == Removal::Interrupted) {
-            Fate::InTrash
-        } else if rows
-            .iter()
-            .any(|row| row.reason != Removal::Expiry && row.remover.at > *written_at)
-        {
-            Fate::Settled
-        } else {
-            Fate::Absent
-        },
-    )
+    let is_later_removal = |row: &TrashRow| {
+        !matches!(row.reason, Removal::Expiry | Removal::Interrupted) && row.remover.at > written_at
+    };
+    Ok(if rows.iter().any(is_later_removal) {
+        Fate::Settled
+    } else if rows.iter().any(|row| row.reason == Removal::Interrupted) {
+        Fate::InTrash
+    } else {
+        Fate::Absent
+    })
 }
 
 impl Cluster {
@@ -68,6 +83,21 @@ impl Cluster {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Returns the interrupted pins. Nobody has removed them, so no collection may.
+    pub(in crate::cluster) async fn interrupted_pins(&self) -> Result<Vec<PinSpec>, ClusterError> {
+        let dropped = self.0.consensus.dropped_pins().list().await.into_iter();
+        let mut specs = Vec::from_iter(dropped.filter(|pin| !pin.is_salvaged).map(|pin| pin.spec));
+        self.wait_for_latest_writes().await?;
+        let mut rows = Rows::new(None, TrashSelection::default());
+        while let Some(page) = rows.next(self).await? {
+            let open = self
+                .read_state(move |state| open_rows(state, &page))
+                .await?;
+            specs.extend(open.into_iter().map(|row| row.claim.spec));
+        }
+        Ok(specs)
     }
 
     /// Returns the pins that need a decision of the operator.
@@ -87,7 +117,7 @@ impl Cluster {
 
     async fn salvage(&self, pin: DroppedPin) -> Result<Option<DroppedPin>, ClusterError> {
         let (fate, pin) = self
-            .read_state(move |state| Ok((fate(state, &pin)?, pin)))
+            .read_state(move |state| Ok((fate(state, &pin.spec, pin.written_at)?, pin)))
             .await?;
         let is_denied = self.0.ipfs.denylist().check_cid(&pin.spec.cid).is_err();
         match fate {
@@ -120,14 +150,16 @@ fn problem(pins: &[DroppedPin]) -> Option<OwnProblem> {
         more => format!(" and {more} more"),
     };
     let step = match pins.iter().all(|pin| pin.is_salvaged) {
-        true => "restore these pins within 7 days: ipfs-cluster-ctl trash ls --reason interrupted",
+        true => {
+            "give these pins up with `trash empty --reason interrupted`, or keep them: ipfs-cluster-ctl trash restore --reason interrupted"
+        }
         false => "upgrade all peers, and then restore these pins from the trash",
     };
-    Some(OwnProblem::new(
-        Severity::Info,
-        format!("a change of the leader has interrupted the pin of {first}{more}"),
-        format!(
-            "if a machine has returned to a snapshot, clients may have seen a success, so {step}"
-        ),
-    ))
+    let message = format!(
+        "a change of the leader has interrupted the pin of {first}{more}; if a machine has returned to a snapshot, clients may have seen a success"
+    );
+    Some(OwnProblem {
+        needs_quorum: true,
+        ..OwnProblem::new(Severity::Warning, message, step)
+    })
 }

@@ -30,7 +30,7 @@ pub(super) struct Outbox {
 fn needs_person(problem: &Problem) -> bool {
     match problem.code {
         ProblemCode::Notifications => false,
-        ProblemCode::DamageRepaired | ProblemCode::WritesInterrupted => true,
+        ProblemCode::DamageRepaired => true,
         _ => problem.severity > Severity::Info,
     }
 }
