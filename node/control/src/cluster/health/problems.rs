@@ -66,6 +66,18 @@ pub(super) struct Situation {
     pub(super) reported: Vec<(ProblemCode, Finding)>,
 }
 
+impl Situation {
+    /// Returns whether members may store pins that this peer does not know.
+    fn has_two_histories(&self) -> bool {
+        self.members.iter().any(|member| {
+            member
+                .report
+                .problems
+                .contains_key(&ProblemCode::HistoryDiffers)
+        })
+    }
+}
+
 /// State of a member.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MemberSituation {
@@ -310,7 +322,10 @@ impl Detector<'_> {
         if situation.has_quorum || situation.fenced.is_some() {
             return;
         }
-        let cause = Finding::quorum_lost(&situation.voters);
+        let mut cause = Finding::quorum_lost(&situation.voters);
+        if situation.has_two_histories() {
+            cause.hint = "follow the steps for the peers with other pins".into();
+        }
         self.add_general(ProblemCode::QuorumLost, Severity::Critical, cause);
     }
 
@@ -389,13 +404,13 @@ impl Detector<'_> {
         let down = format!("{name} has been down for {down}");
         let counts = situation.counts.as_ref();
         let pins = counts.and_then(|counts| counts.members.get(peer?));
-        let has_last_copy = pins.is_some_and(|pins| pins.unavailable > 0);
+        let has_last_copy =
+            situation.has_two_histories() || pins.is_some_and(|pins| pins.unavailable > 0);
         let pins = pins.map(|pins| pins.allocated);
         let mut reports = situation.repair.iter().flat_map(|repair| &repair.peers);
         let report = reports.find(|report| Some(&report.peer) == peer);
         let start_or = |write: String| Step::either(format!("start {name}"), write);
         let remove = match has_last_copy {
-            // The cluster refuses the removal.
             true => format!("start {name}: it may have the last copy of pins").into(),
             false => start_or(format!(
                 "remove it if it is lost for good: ipfs-cluster-ctl peers rm {name}"

@@ -434,3 +434,20 @@ fn start_of_a_problem_is_kept_until_it_ends() {
     assert!(log.update(&situation, &events).is_empty());
     assert!(log.0.is_empty());
 }
+
+#[test]
+fn two_histories_have_one_procedure() {
+    for has_quorum in [true, false] {
+        let found = problems(|s| {
+            add_problem(ProblemCode::HistoryDiffers, s);
+            (s.members[2].is_up, s.voters[2].1, s.has_quorum) = (false, false, has_quorum);
+            s.counts = Some(Arc::default());
+        })
+        .join("\n");
+        assert!(found.contains("it may have the last copy"), "{found}");
+        assert!(
+            !found.contains("peers rm") && !found.contains("raft recover"),
+            "{found}"
+        );
+    }
+}
