@@ -193,9 +193,8 @@ fn replaced_entry_goes_to_trash() {
         let peer = &cluster.peers[others[0]];
         until_problem(peer, "writes_interrupted").await;
         peer.wait_for_ctl(&["trash", "ls"], "| last |").await;
-        assert!(peer.ctl(&["overview"]).starts_with("Status: WARNING"));
-        let collected = http::ok(peer.request("POST", "/ipfs/gc").await).unwrap();
-        assert!(!collected.text().contains(&cid));
+        assert!(peer.ctl(&["overview"]).1.starts_with("Status: WARNING"));
+        assert_eq!(cluster.peers[leader].ctl(&["ipfs", "gc", "--local"]).0, 0);
         peer.ctl(&["trash", "restore", "--reason", "interrupted"]);
         cluster.wait_for_status(leader, &cid, "pinned", 3).await;
         peer.wait_for_ctl(&["overview"], "no problems").await;

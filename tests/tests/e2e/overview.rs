@@ -120,3 +120,20 @@ fn content_without_copy_is_a_problem() {
         assert!(out.contains("1 pin has no copy yet"), "{out}");
     });
 }
+
+#[test]
+fn restore_without_content_is_never_ok() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["overview"], "no problems").await;
+        let (backup, cid) = (peer.dir.join("pins.json"), ipfs_cluster_tests::random_cid());
+        std::fs::write(
+            &backup,
+            format!(r#"{{"cid":"{cid}","timestamp":"2020-01-01T00:00:00Z"}}"#),
+        )
+        .unwrap();
+        crate::owners::run(peer, 0, &format!("restore {}", backup.display()));
+        crate::owners::run(peer, 4, "overview --check");
+    });
+}

@@ -102,6 +102,8 @@ struct Index {
     blocks: BTreeMap<u64, Block>,
     /// Pins with fewer copies than their maximum, by their number of copies.
     below_maximum: BTreeMap<u32, RoaringTreemap>,
+    /// Pins from a backup or the trash. Their content is expected, but nobody has sent it.
+    restored: RoaringTreemap,
     /// Sum of all blocks, as soon as each of them was counted.
     counts: Option<Arc<ReplicaCounts>>,
 }
@@ -171,6 +173,41 @@ impl ReplicaIndex {
     /// Returns the pins without a reported copy whose content the cluster has received before.
     pub(crate) fn unconfirmed_pins(&self) -> RoaringTreemap {
         self.collect(|block| Some(block.count.as_ref()?.1.unconfirmed.clone()))
+    }
+
+    /// Returns the restored pins for which the holders have reported neither a copy nor a failure.
+    pub(crate) fn unconfirmed_restores(&self) -> RoaringTreemap {
+        let restored = self.0.lock().restored.clone();
+        if restored.is_empty() {
+            return restored;
+        }
+        restored
+            & self.collect(|block| {
+                block
+                    .count
+                    .as_ref()
+                    .map(|(_, count)| &count.without_copy - &count.failing)
+            })
+    }
+
+    /// Finds the restored ones among changed pins. The index has all other pins up to the log time `known`.
+    pub(crate) fn mark_restored(&self, pins: &[(PinSeq, Option<Replicas>)], known: Timestamp) {
+        let Index {
+            blocks, restored, ..
+        } = &mut *self.0.lock();
+        for (seq, pin) in pins {
+            let (segment, low) = seq.segment_and_offset();
+            let has_pin = |block: &Block| block.by_minimum.values().any(|pins| pins.contains(low));
+            match pin {
+                Some(pin)
+                    if pin.submitted_at < known && !blocks.get(&segment).is_some_and(has_pin) =>
+                {
+                    _ = restored.insert(seq.0)
+                }
+                Some(_) => {}
+                None => _ = restored.remove(seq.0),
+            }
+        }
     }
 
     /// Returns whether a pin had a replica, and had none at the last count.

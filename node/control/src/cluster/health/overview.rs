@@ -351,6 +351,7 @@ impl Cluster {
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let counts = self.0.replicas.counts();
         let without_copy = self.0.replicas.unconfirmed_pins();
+        let restored = self.0.replicas.unconfirmed_restores();
         let lost = self.first_lost_pins().await;
 
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
@@ -382,7 +383,7 @@ impl Cluster {
             pins: stored.pins,
             has_lost_shard: lost.iter().any(|spec| spec.pin_type != PinType::Data),
             lost_pins: lost.into_iter().map(|spec| (spec.name, spec.cid)).collect(),
-            unconfirmed_pins: observer.unconfirmed.update(without_copy, started),
+            unconfirmed_pins: (restored | observer.unconfirmed.update(without_copy, started)).len(),
             pin_error: self.last_pin_error(),
             counts,
             repair,

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     limits::{PAGE_MAX, RECORDED_COPIES_MAX},
     placement::Availability,
     state::{Member, StateHeader, StateRead, query},
+    time::Timestamp,
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberWatch};
 use tokio::{
@@ -139,11 +140,11 @@ impl ReplicaCounter {
         let started = Instant::now();
         let changes = self.state.changes().subscribe();
         let mut processed = Rev(0);
-        let mut has_tables = false;
+        let (mut has_tables, mut known) = (false, Timestamp(0));
         loop {
             if let Some(changed) = changes.next(processed).now_or_never() {
                 processed = changed.up_to;
-                if let Err(e) = self.update_replica_index(&changed).await {
+                if let Err(e) = self.update_replica_index(&changed, &mut known).await {
                     tracing::warn!(error = %e, "failed to read state for replica index");
                     // Outdated counts would hide a loss.
                     self.index.clear();
@@ -180,8 +181,13 @@ impl ReplicaCounter {
                 .read(|tables| live.iter().all(|peer| tables.as_of(peer) > Rev(0)))
     }
 
-    async fn update_replica_index(&self, changed: &ChangeSet) -> Result<(), ClusterError> {
-        let index = &self.index;
+    /// `known` is a log time up to which the index has all pins.
+    async fn update_replica_index(
+        &self,
+        changed: &ChangeSet,
+        known: &mut Timestamp,
+    ) -> Result<(), ClusterError> {
+        let (index, header) = (&self.index, self.state.read(StateHeader::load).await?);
 
         if changed.everything {
             index.clear();
@@ -202,7 +208,12 @@ impl ReplicaCounter {
                 pins.map(|seq| Ok((seq, query::replicas(state, seq)?)))
                     .collect::<Result<Vec<_>, _>>()
             };
-            index.record(&self.state.read(read).await?);
+            let pins = self.state.read(read).await?;
+            index.mark_restored(&pins, *known);
+            index.record(&pins);
+        }
+        if header.rev <= changed.up_to {
+            *known = header.log_time;
         }
         Ok(())
     }

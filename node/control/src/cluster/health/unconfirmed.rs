@@ -19,15 +19,15 @@ pub(super) struct UnconfirmedPins {
 }
 
 impl UnconfirmedPins {
-    /// Takes the pins that have no copy now. Returns the number of the overdue ones.
-    pub(super) fn update(&mut self, current: RoaringTreemap, now: Instant) -> u64 {
+    /// Takes the pins that have no copy now. Returns the overdue ones.
+    pub(super) fn update(&mut self, current: RoaringTreemap, now: Instant) -> &RoaringTreemap {
         self.sampled &= &current;
         self.overdue &= &current;
         if self.sampled.is_empty() || self.sampled_at.is_none_or(|at| now >= at + REPORT_TIMEOUT) {
             self.overdue = std::mem::replace(&mut self.sampled, current);
             self.sampled_at = Some(now);
         }
-        self.overdue.len()
+        &self.overdue
     }
 }
 
@@ -47,7 +47,8 @@ mod tests {
             (60, [7, 8], 0),
         ] {
             assert_eq!(
-                pins.update(current.into(), start + Duration::from_secs(second)),
+                pins.update(current.into(), start + Duration::from_secs(second))
+                    .len(),
                 overdue,
                 "{second}"
             );
