@@ -64,7 +64,7 @@ pub(super) fn print_replaced(
 }
 
 impl CommandContext {
-    /// Returns the operator's pin that a new one replaces. Ignores the errors of the peer, because
+    /// Returns the operator's pin that a new one replaces, or else that of other owners. Ignores the errors of the peer, because
     /// the write reports them.
     pub(super) async fn former_pin(&self, link: &ContentLink) -> Result<Option<Pin>, Error> {
         let cid = match link {
@@ -74,7 +74,13 @@ impl CommandContext {
                 _ => return Ok(None),
             },
         };
-        match self.operator_pin(cid).await {
+        let former = async {
+            let pin = self.client.allocation(cid).await?;
+            Ok(Some(
+                self.with_own_options(pin.clone()).await?.unwrap_or(pin),
+            ))
+        };
+        match former.await {
             Err(Error::Api { .. }) => Ok(None),
             result => result,
         }
@@ -88,9 +94,11 @@ impl CommandContext {
         keeps_rules: bool,
     ) -> Result<(), Error> {
         let own = self.with_own_options(pin).await?;
-        if let Some(replaced) =
-            own.and_then(|own| ReplacedPin::new(&spec_of(former)?, &spec_of(&own)?, keeps_rules))
-        {
+        let compare = |own: Pin| match former.claims.as_ref().is_none_or(|all| all.has_operator()) {
+            true => ReplacedPin::new(&spec_of(former)?, &spec_of(&own)?, keeps_rules),
+            false => ReplacedPin::of_first_claim(rules_of(former)?, &spec_of(&own)?),
+        };
+        if let Some(replaced) = own.and_then(compare) {
             print_replaced(&replaced, false);
         }
         Ok(())

@@ -135,6 +135,26 @@ impl SyncReport {
         self.kept_count = sent.kept;
     }
 
+    fn weaker_text(&self) -> String {
+        let describe = |pin: &PlannedPin| {
+            Some(format!(
+                "warning: {} gets {}\n",
+                pin.cid,
+                printable(pin.weaker.as_ref()?)
+            ))
+        };
+        let mut lines = self.plan.change.iter().filter_map(describe);
+        let mut text = String::from_iter(lines.by_ref().take(PRINTED_CHANGES_MAX));
+        if let more @ 1.. = lines.count() {
+            let _ = writeln!(
+                text,
+                "warning: {} more get weaker options",
+                format_count(more as u64)
+            );
+        }
+        text
+    }
+
     /// Returns the lines for the pins that stay after a prune.
     fn kept_text(&self) -> String {
         let mut text = String::new();
@@ -197,6 +217,7 @@ impl Text for SyncReport {
                 let _ = writeln!(text, "{sign} {} more", format_count(more as u64));
             }
         }
+        text.push_str(&self.weaker_text());
         text.push_str(&self.kept_text());
         let verb = if self.prune {
             "to remove"
@@ -211,7 +232,7 @@ impl Text for SyncReport {
         if plan.repeated > 0 {
             let _ = writeln!(
                 text,
-                "lines that repeat a CID: {}; the last name and the strongest options count",
+                "lines that repeat a CID: {}; the last name counts",
                 format_count(plan.repeated)
             );
         }
@@ -254,7 +275,7 @@ impl CommandContext {
             columns: args.columns,
         };
         let (lines, unread) = self.read_pins(source.into()).await?;
-        let (mut plan, mut wanted) = SyncPlan::new(list, lines);
+        let (mut plan, mut wanted) = SyncPlan::new(list, lines)?;
         plan.placement = placement;
         plan.file = file.map(|path| path.to_string_lossy().into_owned());
         let is_empty = wanted.is_empty();
@@ -468,7 +489,7 @@ mod tests {
             )
         };
         let lines = lines.iter().map(line).collect();
-        let (mut plan, mut wanted) = SyncPlan::new("a".to_owned(), lines);
+        let (mut plan, mut wanted) = SyncPlan::new("a".to_owned(), lines).unwrap();
         for pin in pins {
             plan.compare(pin, &mut wanted);
         }
@@ -504,26 +525,37 @@ mod tests {
     }
 
     #[test]
-    fn repeated_line_weakens_nothing() {
-        let lines = [
-            (
-                0,
-                r#","replication_factor_min":3,"replication_factor_max":3"#,
-            ),
-            (
-                0,
-                r#","replication_factor_min":1,"expire_at":"2040-01-01T00:00:00Z""#,
-            ),
-        ];
-        let (plan, _) = plan(&lines, Vec::new());
-        let pin = &plan.add[0].pin;
-        assert_eq!(
-            (
-                plan.repeated,
-                pin.replication_factor_min,
-                pin.expire_at.timestamp()
-            ),
-            (1, 3, None)
+    fn contradicting_lines_are_refused() {
+        for options in [
+            json!({"replication_factor_min": 1}),
+            json!({"expire_at": "2040-01-01T00:00:00Z"}),
+            json!({"mode": "direct"}),
+            json!({"metadata": {"placement-on": "region=eu"}}),
+        ] {
+            let line = |mut keys: serde_json::Value| {
+                keys["cid"] = CIDS[0].into();
+                (
+                    CIDS[0].parse().unwrap(),
+                    serde_json::from_value(keys).unwrap(),
+                )
+            };
+            let plan =
+                |first| SyncPlan::new("a".to_owned(), vec![line(first), line(options.clone())]);
+            assert!(plan(json!({})).is_err(), "{options}");
+            assert_eq!(plan(options.clone()).unwrap().0.repeated, 1);
+        }
+    }
+
+    #[test]
+    fn plan_names_weaker_options() {
+        let (plan, _) = plan(
+            &[(0, r#","replication_factor_min":1"#)],
+            vec![existing(0, "", "a")],
+        );
+        let text = SyncReport::new(plan, false).text();
+        assert!(
+            text.contains("gets fewer copies (1--3 instead of 2--3)"),
+            "{text}"
         );
     }
 

@@ -85,6 +85,17 @@ pub struct ReplacedPin {
 }
 
 impl ReplacedPin {
+    /// Reports that the first claim of the operator has displaced the rules of other owners.
+    #[must_use]
+    pub fn of_first_claim(old_rules: &str, new: &PinSpec) -> Option<Self> {
+        let weaker = vec![other_rules(old_rules, new)?];
+        Some(Self {
+            cid: new.cid,
+            weaker,
+            kept_rules: None,
+        })
+    }
+
     /// Compares the options of a pin. Returns `None` if there is nothing to tell.
     #[must_use]
     pub fn new(old: &PinSpec, new: &PinSpec, keeps_rules: bool) -> Option<Self> {
@@ -159,14 +170,16 @@ pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
     if new.pin_type == PinType::Data && !new.mode.covers(old.mode) {
         found.push(format!("the mode {}", PinMode::Direct));
     }
-    match (rules(new), rules(old)) {
-        (None, Some(old)) => found.push(format!("no rules instead of {old}")),
-        (Some(new), Some(old)) if new != old => {
-            found.push(format!("the rules {new} instead of {old}"))
-        }
-        _ => {}
-    }
+    found.extend(rules(old).and_then(|old| other_rules(old, new)));
     found
+}
+
+fn other_rules(old: &str, new: &PinSpec) -> Option<String> {
+    match rules(new) {
+        _ if old.is_empty() => None,
+        None => Some(format!("no rules instead of {old}")),
+        Some(new) => (new != old).then(|| format!("the rules {new} instead of {old}")),
+    }
 }
 
 /// Formats replication factors as in the list of pins.

@@ -264,3 +264,27 @@ fn listed_pin_keeps_its_options() {
         assert!(sync("on", "group=default:1").contains("keeps the placement"));
     });
 }
+
+#[test]
+fn displaced_rules_of_a_list_are_named() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let [a, b, c] = [(); 3].map(|()| ipfs_cluster_tests::random_cid());
+        let list = peer.dir.join("list.txt");
+        std::fs::write(&list, format!("{a}\n{b}\n{c}\n")).unwrap();
+        run(
+            peer,
+            0,
+            &format!("pin sync --yes --on group=default {}", list.display()),
+        );
+        for cids in [format!("{a}"), format!("{b} {c}")] {
+            assert_prints(
+                peer,
+                0,
+                &format!("pin add --no-status --on= {cids}"),
+                &["no rules instead of group=default"],
+            );
+        }
+    });
+}

@@ -115,7 +115,7 @@ impl PinOption {
             Self::Expiry => {
                 let time = parse_time(text).or_else(|| time_after(text));
                 let time = time.ok_or_else(|| {
-                    invalid("use a date such as 2030-12-31, or a duration such as 90d")
+                    invalid("use a date such as 2030-12-31, or a duration such as 90d or 30min")
                 })?;
                 let time = Value::from(time.to_string());
                 let other = keys.insert("expire_at".to_owned(), time.clone());
@@ -157,10 +157,10 @@ fn parse_whole(text: &str) -> Option<i32> {
 
 fn time_after(duration: &str) -> Option<Time> {
     // People also write months like this.
-    if duration.ends_with('M') {
+    if duration.ends_with(['M', 'm']) && !duration.contains('h') {
         return None;
     }
-    let units = [(" ", ""), ("days", "d"), ("day", "d")].iter();
+    let units = [(" ", ""), ("days", "d"), ("day", "d"), ("min", "m")].iter();
     let duration = units.fold(duration.to_lowercase(), |text, (from, to)| {
         text.replace(from, to)
     });
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn invalid_option_fails_its_row() {
-        for fields in ["two,,", ",,6M", ",01/02/2030,", ",2030-01-01,90d"] {
+        for fields in ["two,,", ",,6M", ",,6m", ",01/02/2030,", ",2030-01-01,90d"] {
             let file = format!("cid,copies,expires,expire-in\n{A},{fields}\n{A},,never,90 days");
             let found = read_with(file.as_bytes(), None).unwrap();
             assert!(found[0].starts_with("2 error"), "{found:?}");

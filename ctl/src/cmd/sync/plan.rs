@@ -4,19 +4,22 @@ use std::collections::{BTreeMap, HashMap};
 
 use ipfs_cluster_protocol::{
     api::{
-        bulk::{BulkLine, NEVER},
+        bulk::BulkLine,
         pin::{Pin, PinOptions},
     },
     id::Cid,
     list::{LIST_KEY, ListId},
-    pin::{PinMode, PinType},
-    placement::PlacementOptions,
+    pin::PinType,
+    placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     units::format_count,
 };
 use serde::Serialize;
 
 use crate::{
-    cmd::{claims::rules_of, list::Unread},
+    cmd::{
+        claims::{rules_of, weaker_options},
+        list::Unread,
+    },
     exit::CommandError,
 };
 
@@ -25,6 +28,9 @@ use crate::{
 pub(super) struct PlannedPin {
     pub(super) cid: Cid,
     pub(super) name: String,
+    /// Options that get weaker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) weaker: Option<String>,
     /// Line of the request.
     #[serde(skip)]
     pub(super) pin: Box<Pin>,
@@ -35,6 +41,7 @@ impl From<Pin> for PlannedPin {
         Self {
             cid: pin.cid,
             name: pin.name.clone(),
+            weaker: None,
             pin: Box::new(pin),
         }
     }
@@ -74,7 +81,10 @@ pub(super) struct SyncPlan {
 
 impl SyncPlan {
     /// Creates the plan for a new list.
-    pub(super) fn new(list: String, wanted: Vec<(Cid, BulkLine)>) -> (Self, WantedPins) {
+    pub(super) fn new(
+        list: String,
+        wanted: Vec<(Cid, BulkLine)>,
+    ) -> Result<(Self, WantedPins), CommandError> {
         let (mut plan, mut lines) = (
             Self {
                 list,
@@ -82,14 +92,22 @@ impl SyncPlan {
             },
             WantedPins::new(),
         );
-        for (number, (cid, mut line)) in wanted.into_iter().enumerate() {
+        for (number, (cid, line)) in wanted.into_iter().enumerate() {
             if let Some((_, earlier)) = lines.remove(&cid) {
                 plan.repeated += 1;
-                raise_line(&mut line, earlier);
+                if let Some(option) = contradiction(&line, &earlier) {
+                    let error = CommandError::local(
+                        "reading the list",
+                        format!("two lines with {cid} differ in their {option}"),
+                    );
+                    return Err(
+                        error.with_hint("keep one of these lines, or give them the same options")
+                    );
+                }
             }
             lines.insert(cid, (number, line));
         }
-        (plan, lines)
+        Ok((plan, lines))
     }
 
     pub(super) fn id(&self) -> ListId {
@@ -138,7 +156,12 @@ impl SyncPlan {
             // A sharded upload keeps its type.
             Some(_) if pin.pin_type != PinType::Data => self.unchanged += 1,
             Some((_, line)) => match self.changed(&pin, line) {
-                Some(changed) => self.change.push(changed.into()),
+                // A new claim of the list leaves that of the operator as it is.
+                Some(changed) if self.has_claims && !has_name => self.change.push(changed.into()),
+                Some(changed) => self.change.push(PlannedPin {
+                    weaker: weaker_options(&changed, &pin),
+                    ..changed.into()
+                }),
                 None => self.unchanged += 1,
             },
         }
@@ -250,35 +273,28 @@ impl SyncPlan {
     }
 }
 
-/// Gives the last line of a CID the copies and the lifetime that an earlier one needs.
-fn raise_line(line: &mut BulkLine, earlier: BulkLine) {
-    // -1 is the highest factor.
-    let most = |factors: [Option<i32>; 2]| {
-        factors
-            .into_iter()
-            .flatten()
-            .max_by_key(|n| n.cast_unsigned())
+/// Names an option in which one line of a CID could weaken another one. An empty field can stand for any value.
+fn contradiction(a: &BulkLine, b: &BulkLine) -> Option<&'static str> {
+    let factors = |line: &BulkLine| (line.replication_factor_min, line.replication_factor_max);
+    let end = |line: &BulkLine| {
+        line.expire_at
+            .and_then(|at| at.timestamp())
+            .unwrap_or_default()
+            .0
     };
-    let min = most([line.replication_factor_min, earlier.replication_factor_min]);
-    let max = most([line.replication_factor_max, earlier.replication_factor_max]);
-    (line.replication_factor_min, line.replication_factor_max) = (min, max.and(most([min, max])));
-    let ends = [line.expire_at, earlier.expire_at].map(|at| at?.timestamp());
-    if ends != [None, None] {
-        line.expire_at = ends
-            .map(|end| end.unwrap_or(NEVER))
-            .into_iter()
-            .max()
-            .map(Into::into);
-    }
-    if line.mode == Some(PinMode::Direct) {
-        line.mode = earlier.mode;
-    }
-    for (key, value) in earlier.metadata.into_iter().flatten() {
-        line.metadata
-            .get_or_insert_default()
-            .entry(key)
-            .or_insert(value);
-    }
+    let placement = |line: &BulkLine| {
+        [RULES_KEY, MAX_SIZE_KEY].map(|key| line.metadata.as_ref()?.get(key).cloned())
+    };
+    let options = [
+        ("copies", factors(a) != factors(b)),
+        // Durations count from the reading of their lines.
+        ("expiry", end(a).abs_diff(end(b)) > 60_000),
+        ("mode", a.mode != b.mode),
+        ("placement", placement(a) != placement(b)),
+    ];
+    options
+        .into_iter()
+        .find_map(|(option, differs)| differs.then_some(option))
 }
 
 /// Adapts the replication factors of a line to its rules as the cluster does, so that the next run

@@ -4,6 +4,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     list::ListId,
     pin::PinSpec,
+    placement::RULES_KEY,
     request::{PinRequest, PinRequestKey},
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, restore::RestoredPin},
@@ -39,7 +40,7 @@ impl PinChange {
         match (self, pin) {
             (_, KnownPin::Unknown) | (Self::RestoreClaims(_), _) => false,
             (Self::Unpin(_), pin) => matches!(pin, KnownPin::Absent),
-            (_, KnownPin::Absent | KnownPin::OfOthers) => false,
+            (_, KnownPin::Absent | KnownPin::OfOthers { .. }) => false,
             // Otherwise the pin would end with its earlier requests.
             (
                 _,
@@ -164,7 +165,9 @@ pub(super) enum KnownPin {
     Unknown,
     Absent,
     /// Only other owners have claims.
-    OfOthers,
+    OfOthers {
+        rules: Option<String>,
+    },
     Exists {
         spec: Box<PinSpec>,
         /// `None` if a previous change of the same request created the pin.
@@ -199,15 +202,18 @@ pub(super) fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<Know
             continue;
         };
         let requests = query::unclaimed_requests(state, pin.seq)?;
+        let rules = pin.spec.metadata.get(RULES_KEY).cloned();
         let spec = pin.claims.map_or(Some(pin.spec), |claims| claims.operator);
         let submitted_at = pin.submitted_at;
-        known.push(spec.map_or(KnownPin::OfOthers, |spec| KnownPin::Exists {
-            spec: Box::new(spec),
-            origin: Some(PinOrigin {
-                submitted_at,
-                requests,
+        known.push(
+            spec.map_or(KnownPin::OfOthers { rules }, |spec| KnownPin::Exists {
+                spec: Box::new(spec),
+                origin: Some(PinOrigin {
+                    submitted_at,
+                    requests,
+                }),
             }),
-        }));
+        );
     }
     Ok(known)
 }
@@ -229,7 +235,9 @@ pub(super) fn known_pins_of_tenant(
                     spec: Box::new(newest.claim.spec),
                     origin: None,
                 },
-                _ if query::tenant_claim(state, tenant, cid)?.is_some() => KnownPin::OfOthers,
+                _ if query::tenant_claim(state, tenant, cid)?.is_some() => {
+                    KnownPin::OfOthers { rules: None }
+                }
                 _ => KnownPin::Absent,
             },
         )

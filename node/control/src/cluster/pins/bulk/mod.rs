@@ -393,6 +393,9 @@ impl BulkRun {
             (**wanted).clone(),
             existing,
         ));
+        if let (KnownPin::OfOthers { rules: Some(rules) }, Existing::Replace) = (pin, existing) {
+            return (intent, ReplacedPin::of_first_claim(rules, wanted));
+        }
         let KnownPin::Exists { spec: own, .. } = pin else {
             return (intent, None);
         };
