@@ -32,11 +32,9 @@ pub struct DroppedPin {
     pub spec: PinSpec,
     /// Log time of the entry.
     pub written_at: Timestamp,
-    /// Whether the pin has got its row in the trash.
-    pub is_salvaged: bool,
 }
 
-/// Dropped pins that the operator has not dealt with.
+/// Dropped pins without a row in the trash.
 #[derive(Debug)]
 pub struct DroppedPins {
     file: SavedFile<Vec<DroppedPin>>,
@@ -88,7 +86,6 @@ impl DroppedPins {
                 pins.extend(specs.map(|spec| DroppedPin {
                     spec,
                     written_at: time,
-                    is_salvaged: false,
                 }));
             }
         }

@@ -48,14 +48,7 @@ impl WantedPins for AllocatedPins {
             .endangered_pins()
             .map_ok(|pin| root_and_depth(&pin.spec));
         let allocated = self.read(allocated_pins).await?;
-        // The other streams read later, so they contain a pin that is restored meanwhile.
-        let interrupted = self
-            .cluster
-            .interrupted_pins()
-            .await
-            .map_err(IpfsError::rejected)?;
         Ok(allocated
-            .chain(stream::iter(interrupted).map(|spec| Ok(root_and_depth(&spec))))
             .chain(endangered.map_err(IpfsError::rejected))
             .boxed())
     }
@@ -102,6 +95,13 @@ impl AllocatedPins {
                  when the cluster has a leader"
             ))
         })?;
+        // The pages are read later, so they contain a pin that is restored meanwhile.
+        let interrupted = self
+            .cluster
+            .interrupted_pins()
+            .await
+            .map_err(IpfsError::rejected)?;
+        let interrupted = stream::iter(interrupted).map(|spec| Ok(root_and_depth(&spec)));
         let state = self.consensus.state().clone();
         let local_peer = Arc::new(self.local_peer.clone());
         let pages = stream::try_unfold(Some(PinSeq(0)), move |from| {
@@ -116,7 +116,7 @@ impl AllocatedPins {
                 Ok::<_, IpfsError>(Some((pins, next)))
             }
         });
-        Ok(pages.try_flatten().boxed())
+        Ok(pages.try_flatten().chain(interrupted).boxed())
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use ipfs_cluster_protocol::{
     api::{
-        overview::{ClusterStatus, ReplicaClass},
+        overview::{Problem, ProblemCode, ReplicaClass, Severity},
         tally::Tally,
     },
     id::PinSeq,
@@ -99,7 +99,11 @@ impl Run {
                 };
                 host.spawn(self.sim.now(), async move {
                     let found = handles.cluster.overview(TokenScope::Read).await;
-                    if found.is_ok_and(|o| o.status == ClusterStatus::Ok) {
+                    // An interrupted write says nothing about the copies of pins.
+                    let is_harmless = |p: &Problem| {
+                        p.severity == Severity::Info || p.code == ProblemCode::WritesInterrupted
+                    };
+                    if found.is_ok_and(|o| o.problems.iter().all(is_harmless)) {
                         let _ = sender.try_send(peer);
                     }
                 });

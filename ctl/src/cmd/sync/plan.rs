@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ipfs_cluster_protocol::{
     api::{
-        bulk::BulkLine,
+        bulk::{BulkLine, NEVER},
         pin::{Pin, PinOptions},
     },
     id::Cid,
@@ -92,7 +92,7 @@ impl SyncPlan {
             },
             WantedPins::new(),
         );
-        for (number, (cid, line)) in wanted.into_iter().enumerate() {
+        for (number, (cid, mut line)) in wanted.into_iter().enumerate() {
             if let Some((_, earlier)) = lines.remove(&cid) {
                 plan.repeated += 1;
                 if let Some(option) = contradiction(&line, &earlier) {
@@ -104,6 +104,14 @@ impl SyncPlan {
                         error.with_hint("keep one of these lines, or give them the same options")
                     );
                 }
+                (line.mode, line.expire_at) = (
+                    line.mode.or(earlier.mode),
+                    line.expire_at.or(earlier.expire_at),
+                );
+                line.metadata = [earlier.metadata, line.metadata]
+                    .into_iter()
+                    .flatten()
+                    .reduce(|a, b| a.into_iter().chain(b).collect());
             }
             lines.insert(cid, (number, line));
         }
@@ -273,13 +281,13 @@ impl SyncPlan {
     }
 }
 
-/// Names an option in which one line of a CID could weaken another one. An empty field can stand for any value.
+/// Names an option in which one line of a CID could weaken another one. Absent factors can stand for any number.
 fn contradiction(a: &BulkLine, b: &BulkLine) -> Option<&'static str> {
     let factors = |line: &BulkLine| (line.replication_factor_min, line.replication_factor_max);
     let end = |line: &BulkLine| {
         line.expire_at
             .and_then(|at| at.timestamp())
-            .unwrap_or_default()
+            .unwrap_or(NEVER)
             .0
     };
     let placement = |line: &BulkLine| {
@@ -289,7 +297,10 @@ fn contradiction(a: &BulkLine, b: &BulkLine) -> Option<&'static str> {
         ("copies", factors(a) != factors(b)),
         // Durations count from the reading of their lines.
         ("expiry", end(a).abs_diff(end(b)) > 60_000),
-        ("mode", a.mode != b.mode),
+        (
+            "mode",
+            a.mode.unwrap_or_default() != b.mode.unwrap_or_default(),
+        ),
         ("placement", placement(a) != placement(b)),
     ];
     options

@@ -30,15 +30,12 @@ pub(crate) struct PeerReport {
     pub(crate) settings: Option<BTreeMap<String, String>>,
 }
 
-/// Problem that only the affected member can detect.
+/// Problem that only the affected member can detect. Its step needs no quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnProblem {
     pub(crate) severity: Severity,
     pub(crate) message: String,
     pub(crate) hint: String,
-    /// Whether the hint names a write.
-    #[serde(default)]
-    pub(crate) needs_quorum: bool,
 }
 
 impl OwnProblem {
@@ -48,7 +45,6 @@ impl OwnProblem {
             severity,
             message,
             hint: hint.into(),
-            needs_quorum: false,
         }
     }
 }

@@ -1,16 +1,14 @@
 //! Puts [dropped pins](ipfs_cluster_consensus::dropped) into the trash, and reports them while they are there.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_consensus::dropped::DroppedPin;
 use ipfs_cluster_protocol::{
-    api::{
-        overview::{ProblemCode, Severity},
-        trash::TrashSelection,
-    },
+    api::overview::{ProblemCode, Severity},
     claim::ClaimCommand,
     command::LEVEL_SALVAGE,
+    id::Cid,
     pin::PinSpec,
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, trash::Scan},
@@ -21,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Rows;
 use crate::{
+    causes::{Finding, Step},
     cluster::{Cluster, ClusterError},
     monitor::OwnProblem,
 };
@@ -29,8 +28,15 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CONCURRENT_PINS: usize = 64;
 
+/// CIDs in the rows of interrupted writes. The peer reads each other row of the trash only once.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct InterruptedCids {
+    unread: Option<Scan>,
+    cids: BTreeSet<Cid>,
+}
+
 enum Fate {
-    /// A client has pinned or removed the content since the write.
+    /// A client has pinned the content since the write, or the operator has removed it.
     Settled,
     InTrash,
     Absent,
@@ -60,7 +66,7 @@ fn fate(state: &dyn StateRead, spec: &PinSpec, written_at: Timestamp) -> Result<
     }
     let rows = Scan::of_all_owners(&spec.cid).page(state, ROWS_PER_COMMAND)?;
     let is_later_removal = |row: &TrashRow| {
-        !matches!(row.reason, Removal::Expiry | Removal::Interrupted) && row.remover.at > written_at
+        row.reason == Removal::Unpin && row.tenant.is_none() && row.remover.at > written_at
     };
     Ok(if rows.iter().any(is_later_removal) {
         Fate::Settled
@@ -75,32 +81,77 @@ impl Cluster {
     /// Never returns.
     pub(in crate::cluster) async fn salvage_dropped_pins(&self) {
         loop {
-            match Box::pin(self.salvage_all()).await {
-                Ok(left) => self
-                    .monitor()
-                    .report_problem(ProblemCode::WritesInterrupted, problem(&left)),
-                Err(error) => tracing::debug!(%error, "failed to salvage dropped pins"),
+            if let Err(error) = Box::pin(self.salvage_and_report()).await {
+                tracing::debug!(%error, "failed to salvage dropped pins");
             }
             sleep(CHECK_INTERVAL).await;
         }
     }
 
+    async fn salvage_and_report(&self) -> Result<(), ClusterError> {
+        let (code, left) = (ProblemCode::WritesInterrupted, self.salvage_all().await);
+        let step = "give these pins up with `trash empty --reason interrupted`, or keep them: ipfs-cluster-ctl trash restore --reason interrupted";
+        let in_trash = describe(&self.open_pins().await?);
+        self.problems().set(
+            code,
+            in_trash.map(|text| Finding::new(text, Step::write(step))),
+        );
+        let step = "upgrade all peers, and then restore these pins from the trash";
+        let in_file = describe(&Vec::from_iter(left?.into_iter().map(|pin| pin.spec)));
+        self.monitor().report_problem(
+            code,
+            in_file.map(|text| OwnProblem::new(Severity::Warning, text, step)),
+        );
+        Ok(())
+    }
+
     /// Returns the interrupted pins. Nobody has removed them, so no collection may.
     pub(in crate::cluster) async fn interrupted_pins(&self) -> Result<Vec<PinSpec>, ClusterError> {
         let dropped = self.0.consensus.dropped_pins().list().await.into_iter();
-        let mut specs = Vec::from_iter(dropped.filter(|pin| !pin.is_salvaged).map(|pin| pin.spec));
+        let mut specs = Vec::from_iter(dropped.map(|pin| pin.spec));
         self.wait_for_latest_writes().await?;
-        let mut rows = Rows::new(None, TrashSelection::default());
+        specs.extend(self.open_pins().await?);
+        Ok(specs)
+    }
+
+    /// Returns the pins of the [open rows](open_rows).
+    async fn open_pins(&self) -> Result<Vec<PinSpec>, ClusterError> {
+        let mut known = self.0.interrupted.lock().await;
+        loop {
+            let mut scan = known
+                .unread
+                .clone()
+                .unwrap_or_else(|| Scan::oldest_first(None));
+            let rows;
+            (rows, known.unread) = self
+                .read_state(move |state| Ok((scan.page(state, ROWS_PER_COMMAND)?, Some(scan))))
+                .await?;
+            known.cids.extend(interrupted_cids(&rows));
+            if rows.len() < ROWS_PER_COMMAND {
+                break;
+            }
+        }
+        let mut rows = Rows {
+            scans: known
+                .cids
+                .iter()
+                .map(|cid| Scan::of_cid(None, cid))
+                .collect(),
+            ..Rows::default()
+        };
+        let (mut cids, mut specs) = (BTreeSet::new(), Vec::new());
         while let Some(page) = rows.next(self).await? {
+            cids.extend(interrupted_cids(&page));
             let open = self
                 .read_state(move |state| open_rows(state, &page))
                 .await?;
             specs.extend(open.into_iter().map(|row| row.claim.spec));
         }
+        known.cids = cids;
         Ok(specs)
     }
 
-    /// Returns the pins that need a decision of the operator.
+    /// Returns the pins that cannot get a row yet.
     async fn salvage_all(&self) -> Result<Vec<DroppedPin>, ClusterError> {
         let dropped = self.0.consensus.dropped_pins();
         let listed = dropped.list().await;
@@ -120,46 +171,34 @@ impl Cluster {
             .read_state(move |state| Ok((fate(state, &pin.spec, pin.written_at)?, pin)))
             .await?;
         let is_denied = self.0.ipfs.denylist().check_cid(&pin.spec.cid).is_err();
-        match fate {
-            Fate::InTrash => {}
-            Fate::Absent
-                if !pin.is_salvaged && !is_denied && pin.spec.check_restored_limits().is_ok() =>
-            {
-                let command = ClaimRequest::Command(ClaimCommand::Salvage(pin.spec.clone().into()));
-                let deadline = Instant::now() + self.0.settings.write_timeout;
-                // With older members, the pin stays in the file. Collections on this peer spare it.
-                if !self.0.leader.has_level(LEVEL_SALVAGE).await? {
-                    return Ok(Some(pin));
-                }
-                self.write_until(WriteRequest::Claim(command.into()), deadline)
-                    .await?;
+        if matches!(fate, Fate::Absent) && !is_denied && pin.spec.check_restored_limits().is_ok() {
+            let command = ClaimRequest::Command(ClaimCommand::Salvage(pin.spec.clone().into()));
+            let deadline = Instant::now() + self.0.settings.write_timeout;
+            // With older members, the pin stays in the file. Collections on this peer spare it.
+            if !self.0.leader.has_level(LEVEL_SALVAGE).await? {
+                return Ok(Some(pin));
             }
-            Fate::Absent | Fate::Settled => return Ok(None),
+            self.write_until(WriteRequest::Claim(command.into()), deadline)
+                .await?;
         }
-        Ok(Some(DroppedPin {
-            is_salvaged: true,
-            ..pin
-        }))
+
+        Ok(None)
     }
 }
 
-fn problem(pins: &[DroppedPin]) -> Option<OwnProblem> {
-    let first = pins.first()?.spec.cid;
+fn interrupted_cids(rows: &[TrashRow]) -> impl Iterator<Item = Cid> {
+    rows.iter()
+        .filter(|row| row.reason == Removal::Interrupted)
+        .map(|row| row.claim.spec.cid)
+}
+
+fn describe(pins: &[PinSpec]) -> Option<String> {
+    let first = pins.first()?.cid;
     let more = match pins.len() - 1 {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    let step = match pins.iter().all(|pin| pin.is_salvaged) {
-        true => {
-            "give these pins up with `trash empty --reason interrupted`, or keep them: ipfs-cluster-ctl trash restore --reason interrupted"
-        }
-        false => "upgrade all peers, and then restore these pins from the trash",
-    };
-    let message = format!(
+    Some(format!(
         "a change of the leader has interrupted the pin of {first}{more}; if a machine has returned to a snapshot, clients may have seen a success"
-    );
-    Some(OwnProblem {
-        needs_quorum: true,
-        ..OwnProblem::new(Severity::Warning, message, step)
-    })
+    ))
 }

@@ -8,6 +8,7 @@ use crate::{
         rows::{self, PinRow},
         tx::{StateRead, StoreError, Table},
     },
+    time::Timestamp,
 };
 
 /// Required replicas of a live pin.
@@ -29,7 +30,7 @@ fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
     row.live().map(|row| Replicas {
         holders: row.spec.holders(),
         has_size: row.spec.size > 0,
-        submitted_at: row.submitted_at,
+        submitted_at: row.timestamp,
         target_copies: row.target_copies,
     })
 }

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::api::overview::{ProblemCode, Severity};
 
 use super::{Detector, MemberSituation};
 use crate::{
-    causes::{Finding, Step, list},
+    causes::{Finding, list},
     config::shared,
     monitor::StoreFault,
 };
@@ -17,13 +17,7 @@ impl Detector<'_> {
         for member in &members {
             let (peer, name) = (member.peer.as_ref(), &member.name);
             for (code, own) in &member.report.problems {
-                let hint = self.with_names(&own.hint);
-                let step = if own.needs_quorum {
-                    Step::write(hint)
-                } else {
-                    hint.into()
-                };
-                let cause = Finding::new(self.with_names(&own.message), step);
+                let cause = Finding::new(self.with_names(&own.message), self.with_names(&own.hint));
                 self.add(*code, own.severity, peer, self.since(*code, peer), cause);
             }
             if let Some(StoreFault::Shared(first)) = &member.store_fault {
