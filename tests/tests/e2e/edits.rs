@@ -270,7 +270,7 @@ fn displaced_rules_of_a_list_are_named() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
-        let [a, b, c] = [(); 3].map(|()| ipfs_cluster_tests::random_cid());
+        let [a, b, c] = [(); 3].map(|()| random_cid());
         let list = peer.dir.join("list.txt");
         std::fs::write(&list, format!("{a}\n{b}\n{c}\n")).unwrap();
         run(

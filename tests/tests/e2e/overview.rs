@@ -127,7 +127,7 @@ fn restore_without_content_is_never_ok() {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         peer.wait_for_ctl(&["overview"], "no problems").await;
-        let (backup, cid) = (peer.dir.join("pins.json"), ipfs_cluster_tests::random_cid());
+        let (backup, cid) = (peer.dir.join("pins.json"), random_cid());
         std::fs::write(
             &backup,
             format!(r#"{{"cid":"{cid}","timestamp":"2020-01-01T00:00:00Z"}}"#),
