@@ -149,7 +149,7 @@ pub(crate) fn leaving_trash(rows: u64) -> String {
         0 => String::new(),
         rows => format!(
             "The trash has {} whose content may leave the cluster with this peer.\n\
-             next: check `ipfs-cluster-ctl trash ls`, and restore what you need before the removal, or keep the disk of the peer for 7 days\n",
+             next: keep its disk for 7 days, or restore what you need while it is a member: `ipfs-cluster-ctl trash ls`\n",
             counted(rows, "pin")
         ),
     }

@@ -278,7 +278,7 @@ fn displaced_rules_of_a_list_are_named() {
             0,
             &format!("pin sync --yes --on group=default {}", list.display()),
         );
-        for cids in [format!("{a}"), format!("{b} {c}")] {
+        for cids in [a.to_string(), format!("{b} {c}")] {
             assert_prints(
                 peer,
                 0,

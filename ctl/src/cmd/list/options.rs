@@ -115,7 +115,7 @@ impl PinOption {
             Self::Expiry => {
                 let time = parse_time(text).or_else(|| time_after(text));
                 let time = time.ok_or_else(|| {
-                    invalid("use a date such as 2030-12-31, or a duration such as 90d or 30min")
+                    invalid("use a date such as 2030-12-31, or a duration such as 90d or 30min; m could mean months")
                 })?;
                 let time = Value::from(time.to_string());
                 let other = keys.insert("expire_at".to_owned(), time.clone());
