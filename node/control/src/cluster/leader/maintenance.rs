@@ -20,6 +20,7 @@ impl Leader {
         change: MaintenanceChange,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
+        self.read_barrier(deadline).await?;
         let id = peer.clone();
         let member = self.read_state(move |state| query::member(state, &id));
         let Some(member) = member.await? else {

@@ -53,7 +53,7 @@ use crate::{
     status::StatusTables,
 };
 
-/// Result of a request that the state already fulfills.
+/// Result of a request that the state already fulfills. Only a state after [`Leader::read_barrier`] shows that.
 const NOTHING_TO_WRITE: Written = Written {
     index: LogIndex(0),
     pin: None,

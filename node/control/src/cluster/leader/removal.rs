@@ -45,6 +45,8 @@ impl Leader {
         drain: bool,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
+        // A deposed leader may lack the member, or the end of an earlier removal.
+        self.read_barrier(deadline).await?;
         let Some(member) = self.removable_member(&peer).await? else {
             return Ok(NOTHING_TO_WRITE);
         };
@@ -94,6 +96,7 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         let peer = &session.origin;
+        self.read_barrier(deadline).await?;
         let removed = match self.removable_member(peer).await? {
             None => NOTHING_TO_WRITE,
             Some(_) if peer == self.0.net.local_peer() => {
