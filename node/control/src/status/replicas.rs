@@ -102,8 +102,7 @@ struct Index {
     blocks: BTreeMap<u64, Block>,
     /// Pins with fewer copies than their maximum, by their number of copies.
     below_maximum: BTreeMap<u32, RoaringTreemap>,
-    /// Pins from a backup or the trash. Their content is expected, but nobody has sent it.
-    restored: RoaringTreemap,
+
     /// Sum of all blocks, as soon as each of them was counted.
     counts: Option<Arc<ReplicaCounts>>,
 }
@@ -117,6 +116,8 @@ struct Block {
     by_minimum: BTreeMap<u32, RoaringBitmap>,
     /// Live pins with a known size.
     sized: RoaringBitmap,
+    /// Pins that may come from a backup or the trash, until they have their replicas.
+    restored: RoaringBitmap,
     count: Option<(CountInput, BlockCount)>,
 }
 
@@ -177,35 +178,32 @@ impl ReplicaIndex {
 
     /// Returns the restored pins for which the holders have reported neither a copy nor a failure.
     pub(crate) fn unconfirmed_restores(&self) -> RoaringTreemap {
-        let restored = self.0.lock().restored.clone();
-        if restored.is_empty() {
-            return restored;
-        }
-        restored
-            & self.collect(|block| {
-                block
-                    .count
-                    .as_ref()
-                    .map(|(_, count)| &count.without_copy - &count.failing)
-            })
+        self.collect(|block| {
+            let (_, count) = block.count.as_ref()?;
+            Some((&block.restored & &count.without_copy) - &count.failing)
+        })
     }
 
     /// Finds the restored ones among changed pins. The index has all other pins up to the log time `known`.
-    pub(crate) fn mark_restored(&self, pins: &[(PinSeq, Option<Replicas>)], known: Timestamp) {
-        let Index {
-            blocks, restored, ..
-        } = &mut *self.0.lock();
+    /// A scan lacks this time, so each pin without a size counts.
+    pub(crate) fn mark_restored(
+        &self,
+        pins: &[(PinSeq, Option<Replicas>)],
+        known: Option<Timestamp>,
+    ) {
+        let blocks = &mut self.0.lock().blocks;
         for (seq, pin) in pins {
             let (segment, low) = seq.segment_and_offset();
-            let has_pin = |block: &Block| block.by_minimum.values().any(|pins| pins.contains(low));
+            let block = blocks.entry(segment).or_default();
+            let is_new = !block.by_minimum.values().any(|pins| pins.contains(low));
             match pin {
                 Some(pin)
-                    if pin.submitted_at < known && !blocks.get(&segment).is_some_and(has_pin) =>
+                    if is_new && known.map_or(!pin.has_size, |known| pin.submitted_at < known) =>
                 {
-                    _ = restored.insert(seq.0)
+                    _ = block.restored.insert(low)
                 }
                 Some(_) => {}
-                None => _ = restored.remove(seq.0),
+                None => _ = block.restored.remove(low),
             }
         }
     }
@@ -436,6 +434,7 @@ impl ReplicaIndex {
         };
         let count = self.classify_block(state, tables, members, segment)?;
         if let Some(block) = self.0.lock().blocks.get_mut(&segment) {
+            block.restored -= &count.classes[ReplicaClass::Replicated as usize];
             block.count = Some((input, count));
         }
         Ok(())

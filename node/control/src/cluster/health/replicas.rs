@@ -196,7 +196,9 @@ impl ReplicaCounter {
                 let read = move |state: &dyn StateRead| query::replicas_page(state, from, PAGE_MAX);
                 let page = self.state.read(read).await?;
                 let pins = page.items.into_iter();
-                index.record(&Vec::from_iter(pins.map(|(seq, pin)| (seq, Some(pin)))));
+                let pins = Vec::from_iter(pins.map(|(seq, pin)| (seq, Some(pin))));
+                index.mark_restored(&pins, None);
+                index.record(&pins);
                 next = page.next;
             }
         }
@@ -209,7 +211,7 @@ impl ReplicaCounter {
                     .collect::<Result<Vec<_>, _>>()
             };
             let pins = self.state.read(read).await?;
-            index.mark_restored(&pins, *known);
+            index.mark_restored(&pins, Some(*known));
             index.record(&pins);
         }
         if header.rev <= changed.up_to {
