@@ -338,6 +338,10 @@ impl CommandContext<'_> {
                 break;
             }
             for row in oldest.page(self.tx, 1)? {
+                // The leader knows whether such a row is still open.
+                if row.reason == Removal::Interrupted {
+                    return Ok(());
+                }
                 self.set_row(&row, false)?;
             }
         }

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
         StateHeader, StateRead, query,
         trash::{self, Scan},
     },
-    trash::{Disposal, KEPT_MS, ROWS_PER_COMMAND},
+    trash::{Disposal, KEPT_MS, ROWS_MAX, ROWS_PER_COMMAND},
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
@@ -116,7 +116,7 @@ impl Leader {
             let mut scan = Scan::oldest_first(tenant.as_deref());
             // The oldest row is rarely due.
             for limit in [1].into_iter().chain([ROWS_PER_COMMAND; TRASH_PAGES_MAX]) {
-                let (rows, open, is_overfull);
+                let (rows, open, is_overfull, size);
                 let owner = tenant.clone();
                 let read = move |state: &dyn StateRead| {
                     let rows = scan.page(state, limit)?;
@@ -126,17 +126,19 @@ impl Leader {
                         rows,
                         open,
                         trash::is_overfull(state, owner.as_deref())?,
+                        trash::size(state, owner.as_deref())?,
                         scan,
                     ))
                 };
-                (rows, open, is_overfull, scan) = self.read_state(read).await?;
-                let ids = Vec::from_iter(
-                    rows.iter()
-                        .filter(|row| {
-                            row.remover.at.plus_ms(KEPT_MS) <= now && !open.contains(&row.id)
-                        })
-                        .map(|row| row.id),
-                );
+                (rows, open, is_overfull, size, scan) = self.read_state(read).await?;
+                let closed = rows
+                    .iter()
+                    .filter(|row| !open.contains(&row.id))
+                    .zip(ROWS_MAX..);
+                let due = closed.filter(|(row, fitting)| {
+                    size.rows > *fitting || row.remover.at.plus_ms(KEPT_MS) <= now
+                });
+                let ids = Vec::from_iter(due.map(|(row, _)| row.id));
                 if is_overfull || !ids.is_empty() {
                     self.propose_internal(Command::Claim(ClaimCommand::Dispose(
                         tenant.clone(),

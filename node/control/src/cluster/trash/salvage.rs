@@ -105,7 +105,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the interrupted pins. Nobody has removed them, so no collection may.
+    /// Returns the interrupted pins. No client has removed them, so no collection may.
     pub(in crate::cluster) async fn interrupted_pins(&self) -> Result<Vec<PinSpec>, ClusterError> {
         let dropped = self.0.consensus.dropped_pins().list().await.into_iter();
         let mut specs = Vec::from_iter(dropped.map(|pin| pin.spec));
