@@ -125,7 +125,7 @@ mod tests {
         );
         assert_eq!(
             weaker_options(&weak, &strong).unwrap(),
-            "fewer copies (1--2 instead of -1), an expiry (2030-01-02T03:04:05Z), the mode direct, \
+            "fewer copies (1 to 2 instead of one on each peer), an expiry (2030-01-02T03:04:05Z), the mode direct, \
              no rules instead of a=b"
         );
         assert_eq!(weaker_options(&strong, &weak), None);

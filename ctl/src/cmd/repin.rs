@@ -94,9 +94,10 @@ impl CommandContext {
         keeps_rules: bool,
     ) -> Result<(), Error> {
         let own = self.with_own_options(pin).await?;
-        let compare = |own: Pin| match former.claims.as_ref().is_none_or(|all| all.has_operator()) {
-            true => ReplacedPin::new(&spec_of(former)?, &spec_of(&own)?, keeps_rules),
-            false => ReplacedPin::of_first_claim(rules_of(former)?, &spec_of(&own)?),
+        let old =
+            spec_of(former).filter(|_| former.claims.as_ref().is_none_or(|all| all.has_operator()));
+        let compare = |own: Pin| {
+            ReplacedPin::new(old.as_ref(), rules_of(former), &spec_of(&own)?, keeps_rules)
         };
         if let Some(replaced) = own.and_then(compare) {
             print_replaced(&replaced, false);

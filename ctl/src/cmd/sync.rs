@@ -554,7 +554,7 @@ mod tests {
         );
         let text = SyncReport::new(plan, false).text();
         assert!(
-            text.contains("gets fewer copies (1--3 instead of 2--3)"),
+            text.contains("gets fewer copies (1 to 3 instead of 2 to 3)"),
             "{text}"
         );
     }

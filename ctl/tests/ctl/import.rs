@@ -100,7 +100,7 @@ fn weaker_pin_on_old_peer_is_not_safe() {
         more.code == 2 && more.out.contains(" 0 reported"),
         "{more:?}"
     );
-    let cause = "fewer copies (1--1 instead of 2--2), and this peer is too old";
+    let cause = "fewer copies (1 instead of 2), and this peer is too old";
     assert!(more.err.contains(cause), "{more:?}");
     assert!(
         server

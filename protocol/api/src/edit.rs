@@ -78,27 +78,31 @@ impl PinChanges {
 pub struct ReplacedPin {
     /// Pinned CID.
     pub cid: Cid,
-    /// Options that got weaker or were erased, such as `fewer copies (1--1 instead of 2--2)`.
+    /// Options that got weaker or were erased, such as `fewer copies (1 instead of 2)`.
     pub weaker: Vec<String>,
     /// Rules that stay although the request has none.
     pub kept_rules: Option<String>,
 }
 
 impl ReplacedPin {
-    /// Reports that the first claim of the operator has displaced the rules of other owners.
+    /// Compares the options of the operator. A first claim has no `old` ones, and displaces the rules of the pin.
+    /// Returns `None` if there is nothing to tell.
     #[must_use]
-    pub fn of_first_claim(old_rules: &str, new: &PinSpec) -> Option<Self> {
-        let weaker = vec![other_rules(old_rules, new)?];
-        Some(Self {
-            cid: new.cid,
-            weaker,
-            kept_rules: None,
-        })
-    }
-
-    /// Compares the options of a pin. Returns `None` if there is nothing to tell.
-    #[must_use]
-    pub fn new(old: &PinSpec, new: &PinSpec, keeps_rules: bool) -> Option<Self> {
+    pub fn new(
+        old: Option<&PinSpec>,
+        pin_rules: Option<&str>,
+        new: &PinSpec,
+        keeps_rules: bool,
+    ) -> Option<Self> {
+        let Some(old) = old else {
+            let is_kept = keeps_rules && !new.metadata.contains_key(RULES_KEY);
+            let weaker = vec![other_rules(pin_rules.filter(|_| !is_kept)?, new)?];
+            return Some(Self {
+                cid: new.cid,
+                weaker,
+                kept_rules: None,
+            });
+        };
         let mut weaker = weakenings(old, new);
         if new.name.is_empty() && !old.name.is_empty() {
             weaker.push(format!(
@@ -159,7 +163,11 @@ pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
     if new.replication.join(old.replication) != new.replication {
         let [new, old] = [new, old]
             .map(|spec| Replication::into(spec.replication))
-            .map(|(min, max)| format_factors(min, max));
+            .map(|(min, max): (i32, i32)| match min {
+                -1 => "one on each peer".to_owned(),
+                _ if min == max => min.to_string(),
+                _ => format!("{min} to {max}"),
+            });
         found.push(format!("fewer copies ({new} instead of {old})"));
     }
     if let Some(at) = new.expire_at

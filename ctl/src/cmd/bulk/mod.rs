@@ -186,7 +186,7 @@ impl CommandContext {
     pub(super) async fn read_pins(
         &self,
         input: BulkInput,
-    ) -> Result<(Vec<(Cid, BulkLine)>, Unread), CommandError> {
+    ) -> Result<(Vec<(u64, Cid, BulkLine)>, Unread), CommandError> {
         let action = "reading the list";
         self.read_clock().await;
         let mut batches = start_reader(BulkAction::Pin, input)?;
@@ -199,7 +199,7 @@ impl CommandContext {
             for (line, (number, cid)) in lines.zip(encoded.lines) {
                 let parsed = serde_json::from_slice::<BulkLine>(line).map_err(|e| e.to_string());
                 match (parsed, cid) {
-                    (Ok(pin), Some(cid)) => pins.push((cid, pin)),
+                    (Ok(pin), Some(cid)) => pins.push((number, cid, pin)),
                     (parsed, _) => encoded.failed.push(FailedLine {
                         line: number,
                         cid: String::new(),
@@ -217,7 +217,10 @@ impl CommandContext {
         match failures {
             0 => Ok((pins, unread)),
             _ => {
-                let text = format!("{failures} lines are invalid, so nothing was changed");
+                let text = match failures {
+                    1 => "1 line is invalid, so nothing was changed".to_owned(),
+                    _ => format!("{failures} lines are invalid, so nothing was changed"),
+                };
                 Err(CommandError::local(action, text).with_hint("correct these lines"))
             }
         }

@@ -83,7 +83,7 @@ impl SyncPlan {
     /// Creates the plan for a new list.
     pub(super) fn new(
         list: String,
-        wanted: Vec<(Cid, BulkLine)>,
+        wanted: Vec<(u64, Cid, BulkLine)>,
     ) -> Result<(Self, WantedPins), CommandError> {
         let (mut plan, mut lines) = (
             Self {
@@ -92,13 +92,13 @@ impl SyncPlan {
             },
             WantedPins::new(),
         );
-        for (number, (cid, mut line)) in wanted.into_iter().enumerate() {
-            if let Some((_, earlier)) = lines.remove(&cid) {
+        for (number, cid, mut line) in wanted {
+            if let Some((first, earlier)) = lines.remove(&cid) {
                 plan.repeated += 1;
                 if let Some(option) = contradiction(&line, &earlier) {
                     let error = CommandError::local(
                         "reading the list",
-                        format!("two lines with {cid} differ in their {option}"),
+                        format!("lines {first} and {number} with {cid} differ in their {option}"),
                     );
                     return Err(
                         error.with_hint("keep one of these lines, or give them the same options")
@@ -215,9 +215,9 @@ impl SyncPlan {
         };
         let missing = wanted.into_iter().map(|(cid, (number, line))| {
             let pin = line.into_pin(cid, &options).pin;
-            (number, self.with_list(pin))
+            ((number, cid), self.with_list(pin))
         });
-        let missing: BTreeMap<usize, Pin> = missing.collect();
+        let missing: BTreeMap<(u64, Cid), Pin> = missing.collect();
         self.add = missing.into_values().map(PlannedPin::from).collect();
     }
 
@@ -321,5 +321,5 @@ pub(in crate::cmd) fn adapt_factors(pin: &mut Pin, of_line: (i32, i32)) {
     }
 }
 
-/// Lines of a list with their positions.
-pub(super) type WantedPins = HashMap<Cid, (usize, BulkLine)>;
+/// Lines of a list with their numbers.
+pub(super) type WantedPins = HashMap<Cid, (u64, BulkLine)>;

@@ -393,19 +393,20 @@ impl BulkRun {
             (**wanted).clone(),
             existing,
         ));
-        if let (KnownPin::OfOthers { rules: Some(rules) }, Existing::Replace) = (pin, existing) {
-            return (intent, ReplacedPin::of_first_claim(rules, wanted));
+        let (own, rules) = match pin {
+            KnownPin::Exists { spec, .. } => (Some(&**spec), None),
+            KnownPin::OfOthers { rules } => (None, rules.as_deref()),
+            KnownPin::Unknown | KnownPin::Absent => (None, None),
+        };
+        if let Some(own) = own {
+            let Ok(merged) = merge(existing, own, wanted) else {
+                return (intent, None);
+            };
+            **wanted = merged;
         }
-        let KnownPin::Exists { spec: own, .. } = pin else {
-            return (intent, None);
-        };
-        let Ok(merged) = merge(existing, own, wanted) else {
-            return (intent, None);
-        };
-        **wanted = merged;
         (
             intent,
-            ReplacedPin::new(own, wanted, existing != Existing::Replace),
+            ReplacedPin::new(own, rules, wanted, existing != Existing::Replace),
         )
     }
 
