@@ -306,7 +306,7 @@ impl CommandContext {
     }
 
     /// Returns whether a peer and its IPFS node respond.
-    async fn is_up(&self, id: &PeerId) -> Result<bool, CommandError> {
+    pub(super) async fn is_up(&self, id: &PeerId) -> Result<bool, CommandError> {
         let overview = self.client.overview().await?;
         let lacks_node =
             |p: &Problem| p.code == ProblemCode::IpfsUnreachable && p.peer.as_ref() == Some(id);

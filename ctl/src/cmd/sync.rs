@@ -481,14 +481,15 @@ mod tests {
 
     /// Returns the names of the changes in the plan for a list "a".
     fn plan(lines: &[(usize, &str)], pins: Vec<Pin>) -> (SyncPlan, [Vec<String>; 3]) {
-        let line = |(cid, keys): &(usize, &str)| {
+        let line = |(number, (cid, keys)): (u64, &(usize, &str))| {
             let json = format!(r#"{{"cid":"{}"{keys}}}"#, CIDS[*cid]);
             (
+                number,
                 CIDS[*cid].parse().unwrap(),
                 serde_json::from_str(&json).unwrap(),
             )
         };
-        let lines = lines.iter().map(line).collect();
+        let lines = (1..).zip(lines).map(line).collect();
         let (mut plan, mut wanted) = SyncPlan::new("a".to_owned(), lines).unwrap();
         for pin in pins {
             plan.compare(pin, &mut wanted);
@@ -532,16 +533,24 @@ mod tests {
             json!({"mode": "direct"}),
             json!({"metadata": {"placement-on": "region=eu"}}),
         ] {
-            let line = |mut keys: serde_json::Value| {
+            let line = |number, mut keys: serde_json::Value| {
                 keys["cid"] = CIDS[0].into();
                 (
+                    number,
                     CIDS[0].parse().unwrap(),
                     serde_json::from_value(keys).unwrap(),
                 )
             };
-            let plan =
-                |first| SyncPlan::new("a".to_owned(), vec![line(first), line(options.clone())]);
-            assert!(plan(json!({})).is_err(), "{options}");
+            let plan = |first| {
+                SyncPlan::new(
+                    "a".to_owned(),
+                    vec![line(2, first), line(5, options.clone())],
+                )
+            };
+            assert!(
+                format!("{:?}", plan(json!({})).err()).contains("lines 2 and 5"),
+                "{options}"
+            );
             assert_eq!(plan(options.clone()).unwrap().0.repeated, 1);
         }
     }

@@ -148,8 +148,8 @@ pub(crate) fn leaving_trash(rows: u64) -> String {
     match rows {
         0 => String::new(),
         rows => format!(
-            "The trash has {} whose content may leave the cluster with this peer.\n\
-             next: keep its disk for 7 days, or restore what you need while it is a member: `ipfs-cluster-ctl trash ls`\n",
+            "The trash has {} whose content only this peer may have.\n\
+             `peers rm` moves it if the peer runs. Otherwise, or with --no-drain, keep its disk for 7 days.\n",
             counted(rows, "pin")
         ),
     }

@@ -3,7 +3,10 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream, FuturesUnordered},
+};
 use ipfs_cluster_protocol::{
     content::{Block, hash::verify, links::links},
     id::Cid,
@@ -13,7 +16,7 @@ use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
     embedded::PinDepth,
     frontier::{Frontier, Place},
-    integrity::{BlockState, StoredBlocks},
+    integrity::{BATCH_BLOCKS_MAX, BlockState, StoredBlocks},
 };
 
 /// Maximum number of blocks that are requested concurrently.
@@ -113,6 +116,49 @@ pub async fn copy_dag(
     drop(writes);
     upload.complete();
     errors.into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Reads those blocks of a DAG that a node stores whole and does not deny. The node does not use the network.
+#[doc(hidden)]
+pub fn read_stored(
+    node: &dyn IpfsNode,
+    part: DagPart,
+) -> BoxStream<'_, Result<Vec<Block>, IpfsError>> {
+    let batches = stream::try_unfold(Frontier::new(part.root), move |mut frontier| async move {
+        let next = std::iter::from_fn(|| Some(frontier.pop()?.0));
+        let mut cids = Vec::from_iter(
+            next.filter(|cid| node.denylist().check_cid(cid).is_ok())
+                .take(BATCH_BLOCKS_MAX),
+        );
+        if cids.is_empty() {
+            return Ok(None);
+        }
+        let (stored, mut blocks) = (node.stored_blocks(), Vec::new());
+        let states = stored.read(&cids).await?;
+        frontier.push(
+            Place::FRONT,
+            cids.split_off(states.len().clamp(1, cids.len())),
+        );
+        for (cid, state) in cids.into_iter().zip(states) {
+            let block = match state {
+                BlockState::Whole(data) => Block { cid, data },
+                BlockState::Missing | BlockState::Corrupt => continue,
+                BlockState::Unreadable(error) => return Err(IpfsError::Rejected(error)),
+            };
+            let children = match part.links(&block) {
+                Ok(children) => children,
+                Err(_) => match stored.foreign_links(&cid).await {
+                    // The node cannot have pinned blocks below.
+                    Err(IpfsError::Rejected(_)) => Vec::new(),
+                    children => children?,
+                },
+            };
+            frontier.push_links(Place::FRONT, children)?;
+            blocks.push(block);
+        }
+        Ok(Some((blocks, frontier)))
+    });
+    batches.boxed()
 }
 
 /// Runs a request to the IPFS node together with a copy, and repeats the request after a complete

@@ -34,7 +34,7 @@ use crate::{
 /// Timeout for fetching a bad block from other nodes.
 pub(crate) const REPLACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of blocks in one read.
-const BATCH_BLOCKS_MAX: usize = 64;
+pub(crate) const BATCH_BLOCKS_MAX: usize = 64;
 /// Number of concurrent reads of one pin.
 const CONCURRENT_READS: usize = 2;
 /// Number of lost blocks after which a walk fetches no further ones. Each attempt takes

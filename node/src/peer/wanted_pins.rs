@@ -129,10 +129,7 @@ fn trashed_pin(row: &TrashRow, now: Option<Timestamp>) -> Option<TrashedPin> {
     let (spec, removed_at) = (&row.claim.spec, row.remover.at);
     let (root, depth) = root_and_depth(spec);
     let may_yield = row.reason == Removal::Expiry || Some(removed_at.plus_ms(GRACE_MS)) <= now;
-    // No quota limits the blocks of an incomplete fetch. The parts of a sharded root have their own rows.
-    let is_spared = !(row.tenant.is_some() && spec.needs_size())
-        && spec.pin_type != PinType::Meta
-        && !is_injected(Mutation::CollectionIgnoresTrash);
+    let is_spared = row.keeps_blocks() && !is_injected(Mutation::CollectionIgnoresTrash);
     is_spared.then_some(TrashedPin {
         root,
         depth,

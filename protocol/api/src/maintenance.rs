@@ -60,7 +60,7 @@ pub struct DrainImpact {
     /// Number of examined pins that cannot move, because a denylist contains their CIDs.
     #[serde(default)]
     pub denied: u64,
-    /// Upper bound of the number of pins in the trash that no other member has stored. They do not move.
+    /// Upper bound of the number of pins in the trash that no other member has stored. Only a removal with a drain moves them.
     #[serde(default)]
     pub trash: u64,
 }

@@ -9,6 +9,7 @@ use crate::{
     command::Command,
     id::{Cid, MemberNo, Rev},
     name::Name,
+    pin::PinType,
     site::Site,
     tenant::TenantAction,
     time::Timestamp,
@@ -121,6 +122,14 @@ pub struct TrashRow {
 }
 
 impl TrashRow {
+    /// Returns whether peers keep the blocks. No quota limits those of an incomplete fetch, and the parts of a
+    /// sharded root have their own rows.
+    #[must_use]
+    pub fn keeps_blocks(&self) -> bool {
+        let spec = &self.claim.spec;
+        !(self.tenant.is_some() && spec.needs_size()) && spec.pin_type != PinType::Meta
+    }
+
     /// Returns the root of the sharded content of which the row is a part. Users only name the root.
     #[must_use]
     pub fn part_of(&self) -> Option<Cid> {

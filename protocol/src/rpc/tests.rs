@@ -106,6 +106,7 @@ impl Sample {
                 rev: Rev(1),
                 age_ms: self.number,
             },
+            RpcRequest::HandOverTrash(Rev(self.number), vec![MemberNo(1)]),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),
@@ -165,6 +166,7 @@ impl Sample {
             RpcResponse::DhtServers(vec![self.text.clone()]),
             RpcResponse::Confirmation(Confirmation::Unknown(self.text.clone())),
             RpcResponse::Notices(Vec::new(), true),
+            RpcResponse::TrashLeft(self.number, None),
             RpcResponse::Certificate(SharedCertificate {
                 pem: self.maybe(SecretPem(self.text.clone())),
                 ..SharedCertificate::default()
@@ -402,7 +404,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
         RpcRequest::NameSecrets(_) | RpcRequest::Verify { .. } | RpcRequest::Damage { .. } => {}
         RpcRequest::Announcements | RpcRequest::DhtServers => {}
-        RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) => {}
+        RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) | RpcRequest::HandOverTrash(..) => {}
     }
     match response {
         RpcResponse::Id(_) | RpcResponse::Bool(_) | RpcResponse::Recovered(_) => {}
@@ -410,7 +412,8 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcResponse::RepoStat { .. } | RpcResponse::Error(_) | RpcResponse::Metrics(_) => {}
         RpcResponse::PinAttempts(_) | RpcResponse::Alerts(_) | RpcResponse::NameSecrets(_) => {}
         RpcResponse::Announcement(_) | RpcResponse::Certificate(_) | RpcResponse::Balance(_) => {}
-        RpcResponse::Announcements(_) | RpcResponse::DhtServers(_) => {}
+        RpcResponse::Announcements(_) | RpcResponse::DhtServers(_) | RpcResponse::TrashLeft(..) => {
+        }
         RpcResponse::Verification(_) | RpcResponse::Confirmation(_) | RpcResponse::Notices(..) => {}
     }
     match w {

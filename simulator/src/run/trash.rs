@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
+use ipfs_cluster_protocol::id::PeerId;
 use tokio::time::sleep;
 
 use super::{Run, violated};
 use crate::{
     invariants::Violation,
     observe::Observation,
-    scenario::{FULL_STORE_BYTES, Scenario, TrashConfig},
+    scenario::{FULL_STORE_BYTES, Fault, Scenario, TrashConfig},
     workload::{self, BALLAST, Stage, TrashFiles},
     world::HostId,
 };
@@ -20,6 +21,7 @@ const FILL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct TrashWatch {
     config: TrashConfig,
+    has_store_faults: bool,
     /// Peers and process runs with a task that fills the store.
     filled: BTreeSet<(HostId, u64)>,
 }
@@ -28,6 +30,10 @@ impl TrashWatch {
     pub(super) fn new(scenario: &Scenario) -> Self {
         Self {
             config: scenario.peer_config.trash.clone(),
+            has_store_faults: scenario
+                .faults
+                .iter()
+                .any(|timed| matches!(timed.fault, Fault::Ipfs { .. } | Fault::Rollback { .. })),
             filled: BTreeSet::new(),
         }
     }
@@ -48,11 +54,32 @@ impl Run {
         Ok(())
     }
 
-    /// A peer that leaves takes its trash along.
+    /// A peer takes its trash along if it leaves while it counts as down.
     fn may_free_trash(&self) -> bool {
+        let may_be_down = |id: PeerId| {
+            let state = self.newest_snapshot();
+            let mut members = state.iter().flat_map(|view| &view.members);
+            let mut running = self
+                .observer
+                .peers()
+                .iter()
+                .filter_map(|peer| peer.handles());
+            self.trash.has_store_faults
+                || members.any(|member| member.peer == id && member.down_since.is_some())
+                || running.any(|handles| {
+                    !handles
+                        .cluster
+                        .metrics("ping")
+                        .iter()
+                        .any(|ping| ping.peer == id)
+                })
+        };
         self.workload.is_collecting()
-            || !self.stopping.is_empty()
-            || !self.leaving_members().is_empty()
+            || self
+                .leaving_members()
+                .into_iter()
+                .filter_map(|peer| self.cluster.id(peer))
+                .any(may_be_down)
     }
 
     /// Fills the stores of started peers, and tells the invariants which claims change.

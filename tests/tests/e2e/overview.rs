@@ -124,7 +124,7 @@ fn content_without_copy_is_a_problem() {
 #[test]
 fn restore_without_content_is_never_ok() {
     run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         peer.wait_for_ctl(&["overview"], "no problems").await;
         let (backup, cid) = (peer.dir.join("pins.json"), random_cid());
@@ -135,5 +135,11 @@ fn restore_without_content_is_never_ok() {
         .unwrap();
         crate::owners::run(peer, 0, &format!("restore {}", backup.display()));
         crate::owners::run(peer, 4, "overview --check");
+        cluster.peers[0].kill();
+        cluster.restart(0).await;
+        wait_for_overview(&cluster.peers[0], "warning", |overview| {
+            has_problem(overview, "pins_unconfirmed")
+        })
+        .await;
     });
 }

@@ -213,3 +213,41 @@ fn collection_keeps_copy_whose_holder_is_down() {
             .await;
     });
 }
+
+#[test]
+fn trash_outlasts_its_holders() {
+    run_test(async {
+        let setup = Setup::with_peers(3).edit_config(|n, config| {
+            config["informer"]["tags"]["tags"]["region"] = ["us", "us", "eu"][n].into()
+        });
+        let cluster = Cluster::start(setup).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(3_000_000));
+        let (second, third) = (id(&cluster, 1), id(&cluster, 2));
+        let on_third = format!("replication=1&user-allocations={third}");
+        let (late, early) = (
+            add(peer, &on_third, &data).await,
+            add(peer, &on_third, b"early").await,
+        );
+        let ruled = add(
+            peer,
+            "replication=1&meta-placement-on=region%3Deu",
+            b"ruled",
+        )
+        .await;
+        run(peer, 0, &format!("pin rm {late} {early} {ruled}"));
+        assert_prints(
+            peer,
+            4,
+            &format!("peers rm --wait {third}"),
+            &[&ruled, "trash empty"],
+        );
+        assert_prints(peer, 0, &format!("trash restore {early}"), &["1 stored"]);
+        run(peer, 0, &format!("trash empty --yes {ruled}"));
+        for leaving in [third, second] {
+            run(peer, 0, &format!("peers rm --wait {leaving}"));
+        }
+        assert!(has_blocks(peer, &early) && !has_blocks(peer, &ruled));
+        assert_prints(peer, 0, "trash restore --all", &["1 stored"]);
+        assert_eq!(cat(peer, &late).await, data);
+    });
+}

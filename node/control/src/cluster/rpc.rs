@@ -120,6 +120,7 @@ impl Cluster {
                 self.events().record_damage(&peer, events, wall_clock());
                 RpcResponse::Bool(true)
             }
+            RpcRequest::HandOverTrash(rev, members) => self.0.handover.respond(rev, members).await,
             RpcRequest::Notices(notices) => self.0.notifier.respond(*notices),
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         })

@@ -21,7 +21,10 @@ use roaring::RoaringBitmap;
 use tokio::time::Instant;
 
 use super::{Repairer, Round};
-use crate::cluster::{Cluster, ClusterError, leader::last_copies::LastCopyCheck};
+use crate::cluster::{
+    Cluster, ClusterError,
+    leader::last_copies::{LastCopies, LastCopyCheck},
+};
 
 /// Time for the queries about one member in each round.
 const QUERY_TIME: Duration = Duration::from_secs(1);
@@ -42,6 +45,8 @@ pub(super) struct Departures {
     /// Checks that wait for confirmations, by the number of the member and whether it is lost.
     checks: BTreeMap<(MemberNo, bool), LastCopyCheck>,
     obstacles: BTreeMap<MemberNo, Obstacle>,
+    /// Rows of the trash that the members still have to hand over.
+    pub(super) trash: BTreeMap<MemberNo, u64>,
 }
 
 impl Departures {
@@ -156,6 +161,22 @@ impl Repairer {
                     Ok(Err(_)) => {}
                     Err(e) => tracing::warn!(%peer, error = %e, "failed to remove drained member"),
                 }
+            }
+            Some(LastCopies {
+                trash: Some(text),
+                count,
+                unconfirmed,
+                ..
+            }) => {
+                let pins = count as u64;
+                self.departures.trash.insert(number, pins);
+                match unconfirmed {
+                    true => self.departures.obstacles.remove(&number),
+                    false => self
+                        .departures
+                        .obstacles
+                        .insert(number, Obstacle { pins, text }),
+                };
             }
             Some(found) if found.unconfirmed => drop(self.departures.obstacles.remove(&number)),
             Some(found) => {

@@ -397,7 +397,9 @@ impl Repairer {
         let read = self.with_queue(move |queue, state| count_pins(state, queue, &numbers));
         let mut counts = read.await?;
         for (number, pins) in &mut counts.pins {
-            pins.add_shared(self.shared_pins.left(*number));
+            pins.add_shared(
+                self.shared_pins.left(*number) + self.departures.trash.get(number).unwrap_or(&0),
+            );
         }
         for cause in &mut causes {
             if let Some(obstacle) = self.departures.obstacle(cause.number)

@@ -24,7 +24,7 @@ const choice = (title, lines, ...all) => html`<li><h3>${title}</h3><ul>${lines.m
 function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
   const { id } = peer, postpone = act('postpone', 'Postpone repair for 30 min', id, 'admin'), remove = act('removePeer', 'Remove…', id, 'admin');
   const uncounted = stopped.unavailable === null && 'The copies on other peers are not counted yet.';
-  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash may leave with it: restore what you need first.`);
+  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash may leave with it: keep its disk for 7 days.`);
   if (is(peer, 'down')) {
     const waits = state.cluster.repair?.peers.some((other) => other.peer === id && other.state === 'grace');
     return html`<section><h2>What to do</h2><ul class="choices">
@@ -46,7 +46,7 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       drained.free_bytes !== null && html`The others have ${bytes(drained.free_bytes)} free${
         drained.bytes > 0 && html`: ${drained.free_bytes > drained.bytes ? 'enough' : bad('not enough')}`}.`,
       drained.no_target > 0 && bad(`${number(drained.no_target)} of ${number(drained.examined)} examined pins cannot move: add a peer first.`),
-      trash, 'You can cancel until the last pin is copied.'], !is(peer, 'draining') && [act('drain', 'Drain…', id, 'admin'), remove])}</ul></section>`;
+      drained.trash > 0 && 'A removal also moves its content in the trash.', 'You can cancel until the last pin is copied.'], !is(peer, 'draining') && [act('drain', 'Drain…', id, 'admin'), remove])}</ul></section>`;
 }
 
 /** @type {View} */

@@ -6,7 +6,11 @@
 use std::{collections::VecDeque, fmt, mem::take, time::Duration};
 
 use bytes::Bytes;
-use ipfs_cluster_ipfs::Upload;
+use futures::TryStreamExt;
+use ipfs_cluster_ipfs::{
+    Upload,
+    copy::{DagPart, read_stored},
+};
 use ipfs_cluster_protocol::{
     content::Block,
     id::PeerId,
@@ -114,6 +118,23 @@ impl Destination {
         let upload = (&mut self.task).await.map_err(|e| e.to_string())??;
         let peer = self.peer.clone();
         Ok(StoredCopy { peer, upload })
+    }
+}
+
+impl Cluster {
+    /// Sends the stored blocks of a DAG to a peer, and waits for their sync. Only the state protects them there.
+    pub(in crate::cluster) async fn send_stored(
+        &self,
+        part: DagPart,
+        peer: PeerId,
+    ) -> Result<(), String> {
+        let destination = Destination::open(self, peer).await?;
+        let mut batches = read_stored(&**self.ipfs(), part);
+        while let Some(blocks) = batches.try_next().await.map_err(|e| e.to_string())?
+            && destination.send(&blocks, &mut None).await
+        {}
+        destination.finish().await?.end(self, true).await;
+        Ok(())
     }
 }
 

@@ -61,6 +61,7 @@ impl Cluster {
                 self.check_progress(),
                 self.check_shards(),
                 self.salvage_dropped_pins(),
+                Box::pin(self.hand_over_trash()),
             );
         })
     }

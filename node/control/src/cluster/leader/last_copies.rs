@@ -52,6 +52,8 @@ pub(crate) struct LastCopies {
     first: Vec<Cid>,
     /// Whether other peers report copies of all pins, but have not confirmed these yet.
     pub(crate) unconfirmed: bool,
+    /// Reason why the member stays, if these pins are in the trash.
+    pub(crate) trash: Option<String>,
 }
 
 impl LastCopies {
@@ -73,6 +75,9 @@ impl LastCopies {
 
     /// Returns why the member stays.
     pub(crate) fn reason(&self) -> String {
+        if let Some(reason) = &self.trash {
+            return reason.clone();
+        }
         let (count, cids) = (self.count, self.cids());
         match self.unconfirmed {
             true => format!("the other peers have not verified their copies in time ({cids})"),
@@ -95,6 +100,8 @@ pub(crate) struct LastCopyCheck {
     started_at: Option<Instant>,
     /// Failed pins of which the member has confirmed that it stores nothing.
     absent: SeqSet,
+    /// Revision at which all pins had other copies. Later rows of the trash do not need the member.
+    trash_up_to: Option<Rev>,
 }
 
 /// Pin without a confirmed copy on another member.
@@ -243,6 +250,7 @@ impl Leader {
             confirmed: Arc::default(),
             started_at: Some(Instant::now()),
             absent: SeqSet::default(),
+            trash_up_to: None,
         })
     }
 
@@ -316,10 +324,35 @@ impl Leader {
                 tokio::task::yield_now().await;
             }
             if found.count > 0 {
+                check.trash_up_to = None;
                 return Ok(Some(found));
             }
         }
-        Ok(None)
+        Box::pin(self.last_trash(check)).await
+    }
+
+    /// Returns the trash that the member has not handed over yet. A member without a working store cannot.
+    async fn last_trash(
+        &self,
+        check: &mut LastCopyCheck,
+    ) -> Result<Option<LastCopies>, WriteError> {
+        let peer = &check.member.peer;
+        if check.is_down || self.0.monitor.uncounted_store(peer).is_some() {
+            return Ok(None);
+        }
+        let cluster = self.cluster().map_err(WriteError::Unavailable)?;
+        let left = cluster.trash_left_on(peer, &mut check.trash_up_to).await;
+        let (rows, error) = left.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+        Ok((rows > 0).then(|| LastCopies { count: usize::try_from(rows).unwrap_or(usize::MAX), first: Vec::new(), unconfirmed: error.is_none(),
+trash: Some(match error {
+None => "the peer still sends content of the trash to other peers".to_owned(),
+Some(error) => format!("content of the trash cannot move ({error}); add a peer, or give it up with `ipfs-cluster-ctl trash empty`"),
+}) }))
+    }
+
+    fn cluster(&self) -> Result<Cluster, String> {
+        let inner = self.0.cluster.get().and_then(Weak::upgrade);
+        Ok(Cluster(inner.ok_or("the peer stops")?, None, None))
     }
 
     /// Asks the holders of pins for their copies, or else the leaving member whether it lacks a
@@ -365,13 +398,9 @@ impl Leader {
     }
 
     pub(super) async fn ask_for_copy(&self, peer: &PeerId, seq: PinSeq, rev: Rev) -> Confirmation {
-        match self.0.cluster.get().and_then(Weak::upgrade) {
-            Some(cluster) => {
-                Cluster(cluster, None, None)
-                    .ask_for_copy(peer, seq, rev)
-                    .await
-            }
-            None => Confirmation::Unknown("the peer stops".to_owned()),
+        match self.cluster() {
+            Ok(cluster) => cluster.ask_for_copy(peer, seq, rev).await,
+            Err(reason) => Confirmation::Unknown(reason),
         }
     }
 }

@@ -127,7 +127,7 @@ impl Cluster {
         };
         match found.await {
             Ok(None) => Ok(()),
-            Ok(Some(found)) if found.unconfirmed => {
+            Ok(Some(found)) if found.unconfirmed || found.trash.is_some() => {
                 let reason = found.reason();
                 Err(LeaveError::Refused { peer, reason })
             }

@@ -1,5 +1,6 @@
 //! Lists and empties the trash. All operations read it page by page.
 
+pub(super) mod handover;
 mod restore;
 pub(super) mod salvage;
 
@@ -36,6 +37,13 @@ pub(super) fn needs_upgrade() -> ClusterError {
         "the trash, edits of pins and claims of lists need version 0.5.0 on all peers",
         "upgrade the other peers, and start those that are down",
     ))
+}
+
+fn rows_of_all_owners(state: &dyn StateRead) -> Result<u64, StoreError> {
+    trash::owners(state)?
+        .iter()
+        .map(|owner| Ok(trash::size(state, owner.as_deref())?.rows))
+        .sum()
 }
 
 /// Selected rows that a reader has not seen yet.
@@ -238,14 +246,7 @@ impl Cluster {
     pub(super) async fn trash_only_on(&self, leaving: MemberNo) -> Result<u64, ClusterError> {
         let mut staying = self.members().await?;
         staying.retain(|member| member.number != leaving && !member.is_removing());
-        let mut count: u64 = self
-            .read_state(|state| {
-                trash::owners(state)?
-                    .iter()
-                    .map(|owner| Ok(trash::size(state, owner.as_deref())?.rows))
-                    .sum()
-            })
-            .await?;
+        let mut count = self.read_state(rows_of_all_owners).await?;
         let mut rows = Rows {
             scans: [Scan::all()].into(),
             ..Rows::default()
