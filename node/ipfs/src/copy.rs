@@ -143,7 +143,10 @@ pub fn read_stored(
             let block = match state {
                 BlockState::Whole(data) => Block { cid, data },
                 BlockState::Missing | BlockState::Corrupt => continue,
-                BlockState::Unreadable(error) => return Err(IpfsError::Rejected(error)),
+                BlockState::Unreadable(error) => {
+                    tracing::warn!(%cid, error, "skipped unreadable block");
+                    continue;
+                }
             };
             let children = match part.links(&block) {
                 Ok(children) => children,

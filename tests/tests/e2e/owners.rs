@@ -121,12 +121,7 @@ fn repeated_pin_keeps_rules_and_warns() {
         let first = run(peer, 0, &format!("pin add --ns --on {rule} {cid}"));
         assert!(!first.contains("warning"), "{first}");
         let again = format!("pin add --ns -r 1 --expire-in 1h {cid}");
-        assert_prints(
-            peer,
-            0,
-            &again,
-            &["now has fewer copies (1--1 ", "an expiry"],
-        );
+        assert_prints(peer, 0, &again, &["now has fewer copies (1 ", "an expiry"]);
         let several = format!("pin add -r 1 --expire-in 10m {cid} {other}");
         assert_prints(peer, 0, &several, &["2 accepted", "now has an expiry"]);
         let pin = get(peer, &format!("/allocations/{cid}")).await;

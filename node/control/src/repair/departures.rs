@@ -82,7 +82,10 @@ impl Repairer {
             let check = match earlier.remove(&(number, is_lost)) {
                 Some(check) => check,
                 None if is_lost => leader.start_check(member).await?,
-                None => leader.start_check(member).await?.only_allocations(),
+                None => leader
+                    .start_check(member)
+                    .await?
+                    .after_drain(Duration::from_millis(self.grace_ms())),
             };
             self.try_removal(check, is_lost, &round.members).await?;
         }

@@ -102,7 +102,6 @@ struct Index {
     blocks: BTreeMap<u64, Block>,
     /// Pins with fewer copies than their maximum, by their number of copies.
     below_maximum: BTreeMap<u32, RoaringTreemap>,
-
     /// Sum of all blocks, as soon as each of them was counted.
     counts: Option<Arc<ReplicaCounts>>,
 }

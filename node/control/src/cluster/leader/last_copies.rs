@@ -27,7 +27,7 @@ use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leader;
-use crate::{cluster::Cluster, status::StatusTables};
+use crate::{cluster::Cluster, monitor::StoreFault, status::StatusTables};
 
 /// Maximum number of CIDs in the description of last copies.
 const LISTED_CIDS_MAX: usize = 3;
@@ -102,6 +102,9 @@ pub(crate) struct LastCopyCheck {
     absent: SeqSet,
     /// Revision at which all pins had other copies. Later rows of the trash do not need the member.
     trash_up_to: Option<Rev>,
+    /// Time for which the trash of a drained member waits for its IPFS node.
+    store_grace: Option<Duration>,
+    store_failed_at: Option<Instant>,
 }
 
 /// Pin without a confirmed copy on another member.
@@ -139,8 +142,9 @@ impl LastCopyCheck {
         old.is_some()
     }
 
-    /// Omits the pins with the factor -1, for a caller that has checked them.
-    pub(crate) fn only_allocations(mut self) -> Self {
+    /// Omits the pins with the factor -1, which the drain has checked. The trash waits while the member is down.
+    pub(crate) fn after_drain(mut self, store_grace: Duration) -> Self {
+        self.store_grace = Some(store_grace);
         self.sets.retain(|set| *set != PinSet::Everywhere);
         self
     }
@@ -251,6 +255,8 @@ impl Leader {
             started_at: Some(Instant::now()),
             absent: SeqSet::default(),
             trash_up_to: None,
+            store_grace: None,
+            store_failed_at: None,
         })
     }
 
@@ -331,23 +337,38 @@ impl Leader {
         Box::pin(self.last_trash(check)).await
     }
 
-    /// Returns the trash that the member has not handed over yet. A member without a working store cannot.
+    /// Returns the trash that the member has not handed over yet. A lost member or store cannot.
     async fn last_trash(
         &self,
         check: &mut LastCopyCheck,
     ) -> Result<Option<LastCopies>, WriteError> {
         let peer = &check.member.peer;
-        if check.is_down || self.0.monitor.uncounted_store(peer).is_some() {
+        let fault = self.0.monitor.uncounted_store(peer);
+        let is_silent = fault == Some(StoreFault::Unreachable);
+        check.store_failed_at =
+            is_silent.then(|| check.store_failed_at.unwrap_or_else(Instant::now));
+        let is_lost = match (check.store_grace, check.store_failed_at) {
+            (Some(grace), Some(since)) => since.elapsed() >= grace,
+            (None, _) if check.is_down => true,
+            _ => fault.is_some() && !is_silent,
+        };
+        if is_lost {
             return Ok(None);
         }
         let cluster = self.cluster().map_err(WriteError::Unavailable)?;
         let left = cluster.trash_left_on(peer, &mut check.trash_up_to).await;
         let (rows, error) = left.map_err(|e| WriteError::Unavailable(e.to_string()))?;
-        Ok((rows > 0).then(|| LastCopies { count: usize::try_from(rows).unwrap_or(usize::MAX), first: Vec::new(), unconfirmed: error.is_none(),
-trash: Some(match error {
-None => "the peer still sends content of the trash to other peers".to_owned(),
-Some(error) => format!("content of the trash cannot move ({error}); add a peer, or give it up with `ipfs-cluster-ctl trash empty`"),
-}) }))
+        let unconfirmed = error.is_none() || is_silent;
+        let trash = Some(match error {
+            None => "the peer still sends content of the trash to other peers".to_owned(),
+            Some(error) => format!("content of the trash cannot move: {error}"),
+        });
+        Ok((rows > 0).then(|| LastCopies {
+            count: usize::try_from(rows).unwrap_or(usize::MAX),
+            first: Vec::new(),
+            unconfirmed,
+            trash,
+        }))
     }
 
     fn cluster(&self) -> Result<Cluster, String> {

@@ -3,7 +3,7 @@
 //! The holders of a row may never have fetched its content, so the peer sends all that it has. Collections
 //! spare the trash on any member, and a restored pin finds its blocks there.
 //!
-//! **Invariant:** a handover counts only while the members stay the same. A receiver may otherwise have
+//! **Invariant:** a handover counts only while the live members stay the same. A receiver may otherwise have
 //! left, or this peer may have received more.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
         PinSet, StateHeader, StateRead, StoreError, query,
         trash::{self, Scan},
     },
-    trash::ROWS_PER_COMMAND,
+    trash::{ROWS_PER_COMMAND, TrashRow},
 };
 use roaring::RoaringBitmap;
 use tokio::{
@@ -34,7 +34,7 @@ use crate::cluster::{Cluster, ClusterError};
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 /// Time that the leader waits for a response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time without a request after which the handover pauses.
+/// Time without a request after which the handover is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const CONCURRENT_PINS: usize = 16;
@@ -50,6 +50,7 @@ impl Scope {
     fn of(state: &dyn StateRead) -> Result<Self, StoreError> {
         let members = query::members(state)?
             .iter()
+            .filter(|member| member.down_since.is_none())
             .map(|member| member.number)
             .collect();
         Ok(Self {
@@ -62,6 +63,8 @@ impl Scope {
 #[derive(Debug, Default)]
 struct Progress {
     asked_at: Option<Instant>,
+    /// Whether a request needs more than `done`.
+    is_wanted: bool,
     done: Scope,
     rows_left: u64,
     error: Option<String>,
@@ -79,11 +82,11 @@ impl Handover {
     ) -> RpcResponse {
         let is_done =
             |progress: &Progress| progress.done.rev >= rev && progress.done.members == members;
-        if !is_done(&self.0.borrow()) {
-            self.0
-                .send_modify(|progress| progress.asked_at = Some(Instant::now()));
-            let _ = timeout(RESPONSE_TIME, self.0.subscribe().wait_for(is_done)).await;
-        }
+        self.0.send_modify(|progress| {
+            progress.asked_at = Some(Instant::now());
+            progress.is_wanted |= !is_done(progress);
+        });
+        let _ = timeout(RESPONSE_TIME, self.0.subscribe().wait_for(is_done)).await;
         let progress = self.0.borrow();
         match is_done(&progress) {
             true => RpcResponse::TrashLeft(0, None),
@@ -100,8 +103,30 @@ enum Position {
     Pins(PinSeq),
 }
 
-/// Pins with their present or former holders.
-type Page = Vec<(PinSpec, Vec<PeerId>)>;
+/// Content to send.
+struct Content {
+    spec: PinSpec,
+    /// Present or former holders.
+    holders: Vec<PeerId>,
+    /// Command that gives the content up.
+    give_up: String,
+}
+
+impl Content {
+    fn of_row(row: &TrashRow, members: &Members) -> Self {
+        let tenant = row
+            .tenant
+            .as_ref()
+            .map(|name| format!("--tenant {name} "))
+            .unwrap_or_default();
+        let root = row.part_of().unwrap_or(row.claim.spec.cid);
+        Self {
+            spec: row.claim.spec.clone(),
+            holders: members.holders(row),
+            give_up: format!("{tenant}trash empty {root}"),
+        }
+    }
+}
 
 impl Position {
     fn read(
@@ -109,7 +134,7 @@ impl Position {
         state: &dyn StateRead,
         members: &Members,
         after: Rev,
-    ) -> Result<(Page, Option<Self>), StoreError> {
+    ) -> Result<(Vec<Content>, Option<Self>), StoreError> {
         match self {
             Self::Rows(mut scan) => {
                 let rows = scan.page(state, ROWS_PER_COMMAND)?;
@@ -122,8 +147,7 @@ impl Position {
                     .iter()
                     .filter(|row| row.id.0 > after && row.keeps_blocks());
                 Ok((
-                    rows.map(|row| (row.claim.spec.clone(), members.holders(row)))
-                        .collect(),
+                    rows.map(|row| Content::of_row(row, members)).collect(),
                     Some(next),
                 ))
             }
@@ -142,9 +166,16 @@ impl Position {
                 };
                 let page =
                     query::filtered_seqs(state, &sets, &without_copy, from, ROWS_PER_COMMAND)?;
-                let pins = query::live_pins(state, &page.items)?.into_iter();
+                let pins = query::live_pins(state, &page.items)?
+                    .into_iter()
+                    .filter(|pin| !pin.spec.needs_size());
                 Ok((
-                    pins.map(|pin| (pin.spec, pin.allocations)).collect(),
+                    pins.map(|pin| Content {
+                        give_up: format!("pin rm {}", pin.spec.cid),
+                        spec: pin.spec,
+                        holders: pin.allocations,
+                    })
+                    .collect(),
                     page.next.map(Self::Pins),
                 ))
             }
@@ -200,12 +231,23 @@ impl Cluster {
     pub(in crate::cluster) async fn hand_over_trash(&self) {
         let (progress, mut pass) = (&self.0.handover.0, None);
         loop {
-            let is_wanted = |progress: &Progress| {
-                progress
-                    .asked_at
-                    .is_some_and(|at| at.elapsed() < IDLE_TIMEOUT)
-            };
-            let _ = progress.subscribe().wait_for(is_wanted).await;
+            if progress
+                .borrow()
+                .asked_at
+                .is_some_and(|at| at.elapsed() >= IDLE_TIMEOUT)
+            {
+                progress.send_replace(Progress::default());
+                pass = None;
+            }
+            if timeout(
+                IDLE_TIMEOUT,
+                progress.subscribe().wait_for(|progress| progress.is_wanted),
+            )
+            .await
+            .is_err()
+            {
+                continue;
+            }
             let result = self.hand_over_page(&mut pass).await;
             progress.send_modify(|progress| {
                 progress.error = result.as_ref().err().map(ToString::to_string)
@@ -242,8 +284,9 @@ impl Cluster {
 
     async fn hand_over_page(&self, running: &mut Option<Pass>) -> Result<(), ClusterError> {
         let (members, progress) = (Members::of(self).await?, &self.0.handover.0);
+        let live = self.read_state(Scope::of).await?.members;
         let pass = match running {
-            Some(pass) if members.0.keys().eq(&pass.scope.members) => pass,
+            Some(pass) if live == pass.scope.members => pass,
             _ => running.insert(self.start_pass().await?),
         };
         let (position, after) = (pass.position.clone(), pass.after);
@@ -251,11 +294,11 @@ impl Cluster {
             .read_state(move |state| position.read(state, &members, after))
             .await?;
         let (mut seen, candidates) = (pass.sent.clone(), &self.0.leader.candidates().await?);
-        page.retain(|(spec, _)| seen.insert(dag_of(spec)));
-        let send = |(spec, holders): (PinSpec, Vec<PeerId>)| async move {
-            self.hand_over_pin(&spec, holders, candidates)
+        page.retain(|content| seen.insert(dag_of(&content.spec)));
+        let send = |content: Content| async move {
+            self.hand_over_pin(&content, candidates)
                 .await
-                .map(|()| dag_of(&spec))
+                .map(|()| dag_of(&content.spec))
         };
         let (mut sends, mut result) = (
             stream::iter(page)
@@ -274,10 +317,8 @@ impl Cluster {
         if let Some(next) = next {
             pass.position = next;
         } else if let Some(pass) = running.take() {
-            progress.send_replace(Progress {
-                done: pass.scope,
-                ..Progress::default()
-            });
+            progress
+                .send_modify(|progress| (progress.done, progress.is_wanted) = (pass.scope, false));
         }
         Ok(())
     }
@@ -285,8 +326,11 @@ impl Cluster {
     /// Prefers the other holders, on which the blocks need no further space.
     async fn hand_over_pin(
         &self,
-        spec: &PinSpec,
-        mut peers: Vec<PeerId>,
+        Content {
+            spec,
+            holders,
+            give_up,
+        }: &Content,
         candidates: &Candidates,
     ) -> Result<(), ClusterError> {
         let ((cid, depth), rules) = (dag_of(spec), spec.placement().rules);
@@ -295,13 +339,15 @@ impl Cluster {
         }
         let suitable = candidates
             .obstacles(spec.size, &rules)
-            .filter(|(peer, why)| why.is_none() && !peers.contains(peer));
+            .filter(|(peer, why)| why.is_none() && !holders.contains(peer));
         let mut others = Vec::from_iter(suitable.map(|(peer, _)| peer.clone()));
         let first = usize::from(cid.to_bytes().pop().unwrap_or(0)) % others.len().max(1);
         others.rotate_left(first);
-        peers.extend(others);
+        let mut peers = [holders.clone(), others].concat();
         peers.retain(|peer| {
-            self.is_reachable(peer) && self.monitor().has_other_store(peer, &self.0.local_peer)
+            self.is_reachable(peer)
+                && candidates.permit(&rules, peer)
+                && self.monitor().has_other_store(peer, &self.0.local_peer)
         });
         let mut cause = "no other peer has the space and the tags".to_owned();
         for peer in peers {
@@ -310,6 +356,8 @@ impl Cluster {
                 Err(error) => cause = error,
             }
         }
-        Err(ClusterError::invalid(format!("{cid}: {cause}")))
+        Err(ClusterError::invalid(format!(
+            "{cause}; add a peer, or run `ipfs-cluster-ctl {give_up}`"
+        )))
     }
 }

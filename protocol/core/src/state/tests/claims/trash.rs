@@ -264,3 +264,40 @@ fn wrong_log_time_expires_no_further_claim() {
     ));
     assert_eq!(owners(&state, 1), [Owner::Operator]);
 }
+
+#[test]
+fn full_trash_keeps_interrupted_write() {
+    use crate::{
+        command::{CommandBatch, SessionCommand},
+        id::LogIndex,
+        state::{StateTx, Table, apply, rows::ROW_FORMAT},
+        trash::{ROWS_MAX, TrashSize},
+    };
+    let mut state = at_level(3, LEVEL_SALVAGE);
+    state.pin(spec(1, 1, 1), &[1]);
+    state.pin(spec(3, 1, 1), &[1]);
+    state.apply_ok(unpin(1));
+    state.apply_ok(Command::Claim(ClaimCommand::Salvage(spec(2, 1, 1).into())));
+    let size = ROW_FORMAT.encode(&TrashSize {
+        rows: ROWS_MAX + 5,
+        bytes: 0,
+    });
+    state.model.put(Table::Trash, b"s\xff\0", &size).unwrap();
+    let commands = vec![SessionCommand {
+        session: state.session(),
+        command: unpin(3),
+    }];
+    apply(
+        &mut state.model,
+        LogIndex(1000),
+        &CommandBatch {
+            time: Timestamp(state.clock),
+            commands,
+        },
+    )
+    .unwrap();
+    assert_eq!(
+        Vec::from_iter(rows(&state, None).iter().map(|row| row.claim.spec.cid)),
+        [cid(2), cid(3)]
+    );
+}
