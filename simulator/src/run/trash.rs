@@ -67,11 +67,18 @@ impl Run {
             self.trash.has_store_faults
                 || members.any(|member| member.peer == id && member.down_since.is_some())
                 || running.any(|handles| {
-                    !handles
-                        .cluster
-                        .metrics("ping")
-                        .iter()
-                        .any(|ping| ping.peer == id)
+                    handles.consensus.status().borrow().is_leader()
+                        && handles
+                            .consensus
+                            .members()
+                            .borrow()
+                            .members
+                            .contains_key(&id)
+                        && !handles
+                            .cluster
+                            .metrics("ping")
+                            .iter()
+                            .any(|ping| ping.peer == id)
                 })
         };
         self.workload.is_collecting()
