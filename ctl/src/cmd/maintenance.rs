@@ -274,7 +274,12 @@ impl CommandContext {
                 continue;
             }
             let left = match drain_state(&overview, id, goal) {
-                DrainState::Done => return Ok(ExitReason::Success),
+                DrainState::Done => {
+                    if progress.last_line.is_some() {
+                        eprintln!("0 pins left");
+                    }
+                    return Ok(ExitReason::Success);
+                }
                 // The first response can be older than the request.
                 DrainState::Canceled if !has_started && moved_at.elapsed() < START_TIMEOUT => {
                     continue;

@@ -241,6 +241,12 @@ fn trash_outlasts_its_holders() {
             &format!("peers rm --wait {third}"),
             &[&ruled, "trash empty"],
         );
+        // The next removal must not rely on this handover.
+        run(peer, 0, &format!("peers uncordon {third}"));
+        for receiver in &cluster.peers[..2] {
+            run(receiver, 0, "ipfs gc --local");
+        }
+        assert_prints(peer, 4, &format!("peers rm --wait {third}"), &[&ruled]);
         assert_prints(peer, 0, &format!("trash restore {early}"), &["1 stored"]);
         run(peer, 0, &format!("trash empty --yes {ruled}"));
         for leaving in [third, second] {

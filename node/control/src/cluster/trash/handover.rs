@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::select, stream};
 use ipfs_cluster_ipfs::{copy::DagPart, embedded::PinDepth};
 use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
@@ -36,6 +36,7 @@ const RESPONSE_TIME: Duration = Duration::from_millis(300);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without a request after which the handover is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const CONCURRENT_PINS: usize = 16;
 
@@ -229,25 +230,45 @@ impl Cluster {
 
     /// Never returns.
     pub(in crate::cluster) async fn hand_over_trash(&self) {
+        let progress = &self.0.handover.0;
+        loop {
+            let _ = progress
+                .subscribe()
+                .wait_for(|progress| progress.is_wanted)
+                .await;
+            select(
+                Box::pin(self.wait_until_canceled()),
+                Box::pin(self.run_passes()),
+            )
+            .await;
+            progress.send_replace(Progress::default());
+        }
+    }
+
+    /// The receivers may lose their blocks before another removal.
+    async fn wait_until_canceled(&self) {
+        let (progress, mut was_removing) = (&self.0.handover.0, false);
+        while progress
+            .borrow()
+            .asked_at
+            .is_some_and(|at| at.elapsed() < IDLE_TIMEOUT)
+        {
+            let own = self.member(&self.0.local_peer).await;
+            let is_removing = matches!(own, Ok(Some(own)) if own.is_removing());
+            if std::mem::replace(&mut was_removing, is_removing) && !is_removing {
+                return;
+            }
+            sleep(CANCEL_INTERVAL).await;
+        }
+    }
+
+    async fn run_passes(&self) {
         let (progress, mut pass) = (&self.0.handover.0, None);
         loop {
-            if progress
-                .borrow()
-                .asked_at
-                .is_some_and(|at| at.elapsed() >= IDLE_TIMEOUT)
-            {
-                progress.send_replace(Progress::default());
-                pass = None;
-            }
-            if timeout(
-                IDLE_TIMEOUT,
-                progress.subscribe().wait_for(|progress| progress.is_wanted),
-            )
-            .await
-            .is_err()
-            {
-                continue;
-            }
+            let _ = progress
+                .subscribe()
+                .wait_for(|progress| progress.is_wanted)
+                .await;
             let result = self.hand_over_page(&mut pass).await;
             progress.send_modify(|progress| {
                 progress.error = result.as_ref().err().map(ToString::to_string)
