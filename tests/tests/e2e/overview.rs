@@ -137,9 +137,10 @@ fn restore_without_content_is_never_ok() {
         crate::owners::run(peer, 4, "overview --check");
         cluster.peers[0].kill();
         cluster.restart(0).await;
-        wait_for_overview(&cluster.peers[0], "warning", |overview| {
-            has_problem(overview, "pins_unconfirmed")
+        let first = wait_for_overview(&cluster.peers[0], "count", |overview| {
+            overview["pins"]["without_copy"] == 1
         })
         .await;
+        assert!(has_problem(&first, "pins_unconfirmed"), "{first}");
     });
 }

@@ -184,7 +184,7 @@ impl ReplicaIndex {
     }
 
     /// Finds the restored ones among changed pins. The index has all other pins up to the log time `known`.
-    /// A scan lacks this time, so each pin without a size counts.
+    /// A scan lacks this time, so each pin that never had a copy counts.
     pub(crate) fn mark_restored(
         &self,
         pins: &[(PinSeq, Option<Replicas>)],
@@ -196,9 +196,7 @@ impl ReplicaIndex {
             let block = blocks.entry(segment).or_default();
             let is_new = !block.by_minimum.values().any(|pins| pins.contains(low));
             match pin {
-                Some(pin)
-                    if is_new && known.map_or(!pin.has_size, |known| pin.submitted_at < known) =>
-                {
+                Some(pin) if is_new && known.is_none_or(|known| pin.submitted_at < known) => {
                     _ = block.restored.insert(low)
                 }
                 Some(_) => {}
@@ -431,8 +429,10 @@ impl ReplicaIndex {
             members: members.clone(),
             tables: table_versions(tables, members, segment),
         };
+        let had_copy = state.set_segment(PinSet::HadCopy, segment)?;
         let count = self.classify_block(state, tables, members, segment)?;
         if let Some(block) = self.0.lock().blocks.get_mut(&segment) {
+            block.restored -= had_copy;
             block.restored -= &count.classes[ReplicaClass::Replicated as usize];
             block.count = Some((input, count));
         }
