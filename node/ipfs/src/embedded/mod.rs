@@ -386,6 +386,8 @@ fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), EmbeddedError> {
 impl Embedded {
     fn start_upkeep(self: &Arc<Self>) {
         let mut tasks = self.tasks.lock();
+        let store = self.store.clone();
+        tasks.spawn(async move { store.keep_manifests().await });
         tasks.spawn(gc::run_automatic_gc(Arc::downgrade(self)));
         tasks.spawn(verify::replace_corrupt_blocks(Arc::downgrade(self)));
     }

@@ -148,19 +148,20 @@ impl Embedded {
         fetch.fetch(root, depth, &mut |_| {}).await.map(drop)
     }
 
-    /// Fetches a corrupt block again. Returns whether that worked.
-    async fn replace_corrupt_block(&self, cid: Cid) -> bool {
+    /// Fetches a corrupt block again.
+    async fn replace_corrupt_block(&self, cid: Cid) -> Result<(), Cid> {
         let session = self.bitswap.storing_session();
         let fetched = timeout(REPLACE_TIMEOUT, session.fetch(&cid)).await;
-        self.store.damage().remove_corrupt(&cid);
+
         match fetched.unwrap_or(Err(IpfsError::Stalled(REPLACE_TIMEOUT))) {
             Ok(_) => {
+                self.store.damage().remove_corrupt(&cid);
                 self.store.damage().report_replaced(cid);
-                true
+                Ok(())
             }
             Err(error) => {
                 tracing::error!(%cid, %error, "failed to replace corrupt block");
-                false
+                Err(cid)
             }
         }
     }
@@ -177,11 +178,16 @@ pub(super) async fn replace_corrupt_blocks(node: Weak<Embedded>) {
         let Some(node) = node.upgrade() else { return };
         let replaced = stream::iter(corrupt)
             .map(|cid| node.replace_corrupt_block(cid))
-            .buffer_unordered(CONCURRENT_REPLACEMENTS)
-            .fold(true, |all, replaced| ready(all && replaced));
-        if !replaced.await {
+            .buffer_unordered(CONCURRENT_REPLACEMENTS);
+        let lost: Vec<Cid> = replaced
+            .filter_map(|result| ready(result.err()))
+            .collect()
+            .await;
+        if !lost.is_empty() {
             damage.report();
         }
+        // The store must not seem whole before the report.
+        lost.iter().for_each(|cid| damage.remove_corrupt(cid));
     }
 }
 

@@ -5,30 +5,32 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 
-use super::{BlockGroup, BlockStore, PARTITIONS, StoreError, partition_of, sizes::StoredSizes};
+use super::{BlockGroup, BlockStore, BlockStoreShared, StoreError, partition_of};
 
 /// Delay before a failed count is repeated. The delay doubles after each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Interval at which the manifests follow the checks of the pins.
+const MANIFEST_INTERVAL: Duration = Duration::from_secs(2);
+
+impl BlockStoreShared {
+    /// Creates the directories, and reads the manifests. Without one of them, all pins must be checked.
+    pub(super) fn prepare(&self) -> Result<(), StoreError> {
+        let manifests = || self.partitions.iter().map(|partition| &partition.manifest);
+        if self.files.prepare()? {
+            manifests().for_each(|manifest| manifest.discard());
+        }
+        if manifests().filter(|manifest| !manifest.load()).count() > 0 {
+            self.damage.report();
+        }
+        Ok(())
+    }
+}
 
 impl BlockStore {
-    /// Passes the sizes at the last clean stop to the partitions. Without them, all pins must be
-    /// checked.
-    pub(super) fn set_previous_sizes(&self, sizes: Option<StoredSizes>) {
-        let Some(sizes) = sizes else {
-            self.0.damage.report();
-            return;
-        };
-        for (shard, bytes) in sizes.shards {
-            let mut directories = self.0.partitions[partition_of(&shard)].directories.lock();
-            directories.previous_sizes.insert(shard, bytes);
-        }
-        *self.0.previous_packs.lock() = Some(sizes.packs);
-    }
-
     /// Indexes and counts the blocks, and repeats this after errors.
     pub(in super::super) async fn count_blocks_with_retry(&self) {
         let mut delay = RETRY_DELAY;
@@ -45,7 +47,7 @@ impl BlockStore {
     }
 
     /// Indexes the packs, counts the blocks in files, and syncs the directories that an earlier
-    /// process may not have synced. Compares the sizes with those at the last clean stop.
+    /// process may not have synced. Compares the sizes with the manifests.
     pub(in super::super) async fn count_blocks(&self) -> Result<(), StoreError> {
         if !*self.0.indexed.borrow() {
             self.index_packs().await?;
@@ -60,8 +62,24 @@ impl BlockStore {
             let bytes = counted.await??;
             self.0.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
+        let mut changed = Vec::new();
+        for partition in &self.0.partitions {
+            let job = partition.clone();
+            let finished = partition.executor.run(move || {
+                job.manifest.finish_comparison();
+                std::mem::take(&mut job.directories.lock().changed)
+            });
+            changed.extend(finished.await?);
+        }
         self.0.counted.send_replace(true);
-        self.check_changed_shards().await
+        for shard in changed {
+            tracing::warn!(
+                shard,
+                "directory of blocks changed while IPFS node was stopped"
+            );
+            self.verify(BlockGroup::Shard(shard)).await?;
+        }
+        Ok(())
     }
 
     async fn index_packs(&self) -> Result<(), StoreError> {
@@ -74,47 +92,31 @@ impl BlockStore {
                 let indexed = partition.executor.run(move || job.packs.index_pack(number));
                 indexed.await??;
             }
-            Ok::<_, StoreError>((
-                partition.packs.block_bytes(),
-                partition.packs.record_bytes(),
-            ))
+            Ok::<_, StoreError>(partition.packs.block_bytes())
         });
-        let (blocks, records): (Vec<u64>, Vec<u64>) =
-            try_join_all(partitions).await?.into_iter().unzip();
+        let blocks = try_join_all(partitions).await?;
         self.0
             .used_bytes
             .fetch_add(blocks.iter().sum(), Ordering::Relaxed);
-        let previous = self.0.previous_packs.lock().take();
-        if previous.is_some_and(|previous| previous != records) {
-            tracing::warn!("packs changed while IPFS node was stopped");
-            self.0.damage.report();
-        }
+
         self.0.indexed.send_replace(true);
         Ok(())
     }
 
-    /// Verifies the blocks of the shards that changed while the node was stopped.
-    async fn check_changed_shards(&self) -> Result<(), StoreError> {
-        for n in 0..PARTITIONS {
-            let (changed, missing) = {
-                let mut directories = self.0.partitions[n].directories.lock();
-                let missing = std::mem::take(&mut directories.previous_sizes);
-                (std::mem::take(&mut directories.changed), missing)
-            };
-            if changed.is_empty() && missing.values().all(|bytes| *bytes == 0) {
-                continue;
-            }
-            tracing::warn!(
-                ?changed,
-                missing = ?missing.keys(),
-                "directories of blocks changed while IPFS node was stopped"
-            );
-            self.0.damage.report();
-            for shard in changed {
-                self.verify(BlockGroup::Shard(shard)).await?;
+    /// Writes and removes the manifests until the node stops.
+    pub(in super::super) async fn keep_manifests(&self) {
+        loop {
+            sleep(MANIFEST_INTERVAL).await;
+            for partition in &self.0.partitions {
+                let manifest = partition.manifest.clone();
+                if manifest.is_saved() != self.0.damage.is_resolved() {
+                    let _ = partition
+                        .executor
+                        .run(move || manifest.follow_damage())
+                        .await;
+                }
             }
         }
-        Ok(())
     }
 
     /// Waits until the locations of all blocks in packs are known.
@@ -134,32 +136,17 @@ impl BlockStore {
         done.map(|_| ()).map_err(|_| StoreError::Closed)
     }
 
-    /// Waits until the jobs of all partitions have run. Then records the sizes of all blocks, unless
-    /// a pin may be incomplete.
+    /// Waits until the jobs of all partitions have run, and saves their manifests.
     pub(in super::super) async fn flush(&self) {
-        let is_known = *self.0.counted.borrow() && self.0.damage.is_resolved();
         let closed = self.0.partitions.iter().map(|partition| {
             let job = partition.clone();
             partition.executor.run(move || {
-                let sizes = job.directories.lock().sizes.clone();
-                job.packs.close()?;
-                Ok::<_, StoreError>((job.packs.record_bytes(), sizes))
+                if let Err(error) = job.packs.close() {
+                    tracing::debug!(%error, "failed to write footer of pack");
+                }
+                job.manifest.follow_damage();
             })
         });
-        let closed = try_join_all(closed).await.map_err(StoreError::from);
-        let written = async {
-            let mut sizes = StoredSizes::default();
-            for closed in closed? {
-                let (packs, shards) = closed?;
-                sizes.packs.push(packs);
-                sizes.shards.extend(shards);
-            }
-            let files = self.0.files.clone();
-            let write = move || files.write_sizes(&sizes);
-            self.read_executor().run(write).await?
-        };
-        if is_known && let Err(error) = written.await {
-            tracing::debug!(%error, "failed to write sizes of IPFS store");
-        }
+        join_all(closed).await;
     }
 }

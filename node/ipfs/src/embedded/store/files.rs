@@ -26,7 +26,7 @@ use parking_lot::RwLock;
 use super::{
     super::gc_guard::{BlockKey, block_key},
     PARTITIONS, StoreError,
-    sizes::StoredSizes,
+    manifest::{Manifest, Part},
 };
 
 /// Access to the directories of the store. Cheap to clone.
@@ -46,26 +46,41 @@ pub(super) struct BlockPath {
 }
 
 /// State of the shards of one partition.
-#[derive(Debug, Default)]
 pub(super) struct DirectoryState {
     /// Shards whose file names are durable. An earlier process may have died between a rename and a
     /// sync.
     synced: BTreeSet<String>,
     /// Size of the blocks in each counted shard, in bytes.
-    pub(super) sizes: BTreeMap<String, u64>,
-    /// Sizes at the last clean stop, without the counted shards.
-    pub(super) previous_sizes: BTreeMap<String, u64>,
-    /// Counted shards whose size has changed since the last clean stop.
+    sizes: BTreeMap<String, u64>,
+    manifest: Arc<Manifest>,
+    /// Counted shards that have lost bytes while the node was stopped.
     pub(super) changed: Vec<String>,
     /// Number of the next temporary file.
     next_tmp: u64,
 }
 
 impl DirectoryState {
+    pub(super) fn new(manifest: Arc<Manifest>) -> Self {
+        Self {
+            synced: BTreeSet::new(),
+            sizes: BTreeMap::new(),
+            manifest,
+            changed: Vec::new(),
+            next_tmp: 0,
+        }
+    }
+
+    /// Records the size that a counted shard has without some bytes.
+    fn record(&self, shard: &str, removed: u64) {
+        if let Some(size) = self.sizes.get(shard) {
+            self.manifest
+                .set(Part::shard(shard), size.saturating_sub(removed));
+        }
+    }
+
     /// Records the size of a shard after the first count.
     fn set_counted(&mut self, shard: String, bytes: u64) {
-        let previous = self.previous_sizes.remove(&shard);
-        if previous.is_some_and(|previous| previous != bytes) {
+        if self.manifest.compare(Part::shard(&shard), bytes) {
             self.changed.push(shard.clone());
         }
         self.sizes.insert(shard, bytes);
@@ -75,6 +90,7 @@ impl DirectoryState {
         if let Some(size) = self.sizes.get_mut(shard) {
             *size = size.saturating_sub(bytes);
         }
+        self.record(shard, 0);
     }
 }
 
@@ -118,14 +134,17 @@ impl BlockFiles {
         self.root.join("packs").join(partition.to_string())
     }
 
+    pub(super) fn manifest(&self, partition: usize) -> PathBuf {
+        self.root.join(format!("manifest-{partition}"))
+    }
+
     fn tmp(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
-    /// Creates the directories and removes temporary files. Returns the sizes at the last clean
-    /// stop, unless a crash followed.
-    pub(super) fn prepare(&self) -> Result<Option<StoredSizes>, StoreError> {
-        let sizes = StoredSizes::take(&*self.disk, &self.root)?;
+    /// Creates the directories and removes temporary files. Returns whether a version without manifests has stopped last.
+    pub(super) fn prepare(&self) -> Result<bool, StoreError> {
+        let was_older = self.disk.remove_file(&self.root.join("sizes")).is_ok();
         let partitions = (0..PARTITIONS).map(|partition| self.packs(partition));
         for dir in [self.blocks(), self.tmp()].into_iter().chain(partitions) {
             let created = self.disk.create_dir_all(&dir);
@@ -143,12 +162,7 @@ impl BlockFiles {
             synced.map_err(|e| StoreError::io(dir, &e))?;
         }
         self.shards()?;
-        Ok(sizes)
-    }
-
-    /// Writes the sizes at a clean stop.
-    pub(super) fn write_sizes(&self, sizes: &StoredSizes) -> Result<(), StoreError> {
-        sizes.write(&*self.disk, &self.root)
+        Ok(was_older)
     }
 
     pub(super) fn block_path(&self, cid: &Cid) -> BlockPath {
@@ -233,6 +247,7 @@ impl BlockFiles {
         block: &StoredBlock,
     ) -> Result<(), StoreError> {
         let BlockPath { shard, path } = self.block_path(&block.cid);
+        state.record(&shard, block.len);
         match self.disk.remove_file(&path) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(StoreError::io(&path, &e)),
             Ok(()) => state.subtract(&shard, block.len),
@@ -369,6 +384,7 @@ impl BlockFiles {
             let dir = self.blocks().join(&shard);
             let synced = self.disk.sync_dir(&dir);
             synced.map_err(|e| StoreError::io(&dir, &e))?;
+            state.record(&shard, 0);
             state.synced.insert(shard);
         }
         Ok(())

@@ -151,6 +151,7 @@ impl BlockStoreShared {
     /// Removes a bad block and keeps its bytes for a manual recovery. Returns its former file.
     fn move_aside(&self, n: usize, cid: &Cid, data: Option<&[u8]>) -> Result<PathBuf, StoreError> {
         let packs = &self.partitions[n].packs;
+        self.partitions[n].manifest.discard();
         let (path, removed) = match cid_key(cid).filter(|key| packs.len(key).is_some()) {
             Some(key) => {
                 let path = packs.pack_containing(&key);

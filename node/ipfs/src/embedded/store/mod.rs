@@ -11,9 +11,10 @@ mod damage;
 mod files;
 mod hashing;
 mod leaves;
+mod manifest;
 mod packs;
 mod scan;
-mod sizes;
+
 mod space;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ use tokio::{
 use self::{
     files::{BlockFiles, DirectoryState},
     leaves::LeafCache,
+    manifest::Manifest,
     packs::Packs,
     verified::VerifiedBlocks,
     writes::QueuedWrite,
@@ -103,14 +105,13 @@ struct BlockStoreShared {
     /// Whether all blocks of earlier processes are counted and durable.
     counted: watch::Sender<bool>,
     damage: Arc<Damage>,
-    /// Sizes of the packs at the last clean stop, until the packs are indexed.
-    previous_packs: Mutex<Option<Vec<u64>>>,
 }
 
 /// Share of the blocks, with the executor that writes them.
 struct Partition {
     executor: SerialExecutor,
     directories: Mutex<DirectoryState>,
+    manifest: Arc<Manifest>,
     packs: Packs,
     queued: Mutex<Option<QueuedWrite>>,
 }
@@ -128,18 +129,29 @@ impl BlockStore {
         let files = BlockFiles::new(env.disk.clone(), root);
         let damage = Arc::<Damage>::default();
         let partitions = (0..PARTITIONS).map(|n| {
+            let manifest = Arc::new(Manifest::new(
+                env.disk.clone(),
+                files.manifest(n),
+                damage.clone(),
+            ));
             Arc::new(Partition {
                 executor: env.executors.serial_executor(&format!("ipfs-write-{n}")),
-                directories: Mutex::default(),
-                packs: Packs::new(env.disk.clone(), files.packs(n), damage.clone()),
+                directories: Mutex::new(DirectoryState::new(manifest.clone())),
+                packs: Packs::new(
+                    env.disk.clone(),
+                    files.packs(n),
+                    damage.clone(),
+                    manifest.clone(),
+                ),
+                manifest,
                 queued: Mutex::default(),
             })
         });
         let read_executors =
             (0..READ_EXECUTORS).map(|n| env.executors.serial_executor(&format!("ipfs-read-{n}")));
         let store = Self(Arc::new(BlockStoreShared {
-            files: files.clone(),
             partitions: partitions.collect(),
+            files,
             read_executors: read_executors.collect(),
             next_reader: AtomicUsize::new(0),
             used_bytes: AtomicU64::new(0),
@@ -156,10 +168,12 @@ impl BlockStore {
             indexed: watch::channel(false).0,
             counted: watch::channel(false).0,
             damage,
-            previous_packs: Mutex::default(),
         }));
-        let prepared = store.read_executor().run(move || files.prepare()).await??;
-        store.set_previous_sizes(prepared);
+        let shared = store.0.clone();
+        store
+            .read_executor()
+            .run(move || shared.prepare())
+            .await??;
         Ok(store)
     }
 
@@ -315,10 +329,12 @@ impl BlockStore {
         let Some(key) = cid_key(cid) else { return };
         let (cid, len) = (*cid, 0);
         let block = files::StoredBlock { key, cid, len };
-        self.0.partitions[self.0.partition(&cid)]
-            .packs
-            .remove_from_index(&block);
-        let _ = self.0.files.remove(&mut DirectoryState::default(), &block);
+        let partition = &self.0.partitions[self.0.partition(&cid)];
+        partition.packs.remove_from_index(&block);
+        let _ = self
+            .0
+            .files
+            .remove(&mut partition.directories.lock(), &block);
     }
 
     fn read_executor(&self) -> &SerialExecutor {

@@ -291,7 +291,7 @@ async fn blocks_lost_while_stopped_are_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let (small, big) = (block(b"small"), large(b"big"));
     let store = open(dir.path(), 10_000_000).await;
-    assert_eq!(*store.damage().reports().borrow(), 1, "no clean stop yet");
+    assert_eq!(*store.damage().reports().borrow(), 1, "no manifest yet");
     store.put(vec![small.clone(), big.clone()]).await.unwrap();
     let (pack, _) = in_pack(&store, &small.cid, &small.data);
     let file = file_of(&store, &big.cid);
@@ -329,13 +329,59 @@ async fn block_file_cut_while_stopped_is_quarantined() {
 }
 
 #[tokio::test]
-async fn crash_requires_check_of_all_pins() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), 1000).await;
-    assert!(!needs_check_after(dir.path(), store, || ()).await);
-    drop(open(dir.path(), 1000).await);
-    let store = open(dir.path(), 1000).await;
-    assert_eq!(*store.damage().reports().borrow(), 1);
+async fn crash_requires_check_only_after_damage() {
+    use std::fs;
+    for change in [
+        "none",
+        "torn write",
+        "removal",
+        "cut",
+        "flip",
+        "lost pack",
+        "lost file",
+        "lost manifest",
+        "quarantine",
+        "older version",
+    ] {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        assert!(!needs_check_after(dir, open(dir, 1000).await, || ()).await);
+        let (store, small, big) = (open(dir, u64::MAX).await, block(b"small"), large(b"big"));
+        store.put(vec![small.clone(), big.clone()]).await.unwrap();
+        let ((pack, at), file) = (
+            in_pack(&store, &small.cid, &small.data),
+            file_of(&store, &big.cid),
+        );
+        let bytes = fs::read(&pack).unwrap();
+        match change {
+            "torn write" => fs::write(pack, [&bytes, &bytes[..at]].concat()).unwrap(),
+            "removal" => {
+                let _run = store.gc_guard().begin_gc();
+                assert_eq!(store.remove(&[small.cid, big.cid]).await.unwrap().len(), 2);
+            }
+            "cut" => fs::write(pack, b"").unwrap(),
+            "flip" => fs::write(pack, [&bytes[..at], b"Small"].concat()).unwrap(),
+            "lost pack" => fs::remove_file(pack).unwrap(),
+            "lost file" => fs::remove_file(file).unwrap(),
+            "lost manifest" => fs::remove_file(dir.join("manifest-2")).unwrap(),
+            "quarantine" => {
+                fs::write(file, b"other").unwrap();
+                corrupt(store.get(&big.cid).await, &big.cid);
+            }
+            "older version" => fs::write(dir.join("sizes"), b"{}").unwrap(),
+            _ => {}
+        }
+        drop(store);
+        // The second start follows a crash during the check.
+        for _ in 0..2 {
+            let is_whole = open(dir, u64::MAX).await.damage().is_resolved();
+            assert_eq!(
+                is_whole,
+                matches!(change, "none" | "torn write" | "removal"),
+                "{change}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

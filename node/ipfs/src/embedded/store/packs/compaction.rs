@@ -7,7 +7,7 @@
 use ipfs_cluster_protocol::id::Cid;
 
 use super::{
-    super::files::StoredBlock, BlockKey, OpenMode, PackContents, PackEntry, Packs, Record,
+    super::files::StoredBlock, BlockKey, OpenMode, PackContents, PackEntry, Packs, Part, Record,
     StoreError, batches, read_pack,
 };
 
@@ -124,7 +124,8 @@ impl Packs {
             .retain(|_, location| location.pack != number);
         index.packs.remove(&number);
         drop(index);
-        self.damage.report();
+        self.manifest.report_damage();
+        self.manifest.set(Part::pack(number), 0);
         if self.disk.exists(&self.path(number)) {
             self.index_pack(number)?;
         }

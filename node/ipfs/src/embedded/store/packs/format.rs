@@ -73,6 +73,26 @@ pub(super) struct PackContents {
     pub(super) damaged: u64,
 }
 
+impl PackContents {
+    /// Returns the offset after the last valid record, or `None` if that record follows damage.
+    pub(super) fn valid_len(&self) -> Option<u64> {
+        if self.sealed {
+            return Some(self.end.into());
+        }
+        let end = self
+            .entries
+            .last()
+            .map_or(0, |last| u64::from(last.offset) + u64::from(last.len));
+        (self
+            .entries
+            .iter()
+            .map(PackEntry::record_bytes)
+            .sum::<u64>()
+            == end)
+            .then_some(end)
+    }
+}
+
 fn u32_len(len: usize) -> Option<u32> {
     u32::try_from(len).ok()
 }

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use super::{
-    OpenMode, OpenPack, PackContents, PackStats, Packs, StoreError, block_key, file_name, read_pack,
+    OpenMode, OpenPack, PackContents, PackStats, Packs, Part, StoreError, block_key, file_name,
+    read_pack,
 };
 
 impl Packs {
@@ -34,7 +35,7 @@ impl Packs {
             Err(error) if !error.is_machine_limit() => {
                 let hint = "check the disk; the next start reads the pack again";
                 tracing::error!(%error, hint, "failed to read pack");
-                self.damage.report();
+                self.manifest.report_damage();
                 Ok(())
             }
             result => result,
@@ -50,10 +51,16 @@ impl Packs {
             // An earlier process may have died before it synced the last records.
             file.sync().map_err(failed)?;
         }
-        if found.damaged > 0 {
+        // A torn write after the length in the manifest was never acknowledged.
+        let valid_len = found.valid_len();
+        if self
+            .manifest
+            .compare(Part::pack(number), valid_len.unwrap_or(found.end.into()))
+            || valid_len.is_none()
+        {
             let valid_blocks = found.entries.len();
             tracing::warn!(path = %path.display(), valid_blocks, "ignored damaged part of pack");
-            self.damage.report();
+            self.manifest.report_damage();
         }
         let mut index = self.index.write();
         index.packs.insert(
@@ -91,12 +98,6 @@ impl Packs {
         let index = self.index.read();
         let lens = index.locations.values().map(|location| location.len);
         lens.map(u64::from).sum()
-    }
-
-    /// Returns the size of the records of all blocks in bytes.
-    pub(in super::super) fn record_bytes(&self) -> u64 {
-        let index = self.index.read();
-        index.packs.values().map(|pack| pack.live_bytes).sum()
     }
 
     /// Ends the open pack if blocks were removed from it, so that the next start does not restore

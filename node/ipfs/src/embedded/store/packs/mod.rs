@@ -38,6 +38,7 @@ use self::format::{
 use super::{
     super::gc_guard::{BlockKey, block_key, cid_key},
     Damage, StoreError,
+    manifest::{Manifest, Part},
 };
 
 pub(super) use self::format::PACKED_BLOCK_BYTES_MAX;
@@ -76,6 +77,7 @@ pub(super) struct Packs {
     /// Highest number of a pack so far.
     last_number: AtomicU32,
     damage: Arc<Damage>,
+    manifest: Arc<Manifest>,
 }
 
 #[derive(Default)]
@@ -152,7 +154,12 @@ fn file_name(number: u32) -> String {
 
 impl Packs {
     /// Returns packs without an index, see [`Self::list`].
-    pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, damage: Arc<Damage>) -> Self {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        damage: Arc<Damage>,
+        manifest: Arc<Manifest>,
+    ) -> Self {
         Self {
             disk,
             dir,
@@ -160,6 +167,7 @@ impl Packs {
             open: Mutex::new(None),
             last_number: AtomicU32::new(0),
             damage,
+            manifest,
         }
     }
 
@@ -386,6 +394,7 @@ impl Packs {
                 return Err(error);
             }
         };
+        self.manifest.set(Part::pack(open.number), end.into());
         if u64::from(end) < PACK_BYTES && open.entries.len() < PACK_RECORDS_MAX {
             *slot = Some(open);
             return Ok(());
@@ -394,6 +403,7 @@ impl Packs {
             entries: open.entries,
             ..PackContents::default()
         };
+        self.manifest.sync();
         // The blocks are durable. Without the footer, the next start reads all records.
         if let Err(error) = self.seal(open.number, &*open.file, &found) {
             tracing::warn!(%error, "failed to write footer of pack");
@@ -413,6 +423,8 @@ impl Packs {
             return Err(failed(e));
         }
         self.last_number.store(number, Ordering::Relaxed);
+        // A lost pack may have had this number.
+        self.manifest.compare(Part::pack(number), 0);
         self.index
             .write()
             .packs
@@ -458,6 +470,8 @@ impl Packs {
         }
         // Readers must not wait for the disk, and do not need the pack any more.
         drop(index);
+        self.manifest.set(Part::pack(number), 0);
+        self.manifest.sync();
         let path = self.path(number);
         match self.disk.remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -29,7 +29,9 @@ fn blocks(n: u8, len: usize) -> Vec<KeyedBlock> {
 }
 
 fn load_on(disk: Arc<dyn Disk>, dir: &Path) -> Packs {
-    let packs = Packs::new(disk, dir.to_path_buf(), Arc::default());
+    let damage = Arc::<Damage>::default();
+    let manifest = Manifest::new(disk.clone(), dir.join("manifest"), damage.clone());
+    let packs = Packs::new(disk, dir.to_path_buf(), damage, manifest.into());
     for number in packs.list().unwrap() {
         packs.index_pack(number).unwrap();
     }
@@ -219,7 +221,7 @@ fn blocks_removed_from_open_pack_stay_removed_after_close() {
     packs.close().unwrap();
     let again = load(dir.path());
     assert_eq!(again.read(&all[0].0).unwrap(), None);
-    assert_eq!(again.record_bytes(), packs.record_bytes());
+    assert_eq!(again.block_bytes(), packs.block_bytes());
     has(&again, &all[2..]);
 }
 

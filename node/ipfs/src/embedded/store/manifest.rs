@@ -1,0 +1,274 @@
+//! Lengths that the packs and shards of a partition have at least. A start that finds them needs no check of the pins.
+//!
+//! The file `manifest-<partition>` is a list of records: key, length and checksum, each with 8 bytes in big-endian order.
+//! The first record counts those that were written with it. A later record replaces an earlier one with its key.
+//!
+//! A length rises after the blocks are durable, and falls before they are removed. So the loss of the last records
+//! hides no loss of older blocks.
+//!
+//! **Invariant:** the file is removed before damage changes the store, and returns when all pins are complete.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use ipfs_cluster_runtime::env::{Disk, DiskFile, OpenMode};
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+
+use super::Damage;
+
+const RECORD_BYTES: usize = 24;
+/// Key of the first record.
+const HEADER: u64 = u64::MAX;
+/// Number of outdated records that a file can have in addition to one for each current record.
+const OUTDATED_RECORDS_MAX: usize = 4096;
+/// Maximum size of a file in bytes, which suffices for 300 TB in a store.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// Key of a pack or of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Part(u64);
+
+impl Part {
+    pub(super) fn pack(number: u32) -> Self {
+        Self(number.into())
+    }
+
+    pub(super) fn shard(name: &str) -> Self {
+        Self(1 << 32 | checksum(name.as_bytes()) >> 1)
+    }
+}
+
+/// Manifest of one partition. Changes run on the executor of the partition.
+pub(super) struct Manifest {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    damage: Arc<Damage>,
+    state: Mutex<State>,
+    /// Whether the state has a file. Readers need not wait for the disk.
+    is_saved: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// Lengths in the file that the start has not compared yet.
+    expected: BTreeMap<Part, u64>,
+    lengths: BTreeMap<Part, u64>,
+    /// File, and the number of its records.
+    file: Option<(Arc<dyn DiskFile>, usize)>,
+}
+
+fn checksum(bytes: &[u8]) -> u64 {
+    Sha256::digest(bytes)
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_be_bytes)
+}
+
+fn encode(key: u64, len: u64) -> Vec<u8> {
+    let sum = checksum([key, len].map(u64::to_be_bytes).as_flattened());
+    [key, len, sum].map(u64::to_be_bytes).concat()
+}
+
+fn decode(record: &[u8]) -> Option<(u64, u64)> {
+    let (&[key, len, _], _) = record.as_chunks() else {
+        return None;
+    };
+    let [key, len] = [key, len].map(u64::from_be_bytes);
+    (encode(key, len) == record).then_some((key, len))
+}
+
+/// Returns the lengths and the number of valid records. Only the end of the file may be torn.
+fn parse(bytes: &[u8]) -> Option<(BTreeMap<Part, u64>, usize)> {
+    let mut records = bytes.chunks(RECORD_BYTES).map(decode);
+    let (HEADER, required) = records.next()?? else {
+        return None;
+    };
+    let (mut lengths, mut count) = (BTreeMap::new(), 1);
+    while let Some(Some((key, len))) = records.next() {
+        lengths.insert(Part(key), len);
+        count += 1;
+    }
+    lengths.retain(|_, len| *len > 0);
+    (count as u64 > required && records.all(|record| record.is_none())).then_some((lengths, count))
+}
+
+impl Manifest {
+    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, damage: Arc<Damage>) -> Self {
+        Self {
+            disk,
+            path,
+            damage,
+            state: Mutex::default(),
+            is_saved: AtomicBool::new(false),
+        }
+    }
+
+    /// Reads the file. Returns whether it is valid.
+    pub(super) fn load(&self) -> bool {
+        let parsed = self
+            .disk
+            .read(&self.path, FILE_BYTES_MAX)
+            .ok()
+            .and_then(|bytes| parse(&bytes));
+        let (Some((expected, records)), Ok(file)) =
+            (parsed, self.disk.open(&self.path, OpenMode::ReadWrite))
+        else {
+            // The file may be readable at the next start, and would then lack the changes of this process.
+            self.discard();
+            return false;
+        };
+        *self.state.lock() = State {
+            expected,
+            lengths: BTreeMap::new(),
+            file: Some((file, records)),
+        };
+        self.is_saved.store(true, Ordering::Relaxed);
+        true
+    }
+
+    pub(super) fn is_saved(&self) -> bool {
+        self.is_saved.load(Ordering::Relaxed)
+    }
+
+    /// Records the length that a part has on the disk. Returns whether it has lost bytes while the node was stopped.
+    pub(super) fn compare(&self, part: Part, len: u64) -> bool {
+        let mut state = self.state.lock();
+        let expected = state.expected.remove(&part).unwrap_or(0);
+        state.lengths.entry(part).or_insert(expected);
+        drop(state);
+        if len < expected {
+            self.report_damage();
+        }
+        self.set(part, len);
+        len < expected
+    }
+
+    /// Reports the parts that the start has not found.
+    pub(super) fn finish_comparison(&self) {
+        let missing = std::mem::take(&mut self.state.lock().expected).len();
+        if missing > 0 {
+            tracing::warn!(
+                missing,
+                "packs or directories of blocks vanished while IPFS node was stopped"
+            );
+            self.report_damage();
+        }
+    }
+
+    /// Records a length. It survives the end of the process, and after [`Self::sync`] also a loss of power.
+    pub(super) fn set(&self, part: Part, len: u64) {
+        let mut state = self.state.lock();
+        let before = match len {
+            0 => state.lengths.remove(&part),
+            _ => state.lengths.insert(part, len),
+        };
+        let records_max = 2 * (state.lengths.len() + state.expected.len()) + OUTDATED_RECORDS_MAX;
+        let written = match &mut state.file {
+            _ if before.unwrap_or(0) == len => Ok(()),
+            None => Ok(()),
+            Some((_, records)) if *records >= records_max => self.rewrite(&mut state),
+            Some((file, records)) => file
+                .write_at((*records * RECORD_BYTES) as u64, &encode(part.0, len))
+                .map(|()| *records += 1),
+        };
+        drop(state);
+        self.discard_after_error(written);
+    }
+
+    pub(super) fn sync(&self) {
+        let synced = self
+            .state
+            .lock()
+            .file
+            .as_ref()
+            .map_or(Ok(()), |(file, _)| file.sync());
+        self.discard_after_error(synced);
+    }
+
+    /// Requests a check of all pins, also from the next process.
+    pub(super) fn report_damage(&self) {
+        self.damage.report();
+        self.discard();
+    }
+
+    /// Removes the file, so that the next start checks all pins.
+    pub(super) fn discard(&self) {
+        self.state.lock().file = None;
+        let dir = self.path.parent().unwrap_or(Path::new("."));
+        let removed = self
+            .disk
+            .remove_file(&self.path)
+            .and_then(|()| self.disk.sync_dir(dir));
+        // While the damage lasts, `follow_damage` tries again.
+        let remains = removed.is_err_and(|error| error.kind() != ErrorKind::NotFound);
+        self.is_saved
+            .store(remains && !self.damage.is_resolved(), Ordering::Relaxed);
+    }
+
+    /// Writes the file if all pins are complete, and removes it otherwise.
+    pub(super) fn follow_damage(&self) {
+        if !self.damage.is_resolved() {
+            return self.discard();
+        }
+        let written = self.rewrite(&mut self.state.lock());
+        self.discard_after_error(written);
+    }
+
+    fn rewrite(&self, state: &mut State) -> io::Result<()> {
+        let count = state.lengths.len() + state.expected.len();
+        let mut bytes = encode(HEADER, count as u64);
+        bytes.extend(
+            state
+                .lengths
+                .iter()
+                .chain(&state.expected)
+                .flat_map(|(part, len)| encode(part.0, *len)),
+        );
+        self.disk.write_atomic(&self.path, &bytes)?;
+        state.file = Some((self.disk.open(&self.path, OpenMode::ReadWrite)?, count + 1));
+        self.is_saved.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn discard_after_error(&self, written: io::Result<()>) {
+        if let Err(error) = written {
+            tracing::debug!(%error, "failed to write manifest of IPFS store");
+            self.discard();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_appended_end_may_be_invalid() {
+        let file = [
+            encode(HEADER, 1),
+            encode(1, 10),
+            encode(1, 20),
+            encode(1, 30),
+        ]
+        .concat();
+        let length = |bytes: &[u8]| Some(parse(bytes)?.0[&Part::pack(1)]);
+        assert_eq!(length(&file), Some(30));
+        for at in 0..file.len() {
+            let (mut flipped, record) = (file.clone(), at / RECORD_BYTES);
+            flipped[at] ^= 1;
+            assert_eq!(length(&flipped), [None, None, None, Some(20)][record]);
+            assert_eq!(
+                length(&file[..at]),
+                [None, None, Some(10), Some(20)][record]
+            );
+        }
+    }
+}
