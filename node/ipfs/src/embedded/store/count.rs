@@ -8,7 +8,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 
-use super::{BlockGroup, BlockStore, BlockStoreShared, StoreError, partition_of};
+use super::{BlockGroup, BlockStore, BlockStoreShared, Reader, StoreError, partition_of};
 
 /// Delay before a failed count is repeated. The delay doubles after each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -53,7 +53,11 @@ impl BlockStore {
             self.index_packs().await?;
         }
         let files = self.0.files.clone();
-        let shards = self.read_executor().run(move || files.shards()).await??;
+        let shards = self
+            .0
+            .readers
+            .run(Reader::Client, move || files.shards())
+            .await??;
         for shard in shards {
             let partition = self.0.partitions[partition_of(&shard)].clone();
             let (executor, files) = (partition.executor.clone(), self.0.files.clone());

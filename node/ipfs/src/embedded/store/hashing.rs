@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
-    BlockStore, BlockStoreShared, StoreError, cid_key, files::StoredBlock, leaves::LeafKey,
+    BlockStore, BlockStoreShared, Reader, StoreError, cid_key, files::StoredBlock, leaves::LeafKey,
 };
 use crate::integrity::BlockState;
 
@@ -26,11 +26,14 @@ impl BlockStore {
         cids: Vec<Cid>,
     ) -> Result<Vec<BlockState>, StoreError> {
         self.wait_until_indexed().await?;
-        let permit = self.0.hash_reads.clone().acquire_owned().await;
+
         let store = self.0.clone();
-        let read = self.read_executor().run(move || store.hash_blocks(cids));
+        let read = self
+            .0
+            .readers
+            .run(Reader::Upkeep, move || store.hash_blocks(cids));
         let blocks = read.await??;
-        drop(permit);
+
         let mut states = Vec::with_capacity(blocks.len());
         for (cid, state, has_corrupt_header) in blocks {
             states.push(match state {
@@ -91,14 +94,15 @@ impl BlockStore {
 impl BlockStoreShared {
     /// Returns the states of the first blocks, and whether their records have corrupt headers.
     fn hash_blocks(&self, cids: Vec<Cid>) -> Result<Vec<(Cid, BlockState, bool)>, StoreError> {
-        let (mut blocks, mut bytes) = (Vec::new(), 0);
-        for cid in cids {
+        let mut blocks = Vec::new();
+        for (read, cid) in self
+            .read_batch(&cids, HASHED_BYTES_PER_JOB)
+            .into_iter()
+            .zip(cids)
+        {
             let inline = inline_data(&cid).map(Bytes::copy_from_slice);
-            let state = match inline.map_or_else(|| self.read(&cid), |data| Ok(Some(data))) {
-                Ok(Some(data)) => {
-                    bytes += data.len();
-                    BlockState::of(&cid, data)
-                }
+            let state = match inline.map_or(read, |data| Ok(Some(data))) {
+                Ok(Some(data)) => BlockState::of(&cid, data),
                 Ok(None) => BlockState::Missing,
                 Err(error) if error.is_machine_limit() => return Err(error),
                 Err(error) => BlockState::Unreadable(error.to_string()),
@@ -108,9 +112,6 @@ impl BlockStoreShared {
                 _ => false,
             };
             blocks.push((cid, state, has_corrupt_header));
-            if bytes >= HASHED_BYTES_PER_JOB {
-                break;
-            }
         }
         let whole = blocks.iter().filter_map(|(cid, state, _)| match state {
             BlockState::Whole(data) => Some((cid, &data[..])),

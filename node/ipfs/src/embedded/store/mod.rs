@@ -4,7 +4,7 @@
 //! files ([`packs`]), because a file, its name and its two syncs would cost more than their bytes.
 //!
 //! Each [`Partition`] writes its share of the blocks on its own executor, so several syncs run at
-//! the same time. Reads have separate executors and never wait for a sync.
+//! the same time. [`readers`] have separate executors and never wait for a sync.
 
 mod count;
 mod damage;
@@ -13,6 +13,7 @@ mod hashing;
 mod leaves;
 mod manifest;
 mod packs;
+mod readers;
 mod scan;
 
 mod space;
@@ -29,7 +30,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -46,7 +47,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::{Env, ExecutorClosed, SerialExecutor};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Notify, watch},
     time::Instant,
 };
 
@@ -55,6 +56,7 @@ use self::{
     leaves::LeafCache,
     manifest::Manifest,
     packs::Packs,
+    readers::{Reader, Readers},
     verified::VerifiedBlocks,
     writes::QueuedWrite,
 };
@@ -65,7 +67,7 @@ pub(super) use self::{damage::Damage, scan::BlockGroup, write_errors::WriteError
 
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
-const READ_EXECUTORS: usize = 2;
+
 /// Maximum number of lookups of a block. A lookup is repeated if its pack lost blocks.
 const LOOKUPS_MAX: usize = 3;
 /// `ENOMEM`, `ENFILE` and `EMFILE`, which have the same numbers on Linux and macOS.
@@ -80,9 +82,7 @@ pub(super) struct BlockStore(Arc<BlockStoreShared>);
 struct BlockStoreShared {
     files: BlockFiles,
     partitions: Vec<Arc<Partition>>,
-    read_executors: Vec<SerialExecutor>,
-    /// Number of reads so far, which selects the next read executor.
-    next_reader: AtomicUsize,
+    readers: Readers,
     /// Size of the blocks counted so far, in bytes.
     used_bytes: AtomicU64,
     storage_max: u64,
@@ -91,8 +91,7 @@ struct BlockStoreShared {
     gc_guard: GcGuard,
     leaves: LeafCache,
     verified: VerifiedBlocks,
-    /// Permits for the reads of [`BlockStore::hash_blocks`].
-    hash_reads: Arc<Semaphore>,
+
     /// Number of blocks that were removed since the start.
     removals: AtomicU64,
     /// Time of the last write that failed because the disk was full, until another write succeeds.
@@ -147,20 +146,18 @@ impl BlockStore {
                 queued: Mutex::default(),
             })
         });
-        let read_executors =
-            (0..READ_EXECUTORS).map(|n| env.executors.serial_executor(&format!("ipfs-read-{n}")));
+
         let store = Self(Arc::new(BlockStoreShared {
             partitions: partitions.collect(),
             files,
-            read_executors: read_executors.collect(),
-            next_reader: AtomicUsize::new(0),
+            readers: Readers::new(env.executors.clone()),
             used_bytes: AtomicU64::new(0),
             storage_max: max,
             usable_bytes: AtomicU64::new(max),
             gc_guard: GcGuard::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
-            hash_reads: Arc::new(Semaphore::new(READ_EXECUTORS)),
+
             removals: AtomicU64::new(0),
             disk_full_since: Mutex::default(),
             write_errors: WriteErrors::default(),
@@ -171,8 +168,9 @@ impl BlockStore {
         }));
         let shared = store.0.clone();
         store
-            .read_executor()
-            .run(move || shared.prepare())
+            .0
+            .readers
+            .run(Reader::Client, move || shared.prepare())
             .await??;
         Ok(store)
     }
@@ -223,18 +221,22 @@ impl BlockStore {
     /// Returns a block, or `None` if it does not exist. A corrupt block is moved to `corrupt/` and
     /// returns an error.
     pub(super) async fn get(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
-        self.get_checked(cid, |_, cid, data| verify(cid, data).is_ok())
-            .await
+        self.get_checked(cid, Reader::Upkeep, |_, cid, data| {
+            verify(cid, data).is_ok()
+        })
+        .await
     }
 
     /// Returns a block like [`Self::get`]. Repeated reads are faster, see [`verified`].
     pub(super) async fn get_for_client(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
-        self.get_checked(cid, VerifiedBlocks::is_valid).await
+        self.get_checked(cid, Reader::Client, VerifiedBlocks::is_valid)
+            .await
     }
 
     async fn get_checked(
         &self,
         cid: &Cid,
+        reader: Reader,
         check: fn(&VerifiedBlocks, &Cid, &[u8]) -> bool,
     ) -> Result<Option<Bytes>, StoreError> {
         if let Some(data) = inline_data(cid) {
@@ -242,7 +244,7 @@ impl BlockStore {
         }
         self.wait_until_indexed().await?;
         let (store, cid) = (self.0.clone(), *cid);
-        let read = self.read_executor().run(move || {
+        let read = self.0.readers.run(reader, move || {
             let data = store.read(&cid)?;
             let is_valid = data
                 .as_ref()
@@ -264,16 +266,14 @@ impl BlockStore {
     ) -> Vec<Option<Bytes>> {
         let (store, count) = (self.0.clone(), cids.len());
         let read = move || {
-            let mut bytes = 0;
-            let blocks = cids.iter().map_while(|cid| {
-                let data = (bytes < bytes_max).then(|| store.read(cid).ok().flatten())?;
-                bytes += data.as_ref().map_or(0, Bytes::len);
-                Some(data)
-            });
-            blocks.collect()
+            store
+                .read_batch(&cids, bytes_max)
+                .into_iter()
+                .map(|read| read.ok().flatten())
+                .collect()
         };
         let blocks = match self.wait_until_indexed().await {
-            Ok(()) => self.read_executor().run(read).await.ok(),
+            Ok(()) => self.0.readers.run(Reader::Upkeep, read).await.ok(),
             Err(_) => None,
         };
         blocks.unwrap_or_else(|| vec![None; count])
@@ -282,7 +282,10 @@ impl BlockStore {
     /// Returns whether the store has ever found a block corrupt.
     pub(super) async fn was_corrupt(&self, cid: Cid) -> bool {
         let files = self.0.files.clone();
-        let found = self.read_executor().run(move || files.is_quarantined(&cid));
+        let found = self
+            .0
+            .readers
+            .run(Reader::Client, move || files.is_quarantined(&cid));
         found.await.unwrap_or(false)
     }
 
@@ -308,8 +311,9 @@ impl BlockStore {
         for _ in 0..LOOKUPS_MAX {
             let (store, looked_up) = (self.0.clone(), cids.clone());
             let lookup = self
-                .read_executor()
-                .run(move || store.find_sizes(&looked_up))
+                .0
+                .readers
+                .run(Reader::Client, move || store.find_sizes(&looked_up))
                 .await??;
             if lookup.incomplete_packs.is_empty() {
                 return Ok(lookup.sizes);
@@ -337,9 +341,8 @@ impl BlockStore {
             .remove(&mut partition.directories.lock(), &block);
     }
 
-    fn read_executor(&self) -> &SerialExecutor {
-        let n = self.0.next_reader.fetch_add(1, Ordering::Relaxed);
-        &self.0.read_executors[n % READ_EXECUTORS]
+    pub(super) fn set_read_threads(&self, threads: usize) {
+        self.0.readers.set_threads(threads);
     }
 }
 
@@ -397,6 +400,29 @@ impl BlockStoreShared {
             Some(data) => Ok(Some(data)),
             None => self.files.read(cid),
         }
+    }
+
+    /// Reads the first blocks of a list in the order of the disk, up to this size and at least one.
+    fn read_batch(&self, cids: &[Cid], bytes_max: usize) -> Vec<Result<Option<Bytes>, StoreError>> {
+        let (mut places, mut bytes) = (Vec::new(), 0);
+        for (position, cid) in cids.iter().enumerate() {
+            let n = self.partition(cid);
+            let place = cid_key(cid).and_then(|key| self.partitions[n].packs.location(&key));
+            places.push((n, place, position));
+            bytes += match place {
+                Some(place) => u64::from(place.len),
+                None => self.files.len(cid).ok().flatten().unwrap_or(0),
+            };
+            if bytes >= bytes_max as u64 {
+                break;
+            }
+        }
+        places.sort_unstable();
+        let mut blocks = vec![Ok(None); places.len()];
+        for (.., position) in places {
+            blocks[position] = self.read(&cids[position]);
+        }
+        blocks
     }
 
     fn subtract_used(&self, bytes: u64) {

@@ -12,7 +12,7 @@ use super::{
         block_filter::BlockFilter,
         gc_guard::{BlockKey, cid_key},
     },
-    BlockStore, BlockStoreShared, PARTITIONS, StoreError,
+    BlockStore, BlockStoreShared, PARTITIONS, Reader, StoreError,
     files::StoredBlock,
     partition_of,
 };
@@ -50,7 +50,11 @@ impl BlockStore {
     /// Returns all groups.
     pub(in super::super) async fn groups(&self) -> Result<Vec<BlockGroup>, StoreError> {
         let files = self.0.files.clone();
-        let shards = self.read_executor().run(move || files.shards()).await??;
+        let shards = self
+            .0
+            .readers
+            .run(Reader::Client, move || files.shards())
+            .await??;
         let packs = self.0.partitions.iter().enumerate();
         let packs = packs.flat_map(|(n, partition)| {
             let numbers = partition.packs.numbers().into_iter();
@@ -165,8 +169,9 @@ impl BlockStore {
         match group {
             BlockGroup::Shard(shard) => {
                 let files = self.0.files.clone();
-                self.read_executor()
-                    .run(move || files.blocks_of(&shard))
+                self.0
+                    .readers
+                    .run(Reader::Client, move || files.blocks_of(&shard))
                     .await?
             }
             // Jobs of this executor change the last pack.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{BlockStore, DISK_FULL_PAUSE, StoreError};
+use super::{BlockStore, DISK_FULL_PAUSE, Reader, StoreError};
 use crate::{Capacity, embedded::STORAGE_LIMIT_KEY};
 
 impl BlockStore {
@@ -11,8 +11,9 @@ impl BlockStore {
         let used = self.used_bytes().await?;
         let files = self.0.files.clone();
         let (total, free) = self
-            .read_executor()
-            .run(move || files.disk_space())
+            .0
+            .readers
+            .run(Reader::Client, move || files.disk_space())
             .await??;
         let capacity = Capacity::of_limit(self.0.storage_max, used, Some(STORAGE_LIMIT_KEY));
         let total = total.unwrap_or(used.saturating_add(free));

@@ -87,11 +87,11 @@ struct PackIndex {
 }
 
 /// Location of a block.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PackLocation {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PackLocation {
     pack: u32,
     offset: u32,
-    len: u32,
+    pub(super) len: u32,
 }
 
 /// Statistics of a pack, which determine when it is compacted.
@@ -207,13 +207,13 @@ impl Packs {
         Ok(())
     }
 
+    pub(super) fn location(&self, key: &BlockKey) -> Option<PackLocation> {
+        self.index.read().locations.get(key).copied()
+    }
+
     /// Returns the size of a block, or `None` if no pack contains it.
     pub(super) fn len(&self, key: &BlockKey) -> Option<u64> {
-        let index = self.index.read();
-        index
-            .locations
-            .get(key)
-            .map(|location| u64::from(location.len))
+        Some(self.location(key)?.len.into())
     }
 
     /// Returns the number of the pack that contains a block.

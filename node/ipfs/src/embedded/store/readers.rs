@@ -1,0 +1,154 @@
+//! Threads that read the store, with one queue. Clients go first.
+//!
+//! A job never waits for the future of another one, so a caller that pauses delays nobody.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use ipfs_cluster_runtime::env::{ExecutorClosed, Executors, Job, SerialExecutor};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Default for the maximum number of threads.
+const THREADS: usize = 32;
+/// Upkeep uses at most one of this many threads, because its reads also delay clients within the disk.
+const UPKEEP_DIVISOR: usize = 4;
+
+/// Cause of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    /// A client, or a short lookup.
+    Client,
+    /// Pins, copies, collections and verification.
+    Upkeep,
+}
+
+/// Threads start when they are needed.
+pub(super) struct Readers {
+    executors: Arc<dyn Executors>,
+    queue: Arc<Mutex<Queue>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    threads_max: usize,
+    idle: Vec<SerialExecutor>,
+    /// Numbers of running jobs by [`Reader`].
+    running: [usize; 2],
+    /// Jobs by [`Reader`]. Their callers wait for them, which limits their number.
+    waiting: [VecDeque<Job>; 2],
+}
+
+impl Queue {
+    fn may_start(&self, reader: Reader) -> bool {
+        let [clients, upkeep] = self.running;
+        clients + upkeep < self.threads_max
+            && (reader == Reader::Client || upkeep < self.threads_max.div_ceil(UPKEEP_DIVISOR))
+    }
+
+    /// Ends a job, and starts the next one on its thread. Upkeep keeps one thread under any load.
+    fn next(&mut self, ended: Reader, thread: &SerialExecutor) -> Option<(Reader, Job)> {
+        self.running[ended as usize] -= 1;
+        let order = match (self.running, ended) {
+            ([1.., 0], _) | ([0, 0], Reader::Client) => [Reader::Upkeep, Reader::Client],
+            _ => [Reader::Client, Reader::Upkeep],
+        };
+        for reader in order {
+            if self.may_start(reader)
+                && let Some(job) = self.waiting[reader as usize].pop_front()
+            {
+                self.running[reader as usize] += 1;
+                return Some((reader, job));
+            }
+        }
+        self.idle.push(thread.clone());
+        None
+    }
+}
+
+impl Readers {
+    pub(super) fn new(executors: Arc<dyn Executors>) -> Self {
+        let queue = Arc::new(Mutex::new(Queue {
+            threads_max: THREADS,
+            ..Queue::default()
+        }));
+        Self { executors, queue }
+    }
+
+    pub(super) fn set_threads(&self, threads: usize) {
+        self.queue.lock().threads_max = threads.max(1);
+    }
+
+    /// Runs blocking work. Dropping the future cancels work that has not started.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        reader: Reader,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ExecutorClosed> {
+        let (sender, result) = oneshot::channel();
+        let job = Box::new(move || {
+            if !sender.is_closed() {
+                let _ = sender.send(work());
+            }
+        });
+        if let Some(started) = self.submit(reader, job) {
+            started.await?;
+        }
+        result.await.map_err(|_| ExecutorClosed)
+    }
+
+    /// Starts a job on a free thread, or queues it.
+    fn submit(
+        &self,
+        mut reader: Reader,
+        job: Job,
+    ) -> Option<impl Future<Output = Result<(), ExecutorClosed>> + use<>> {
+        let mut queue = self.queue.lock();
+        if !queue.may_start(reader) {
+            queue.waiting[reader as usize].push_back(job);
+            return None;
+        }
+        queue.running[reader as usize] += 1;
+        let idle = queue.idle.pop();
+        drop(queue);
+        let thread = idle.unwrap_or_else(|| self.executors.serial_executor("ipfs-read"));
+        let (started, queue) = (thread.run(job), self.queue.clone());
+        drop(thread.clone().run(move || {
+            let next = |ended| queue.lock().next(ended, &thread);
+            while let Some((of, job)) = next(reader) {
+                reader = of;
+                job();
+            }
+        }));
+        Some(started)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+
+    use futures::{future::try_join_all, poll};
+    use ipfs_cluster_runtime::env::real;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn clients_read_together_and_pass_waiting_upkeep() {
+        let readers = Readers::new(real::env().executors);
+        readers.set_threads(8);
+        let (gates, waits): (Vec<_>, Vec<_>) = (0..20).map(|_| mpsc::channel::<()>()).unzip();
+        let mut upkeep = try_join_all(
+            waits
+                .into_iter()
+                .map(|gate| readers.run(Reader::Upkeep, move || gate.recv())),
+        );
+        assert!(poll!(&mut upkeep).is_pending());
+        assert_eq!(readers.queue.lock().running, [0, 2]);
+        let meetings = std::iter::repeat_n(Arc::new(Barrier::new(6)), 12);
+        try_join_all(meetings.map(|all| readers.run(Reader::Client, move || all.wait())))
+            .await
+            .unwrap();
+        drop(gates);
+        assert_eq!(upkeep.await.unwrap().len(), 20);
+    }
+}
