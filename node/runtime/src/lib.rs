@@ -6,6 +6,8 @@
 //! **Architecture invariant:** only `env` uses threads, files and sockets. The exception is
 //! `http::tls`, which reads the root certificates of the machine.
 
+#[doc(hidden)]
+pub mod client_load;
 pub mod command_line;
 pub mod database;
 pub mod env;

@@ -392,9 +392,9 @@ impl Embedded {
         tasks.spawn(verify::replace_corrupt_blocks(Arc::downgrade(self)));
     }
 
-    /// Reports a request of a client. Repair, drain and balance then leave most of the node to clients.
+    /// Reports a request of a client. With many of them, repair, drain and balance leave most of the node to clients.
     pub fn client_seen(&self) {
-        self.transfers.yielding().client_seen();
+        self.store.client_load().add_request();
     }
 
     /// Sets the maximum number of concurrent reads of the store.

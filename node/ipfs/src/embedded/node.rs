@@ -14,16 +14,11 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
     rpc::PinAnnouncement,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
-    Embedded, Members, OriginGateways, PinOrigins,
-    bitswap::Bitswap,
-    gc_guard::UploadGuard,
-    is_http_address, search_ahead,
-    store::BlockStore,
-    transfer::{Supply, Transfers},
-    verify,
+    Embedded, Members, OriginGateways, PinOrigins, bitswap::Bitswap, gc_guard::UploadGuard,
+    is_http_address, search_ahead, store::BlockStore, transfer::Supply, verify,
 };
 use crate::{
     AnnouncementTotals, BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo,
@@ -230,7 +225,6 @@ impl IpfsNode for Embedded {
 
     fn begin_upload(&self) -> Box<dyn Upload> {
         Box::new(EmbeddedUpload {
-            transfers: self.transfers.clone(),
             guard: self.store.gc_guard().begin_upload(),
             store: self.store.clone(),
             bitswap: self.bitswap.clone(),
@@ -264,15 +258,16 @@ struct EmbeddedUpload {
     guard: UploadGuard,
     store: BlockStore,
     bitswap: Bitswap,
-    transfers: Transfers,
 }
 
 #[async_trait]
 impl Upload for EmbeddedUpload {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
-        self.transfers.yielding().client_seen();
+        let (load, started_at) = (self.store.client_load(), Instant::now());
+        load.add_request();
         self.guard.protect(blocks.iter().map(|block| &block.cid));
         self.store.put(blocks.clone()).await?;
+        load.add(started_at.elapsed());
         self.bitswap.blocks_stored(&blocks);
         Ok(())
     }

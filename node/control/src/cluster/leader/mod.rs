@@ -40,6 +40,7 @@ use ipfs_cluster_protocol::{
     state::{StateHeader, StateRead, StoreError, query},
     trash::{Removal, Remover},
 };
+use ipfs_cluster_runtime::client_load::ClientLoad;
 use ipfs_cluster_runtime::{
     net::{Net, Protocol},
     stage::{StageTimer, StageTotals},
@@ -83,7 +84,7 @@ struct Inner {
     /// Start of the last removal of a member by this leader.
     removed_at: Mutex<Option<Instant>>,
     /// Time of the last request for a pin.
-    pin_requested_at: Mutex<Option<Instant>>,
+    client_load: ClientLoad,
     /// Owner of the leader, which responds to the queries for this peer.
     cluster: OnceLock<Weak<super::Inner>>,
 }
@@ -111,7 +112,7 @@ impl Leader {
             level_change: tokio::sync::Mutex::default(),
             removal: tokio::sync::RwLock::default(),
             removed_at: Mutex::default(),
-            pin_requested_at: Mutex::default(),
+            client_load: ClientLoad::default(),
             cluster: OnceLock::new(),
         }))
     }
@@ -132,10 +133,9 @@ impl Leader {
         consensus.fenced().is_none() && consensus.status().borrow().is_leader()
     }
 
-    /// Returns whether a client has requested a pin within the last second.
+    /// Returns whether clients request many pins.
     pub(crate) fn has_clients(&self) -> bool {
-        let last = *self.0.pin_requested_at.lock();
-        last.is_some_and(|at| at.elapsed().as_secs() == 0)
+        self.0.client_load.is_heavy()
     }
 
     /// Decides a write and commits it. `session` identifies the write across retries.
@@ -150,7 +150,7 @@ impl Leader {
     ) -> Result<Written, WriteError> {
         if request.pinned_cid().is_some() {
             self.check_disk()?;
-            *self.0.pin_requested_at.lock() = Some(Instant::now());
+            self.0.client_load.add_request();
         }
         let (request, remover) = match request {
             WriteRequest::Claim(claim) => match *claim {

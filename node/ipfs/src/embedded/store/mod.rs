@@ -44,7 +44,10 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
 };
-use ipfs_cluster_runtime::env::{Env, ExecutorClosed, SerialExecutor};
+use ipfs_cluster_runtime::{
+    client_load::ClientLoad,
+    env::{Env, ExecutorClosed, SerialExecutor},
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -83,6 +86,7 @@ struct BlockStoreShared {
     files: BlockFiles,
     partitions: Vec<Arc<Partition>>,
     readers: Readers,
+    client_load: Arc<ClientLoad>,
     /// Size of the blocks counted so far, in bytes.
     used_bytes: AtomicU64,
     storage_max: u64,
@@ -155,6 +159,7 @@ impl BlockStore {
             storage_max: max,
             usable_bytes: AtomicU64::new(max),
             gc_guard: GcGuard::default(),
+            client_load: Arc::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
 
@@ -210,6 +215,10 @@ impl BlockStore {
         self.0.removals.load(Ordering::Acquire)
     }
 
+    pub(super) fn client_load(&self) -> &Arc<ClientLoad> {
+        &self.0.client_load
+    }
+
     pub(super) fn gc_guard(&self) -> &GcGuard {
         &self.0.gc_guard
     }
@@ -229,8 +238,12 @@ impl BlockStore {
 
     /// Returns a block like [`Self::get`]. Repeated reads are faster, see [`verified`].
     pub(super) async fn get_for_client(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
-        self.get_checked(cid, Reader::Client, VerifiedBlocks::is_valid)
-            .await
+        let started_at = Instant::now();
+        let block = self
+            .get_checked(cid, Reader::Client, VerifiedBlocks::is_valid)
+            .await;
+        self.0.client_load.add(started_at.elapsed());
+        block
     }
 
     async fn get_checked(

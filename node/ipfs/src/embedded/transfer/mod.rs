@@ -133,12 +133,13 @@ impl Transfers {
         membership: Membership,
     ) -> Self {
         let parts = Parts {
+            yielding: Yielding::new(store.client_load().clone()),
             store,
             bitswap,
             network,
             denylist,
             unwritten: Semaphore::new(UNWRITTEN_BYTES_MAX),
-            yielding: Yielding::default(),
+
             own_fetches: WeakMap::default(),
             gateways,
             origins: WeakMap::default(),

@@ -1,12 +1,11 @@
-//! Slows down repair, drain and balance while the node serves clients.
+//! Slows down repair, drain and balance while clients load the node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use ipfs_cluster_runtime::client_load::ClientLoad;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// Time after a request of a client for which work in the background yields.
-const CLIENT_TIME: Duration = Duration::from_secs(1);
 /// Maximum size in bytes and number of blocks of a yielding reply, and the pause after it. All streams of
 /// a node together then send about 30 MB or 2,000 blocks per second.
 pub(super) const REPLY_BYTES: usize = 256 * 1024;
@@ -17,7 +16,7 @@ const HASHED_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Yielding {
-    last_client: Mutex<Option<Instant>>,
+    load: Arc<ClientLoad>,
     sending: Pauses,
     hashing: Pauses,
 }
@@ -37,14 +36,15 @@ impl Pauses {
 }
 
 impl Yielding {
-    /// Records a request of a client.
-    pub(in super::super) fn client_seen(&self) {
-        *self.last_client.lock() = Some(Instant::now());
+    pub(super) fn new(load: Arc<ClientLoad>) -> Self {
+        Self {
+            load,
+            ..Self::default()
+        }
     }
 
     pub(super) fn has_clients(&self) -> bool {
-        let last = *self.last_client.lock();
-        last.is_some_and(|at| at.elapsed() < CLIENT_TIME)
+        self.load.is_heavy()
     }
 
     /// Returns the end of the pause after a reply.
@@ -72,7 +72,7 @@ mod tests {
         let hash = || join_all((0..10).map(|_| yielding.hashed(HASHED_BYTES)));
         hash().await;
         assert_eq!(start.elapsed(), Duration::ZERO);
-        yielding.client_seen();
+        yielding.load.add(Duration::from_secs(1));
         assert_eq!(yielding.sent(1) - start, PAUSE);
         assert_eq!(yielding.sent(2 * REPLY_BYTES) - start, 3 * PAUSE);
         hash().await;
