@@ -337,6 +337,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// reports.
     fn set_damage_checked(&self, _reports: u64) {}
 
+    /// Returns the progress of a start in percent, until the node serves blocks.
+    #[doc(hidden)]
+    fn loading(&self) -> Option<usize> {
+        None
+    }
+
     /// Fails with [`IpfsError::Rejected`] if the store accepts no blocks although it has space. The
     /// call is cheap as long as writes succeed.
     #[doc(hidden)]

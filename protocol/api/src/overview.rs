@@ -445,6 +445,8 @@ pub enum ProblemCode {
     WritesInterrupted,
     /// No peer reports a copy of content that the cluster has received.
     PinsUnconfirmed,
+    /// The embedded IPFS node of a peer reads its packs after a start.
+    StoreLoading,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -452,7 +454,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -491,6 +493,7 @@ impl ProblemCode {
         Self::Notifications,
         Self::WritesInterrupted,
         Self::PinsUnconfirmed,
+        Self::StoreLoading,
     ];
 
     /// Returns the name in the API.
@@ -525,6 +528,7 @@ impl ProblemCode {
             Self::QueueStalled => "queue_stalled",
             Self::WritesInterrupted => "writes_interrupted",
             Self::PinsUnconfirmed => "pins_unconfirmed",
+            Self::StoreLoading => "store_loading",
             Self::DhtUnreachable => "dht_unreachable",
             Self::ShardsMissing => "shards_missing",
             Self::DamageRepaired => "damage_repaired",

@@ -53,6 +53,8 @@ impl OwnProblem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StoreFault {
     Unreachable,
+    /// The store reads its packs after a start.
+    Loading,
     /// The store still serves its copies.
     Unwritable,
     /// The store counts for this other member.
@@ -163,7 +165,11 @@ impl Monitor {
                 let is_shared = id == other_id && !self.0.is_ping_expired(first, other);
                 is_shared.then(|| (StoreFault::Shared(first.clone()), *since.max(other_since)))
             });
-        let (fault, since) = shared.or_else(|| own.fault.clone())?;
+        let Some((fault, since)) = shared.or_else(|| own.fault.clone()) else {
+            // The start ends sooner than a repair would.
+            let is_loading = own.report.problems.contains_key(&ProblemCode::StoreLoading);
+            return is_loading.then_some((StoreFault::Loading, Duration::ZERO));
+        };
         Some((fault, since.elapsed()))
     }
 
@@ -205,6 +211,7 @@ impl StoreFault {
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Unreachable => "the IPFS node does not respond".to_owned(),
+            Self::Loading => "the IPFS node reads its packs after a start".to_owned(),
             Self::Unwritable => "the IPFS node accepts no writes".to_owned(),
             Self::Shared(first) => format!("the IPFS node is that of peer {first}"),
             Self::OtherHistory => "the peer has another history of the pins".to_owned(),

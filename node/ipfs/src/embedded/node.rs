@@ -114,6 +114,10 @@ impl IpfsNode for Embedded {
         self.store.is_indexed() && self.has_block(cid).await == Ok(false)
     }
 
+    fn loading(&self) -> Option<usize> {
+        self.store.loading()
+    }
+
     fn is_outside_dht(&self) -> bool {
         self.swarm.is_outside_dht()
     }
@@ -263,6 +267,7 @@ struct EmbeddedUpload {
 #[async_trait]
 impl Upload for EmbeddedUpload {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
+        self.store.admit_upload().await?;
         let (load, started_at) = (self.store.client_load(), Instant::now());
         load.add_request();
         self.guard.protect(blocks.iter().map(|block| &block.cid));

@@ -131,7 +131,9 @@ impl HealthCheck {
     fn fails_for(self, code: ProblemCode) -> bool {
         match code {
             ProblemCode::TaskStalled => true,
-            ProblemCode::Recovering | ProblemCode::Fenced => self != Self::Live,
+            ProblemCode::Recovering | ProblemCode::Fenced | ProblemCode::StoreLoading => {
+                self != Self::Live
+            }
             ProblemCode::QuorumLost => self == Self::ReadyForWrites,
             _ => false,
         }
@@ -216,6 +218,7 @@ impl Cluster {
         let latest = self.0.observer.latest.lock().clone();
         let has_problem = |is: bool, code| is.then_some(code);
         let found = [
+            has_problem(self.0.ipfs.loading().is_some(), ProblemCode::StoreLoading),
             has_problem(
                 !self.0.stalls.stalled().is_empty(),
                 ProblemCode::TaskStalled,

@@ -25,6 +25,8 @@ const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
 const QUEUE_STALLED_AFTER: Duration = Duration::from_secs(180);
 /// Time that a node has to join the DHT.
 const DHT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between two reports about the start of the store.
+const LOADING_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two checks of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -55,6 +57,7 @@ impl Cluster {
             }
             let interval = config.cluster.monitor_ping_interval;
             tokio::join!(
+                self.report_loading(),
                 self.follow_store(),
                 self.check_reads(interval),
                 self.check_writes(interval),
@@ -64,6 +67,24 @@ impl Cluster {
                 Box::pin(self.hand_over_trash()),
             );
         })
+    }
+
+    async fn report_loading(&self) {
+        let (name, code) = (&self.0.settings.peer_name, ProblemCode::StoreLoading);
+        // A small store is loaded before the first report.
+        sleep(LOADING_INTERVAL).await;
+        while let Some(percent) = self.0.ipfs.loading() {
+            let message =
+                format!("{name} has read {percent} % of its packs, and serves no content yet");
+            let problem = OwnProblem::new(
+                Severity::Warning,
+                message,
+                "wait before you stop another peer",
+            );
+            self.0.monitor.report_problem(code, Some(problem));
+            sleep(LOADING_INTERVAL).await;
+        }
+        self.0.monitor.report_problem(code, None);
     }
 
     /// Compares all pins with a node that has returned or changed its ID, because it may be empty.

@@ -159,7 +159,9 @@ fn log_raised(problem: &Problem) {
     let peer = problem.peer.as_ref().map(ToString::to_string);
     let severity = match code {
         // Each start has these problems.
-        ProblemCode::Recovering | ProblemCode::StatusUnknown => Severity::Info,
+        ProblemCode::Recovering | ProblemCode::StatusUnknown | ProblemCode::StoreLoading => {
+            Severity::Info
+        }
         _ => problem.severity,
     };
     match severity {

@@ -3,16 +3,24 @@
 //! The node serves requests meanwhile. Lookups and writes wait for the index of the packs, and the
 //! free space is unknown until all blocks are counted.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::future::{join_all, try_join_all};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
-use super::{BlockGroup, BlockStore, BlockStoreShared, Reader, StoreError, partition_of};
+use super::{
+    BlockGroup, BlockStore, BlockStoreShared, IpfsError, PARTITIONS, Partition, Reader, StoreError,
+    partition_of,
+};
 
 /// Delay before a failed count is repeated. The delay doubles after each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Time after the start in which uploads wait for the index.
+const SHORT_START: Duration = Duration::from_secs(5);
 /// Interval at which the manifests follow the checks of the pins.
 const MANIFEST_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -90,11 +98,15 @@ impl BlockStore {
         let partitions = self.0.partitions.iter().map(|partition| async move {
             let job = partition.clone();
             let numbers = partition.executor.run(move || job.packs.list()).await??;
+            let (left, all) = (&partition.unread_packs, &partition.listed_packs);
+            left.store(numbers.len(), Ordering::Relaxed);
+            all.store(numbers.len(), Ordering::Relaxed);
             // A shutdown does not wait for the other packs.
             for number in numbers {
                 let job = partition.clone();
                 let indexed = partition.executor.run(move || job.packs.index_pack(number));
                 indexed.await??;
+                left.fetch_sub(1, Ordering::Relaxed);
             }
             Ok::<_, StoreError>(partition.packs.block_bytes())
         });
@@ -121,6 +133,28 @@ impl BlockStore {
                 }
             }
         }
+    }
+
+    /// Returns the percentage of the packs that the start has read, or `None` afterwards.
+    pub(in super::super) fn loading(&self) -> Option<usize> {
+        let percent = |partition: &Arc<Partition>| {
+            let [left, all] = [&partition.unread_packs, &partition.listed_packs]
+                .map(|n| n.load(Ordering::Relaxed));
+            100 * all.saturating_sub(left) / all.max(1)
+        };
+        (!self.is_indexed())
+            .then(|| self.0.partitions.iter().map(percent).sum::<usize>() / PARTITIONS)
+    }
+
+    /// Fails during a long start, so that an upload continues on other peers.
+    pub(in super::super) async fn admit_upload(&self) -> Result<(), IpfsError> {
+        let indexed = timeout_at(self.0.opened_at + SHORT_START, self.wait_until_indexed()).await;
+        Ok(indexed.map_err(|_| {
+            IpfsError::Unreachable(
+                "the IPFS store still reads its packs after a start; retry when the peer is ready"
+                    .to_owned(),
+            )
+        })??)
     }
 
     /// Waits until the locations of all blocks in packs are known.

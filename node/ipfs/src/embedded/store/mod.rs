@@ -30,7 +30,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -86,6 +86,7 @@ struct BlockStoreShared {
     files: BlockFiles,
     partitions: Vec<Arc<Partition>>,
     readers: Readers,
+    opened_at: Instant,
     client_load: Arc<ClientLoad>,
     /// Size of the blocks counted so far, in bytes.
     used_bytes: AtomicU64,
@@ -115,6 +116,9 @@ struct Partition {
     executor: SerialExecutor,
     directories: Mutex<DirectoryState>,
     manifest: Arc<Manifest>,
+    /// Number of the packs at the start, and of those that the index still lacks.
+    listed_packs: AtomicUsize,
+    unread_packs: AtomicUsize,
     packs: Packs,
     queued: Mutex<Option<QueuedWrite>>,
 }
@@ -148,6 +152,8 @@ impl BlockStore {
                 ),
                 manifest,
                 queued: Mutex::default(),
+                listed_packs: AtomicUsize::new(0),
+                unread_packs: AtomicUsize::new(0),
             })
         });
 
@@ -157,6 +163,7 @@ impl BlockStore {
             readers: Readers::new(env.executors.clone()),
             used_bytes: AtomicU64::new(0),
             storage_max: max,
+            opened_at: Instant::now(),
             usable_bytes: AtomicU64::new(max),
             gc_guard: GcGuard::default(),
             client_load: Arc::default(),

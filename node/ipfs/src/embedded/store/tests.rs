@@ -410,6 +410,14 @@ async fn store_opens_before_packs_are_read() {
     let store = BlockStore::open(path, 1000, &real::env()).await.unwrap();
     let mut read = Box::pin(store.get(&a.cid));
     assert!(futures::poll!(&mut read).is_pending());
+    assert_eq!(store.loading(), Some(0));
+    tokio::time::pause();
+    assert!(store.admit_upload().await.is_err());
+    tokio::time::resume();
     let (read, counted) = tokio::join!(read, store.count_blocks());
     assert_eq!((read, counted), (Ok(Some(a.data)), Ok(())));
+    assert_eq!(
+        (store.loading(), store.admit_upload().await),
+        (None, Ok(()))
+    );
 }

@@ -107,7 +107,13 @@ impl Outbox {
             let key = key(problem);
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             let delay = match problem.code {
-                ProblemCode::Recovering | ProblemCode::StatusUnknown if !has_ended => START_DELAY,
+                ProblemCode::Recovering
+                | ProblemCode::StoreLoading
+                | ProblemCode::StatusUnknown
+                    if !has_ended =>
+                {
+                    START_DELAY
+                }
                 _ => DELAY,
             };
             if since.elapsed() >= delay {

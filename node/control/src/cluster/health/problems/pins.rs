@@ -148,6 +148,10 @@ fn unavailable_pins(pins: u64, holders: &[&MemberSituation]) -> Finding {
                 format!("solve the other problem of {listed}, {list}"),
             )
         }
+        [one] if one.store_fault == Some(StoreFault::Loading) => Finding::new(
+            format!("{count} cannot be read until {listed} has read its packs"),
+            format!("wait for {listed}, {list}"),
+        ),
         [one] if one.is_up => Finding::new(
             format!("{count} cannot be read: {listed}, which stores {them}, lacks its IPFS node"),
             format!("start the IPFS node of {listed}, {list}"),

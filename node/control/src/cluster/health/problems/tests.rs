@@ -341,6 +341,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::OtherCluster
         | ProblemCode::HistoryDiffers
         | ProblemCode::IgnoredKey
+        | ProblemCode::StoreLoading
         | ProblemCode::WritesInterrupted
         | ProblemCode::Notifications => {
             let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
