@@ -44,12 +44,18 @@ impl Embedded {
             stall_timeout: self.pin_timeout,
             hashes_leaves: previous.is_none(),
         };
-        let is_complete = fetch.fetch(cid, record.depth(), &mut progress).await?;
+        let mut bytes = 0;
+        let mut report = |done: PinProgress| {
+            bytes = done.bytes;
+            progress(done);
+        };
+        let is_complete = fetch.fetch(cid, record.depth(), &mut report).await?;
         drop(fetch);
         if !is_complete {
             return Ok(false);
         }
         self.pins.wait_for_capacity().await?;
+        self.store.garbage().subtract(bytes);
         let written = self.pins.set(cid, Some(record));
         let announcer = self.announcer.clone();
         let recorded = tokio::spawn(async move {
@@ -66,6 +72,7 @@ impl Embedded {
     pub(super) async fn remove_pin(&self, cid: Cid) -> Result<(), IpfsError> {
         self.pins.wait_for_capacity().await?;
         let previous = self.pins.set(cid, None).await?;
+        self.store.garbage().set_unpins(true);
         previous.map(drop).ok_or(IpfsError::NotPinned)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_protocol::{id::Rev, time::Timestamp, trash::Disposals};
 use tokio::time::{Instant, timeout};
 
@@ -17,6 +17,12 @@ const STOP_PERCENT: u64 = 80;
 const PAUSE: Duration = Duration::from_secs(60);
 /// Delay after which a store that stays full tries again, because its trash gets older.
 const FULL_PAUSE: Duration = Duration::from_secs(3600);
+/// Delay after which a store without known garbage tries again, because the estimate can miss some.
+const IDLE_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Minimum delay after a collection that has left the store full, as a multiple of its duration.
+const REST_FACTOR: u32 = 10;
+/// New garbage counts if it exceeds one of this many parts of the storage limit.
+const GARBAGE_DIVISOR: u64 = 1000;
 /// Interval at which a well-filled store checks whether the operator has emptied the trash.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of sweeps in a collection, and of markings before a sweep.
@@ -63,6 +69,15 @@ impl Embedded {
         }
     }
 
+    /// Returns whether the last collection may have kept blocks without a pin.
+    async fn has_protected_blocks(&self) -> bool {
+        let has_trash = match &self.wanted {
+            Some(wanted) => wanted.trash().next().await.is_some(),
+            None => false,
+        };
+        has_trash || self.store.gc_guard().spared() != Default::default()
+    }
+
     /// Removes blocks down to a percentage of the limit. Returns their number.
     async fn make_room(&self, percent: u64) -> Result<u64, IpfsError> {
         let (mut removed, mut taken) = (0, None);
@@ -107,9 +122,31 @@ struct LastRun {
     at: Option<Instant>,
     emptied: Option<Rev>,
     has_grown: bool,
+    found: Found,
+    /// Minimum delay until the next run.
+    rest: Duration,
+}
+
+/// Result of a collection.
+#[derive(Debug, Default, Clone, Copy)]
+enum Found {
+    /// The run has removed blocks or failed, so the next one may find more.
+    #[default]
+    Garbage,
+    /// Only trash and uploads, whose protection ends with time.
+    Protected,
+    Nothing,
 }
 
 impl LastRun {
+    fn pause(&self, has_new_garbage: bool) -> Duration {
+        self.rest.max(match (self.found, has_new_garbage) {
+            (Found::Nothing, false) => IDLE_PAUSE,
+            (Found::Garbage, _) | (_, true) if self.has_grown => PAUSE,
+            _ => FULL_PAUSE,
+        })
+    }
+
     async fn collect_if_due(&mut self, node: &Embedded) -> Result<(), IpfsError> {
         if self.emptied.is_some() && node.bytes_above(STOP_PERCENT).await? == 0 {
             return Ok(());
@@ -119,13 +156,27 @@ impl LastRun {
             .emptied
             .replace(emptied)
             .is_some_and(|last| last != emptied);
-        let pause = if self.has_grown { PAUSE } else { FULL_PAUSE };
+        let garbage = node.store.garbage();
+        let pause = self.pause(garbage.may_exceed(node.store.storage_max() / GARBAGE_DIVISOR));
         let is_due = self.at.is_none_or(|at| at.elapsed() >= pause);
         if is_emptied || is_due && node.bytes_above(START_PERCENT).await? > 0 {
+            garbage.set_unpins(false);
+            let started_at = Instant::now();
             let removed = node
                 .make_room(if is_emptied { 0 } else { STOP_PERCENT })
                 .await;
             (self.at, self.has_grown) = (Some(Instant::now()), removed.is_err());
+            let is_full = node.bytes_above(START_PERCENT).await? > 0;
+            self.rest = if is_full {
+                started_at.elapsed() * REST_FACTOR
+            } else {
+                Duration::ZERO
+            };
+            self.found = match (&removed, is_full) {
+                (Ok(0), true) if node.has_protected_blocks().await => Found::Protected,
+                (Ok(0), true) => Found::Nothing,
+                _ => Found::Garbage,
+            };
             let blocks = removed?;
             tracing::info!(
                 blocks,
@@ -147,6 +198,30 @@ pub(in super::super) async fn run_automatic_gc(node: Weak<Embedded>) {
         let Some(node) = node.upgrade() else { return };
         if let Err(error) = last.collect_if_due(&node).await {
             tracing::warn!(%error, "failed to collect garbage in nearly full IPFS store");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_without_garbage_starts_no_run() {
+        for (found, has_new_garbage, rest, pause) in [
+            (Found::Nothing, false, PAUSE, IDLE_PAUSE),
+            (Found::Protected, false, PAUSE, FULL_PAUSE),
+            (Found::Nothing, true, Duration::ZERO, PAUSE),
+            (Found::Garbage, false, Duration::ZERO, PAUSE),
+            (Found::Garbage, true, 5 * PAUSE, 5 * PAUSE),
+        ] {
+            let last = LastRun {
+                has_grown: true,
+                found,
+                rest,
+                ..LastRun::default()
+            };
+            assert_eq!(last.pause(has_new_garbage), pause, "{found:?}");
         }
     }
 }

@@ -9,6 +9,7 @@
 mod count;
 mod damage;
 mod files;
+mod garbage;
 mod hashing;
 mod leaves;
 mod manifest;
@@ -56,6 +57,7 @@ use tokio::{
 
 use self::{
     files::{BlockFiles, DirectoryState},
+    garbage::GarbageEstimate,
     leaves::LeafCache,
     manifest::Manifest,
     packs::Packs,
@@ -94,6 +96,7 @@ struct BlockStoreShared {
     /// See [`BlockStore::storage_max`].
     usable_bytes: AtomicU64,
     gc_guard: GcGuard,
+    garbage: GarbageEstimate,
     leaves: LeafCache,
     verified: VerifiedBlocks,
 
@@ -167,6 +170,7 @@ impl BlockStore {
             usable_bytes: AtomicU64::new(max),
             gc_guard: GcGuard::default(),
             client_load: Arc::default(),
+            garbage: GarbageEstimate::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
 
@@ -224,6 +228,10 @@ impl BlockStore {
 
     pub(super) fn client_load(&self) -> &Arc<ClientLoad> {
         &self.0.client_load
+    }
+
+    pub(super) fn garbage(&self) -> &GarbageEstimate {
+        &self.0.garbage
     }
 
     pub(super) fn gc_guard(&self) -> &GcGuard {
@@ -447,6 +455,7 @@ impl BlockStoreShared {
 
     fn subtract_used(&self, bytes: u64) {
         self.removals.fetch_add(1, Ordering::Release);
+        self.garbage.subtract(bytes);
         let subtract = |used: u64| Some(used.saturating_sub(bytes));
         let order = Ordering::Relaxed;
         let _ = self.used_bytes.fetch_update(order, order, subtract);

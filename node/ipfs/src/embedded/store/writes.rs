@@ -133,6 +133,7 @@ impl BlockStoreShared {
         self.files.check_free_space()?;
         let grown = |bytes| {
             self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.garbage.add(bytes);
         };
         let (mut small, mut large) = (vec![], vec![]);
         for block in blocks {
