@@ -101,7 +101,7 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
     /// Pauses after a read in the background, if the node serves clients.
     async fn yield_to_clients(&self, _hashed_bytes: usize) {}
 
-    /// Returns whether a new pin hashes all blocks that did not arrive within the last hour.
+    /// Returns whether a new pin hashes all blocks that did not arrive within the last hour, unless it updates another pin.
     fn hashes_new_pins(&self) -> bool {
         false
     }

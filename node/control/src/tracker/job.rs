@@ -161,6 +161,14 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     let is_moving = wanted
         .pin
         .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
+    // A pin by difference trusts the blocks and the sizes of the old version. That suffices neither for the release of a copy nor for a quota.
+    if let Desired::Hold { spec, .. } = &mut wanted.desired
+        && spec.pin_update.is_some()
+        && (is_moving || wanted.of_tenants.is_some() || context.ledger.has_damage())
+        && context.parts.ipfs.stored_blocks().hashes_new_pins()
+    {
+        spec.pin_update = None;
+    }
     let (Some(of_tenants), Desired::Hold { spec, .. }) = (&wanted.of_tenants, &mut wanted.desired)
     else {
         return reconcile(&context, job, &wanted.desired, (is_moving, as_of)).await;

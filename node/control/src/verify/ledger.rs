@@ -172,6 +172,10 @@ impl CopyLedger {
         self.sets.lock().damaged.contains(seq.0)
     }
 
+    pub(crate) fn has_damage(&self) -> bool {
+        !self.sets.lock().damaged.is_empty()
+    }
+
     /// Returns the first damaged copies.
     pub(super) fn damaged(&self, limit: usize) -> Vec<u64> {
         self.sets.lock().damaged.iter().take(limit).collect()

@@ -20,6 +20,7 @@ use tokio::{
 
 use super::{
     bitswap::Session,
+    difference::Base,
     gc_guard::FetchGuard,
     pin_store::PinDepth,
     store::{BlockStore, StoreError},
@@ -59,6 +60,8 @@ pub(super) struct DagFetch<'a> {
     /// Whether the walk hashes the stored leaves, except for recent ones. Otherwise they only have to
     /// exist.
     pub(super) hashes_leaves: bool,
+    /// Pin whose parts the walk skips.
+    pub(super) base: Option<&'a Base>,
 }
 
 impl DagFetch<'_> {
@@ -226,10 +229,13 @@ impl DagFetch<'_> {
                 }
             }
         };
-        let children = match follow_links {
+        let mut children = match follow_links {
             true => links(&cid, &block).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))?,
             false => vec![],
         };
+        if let Some(base) = self.base {
+            base.skip_shared(&cid, &block, &mut children).await;
+        }
         Ok(Some((cid, block.len() as u64, children)))
     }
 

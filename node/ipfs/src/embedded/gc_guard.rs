@@ -249,6 +249,13 @@ impl GcGuard {
         guard
     }
 
+    /// Protects a stored DAG without a walk. Fails during a garbage collection, whose marks may lack the DAG.
+    pub(super) fn keep_dag(&self, root: Cid) -> Option<FetchGuard> {
+        let guard = self.begin_fetch(root, PinDepth::All);
+        let is_collecting = self.0.lock().used_since_gc_start.is_some();
+        (!is_collecting).then_some(guard)
+    }
+
     fn begin_use(&self, pin: Option<(Cid, PinDepth)>) -> FetchGuard {
         let mut state = self.0.lock();
         let id = state.next_id();

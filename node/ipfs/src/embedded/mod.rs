@@ -16,6 +16,7 @@
 
 mod bitswap;
 mod block_filter;
+mod difference;
 mod empty_directory;
 pub(crate) mod fetch;
 mod gc;

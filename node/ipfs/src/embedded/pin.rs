@@ -6,8 +6,8 @@
 use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 
 use super::{
-    Embedded, bitswap::Session, fetch::DagFetch, pin_store::PinRecord, store::StoreError,
-    transfer::Supply,
+    Embedded, PinDepth, bitswap::Session, difference::Base, fetch::DagFetch, pin_store::PinRecord,
+    store::StoreError, transfer::Supply,
 };
 use crate::{IpfsError, NodePinRequest, PinProgress};
 
@@ -15,7 +15,8 @@ impl Embedded {
     /// Pins a DAG after all of its blocks are durable. A session fetches missing blocks. Without a
     /// session, returns false if a block is missing.
     ///
-    /// A new pin hashes the blocks that the store already has. The method also walks the DAG of an
+    /// A new pin hashes the blocks that the store already has, except those of the pin that it updates.
+    /// The method also walks the DAG of an
     /// existing pin, so that it completes a damaged pin.
     pub(super) async fn pin_dag(
         &self,
@@ -36,7 +37,12 @@ impl Embedded {
             return Err(IpfsError::Rejected(text));
         }
         let guard = self.store.gc_guard().begin_fetch(cid, record.depth());
-        let fetch = DagFetch {
+        let base = match (request.update_from, previous, record.depth()) {
+            (Some(old), None, PinDepth::All) => Base::of(self, old, cid).await,
+            _ => None,
+        };
+        let mut fetch = DagFetch {
+            base: base.as_ref(),
             store: &self.store,
             supply: session.as_ref().map(|_| Supply::new(&self.transfers, cid)),
             session,
@@ -45,11 +51,19 @@ impl Embedded {
             hashes_leaves: previous.is_none(),
         };
         let mut bytes = 0;
-        let mut report = |done: PinProgress| {
-            bytes = done.bytes;
-            progress(done);
+        let is_complete = loop {
+            let base = fetch.base;
+            let mut report = |mut done: PinProgress| {
+                bytes = done.bytes;
+                done.bytes = bytes.saturating_add(base.map_or(0, Base::skipped_bytes));
+                progress(done);
+            };
+            let is_complete = fetch.fetch(cid, record.depth(), &mut report).await?;
+            // After damage, the second walk skips nothing.
+            if fetch.base.take().is_none_or(Base::is_whole) {
+                break is_complete;
+            }
         };
-        let is_complete = fetch.fetch(cid, record.depth(), &mut report).await?;
         drop(fetch);
         if !is_complete {
             return Ok(false);
@@ -61,6 +75,7 @@ impl Embedded {
         let recorded = tokio::spawn(async move {
             written.await?;
             guard.complete();
+            drop(base);
             announcer.pinned(&cid);
             Ok::<_, StoreError>(())
         });

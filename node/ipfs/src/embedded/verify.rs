@@ -144,6 +144,7 @@ impl Embedded {
             guard: &guard,
             stall_timeout: FETCH_TIMEOUT,
             hashes_leaves: false,
+            base: None,
         };
         fetch.fetch(root, depth, &mut |_| {}).await.map(drop)
     }

@@ -424,3 +424,72 @@ async fn removal_keeps_blocks_of_pins_and_uploads() {
     }
     assert!(a.has_block(unnamed.cid).await.unwrap());
 }
+
+/// Pins a file of 1,000 different leaves, and stores a version with another last one. Returns both roots.
+async fn two_versions(node: &Embedded) -> [Cid; 2] {
+    let options = ImportOptions {
+        chunker: ChunkerSpec::Size(4),
+        ..ImportOptions::default()
+    };
+    let [old, new] = [1000, 1001].map(|last| {
+        import_file(
+            &(0..999)
+                .chain([last])
+                .flat_map(u32::to_be_bytes)
+                .collect::<Bytes>(),
+            &options,
+        )
+    });
+    node.store.put([old.1, new.1].concat()).await.unwrap();
+    pin(node, old.0.cid, PinMode::Recursive).await;
+    let reports = *node.damage_reports().borrow();
+    node.set_damage_checked(reports);
+    [old.0.cid, new.0.cid]
+}
+
+#[tokio::test]
+async fn update_skips_only_parts_of_a_reliable_pin() {
+    let mut sizes = std::collections::BTreeSet::new();
+    for (obstacle, blocks) in [
+        ("none", 3),
+        ("unpin", 1007),
+        ("damage", 1007),
+        ("collection", 1007),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let a = node(&dir).await;
+        let [old, new] = two_versions(&a).await;
+        let _run = (obstacle == "collection").then(|| a.store.gc_guard().begin_gc());
+        match obstacle {
+            "unpin" => a.unpin(old).await.unwrap(),
+            "damage" => a.store.damage().report(),
+            _ => {}
+        }
+        let request = NodePinRequest {
+            update_from: Some(old),
+            ..NodePinRequest::new(new, PinMode::Recursive, "")
+        };
+        let (sender, reports) = std::sync::mpsc::channel();
+        a.pin(request, Box::new(move |done| sender.send(done).unwrap()))
+            .await
+            .unwrap();
+        let done = reports.try_iter().last().unwrap();
+        assert_eq!(done.blocks, blocks, "{obstacle}");
+        sizes.insert(done.bytes);
+    }
+    assert_eq!(sizes.len(), 1);
+}
+
+#[tokio::test]
+async fn gc_keeps_unpinned_base_of_running_update() {
+    let dir = tempfile::tempdir().unwrap();
+    let a = node(&dir).await;
+    let [old, new] = two_versions(&a).await;
+    let base = super::super::difference::Base::of(&a, old, new)
+        .await
+        .unwrap();
+    a.unpin(old).await.unwrap();
+    assert_eq!(collect(&a).await.unwrap().len(), 3);
+    drop(base);
+    assert_eq!(collect(&a).await.unwrap().len(), 1007);
+}

@@ -61,7 +61,7 @@ impl Damage {
     }
 
     /// Returns whether all pins are complete, as far as the node knows.
-    pub(super) fn is_resolved(&self) -> bool {
+    pub(in super::super) fn is_resolved(&self) -> bool {
         let checked = self.checked.load(Ordering::Relaxed);
         self.corrupt.lock().is_empty() && *self.reports.borrow() == checked
     }
