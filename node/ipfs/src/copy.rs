@@ -3,8 +3,10 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
+use std::sync::Arc;
+
 use futures::{
-    StreamExt,
+    FutureExt, StreamExt,
     stream::{self, BoxStream, FuturesUnordered},
 };
 use ipfs_cluster_protocol::{
@@ -14,7 +16,7 @@ use ipfs_cluster_protocol::{
 
 use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
-    embedded::PinDepth,
+    embedded::{GatewaySource, OriginGateways, PinDepth, PinOrigins},
     frontier::{Frontier, Place},
     integrity::{BATCH_BLOCKS_MAX, BlockState, StoredBlocks},
 };
@@ -48,14 +50,14 @@ impl DagPart {
             bytes_max: u64::MAX,
         }
     }
+}
 
-    /// Returns those links of a block that belong to the part.
-    fn links(&self, Block { cid, data }: &Block) -> Result<Vec<Cid>, IpfsError> {
-        if self.depth == PinDepth::Root || (self.depth == PinDepth::Links && *cid != self.root) {
-            return Ok(vec![]);
-        }
-        links(cid, data).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))
+/// Returns those links of a block that belong to the pin.
+fn children(Block { cid, data }: &Block, place: Place) -> Result<Vec<Cid>, IpfsError> {
+    if !place.has_children() {
+        return Ok(vec![]);
     }
+    links(cid, data).map_err(|e| IpfsError::Rejected(format!("{cid}: {e}")))
 }
 
 /// Stores the blocks of a DAG that a node lacks. The node protects them for some time, so that the
@@ -71,7 +73,7 @@ pub async fn copy_dag(
     mut progress: impl FnMut(PinProgress),
 ) -> Result<(), IpfsError> {
     let (stored, upload) = (node.stored_blocks(), node.begin_upload());
-    let (mut frontier, mut done) = (Frontier::new(part.root), PinProgress::default());
+    let (mut frontier, mut done) = (Frontier::new(part.root, part.depth), PinProgress::default());
     let (mut fetches, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
     let (mut unwritten, mut unwritten_bytes) = (Vec::new(), 0);
     let mut errors = Vec::new();
@@ -86,11 +88,11 @@ pub async fn copy_dag(
             && unwritten_bytes < UNWRITTEN_BYTES_MAX
             && errors.len() < FAILED_BLOCKS_MAX
             && done.bytes <= part.bytes_max
-            && let Some((cid, _)) = frontier.pop()
+            && let Some((cid, place)) = frontier.pop()
         {
-            fetches.push(find_block(node, &*stored, source, cid));
+            fetches.push(find_block(node, &*stored, source, cid).map(move |found| (found, place)));
         }
-        let found = tokio::select! {
+        let (found, place) = tokio::select! {
             biased;
             Some(written) = writes.next() => {
                 written?;
@@ -99,9 +101,9 @@ pub async fn copy_dag(
             Some(found) = fetches.next() => found,
             else => break,
         };
-        match found.and_then(|(block, is_new)| Ok((part.links(&block)?, block, is_new))) {
+        match found.and_then(|(block, is_new)| Ok((children(&block, place)?, block, is_new))) {
             Ok((children, block, is_new)) => {
-                frontier.push_links(Place::FRONT, children)?;
+                frontier.push_links(place, children)?;
                 done.blocks += 1;
                 done.bytes = done.bytes.saturating_add(block.data.len() as u64);
                 progress(done);
@@ -124,43 +126,45 @@ pub fn read_stored(
     node: &dyn IpfsNode,
     part: DagPart,
 ) -> BoxStream<'_, Result<Vec<Block>, IpfsError>> {
-    let batches = stream::try_unfold(Frontier::new(part.root), move |mut frontier| async move {
-        let next = std::iter::from_fn(|| Some(frontier.pop()?.0));
-        let mut cids = Vec::from_iter(
-            next.filter(|cid| node.denylist().check_cid(cid).is_ok())
-                .take(BATCH_BLOCKS_MAX),
-        );
-        if cids.is_empty() {
-            return Ok(None);
-        }
-        let (stored, mut blocks) = (node.stored_blocks(), Vec::new());
-        let states = stored.read(&cids).await?;
-        frontier.push(
-            Place::FRONT,
-            cids.split_off(states.len().clamp(1, cids.len())),
-        );
-        for (cid, state) in cids.into_iter().zip(states) {
-            let block = match state {
-                BlockState::Whole(data) => Block { cid, data },
-                BlockState::Missing | BlockState::Corrupt => continue,
-                BlockState::Unreadable(error) => {
-                    tracing::warn!(%cid, error, "skipped unreadable block");
-                    continue;
-                }
-            };
-            let children = match part.links(&block) {
-                Ok(children) => children,
-                Err(_) => match stored.foreign_links(&cid).await {
-                    // The node cannot have pinned blocks below.
-                    Err(IpfsError::Rejected(_)) => Vec::new(),
-                    children => children?,
-                },
-            };
-            frontier.push_links(Place::FRONT, children)?;
-            blocks.push(block);
-        }
-        Ok(Some((blocks, frontier)))
-    });
+    let batches = stream::try_unfold(
+        Frontier::new(part.root, part.depth),
+        move |mut frontier| async move {
+            let next = std::iter::from_fn(|| frontier.pop())
+                .filter(|(cid, _)| node.denylist().check_cid(cid).is_ok());
+            let mut batch = Vec::from_iter(next.take(BATCH_BLOCKS_MAX));
+            let cids = Vec::from_iter(batch.iter().map(|(cid, _)| *cid));
+            if cids.is_empty() {
+                return Ok(None);
+            }
+            let (stored, mut blocks) = (node.stored_blocks(), Vec::new());
+            let states = stored.read(&cids).await?;
+            batch
+                .drain(states.len().clamp(1, cids.len())..)
+                .rev()
+                .for_each(|unread| frontier.put_back(unread));
+            for ((cid, place), state) in batch.into_iter().zip(states) {
+                let block = match state {
+                    BlockState::Whole(data) => Block { cid, data },
+                    BlockState::Missing | BlockState::Corrupt => continue,
+                    BlockState::Unreadable(error) => {
+                        tracing::warn!(%cid, error, "skipped unreadable block");
+                        continue;
+                    }
+                };
+                let children = match children(&block, place) {
+                    Ok(children) => children,
+                    Err(_) => match stored.foreign_links(&cid).await {
+                        // The node cannot have pinned blocks below.
+                        Err(IpfsError::Rejected(_)) => Vec::new(),
+                        children => children?,
+                    },
+                };
+                frontier.push_links(place, children)?;
+                blocks.push(block);
+            }
+            Ok(Some((blocks, frontier)))
+        },
+    );
     batches.boxed()
 }
 
@@ -190,6 +194,58 @@ pub async fn with_copy<F: Future<Output = Result<(), IpfsError>>>(
     // The first request may have missed a block that arrived while its search began.
     drop(first);
     Box::pin(request()).await
+}
+
+/// Origins of a running pin. The node uses their gateways itself, or else gets a copy of their blocks.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Origins {
+    own: Option<Arc<PinOrigins>>,
+    copied: Option<GatewaySource>,
+}
+
+impl Origins {
+    pub fn new(
+        node: &dyn IpfsNode,
+        gateways: &OriginGateways,
+        root: Cid,
+        origins: &[String],
+    ) -> Self {
+        let own = node.use_origins(root, origins);
+        Self {
+            copied: own.is_none().then(|| gateways.source(origins)).flatten(),
+            own,
+        }
+    }
+
+    /// Runs the request for a pin. See [`with_copy`].
+    pub async fn pin<F: Future<Output = Result<(), IpfsError>>>(
+        &self,
+        node: &dyn IpfsNode,
+        part: DagPart,
+        request: impl Fn() -> F,
+        progress: impl FnMut(PinProgress),
+        is_final: impl Fn(&IpfsError) -> bool,
+    ) -> Result<(), IpfsError> {
+        match &self.copied {
+            Some(source) => {
+                Box::pin(with_copy(
+                    request,
+                    copy_dag(node, source, part, progress),
+                    is_final,
+                ))
+                .await
+            }
+            None => request().await,
+        }
+    }
+
+    pub fn last_error(&self) -> Option<String> {
+        match &self.own {
+            Some(own) => own.last_error(),
+            None => self.copied.as_ref()?.last_error(),
+        }
+    }
 }
 
 /// Selects the error that explains a failure. The node only stalls if the copy finds a full disk.

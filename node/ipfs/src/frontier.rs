@@ -2,20 +2,34 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use ipfs_cluster_protocol::{content::RAW, id::Cid, limits::DAG_PENDING_MAX};
+use ipfs_cluster_protocol::{
+    content::{RAW, depth::PinDepth},
+    id::Cid,
+    limits::DAG_PENDING_MAX,
+};
 
 use crate::{IpfsError, SeenBlocks};
 
-/// Range that a block and its descendants have in the depth-first order.
+/// Range that a block and its descendants have in the depth-first order, and the levels below the block.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
     start: u64,
     len: u64,
+    depth: PinDepth,
 }
 
 impl Place {
-    /// Place before all others. Among equal places, the latest blocks come first.
-    pub(crate) const FRONT: Self = Self { start: 0, len: 0 };
+    /// Place of a block whose links do not matter.
+    pub(crate) const LEAF: Self = Self {
+        start: 0,
+        len: 0,
+        depth: PinDepth::Root,
+    };
+
+    /// Returns whether the links of the block belong to the pin.
+    pub(crate) fn has_children(self) -> bool {
+        self.depth.below().is_some()
+    }
 }
 
 /// Children of one block.
@@ -40,7 +54,7 @@ pub(crate) struct Frontier {
 }
 
 impl Frontier {
-    pub(crate) fn new(root: Cid) -> Self {
+    pub(crate) fn new(root: Cid, depth: PinDepth) -> Self {
         let mut frontier = Self {
             pending: BTreeMap::new(),
             len: 0,
@@ -49,7 +63,7 @@ impl Frontier {
         };
         frontier.seen.insert(root.to_bytes());
         let (start, len) = (0, u64::MAX);
-        frontier.push(Place { start, len }, vec![root]);
+        frontier.insert(Place { start, len, depth }, vec![root]);
         frontier
     }
 
@@ -75,8 +89,19 @@ impl Frontier {
         Ok(links)
     }
 
-    /// Adds blocks at the place of their parent.
-    pub(crate) fn push(&mut self, parent: Place, mut cids: Vec<Cid>) {
+    /// Adds links at the place of their parent, if they belong to the pin.
+    pub(crate) fn push(&mut self, parent: Place, links: Vec<Cid>) {
+        if let Some(depth) = parent.depth.below() {
+            self.insert(Place { depth, ..parent }, links);
+        }
+    }
+
+    /// Returns a block that the walk has not visited after all.
+    pub(crate) fn put_back(&mut self, (cid, place): (Cid, Place)) {
+        self.insert(place, vec![cid]);
+    }
+
+    fn insert(&mut self, parent: Place, mut cids: Vec<Cid>) {
         let Some(len) = parent.len.checked_div(cids.len() as u64) else {
             return;
         };
@@ -111,7 +136,7 @@ mod tests {
     #[test]
     fn order_does_not_depend_on_arrival_of_parents() {
         for arrivals in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
-            let mut frontier = Frontier::new(cid(0));
+            let mut frontier = Frontier::new(cid(0), PinDepth::All);
             let (_, root) = frontier.pop().unwrap();
             frontier.push(root, [1, 2, 3, 4].map(cid).into());
             let parents = [(); 3].map(|()| frontier.pop().unwrap().1);
@@ -124,7 +149,7 @@ mod tests {
 
     #[test]
     fn deep_dag_stays_depth_first() {
-        let mut frontier = Frontier::new(cid(0));
+        let mut frontier = Frontier::new(cid(0), PinDepth::All);
         for depth in 1..=200 {
             let (next, place) = frontier.pop().unwrap();
             assert_eq!(next, cid(depth - 1));

@@ -3,7 +3,7 @@
 //! The walk is the same for all nodes. [`StoredBlocks`] hides how a node reads and replaces a block.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     fmt,
     sync::{
         Arc,
@@ -18,10 +18,11 @@ use futures::{StreamExt, future::join_all, stream::FuturesOrdered};
 use ipfs_cluster_protocol::{
     content::{hash::verify, links::links},
     id::Cid,
+    time::Timestamp,
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::broadcast,
+    sync::{MutexGuard, broadcast},
     time::{Instant, sleep, timeout},
 };
 
@@ -43,7 +44,24 @@ const FAILED_FETCHES_MAX: u64 = 8;
 /// Maximum pause after a read.
 const REST_MAX: Duration = Duration::from_secs(5);
 /// Number of blocks in each generation of [`WholeDags`].
-const WHOLE_DAGS_MAX: usize = 32 * 1024;
+const WHOLE_DAGS_MAX: usize = 128 * 1024;
+/// Number of links from which a node gets a place beyond the first quarter of these.
+const WIDE_NODE_LINKS: usize = 16;
+/// Maximum number of leaves that a walk sorts by their places. Each one takes 80 bytes.
+const SORTED_LEAVES_MAX: usize = 256 * 1024;
+
+/// Knowledge of a node about a stored block.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stored {
+    pub(crate) len: u64,
+    /// `false` if that is unknown.
+    pub(crate) is_leaf: bool,
+    /// Position in the order of the disk.
+    pub(crate) place: [u32; 3],
+    /// Last time that [`StoredBlocks::hash_pack`] has found the block whole.
+    pub(crate) hashed_at: Option<Timestamp>,
+}
 
 /// Result of reading a block from the disk of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +105,18 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
 
     /// Fetches a block from other nodes, and stores it. The caller limits the time.
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError>;
+
+    /// Looks up blocks without reading them. `None` stands for a missing or an unknown one.
+    #[doc(hidden)]
+    async fn look_up(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
+        Ok(vec![None; cids.len()])
+    }
+
+    /// Hashes the last file of blocks before a position. Returns its position and its hashed bytes.
+    #[doc(hidden)]
+    async fn hash_pack(&self, _before: u64) -> Result<Option<(u64, u64)>, IpfsError> {
+        Ok(None)
+    }
 
     /// Removes a corrupt block, unless reading it has removed it.
     async fn discard(&self, _cid: &Cid) -> Result<(), IpfsError> {
@@ -198,6 +228,23 @@ pub struct PinWalk<'a> {
     pub rest: u32,
     /// Whether the walk slows down while the node serves clients.
     pub yields: bool,
+    /// Time since which hashed packs count for their leaves. Walks take turns on the lock, and so skip each other's DAGs.
+    #[doc(hidden)]
+    pub after_packs: Option<(Timestamp, &'a tokio::sync::Mutex<()>)>,
+}
+
+/// Turn of a walk, which ends before a repair.
+type Turn<'a> = Mutex<Option<MutexGuard<'a, ()>>>;
+
+/// Blocks that a walk has yet to read.
+struct Unread {
+    frontier: Frontier,
+    /// Blocks of the next reads.
+    next: VecDeque<(Cid, Place)>,
+    /// Leaves with their places on the disk. Binary CIDs need less memory.
+    leaves: Vec<([u32; 3], Box<[u8]>)>,
+    /// Whether the walk reads the leaves now, beginning at their end.
+    is_sorted: bool,
 }
 
 /// Block after its read and its repair.
@@ -221,6 +268,7 @@ impl<'a> PinWalk<'a> {
             counters: Vec::new(),
             rest: 0,
             yields: false,
+            after_packs: None,
         }
     }
 
@@ -231,15 +279,25 @@ impl<'a> PinWalk<'a> {
     /// mean that the state of the pin is unknown.
     pub async fn run(&self) -> Result<PinReport, IpfsError> {
         let mut report = PinReport::default();
+        let turn = &Turn::new(match self.after_packs {
+            Some((_, turns)) => Some(turns.lock().await),
+            None => None,
+        });
         if let Some(cid) = self.suspect {
-            for block in self.check(&[cid], self.repair).await? {
+            for block in self.check(&[cid], self.repair, turn).await? {
                 report.add(cid, &block);
             }
             if report.lost > 0 {
                 return Ok(report);
             }
         }
-        let (mut frontier, mut visited) = (Frontier::new(self.root), Vec::new());
+        let mut unread = Unread {
+            frontier: Frontier::new(self.root, self.depth),
+            next: VecDeque::new(),
+            leaves: Vec::new(),
+            is_sorted: false,
+        };
+        let mut visited = Vec::new();
         let mut reads = FuturesOrdered::new();
         loop {
             let repair = match report.lost < FAILED_FETCHES_MAX {
@@ -247,21 +305,31 @@ impl<'a> PinWalk<'a> {
                 false => Repair::Never,
             };
             while reads.len() < CONCURRENT_READS
-                && let Some(batch) = self.next_batch(&mut frontier)
+                && let Some(batch) = self.next_batch(&mut unread, reads.is_empty()).await?
             {
-                reads.push_back(async move { (self.check(&batch, repair).await, batch) });
+                let cids = Vec::from_iter(batch.iter().map(|(cid, _)| *cid));
+                reads.push_back(async move { (self.check(&cids, repair, turn).await, batch) });
             }
             let Some((checked, batch)) = reads.next().await else {
                 break;
             };
             let checked = checked?;
-            let unread = batch.iter().skip(checked.len()).copied();
-            frontier.push(Place::FRONT, unread.collect());
-            for (cid, block) in batch.into_iter().zip(checked).rev() {
+            batch
+                .iter()
+                .skip(checked.len())
+                .rev()
+                .for_each(|rest| unread.next.push_front(*rest));
+            for ((cid, place), block) in batch.into_iter().zip(checked).rev() {
                 report.add(cid, &block);
                 let Some(data) = block.data else { continue };
-                frontier.push_links(Place::FRONT, self.links(&cid, &data).await?)?;
-                if self.whole.is_some() && visited.len() < WHOLE_DAGS_MAX {
+                let links = if place.has_children() {
+                    self.links(&cid, &data).await?
+                } else {
+                    Vec::new()
+                };
+                let places = WHOLE_DAGS_MAX / if links.len() < WIDE_NODE_LINKS { 4 } else { 1 };
+                unread.frontier.push_links(place, links)?;
+                if self.whole.is_some() && visited.len() < places {
                     visited.push(cid.to_bytes().into());
                 }
             }
@@ -276,18 +344,71 @@ impl<'a> PinWalk<'a> {
         Ok(report)
     }
 
-    /// Removes the next blocks to read from the frontier.
-    fn next_batch(&self, frontier: &mut Frontier) -> Option<Vec<Cid>> {
-        let is_new = |cid: &Cid| self.whole.is_none_or(|whole| !whole.contains(cid));
-        let next = std::iter::from_fn(|| Some(frontier.pop()?.0)).filter(is_new);
-        Some(next.take(BATCH_BLOCKS_MAX).collect::<Vec<_>>()).filter(|batch| !batch.is_empty())
+    /// Returns the next blocks to read. Leaves come last, in the order of the disk. A running read may find more of them.
+    async fn next_batch(
+        &self,
+        unread: &mut Unread,
+        is_idle: bool,
+    ) -> Result<Option<Vec<(Cid, Place)>>, IpfsError> {
+        let Unread {
+            frontier,
+            next,
+            leaves,
+            is_sorted,
+        } = unread;
+        while next.is_empty() {
+            if *is_sorted {
+                let last = leaves
+                    .drain(leaves.len().saturating_sub(BATCH_BLOCKS_MAX)..)
+                    .rev();
+                for (_, cid) in last {
+                    next.push_back((
+                        Cid::from_bytes(&cid).map_err(IpfsError::rejected)?,
+                        Place::LEAF,
+                    ));
+                }
+                *is_sorted = !leaves.is_empty();
+                continue;
+            }
+            let is_new =
+                |(cid, _): &(Cid, Place)| self.whole.is_none_or(|whole| !whole.contains(cid));
+            let batch = Vec::from_iter(
+                std::iter::from_fn(|| frontier.pop())
+                    .filter(is_new)
+                    .take(BATCH_BLOCKS_MAX),
+            );
+            if batch.is_empty() && (leaves.is_empty() || !is_idle) {
+                return Ok(None);
+            }
+            // After an error, the reads name the bad block.
+            let cids = batch.iter().map(|(cid, _)| *cid).collect();
+            let stored = self
+                .blocks
+                .look_up(cids)
+                .await
+                .unwrap_or_else(|_| vec![None; batch.len()]);
+            for (&(cid, place), block) in batch.iter().zip(stored) {
+                match block.filter(|block| block.is_leaf || !place.has_children()) {
+                    Some(leaf)
+                        if self
+                            .after_packs
+                            .is_some_and(|(since, _)| leaf.hashed_at >= Some(since)) => {}
+                    Some(leaf) => leaves.push((leaf.place, cid.to_bytes().into())),
+                    None => next.push_back((cid, place)),
+                }
+            }
+            if batch.is_empty() || leaves.len() >= SORTED_LEAVES_MAX {
+                leaves.sort_unstable_by(|a, b| b.cmp(a));
+                leaves.dedup();
+                *is_sorted = true;
+            }
+        }
+        Ok(Some(
+            next.drain(..next.len().min(BATCH_BLOCKS_MAX)).collect(),
+        ))
     }
 
-    /// Returns those links of a block that belong to the pin.
     async fn links(&self, cid: &Cid, data: &[u8]) -> Result<Vec<Cid>, IpfsError> {
-        if self.depth == PinDepth::Root || (self.depth == PinDepth::Links && *cid != self.root) {
-            return Ok(vec![]);
-        }
         match links(cid, data) {
             Ok(links) => Ok(links),
             Err(_) => self.blocks.foreign_links(cid).await,
@@ -295,7 +416,12 @@ impl<'a> PinWalk<'a> {
     }
 
     /// Reads and repairs the first blocks of a list, at least one.
-    async fn check(&self, cids: &[Cid], repair: Repair) -> Result<Vec<CheckedBlock>, IpfsError> {
+    async fn check(
+        &self,
+        cids: &[Cid],
+        repair: Repair,
+        turn: &Turn<'_>,
+    ) -> Result<Vec<CheckedBlock>, IpfsError> {
         let started = Instant::now();
         let states = self.blocks.read(cids).await?;
         if self.rest > 0 {
@@ -309,6 +435,7 @@ impl<'a> PinWalk<'a> {
         if !states.iter().all(is_whole) && self.node.pin_mode(self.root).await?.is_none() {
             return Err(IpfsError::NotPinned);
         }
+        turn.lock().take_if(|_| !states.iter().all(is_whole));
         let blocks = cids.iter().zip(states);
         let blocks =
             join_all(blocks.map(|(cid, state)| self.repair_block(cid, state, repair))).await;

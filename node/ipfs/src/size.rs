@@ -3,7 +3,7 @@
 use futures::{StreamExt, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{content::links::links, id::Cid, pin::PinMode};
 
-use crate::{BlockSource, IpfsError, PinProgress, frontier::Frontier};
+use crate::{BlockSource, IpfsError, PinProgress, embedded::PinDepth, frontier::Frontier};
 
 /// Maximum number of blocks that are fetched concurrently, and so beyond the limit.
 const CONCURRENT_FETCHES: usize = 16;
@@ -17,7 +17,10 @@ pub async fn measure(
     limit: u64,
     mut progress: impl FnMut(PinProgress),
 ) -> Result<u64, IpfsError> {
-    let (mut frontier, mut fetches) = (Frontier::new(root), FuturesUnordered::new());
+    let (mut frontier, mut fetches) = (
+        Frontier::new(root, PinDepth::new(mode, false)),
+        FuturesUnordered::new(),
+    );
     let mut done = PinProgress::default();
     while done.bytes <= limit {
         while fetches.len() < CONCURRENT_FETCHES
@@ -31,7 +34,7 @@ pub async fn measure(
         done.blocks += 1;
         done.bytes = done.bytes.saturating_add(block.len() as u64);
         progress(done);
-        if mode == PinMode::Recursive {
+        if place.has_children() {
             frontier.push_links(place, links(&cid, &block).map_err(IpfsError::rejected)?)?;
         }
     }

@@ -15,6 +15,7 @@ pub mod car;
 pub mod catalog;
 pub mod chunker;
 pub mod dag_pb;
+pub mod depth;
 pub mod directory;
 pub mod file;
 mod git;

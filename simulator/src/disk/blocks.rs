@@ -32,6 +32,24 @@ fn contains_blocks(path: &Path) -> bool {
 }
 
 impl Store {
+    /// Flips a bit in some files of the index and in some manifests.
+    pub(super) fn damage_caches(&mut self) {
+        let is_cache = |path: &Path| {
+            ["ipfs/index/", "ipfs/manifest-"]
+                .iter()
+                .any(|name| path.to_string_lossy().contains(name))
+        };
+        for (_, number) in self.names.paths().filter(|(path, _)| is_cache(path)) {
+            if let Some(inode) = self.inodes.get_mut(&number)
+                && self.rng.chance_ppm(DAMAGED_PPM)
+            {
+                let at = self.rng.in_range(0, inode.len()) as usize;
+                inode
+                    .replace(|content| content.get_mut(at).into_iter().for_each(|byte| *byte ^= 1));
+            }
+        }
+    }
+
     fn block_files(&self) -> Vec<u64> {
         let files = self.names.paths();
         let files = files.filter(|(path, _)| contains_blocks(path));

@@ -3,6 +3,7 @@
 #![recursion_limit = "256"]
 #![allow(clippy::unwrap_used, reason = "a failing test should panic")]
 
+mod block_store;
 mod network;
 mod operators;
 mod replay;

@@ -179,19 +179,14 @@ fn lost_blocks_are_errors_until_fetched_again() {
         let query = format!("replication=2&user-allocations={holders}");
         let packed = add(&cluster.peers[intact], &query, &random_bytes(600_000)).await;
         let query = format!("{query}&chunker=size-1048576");
-        let in_files = add(&cluster.peers[intact], &query, &random_bytes(3_000_000)).await;
-        for cid in [&packed, &in_files] {
+        let large = add(&cluster.peers[intact], &query, &random_bytes(3_000_000)).await;
+        for cid in [&packed, &large] {
             cluster.wait_for_status(other, cid, "pinned", 2).await;
         }
         let ipfs = blocks::ipfs_dir(&cluster.peers[damaged].dir);
-        for (cid, files, remove) in [
-            (&packed, "packs", false),
-            (&packed, "packs", true),
-            (&in_files, "blocks", false),
-            (&in_files, "blocks", true),
-        ] {
+        for (cid, remove) in [(&packed, true), (&large, false)] {
             assert_eq!(cluster.peers[damaged].stop().await, Some(0));
-            damage_files(&ipfs.join(files), remove);
+            damage_files(&ipfs.join("packs"), remove);
             cluster.peers[intact].kill();
             cluster.restart(damaged).await;
             let peer = &cluster.peers[other];
@@ -206,7 +201,7 @@ fn lost_blocks_are_errors_until_fetched_again() {
             cluster.wait_for_status(other, cid, lost, 1).await;
             cluster.restart(intact).await;
             // The packs have blocks of both pins. An earlier loss would pass for that of the next round.
-            for cid in [&packed, &in_files] {
+            for cid in [&packed, &large] {
                 cluster.wait_for_status(other, cid, "pinned", 2).await;
                 blocks::verify_dag(&ipfs, cid).unwrap();
             }

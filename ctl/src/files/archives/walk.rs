@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, fmt};
 
 use ipfs_cluster_protocol::{
     api::pin::Pin,
-    content::car::{BlockKey, block_key},
+    content::{
+        car::{BlockKey, block_key},
+        depth::PinDepth,
+    },
     id::Cid,
     pin::PinType,
 };
@@ -19,28 +22,32 @@ const NAMED_BLOCKS_MAX: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subtree {
     pub cid: Cid,
-    /// Number of the levels. `None` for all.
-    pub depth: Option<u8>,
+    pub depth: PinDepth,
 }
 
 impl Subtree {
     /// Returns the content of a pin. The shards of a sharded pin together contain its whole DAG.
     pub fn of(pin: &Pin) -> Self {
-        let depth = u8::try_from(pin.max_depth).ok();
+        let depth = match pin.max_depth {
+            _ if pin.pin_type == PinType::Meta => PinDepth::All,
+            0 => PinDepth::Root,
+            1 => PinDepth::Links,
+            _ => PinDepth::All,
+        };
         Self {
             cid: pin.cid,
-            depth: depth.filter(|_| pin.pin_type != PinType::Meta),
+            depth,
         }
     }
 
     /// Returns whether the blocks below the root belong to the subtree.
     pub fn has_children(&self) -> bool {
-        self.depth != Some(0)
+        self.depth.below().is_some()
     }
 
     /// Returns a key. The links of a block depend on its codec.
     fn key(&self) -> BlockKey {
-        let depth = self.depth.map_or(0, |depth| BlockKey::from(depth) + 1);
+        let depth = self.depth as BlockKey;
         block_key(&self.cid) ^ (BlockKey::from(self.cid.0.codec()) << 16) ^ depth
     }
 }
@@ -49,7 +56,7 @@ impl Subtree {
 #[derive(Debug, Default, Clone)]
 pub struct Walk {
     /// Binary CIDs need less memory.
-    pending: Vec<(Box<[u8]>, Option<u8>)>,
+    pending: Vec<(Box<[u8]>, PinDepth)>,
     visited: BTreeSet<BlockKey>,
 }
 
@@ -81,8 +88,10 @@ impl Walk {
     }
 
     pub fn push_children(&mut self, parent: &Subtree, links: &[Cid]) {
-        let depth = parent.depth.map(|depth| depth.saturating_sub(1));
-        for cid in links.iter().rev().filter(|_| parent.has_children()) {
+        let Some(depth) = parent.depth.below() else {
+            return;
+        };
+        for cid in links.iter().rev() {
             self.push(Subtree { cid: *cid, depth });
         }
     }

@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
         pin::Pin,
     },
     content::car::block_key,
+    content::depth::PinDepth,
     id::Cid,
 };
 use serde::Serialize;
@@ -384,7 +385,7 @@ fn complete_roots(
 ) -> Result<impl Iterator<Item = Result<Cid, FileError>>, FileError> {
     let root = |pin: &Pin| {
         let Subtree { cid, depth } = Subtree::of(pin);
-        (depth.is_none() && !incomplete.cids.contains(&cid.to_bytes()[..])).then_some(cid)
+        (depth == PinDepth::All && !incomplete.cids.contains(&cid.to_bytes()[..])).then_some(cid)
     };
     Ok((backup.pins()?).filter_map(move |line| line.map(|line| root(&line.pin)).transpose()))
 }

@@ -14,8 +14,8 @@ use std::{
 
 use ipfs_cluster_ipfs::{
     IpfsError, NodePinRequest, PinProgress, connect_origins,
-    copy::{DagPart, copy_dag, with_copy},
-    embedded::{GatewaySource, PinDepth},
+    copy::{DagPart, Origins},
+    embedded::PinDepth,
     integrity::Repair,
     size::measure,
 };
@@ -350,17 +350,8 @@ impl JobContext {
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
         let ipfs = &self.parts.ipfs;
-        let origins = ipfs.use_origins(spec.cid, &spec.origins);
-        let copies = origins.is_none();
-        let gateways = copies
-            .then(|| self.gateways.source(&spec.origins))
-            .flatten();
-        let pinned = async {
-            match &gateways {
-                Some(source) => Box::pin(self.fetch_and_copy(&job, spec, mode, source)).await,
-                None => self.fetch(&job, spec, mode).await,
-            }
-        };
+        let origins = Origins::new(&**ipfs, &self.gateways, spec.cid, &spec.origins);
+        let pinned = self.fetch_and_copy(&job, spec, mode, &origins);
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
         let mut is_shortened = false;
@@ -399,11 +390,7 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        let of_origin = match origins {
-            Some(origins) => origins.last_error(),
-            None => gateways.as_ref().and_then(GatewaySource::last_error),
-        };
-        self.fetch_failed(phase, spec, &e, of_origin)
+        self.fetch_failed(phase, spec, &e, origins.last_error())
     }
 
     /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
@@ -443,7 +430,7 @@ impl JobContext {
         job: &Job,
         spec: &PinSpec,
         mode: PinMode,
-        source: &GatewaySource,
+        origins: &Origins,
     ) -> Result<(), IpfsError> {
         let depth = PinDepth::new(mode, spec.pin_type == PinType::Shard);
         let mut part = DagPart::new(spec.cid, depth);
@@ -453,9 +440,13 @@ impl JobContext {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
-        let copy = copy_dag(&*self.parts.ipfs, source, part, report);
+
         let fetch = || self.fetch(job, spec, mode);
-        with_copy(fetch, copy, |e| failure_of(e).is_above_limit()).await
+        origins
+            .pin(&*self.parts.ipfs, part, fetch, report, |e| {
+                failure_of(e).is_above_limit()
+            })
+            .await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.

@@ -63,6 +63,9 @@ pub(super) struct PassRecord {
     /// First pin that is newer than the pass.
     pub(super) end: PinSeq,
     pub(super) position: Position,
+    /// Last pack that a pass over all pins has hashed before these.
+    #[serde(default)]
+    pub(super) pack: Option<u64>,
     /// Progress for clients. A scheduled pass has no time of a request.
     pub(super) report: PeerVerification,
 }
@@ -178,7 +181,13 @@ impl Pass {
             settings,
             rate,
             whole: WholeDags::default(),
+            turns: Default::default(),
         };
+        while selection.is_everything()
+            && let Err(error) = run.hash_packs().await
+        {
+            self.wait_after(error).await;
+        }
         let results = steps.boxed().map(|step| run.examine(step));
         let concurrent = match self.is_scheduled() {
             true => 1,
@@ -225,6 +234,7 @@ struct Run<'a> {
     settings: &'a Settings,
     rate: &'a Throttle,
     whole: WholeDags,
+    turns: tokio::sync::Mutex<()>,
 }
 
 impl Run<'_> {
@@ -258,30 +268,56 @@ impl Run<'_> {
         }
     }
 
-    /// Returns a pin as soon as the repair is not paused, if this peer still holds the pin.
-    async fn read_after_pause(&self, seq: PinSeq) -> Result<Option<Pin>, ClusterError> {
-        let mut was_paused = false;
+    /// Reads the store in the order of the disk. The copies then read only what this has not found whole.
+    async fn hash_packs(&self) -> Result<(), ClusterError> {
+        let blocks = self.cluster.ipfs().stored_blocks();
         loop {
-            let read = self.cluster.read_state(move |state| {
-                let paused_until = StateHeader::load(state)?.repair_paused_until;
-                Ok((paused_until, query::stored(state, seq)?))
-            });
-            let (paused_until, pin) = read.await?;
-            if paused_until.is_none_or(|until| until <= wall_clock()) {
-                if was_paused {
-                    self.pass.set_state(VerifyState::Running, "");
-                }
-                let is_held = |pin: &Pin| pin.is_held_by(self.cluster.net().local_peer());
-                return Ok(pin.and_then(StoredPin::live).filter(is_held));
+            self.wait_for_repair().await?;
+            let (before, started_at) = (
+                self.pass.record.lock().pack.unwrap_or(u64::MAX),
+                Instant::now(),
+            );
+            let Ok(Some((position, bytes))) = blocks.hash_pack(before).await else {
+                return Ok(());
+            };
+            self.pass.record.lock().pack = Some(position);
+            for counter in [&self.pass.bytes, &self.cluster.ledger().hashed_bytes] {
+                counter.fetch_add(bytes, Ordering::Relaxed);
             }
+            sleep(started_at.elapsed().min(PAUSE_INTERVAL) * self.rest()).await;
+        }
+    }
+
+    /// Waits while the repair is paused.
+    async fn wait_for_repair(&self) -> Result<(), ClusterError> {
+        let mut was_paused = false;
+        while self
+            .cluster
+            .read_state(StateHeader::load)
+            .await?
+            .repair_paused_until
+            > Some(wall_clock())
+        {
             was_paused = true;
             self.pass.set_state(VerifyState::Paused, "");
             sleep(PAUSE_INTERVAL).await;
         }
+        if was_paused {
+            self.pass.set_state(VerifyState::Running, "");
+        }
+        Ok(())
     }
 
     async fn examine_copy(&self, seq: PinSeq) -> Result<Examined, ClusterError> {
-        let Some(pin) = self.read_after_pause(seq).await? else {
+        self.wait_for_repair().await?;
+        let pin = self
+            .cluster
+            .read_state(move |state| query::stored(state, seq))
+            .await?;
+        let Some(pin) = pin
+            .and_then(StoredPin::live)
+            .filter(|pin| pin.is_held_by(self.cluster.net().local_peer()))
+        else {
             return Ok(Examined::Gone);
         };
         let (cluster, cid) = (self.cluster, pin.spec.cid);
@@ -300,6 +336,11 @@ impl Run<'_> {
         hashing.walk.whole = Some(&self.whole).filter(|_| !hashing.is_known);
         hashing.walk.counters.push(&self.pass.bytes);
         hashing.walk.rest = self.rest();
+        let PassRecord {
+            pack, started_at, ..
+        } = *self.pass.record.lock();
+        hashing.walk.after_packs =
+            (pack.is_some() && !hashing.is_known).then_some((started_at, &self.turns));
         let report = match hashing.run().await {
             Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
             report => report?,

@@ -368,6 +368,7 @@ async fn new_record(cluster: &Cluster, selection: String) -> Result<PassRecord, 
         started_at,
         end,
         position: Position::default(),
+        pack: None,
         report,
     })
 }

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, RandomState};
 use super::gc_guard::BlockKey;
 
 /// Group of bits that a block selects.
-type Line = [u64; 8];
+pub(super) type Line = [u64; 8];
 
 /// Number of blocks per line at which a filter is full.
 const BLOCKS_PER_LINE: usize = 16;
@@ -22,9 +22,9 @@ const LINES_MIN: usize = 1024;
 const GROWTH: usize = 4;
 /// Maximum number of lines of a filter. It takes 64 MiB.
 const LINES_MAX: usize = 1024 * 1024;
-/// Maximum number of filters. Together, they take up to 277 MiB and contain up to 69 million blocks
+/// Maximum number of filters. Together, they take up to 1.3 GiB and contain up to 340 million blocks
 /// before the rate of errors rises.
-const FILTERS_MAX: usize = 9;
+const FILTERS_MAX: usize = 25;
 
 /// Set of blocks that may contain others, too.
 #[derive(Debug)]
@@ -33,9 +33,10 @@ pub(super) struct BlockFilter {
     filters: Vec<Filter>,
 }
 
+/// Bloom filter of a fixed size.
 #[derive(Debug)]
-struct Filter {
-    lines: Vec<Line>,
+pub(super) struct Filter {
+    pub(super) lines: Vec<Line>,
     /// Number of additions that changed the filter.
     len: usize,
 }
@@ -50,7 +51,7 @@ impl Default for BlockFilter {
 }
 
 impl Filter {
-    fn new(lines: usize) -> Self {
+    pub(super) fn new(lines: usize) -> Self {
         Self {
             lines: vec![Line::default(); lines],
             len: 0,
@@ -61,18 +62,18 @@ impl Filter {
         self.len >= self.lines.len() * BLOCKS_PER_LINE
     }
 
-    /// Returns the line of a block. The number of lines is a power of two.
+    /// Returns the line of a block.
     fn line(&self, hash: u64) -> usize {
         // The bits within the line depend on the other half of the hash.
-        (hash >> 32) as usize & (self.lines.len() - 1)
+        (((hash >> 32) * self.lines.len() as u64) >> 32) as usize
     }
 
-    fn contains(&self, hash: u64, bits: &Line) -> bool {
+    pub(super) fn contains(&self, hash: u64, bits: &Line) -> bool {
         let line = &self.lines[self.line(hash)];
         line.iter().zip(bits).all(|(line, bit)| line & bit != 0)
     }
 
-    fn insert(&mut self, hash: u64, bits: &Line) {
+    pub(super) fn insert(&mut self, hash: u64, bits: &Line) {
         let at = self.line(hash);
         for (line, bit) in self.lines[at].iter_mut().zip(bits) {
             *line |= bit;
@@ -81,8 +82,8 @@ impl Filter {
     }
 }
 
-/// Returns one bit for each number of a line.
-fn bits(hash: u64) -> Line {
+/// Returns one bit for each number of a line. Files of the index depend on the result.
+pub(super) fn bits(hash: u64) -> Line {
     // Odd constants spread the lower half of the hash over the upper six bits of each product.
     const FACTORS: [u32; 8] = [
         0x47b6_137b,

@@ -76,11 +76,9 @@ impl DagFetch<'_> {
         depth: PinDepth,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<bool, IpfsError> {
-        // The time for reading the index does not count as a stalled fetch.
-        self.store.wait_until_indexed().await?;
-        let mut frontier = Frontier::new(root);
-        // The first block is the root.
-        let mut follow_links = depth != PinDepth::Root;
+        // Until then, blocks of an earlier process may be unsynced, or removed although the index has them.
+        self.store.wait_until_counted().await?;
+        let mut frontier = Frontier::new(root, depth);
         let permits = Semaphore::new(SESSION_FETCHES_MAX);
         let mut fetches = FuturesUnordered::new();
         let mut done = PinProgress::default();
@@ -93,16 +91,18 @@ impl DagFetch<'_> {
             if free >= limit.div_ceil(4) {
                 let (cids, places): (_, Vec<_>) = from_fn(|| frontier.pop()).take(free).unzip();
                 for ((cid, found), place) in self.find_stored(cids).await.into_iter().zip(places) {
-                    let fetch = self.fetch_block(cid, follow_links, found, &permits);
+                    let fetch = self.fetch_block(cid, place.has_children(), found, &permits);
                     fetches.push(fetch.map(move |fetched| (fetched, place)));
-                    follow_links = depth == PinDepth::All;
                 }
             }
             let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
             let (fetched, place) = match next {
                 Ok(Some(fetched)) => fetched,
                 Ok(None) => break,
-                Err(_) if self.supply.as_ref().is_some_and(Supply::is_waiting) => {
+                Err(_)
+                    if !self.store.is_indexed()
+                        || self.supply.as_ref().is_some_and(Supply::is_waiting) =>
+                {
                     last_block = Instant::now();
                     continue;
                 }
@@ -127,8 +127,7 @@ impl DagFetch<'_> {
             self.supply.iter().for_each(Supply::block_received);
             progress(done);
         }
-        // An earlier process may have written blocks of the DAG without syncing them.
-        self.store.wait_until_counted().await?;
+
         denied.map_or(Ok(true), Err)
     }
 
@@ -161,14 +160,6 @@ impl DagFetch<'_> {
         done.bytes = done.bytes.saturating_add(bytes);
     }
 
-    /// Returns whether a block is a leaf that only has to exist.
-    fn is_trusted_leaf(&self, cid: &Cid) -> bool {
-        match self.hashes_leaves {
-            true => self.store.is_recent_leaf(cid),
-            false => self.store.is_leaf(cid),
-        }
-    }
-
     /// Visits the trusted leaves among blocks with one lookup. Returns the other blocks in their
     /// order.
     async fn visit_stored_leaves(
@@ -176,18 +167,22 @@ impl DagFetch<'_> {
         cids: &[Cid],
         done: &mut PinProgress,
     ) -> Result<Vec<Cid>, StoreError> {
-        let leaves = cids.iter().filter(|cid| self.is_trusted_leaf(cid));
+        let leaves = cids
+            .iter()
+            .filter(|cid| !self.hashes_leaves || self.store.is_recent_leaf(cid));
         let leaves: Vec<Cid> = leaves.copied().collect();
         if leaves.is_empty() {
             return Ok(cids.to_vec());
         }
         leaves.iter().for_each(|cid| self.guard.protect(cid));
-        let sizes = self.store.block_sizes(leaves.clone()).await?;
+        let sizes = self.store.look_up(leaves.clone()).await?;
         let mut leaves = leaves.iter().zip(sizes).peekable();
         let mut others = Vec::new();
         for cid in cids {
             match leaves.next_if(|(leaf, _)| *leaf == cid) {
-                Some((_, Some(bytes))) => self.visit(cid, bytes, done),
+                Some((_, Some(block))) if self.hashes_leaves || block.is_leaf => {
+                    self.visit(cid, block.len, done)
+                }
                 _ => others.push(*cid),
             }
         }
@@ -203,7 +198,7 @@ impl DagFetch<'_> {
         found: Found,
         permits: &Semaphore,
     ) -> Result<Option<(Cid, u64, Vec<Cid>)>, IpfsError> {
-        let is_trusted = !(follow_links || self.hashes_leaves) || self.is_trusted_leaf(&cid);
+        let is_trusted = !(follow_links || self.hashes_leaves) || self.store.is_recent_leaf(&cid);
         let size = match found {
             Found::Bytes(size) if is_trusted => Some(size),
             Found::Unknown if is_trusted => {

@@ -87,12 +87,16 @@ impl Embedded {
         // New pins protect their blocks from now on. Only the existing pins must be marked.
         let (gc_run, unfinished) = self.store.gc_guard().begin_gc();
         let started = Instant::now();
-        let marks = mark(unfinished).await?;
+        self.store.read_index().await?;
+        let marks = Arc::new(mark(unfinished).await?);
         tracing::info!(blocks = marks.len(), duration = ?started.elapsed(), "marked pinned blocks");
         let sweep = Sweep {
             store: self.store.clone(),
-            marks: Arc::new(marks),
-            groups: self.store.groups().await?,
+            marks: marks.clone(),
+            groups: self
+                .store
+                .groups_with(move |key| !marks.contains(key))
+                .await?,
             _gc_run: gc_run,
             _exclusive: exclusive,
         };

@@ -96,10 +96,10 @@ use super::{
 };
 
 /// Version of the directory layout, in the file `format`.
-pub const FORMAT: &str = "3";
-/// Previous versions: without packs, and without `pins.redb`. This version can use such directories
+pub const FORMAT: &str = "4";
+/// Previous versions: without packs, without `pins.redb`, and without an index. This version can use such directories
 /// as they are.
-const PREVIOUS_FORMATS: [&str; 2] = ["1", "2"];
+const PREVIOUS_FORMATS: [&str; 3] = ["1", "2", "3"];
 /// Maximum size of the files `format` and `key` in bytes.
 const METADATA_BYTES_MAX: u64 = 64 * 1024;
 /// Name and version of the node, as other nodes, HTTP routers and gateways see them.
@@ -388,7 +388,7 @@ impl Embedded {
     fn start_upkeep(self: &Arc<Self>) {
         let mut tasks = self.tasks.lock();
         let store = self.store.clone();
-        tasks.spawn(async move { store.keep_manifests().await });
+        tasks.spawn(async move { store.keep_files().await });
         tasks.spawn(gc::run_automatic_gc(Arc::downgrade(self)));
         tasks.spawn(verify::replace_corrupt_blocks(Arc::downgrade(self)));
     }

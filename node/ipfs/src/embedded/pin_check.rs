@@ -10,12 +10,15 @@ use futures::{
     future::{BoxFuture, Shared, ready},
     stream::FuturesOrdered,
 };
-use ipfs_cluster_protocol::{id::Cid, limits::DAG_PENDING_MAX};
+use ipfs_cluster_protocol::id::Cid;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Embedded, pin_store::PinDepth, store::BlockStore};
-use crate::{IpfsError, IpfsStream, SeenBlocks};
+use crate::{
+    IpfsError, IpfsStream,
+    frontier::{Frontier, Place},
+};
 
 /// Maximum number of reported blocks per pin.
 const BAD_BLOCKS_MAX: usize = 1024;
@@ -62,21 +65,20 @@ struct DagCheck {
 impl DagCheck {
     /// Returns the missing and corrupt blocks. The blocks below them are not checked.
     async fn run(&self) -> Result<Vec<BadBlock>, IpfsError> {
-        let (mut pending, mut seen) = (vec![self.root], SeenBlocks::default());
-        seen.insert(self.root.to_bytes());
+        let mut frontier = Frontier::new(self.root, self.depth);
         let (mut reads, mut bad_blocks) = (FuturesOrdered::new(), vec![]);
         loop {
             while reads.len() < CONCURRENT_READS
-                && let Some(cid) = pending.pop()
+                && let Some((cid, place)) = frontier.pop()
             {
-                reads.push_back(self.check_block(cid));
+                reads.push_back(
+                    self.check_block(cid, place)
+                        .map(move |links| links.map(|links| (place, links))),
+                );
             }
             match reads.next().await {
                 None => return Ok(bad_blocks),
-                Some(Ok(links)) => {
-                    let new = links.into_iter().filter(|cid| seen.insert(cid.to_bytes()));
-                    pending.extend(new);
-                }
+                Some(Ok((place, links))) => frontier.push_links(place, links)?,
                 Some(Err((_, error @ IpfsError::Unreachable(_)))) => return Err(error),
                 Some(Err((cid, error))) => {
                     let error = error.to_string();
@@ -86,40 +88,35 @@ impl DagCheck {
                     }
                 }
             }
-            if pending.len() > DAG_PENDING_MAX {
-                let text = format!("DAG of pin {} is too wide", self.root);
-                return Err(IpfsError::Rejected(text));
-            }
         }
     }
 
     /// Reads a block. Returns those of its links that must be read, too.
-    async fn check_block(&self, cid: Cid) -> Result<Vec<Cid>, (Cid, IpfsError)> {
+    async fn check_block(&self, cid: Cid, place: Place) -> Result<Vec<Cid>, (Cid, IpfsError)> {
         let links = self.store.links(&cid).await;
         let links = links.map_err(|error| (cid, error))?;
-        let is_followed = match self.depth {
-            PinDepth::Root => false,
-            PinDepth::Links => cid == self.root,
-            PinDepth::All => true,
-        };
-        if !is_followed {
+        if !place.has_children() {
             return Ok(vec![]);
         }
         if self.reads == ReadBlocks::All {
             return Ok(links);
         }
-        let is_leaf = |cid: &Cid| self.depth == PinDepth::Links || self.store.is_leaf(cid);
-        let (leaves, nodes): (Vec<Cid>, Vec<Cid>) = links.into_iter().partition(is_leaf);
-        let sizes = self.store.block_sizes(leaves.clone()).await;
-        let sizes = sizes.map_err(|error| (cid, error.into()))?;
-        match leaves
-            .into_iter()
-            .zip(sizes)
-            .find(|(_, size)| size.is_none())
-        {
-            Some((cid, _)) => Err((cid, IpfsError::NotFound(format!("block {cid} is missing")))),
-            None => Ok(nodes),
+        let stored = self
+            .store
+            .look_up(links.clone())
+            .await
+            .map_err(|error| (cid, error.into()))?;
+        let (mut nodes, has_levels) = (
+            Vec::new(),
+            self.depth.below().and_then(PinDepth::below).is_some(),
+        );
+        for (cid, block) in links.into_iter().zip(stored) {
+            let Some(block) = block else {
+                return Err((cid, IpfsError::NotFound(format!("block {cid} is missing"))));
+            };
+            nodes.extend((has_levels && !block.is_leaf).then_some(cid));
         }
+        Ok(nodes)
     }
 }
 

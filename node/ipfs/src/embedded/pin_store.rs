@@ -44,7 +44,8 @@ use super::{
     store::{StoreError, WriteErrors},
 };
 
-pub use self::record::{PinDepth, PinRecord};
+pub use self::record::PinRecord;
+pub use ipfs_cluster_protocol::content::depth::PinDepth;
 
 /// Maximum size of the file's page cache in bytes.
 const CACHE_BYTES: usize = 32 << 20;

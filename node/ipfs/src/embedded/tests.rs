@@ -367,7 +367,7 @@ async fn start_rejects_locked_newer_or_invalid_directory() {
     let again = start(config(dir.path()), &real::env()).await;
     assert!(matches!(again, Err(EmbeddedError::InUse(_))), "{again:?}");
     stop(a).await;
-    std::fs::write(dir.path().join("format"), "4").unwrap();
+    std::fs::write(dir.path().join("format"), "5").unwrap();
     let newer = start(config(dir.path()), &real::env()).await;
     assert!(
         matches!(newer, Err(EmbeddedError::Format { .. })),

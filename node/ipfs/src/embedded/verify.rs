@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     IpfsError, IpfsStream,
-    integrity::{BlockEvent, BlockState, REPLACE_TIMEOUT, StoredBlocks},
+    integrity::{BlockEvent, BlockState, REPLACE_TIMEOUT, Stored, StoredBlocks},
 };
 
 /// Timeout for fetching a missing block.
@@ -76,6 +76,14 @@ impl StoredBlocks for OwnBlocks {
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         self.bitswap.storing_session().fetch(cid).await
+    }
+
+    async fn look_up(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
+        Ok(self.store.look_up(cids).await?)
+    }
+
+    async fn hash_pack(&self, before: u64) -> Result<Option<(u64, u64)>, IpfsError> {
+        Ok(self.store.hash_pack(before).await?)
     }
 
     async fn yield_to_clients(&self, hashed_bytes: usize) {

@@ -152,6 +152,19 @@ pub trait Disk: Send + Sync {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Returns the entries of a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
+    /// Returns the sorted names in a directory. Unlike [`Self::list`], this need not visit each file.
+    fn names(&self, path: &Path) -> io::Result<Vec<String>> {
+        Ok(self
+            .list(path)?
+            .into_iter()
+            .map(|entry| entry.name)
+            .collect())
+    }
+    /// Returns whether stores should keep their files tiny, so that a short simulation reaches merges and rewrites.
+    #[doc(hidden)]
+    fn wants_small_files(&self) -> bool {
+        false
+    }
     /// Returns whether a file or directory exists.
     fn exists(&self, path: &Path) -> bool;
     /// Makes the entries of a directory durable.

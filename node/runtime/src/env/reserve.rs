@@ -197,6 +197,12 @@ impl Disk for ReservedDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         self.disk.list(path)
     }
+    fn names(&self, path: &Path) -> io::Result<Vec<String>> {
+        self.disk.names(path)
+    }
+    fn wants_small_files(&self) -> bool {
+        self.disk.wants_small_files()
+    }
     fn exists(&self, path: &Path) -> bool {
         self.disk.exists(path)
     }

@@ -11,6 +11,7 @@ use ipfs_cluster_ctl::files::archives::{
 };
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
+    content::depth::PinDepth,
     content::{
         car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
         links::with_inline_links,
@@ -140,7 +141,10 @@ impl CommandContext {
                 .bar
                 .set_message(format!("{done} of {} roots", cids.len()));
             let chunk = chunk.iter().flat_map(|cid| Cid::from_bytes(cid));
-            let chunk = Vec::from_iter(chunk.map(|cid| Subtree { cid, depth: None }));
+            let chunk = Vec::from_iter(chunk.map(|cid| Subtree {
+                cid,
+                depth: PinDepth::All,
+            }));
             let mut wanted = Vec::new();
             for (root, presence) in chunk.iter().zip(presence(self, &chunk).await?) {
                 let is_held = presence == Presence::Held;

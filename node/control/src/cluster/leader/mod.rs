@@ -83,7 +83,7 @@ struct Inner {
     removal: tokio::sync::RwLock<()>,
     /// Start of the last removal of a member by this leader.
     removed_at: Mutex<Option<Instant>>,
-    /// Time of the last request for a pin.
+    /// Requests for pins.
     client_load: ClientLoad,
     /// Owner of the leader, which responds to the queries for this peer.
     cluster: OnceLock<Weak<super::Inner>>,

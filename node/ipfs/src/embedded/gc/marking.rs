@@ -66,6 +66,8 @@ struct Link {
     cid: Cid,
     /// Whether the block has no links according to the size in its parent.
     is_file_leaf: bool,
+    /// Whether the store has the block, and knows that it has no links.
+    is_stored_leaf: bool,
 }
 
 /// Last visited blocks, with the codec. One link can point to a block as raw data, and another one to
@@ -110,12 +112,25 @@ impl LinkReader<'_> {
             Err(error) => return Err(error.to_string()),
         };
         match decode_links(&cid, &block) {
-            Ok(links) => Ok((cid, links)),
+            Ok(links) => Ok((
+                cid,
+                self.find_leaves(links).await.map_err(|e| e.to_string())?,
+            )),
             // The node cannot pin blocks below such a block.
             Err(LinksError::Codec(_)) => Ok((cid, vec![])),
             Err(_) if state == DagState::MayBeIncomplete => Ok((cid, vec![])),
             Err(error) => Err(format!("{cid}: {error}")),
         }
+    }
+
+    async fn find_leaves(&self, mut links: Vec<Link>) -> Result<Vec<Link>, StoreError> {
+        let nodes = Vec::from_iter(links.iter_mut().filter(|link| link.cid.0.codec() == DAG_PB));
+        let cids = nodes.iter().map(|link| link.cid).collect();
+        let stored = self.node.store.look_up(cids).await?;
+        for (link, block) in nodes.into_iter().zip(stored) {
+            link.is_stored_leaf = block.is_some_and(|block| block.is_leaf);
+        }
+        Ok(links)
     }
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, String> {
@@ -141,6 +156,7 @@ fn decode_links(cid: &Cid, block: &[u8]) -> Result<Vec<Link>, LinksError> {
         let links = links(cid, block)?.into_iter().map(|cid| Link {
             cid,
             is_file_leaf: false,
+            is_stored_leaf: false,
         });
         return Ok(links.collect());
     }
@@ -150,6 +166,7 @@ fn decode_links(cid: &Cid, block: &[u8]) -> Result<Vec<Link>, LinksError> {
     let sizes = sizes.ok().filter(|sizes| sizes.len() == node.links.len());
     let links = node.links.iter().enumerate().map(|(n, link)| Link {
         cid: link.cid,
+        is_stored_leaf: false,
         is_file_leaf: sizes
             .as_ref()
             .is_some_and(|sizes| leaf_len(sizes[n]) == link.dag_size),
@@ -186,23 +203,27 @@ impl Marks {
         (root, depth): (Cid, PinDepth),
         state: DagState,
     ) -> Result<(), IpfsError> {
-        let mut pending = vec![Link {
-            cid: root,
-            is_file_leaf: false,
-        }];
+        let first = reader
+            .find_leaves(vec![Link {
+                cid: root,
+                is_file_leaf: false,
+                is_stored_leaf: false,
+            }])
+            .await?;
+        let mut pending = Vec::from_iter(first.into_iter().map(|link| (link, depth)));
         let mut reads = FuturesUnordered::new();
-        // The first block is the root.
-        let mut follow_links = depth != PinDepth::Root;
         loop {
             while reads.len() < CONCURRENT_READS
-                && let Some(link) = pending.pop()
+                && let Some((link, depth)) = pending.pop()
             {
-                if self.mark(&link.cid) && follow_links {
-                    reads.push(reader.read(link, state));
+                if self.mark(&link.cid)
+                    && !link.is_stored_leaf
+                    && let Some(below) = depth.below()
+                {
+                    reads.push(async move { (reader.read(link, state).await, below) });
                 }
-                follow_links = depth == PinDepth::All;
             }
-            let Some(read) = reads.next().await else {
+            let Some((read, below)) = reads.next().await else {
                 return Ok(());
             };
             let (cid, mut links) = read.map_err(|error| incomplete_pin(&root, &error))?;
@@ -214,12 +235,12 @@ impl Marks {
                     self.followed.insert(block, INNER_NODES_MAX);
                 }
             }
-            links.retain(|link| self.mark(&link.cid));
+            links.retain(|link| self.mark(&link.cid) && !link.is_stored_leaf);
             if pending.len() + links.len() > DAG_PENDING_MAX {
                 let text = format!("DAG of pin {root} is too wide");
                 return Err(IpfsError::Rejected(text));
             }
-            pending.extend(links);
+            pending.extend(links.into_iter().map(|link| (link, below)));
         }
     }
 }

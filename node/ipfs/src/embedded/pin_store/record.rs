@@ -1,5 +1,6 @@
 //! Pin of the node, and its encoding in the file.
 
+use ipfs_cluster_protocol::content::depth::PinDepth;
 use ipfs_cluster_protocol::{
     codec::{DecodeError, Format},
     pin::PinMode,
@@ -33,24 +34,5 @@ impl PinRecord {
 
     pub(in super::super) fn depth(&self) -> PinDepth {
         PinDepth::new(self.mode, self.links_only)
-    }
-}
-
-/// Blocks of a DAG that belong to a pin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PinDepth {
-    Root,
-    /// The root and the blocks that it links to.
-    Links,
-    All,
-}
-
-impl PinDepth {
-    pub fn new(mode: PinMode, links_only: bool) -> Self {
-        match mode {
-            PinMode::Direct => Self::Root,
-            PinMode::Recursive if links_only => Self::Links,
-            PinMode::Recursive => Self::All,
-        }
     }
 }

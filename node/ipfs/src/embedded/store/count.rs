@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{join_all, select_all};
 use tokio::time::{sleep, timeout_at};
 
 use super::{
@@ -19,10 +19,11 @@ use super::{
 /// Delay before a failed count is repeated. The delay doubles after each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+const PACKS_PER_JOB: usize = 4;
 /// Time after the start in which uploads wait for the index.
 const SHORT_START: Duration = Duration::from_secs(5);
-/// Interval at which the manifests follow the checks of the pins.
-const MANIFEST_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the manifests follow the checks of the pins, and the index follows the packs.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl BlockStoreShared {
     /// Creates the directories, and reads the manifests. Without one of them, all pins must be checked.
@@ -38,13 +39,66 @@ impl BlockStoreShared {
     }
 }
 
+impl Partition {
+    async fn wait_for_index(&self, is_loaded: bool) {
+        let _ = self
+            .packs
+            .loaded()
+            .subscribe()
+            .wait_for(|now| *now == is_loaded)
+            .await;
+    }
+
+    /// A shutdown waits for one job only.
+    async fn load_index(self: &Arc<Self>) -> Result<(), StoreError> {
+        if *self.packs.loaded().borrow() {
+            return Ok(());
+        }
+        let job = self.clone();
+        let numbers = self.executor.run(move || job.packs.list()).await??;
+        self.unread_packs.store(numbers.len(), Ordering::Relaxed);
+        self.listed_packs.store(numbers.len(), Ordering::Relaxed);
+        for numbers in numbers.chunks(PACKS_PER_JOB).map(<[u32]>::to_vec) {
+            let job = self.clone();
+            self.executor
+                .run(move || {
+                    numbers.into_iter().try_for_each(|number| {
+                        job.unread_packs.fetch_sub(1, Ordering::Relaxed);
+                        job.packs.index_pack(number)
+                    })
+                })
+                .await??;
+            // A step for each job keeps up with a long start, and hardly delays a short one.
+            if self.packs.needs_upkeep() {
+                let job = self.clone();
+                self.executor.run(move || job.packs.upkeep()).await?;
+            }
+        }
+        self.packs.loaded().send_replace(true);
+        Ok(())
+    }
+
+    async fn keep_index(self: &Arc<Self>) {
+        let mut is_due = self.packs.needs_upkeep();
+        while is_due {
+            let job = self.clone();
+            is_due = self.executor.run(move || job.packs.upkeep()).await == Ok(true);
+        }
+    }
+}
+
 impl BlockStore {
-    /// Indexes and counts the blocks, and repeats this after errors.
+    /// Indexes and counts the blocks, and repeats this after errors and after damage of the index.
     pub(in super::super) async fn count_blocks_with_retry(&self) {
         let mut delay = RETRY_DELAY;
         loop {
             match self.count_blocks().await {
-                Ok(()) | Err(StoreError::Closed) => return,
+                Err(StoreError::Closed) => return,
+                Ok(()) => {
+                    self.wait_for_damaged_index().await;
+                    delay = RETRY_DELAY;
+                    continue;
+                }
                 Err(error) => {
                     tracing::error!(%error, retry_in = ?delay, "failed to count blocks of IPFS store");
                 }
@@ -57,8 +111,27 @@ impl BlockStore {
     /// Indexes the packs, counts the blocks in files, and syncs the directories that an earlier
     /// process may not have synced. Compares the sizes with the manifests.
     pub(in super::super) async fn count_blocks(&self) -> Result<(), StoreError> {
-        if !*self.0.indexed.borrow() {
-            self.index_packs().await?;
+        join_all(self.0.partitions.iter().map(Partition::load_index))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        if *self.0.counted.borrow() {
+            return Ok(());
+        }
+        for partition in &self.0.partitions {
+            let job = partition.clone();
+            for number in self
+                .0
+                .readers
+                .run(Reader::Upkeep, move || job.packs.changed())
+                .await??
+            {
+                let job = partition.clone();
+                partition
+                    .executor
+                    .run(move || job.packs.check_file(number))
+                    .await??;
+            }
         }
         let files = self.0.files.clone();
         let shards = self
@@ -72,7 +145,7 @@ impl BlockStore {
             let counted =
                 executor.run(move || files.count_shard(&mut partition.directories.lock(), &shard));
             let bytes = counted.await??;
-            self.0.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.0.file_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         let mut changed = Vec::new();
         for partition in &self.0.partitions {
@@ -89,41 +162,31 @@ impl BlockStore {
                 shard,
                 "directory of blocks changed while IPFS node was stopped"
             );
-            self.verify(BlockGroup::Shard(shard)).await?;
+            // Only this task replaces a damaged index.
+            tokio::select! {
+                biased;
+                () = self.wait_for_damaged_index() => break,
+                verified = self.verify(BlockGroup::Shard(shard)) => _ = verified?,
+            }
         }
         Ok(())
     }
 
-    async fn index_packs(&self) -> Result<(), StoreError> {
-        let partitions = self.0.partitions.iter().map(|partition| async move {
-            let job = partition.clone();
-            let numbers = partition.executor.run(move || job.packs.list()).await??;
-            let (left, all) = (&partition.unread_packs, &partition.listed_packs);
-            left.store(numbers.len(), Ordering::Relaxed);
-            all.store(numbers.len(), Ordering::Relaxed);
-            // A shutdown does not wait for the other packs.
-            for number in numbers {
-                let job = partition.clone();
-                let indexed = partition.executor.run(move || job.packs.index_pack(number));
-                indexed.await??;
-                left.fetch_sub(1, Ordering::Relaxed);
-            }
-            Ok::<_, StoreError>(partition.packs.block_bytes())
-        });
-        let blocks = try_join_all(partitions).await?;
-        self.0
-            .used_bytes
-            .fetch_add(blocks.iter().sum(), Ordering::Relaxed);
-
-        self.0.indexed.send_replace(true);
-        Ok(())
+    async fn wait_for_damaged_index(&self) {
+        select_all(
+            self.0
+                .partitions
+                .iter()
+                .map(|partition| Box::pin(partition.wait_for_index(false))),
+        )
+        .await;
     }
 
-    /// Writes and removes the manifests until the node stops.
-    pub(in super::super) async fn keep_manifests(&self) {
-        loop {
-            sleep(MANIFEST_INTERVAL).await;
-            for partition in &self.0.partitions {
+    /// Writes the index and the manifests until the node stops.
+    pub(in super::super) async fn keep_files(&self) {
+        join_all(self.0.partitions.iter().map(|partition| async move {
+            loop {
+                sleep(UPKEEP_INTERVAL).await;
                 let manifest = partition.manifest.clone();
                 if manifest.is_saved() != self.0.damage.is_resolved() {
                     let _ = partition
@@ -131,8 +194,10 @@ impl BlockStore {
                         .run(move || manifest.follow_damage())
                         .await;
                 }
+                partition.keep_index().await;
             }
-        }
+        }))
+        .await;
     }
 
     /// Returns the percentage of the packs that the start has read, or `None` afterwards.
@@ -140,7 +205,11 @@ impl BlockStore {
         let percent = |partition: &Arc<Partition>| {
             let [left, all] = [&partition.unread_packs, &partition.listed_packs]
                 .map(|n| n.load(Ordering::Relaxed));
-            100 * all.saturating_sub(left) / all.max(1)
+            if *partition.packs.loaded().borrow() {
+                100
+            } else {
+                100 * all.saturating_sub(left) / all.max(1)
+            }
         };
         (!self.is_indexed())
             .then(|| self.0.partitions.iter().map(percent).sum::<usize>() / PARTITIONS)
@@ -159,12 +228,15 @@ impl BlockStore {
 
     /// Waits until the locations of all blocks in packs are known.
     pub(in super::super) async fn wait_until_indexed(&self) -> Result<(), StoreError> {
-        if *self.0.indexed.borrow() {
-            return Ok(());
+        for partition in self
+            .0
+            .partitions
+            .iter()
+            .filter(|partition| !*partition.packs.loaded().borrow())
+        {
+            partition.wait_for_index(true).await;
         }
-        let mut indexed = self.0.indexed.subscribe();
-        let done = indexed.wait_for(|done| *done).await;
-        done.map(|_| ()).map_err(|_| StoreError::Closed)
+        Ok(())
     }
 
     /// Waits until all blocks of earlier processes are counted and durable.
@@ -180,7 +252,7 @@ impl BlockStore {
             let job = partition.clone();
             partition.executor.run(move || {
                 if let Err(error) = job.packs.close() {
-                    tracing::debug!(%error, "failed to write footer of pack");
+                    tracing::debug!(%error, "failed to save index");
                 }
                 job.manifest.follow_damage();
             })

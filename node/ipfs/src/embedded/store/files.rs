@@ -1,13 +1,10 @@
-//! Stores each large block in its own file.
+//! Directories of the store, and the blocks that formats before 4 stored in their own files.
 //!
 //! The path is `blocks/<shard>/<name>`. The name is the multihash of the block in base32, and the
 //! shard is the second and third to last character of the name, as in Kubo's flatfs.
-//!
-//! A block is written to `tmp/`, synced and then renamed, so a file in `blocks/` is always
-//! complete. The new name is durable after a sync of the shard directory.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, HashSet},
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
-    content::{Block, RAW, hash::verify},
+    content::{RAW, hash::verify},
     id::{Cid, CidHash, WideCid},
     limits::BLOCK_BYTES_MAX,
 };
@@ -47,26 +44,19 @@ pub(super) struct BlockPath {
 
 /// State of the shards of one partition.
 pub(super) struct DirectoryState {
-    /// Shards whose file names are durable. An earlier process may have died between a rename and a
-    /// sync.
-    synced: BTreeSet<String>,
     /// Size of the blocks in each counted shard, in bytes.
     sizes: BTreeMap<String, u64>,
     manifest: Arc<Manifest>,
     /// Counted shards that have lost bytes while the node was stopped.
     pub(super) changed: Vec<String>,
-    /// Number of the next temporary file.
-    next_tmp: u64,
 }
 
 impl DirectoryState {
     pub(super) fn new(manifest: Arc<Manifest>) -> Self {
         Self {
-            synced: BTreeSet::new(),
             sizes: BTreeMap::new(),
             manifest,
             changed: Vec::new(),
-            next_tmp: 0,
         }
     }
 
@@ -101,14 +91,8 @@ pub(super) struct StoredBlock {
     /// CID with the codec of raw blocks, because the store does not know the codec.
     pub(super) cid: Cid,
     pub(super) len: u64,
-}
-
-/// Temporary file of a new block.
-struct NewFile {
-    tmp: PathBuf,
-    block_path: BlockPath,
-    file: Arc<dyn DiskFile>,
-    len: u64,
+    /// Offset in its file.
+    pub(super) offset: u32,
 }
 
 /// Returns the directory and the name of the file of a block.
@@ -134,11 +118,15 @@ impl BlockFiles {
         self.root.join("packs").join(partition.to_string())
     }
 
+    pub(super) fn index(&self, partition: usize) -> PathBuf {
+        self.root.join("index").join(partition.to_string())
+    }
+
     pub(super) fn manifest(&self, partition: usize) -> PathBuf {
         self.root.join(format!("manifest-{partition}"))
     }
 
-    fn tmp(&self) -> PathBuf {
+    pub(super) fn tmp(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
@@ -235,6 +223,7 @@ impl BlockFiles {
                 key: block_key(&multihash)?,
                 cid: Cid(WideCid::new_v1(RAW, hash)),
                 len: entry.len,
+                offset: 0,
             })
         };
         Ok(list.into_iter().filter_map(block).collect())
@@ -294,103 +283,7 @@ impl BlockFiles {
         }
     }
 
-    /// Writes blocks into the shards of one partition. The blocks are durable at return.
-    ///
-    /// Calls `grown` with the size of each new block and of each shard that was not counted before,
-    /// even if a later block fails.
-    pub(super) fn write(
-        &self,
-        partition: usize,
-        state: &mut DirectoryState,
-        blocks: &[Block],
-        grown: &dyn Fn(u64),
-    ) -> Result<(), StoreError> {
-        let mut files = Vec::with_capacity(blocks.len());
-        let written = self.write_new(partition, state, blocks, &mut files);
-        let renamed = written.and_then(|()| self.rename_new(state, &files, grown));
-        if renamed.is_err() {
-            for new in &files {
-                // The file does not exist if it was already renamed.
-                let _ = self.disk.remove_file(&new.tmp);
-            }
-        }
-        renamed?;
-        let shards: BTreeSet<_> = blocks
-            .iter()
-            .map(|block| self.block_path(&block.cid).shard)
-            .collect();
-        for shard in shards {
-            self.sync_shard(state, shard)?;
-        }
-        Ok(())
-    }
-
-    /// Writes and syncs missing blocks under temporary names.
-    fn write_new(
-        &self,
-        partition: usize,
-        state: &mut DirectoryState,
-        blocks: &[Block],
-        files: &mut Vec<NewFile>,
-    ) -> Result<(), StoreError> {
-        for Block { cid, data } in blocks {
-            let len = data.len() as u64;
-            if self.len(cid)? == Some(len) {
-                continue;
-            }
-            let tmp = self.tmp().join(format!("{partition}-{}", state.next_tmp));
-            state.next_tmp += 1;
-            let opened = self.disk.open(&tmp, OpenMode::CreateNew);
-            let file = opened.map_err(|e| StoreError::io(&tmp, &e))?;
-            let written = file.write_at(0, data);
-            files.push(NewFile {
-                tmp,
-                block_path: self.block_path(cid),
-                file,
-                len,
-            });
-            written.map_err(|e| StoreError::io(&self.tmp(), &e))?;
-        }
-        // The disk can combine the syncs if all files are written before.
-        for new in files {
-            let synced = new.file.sync();
-            synced.map_err(|e| StoreError::io(&new.tmp, &e))?;
-        }
-        Ok(())
-    }
-
-    fn rename_new(
-        &self,
-        state: &mut DirectoryState,
-        files: &[NewFile],
-        grown: &dyn Fn(u64),
-    ) -> Result<(), StoreError> {
-        for new in files {
-            let BlockPath { shard, path } = &new.block_path;
-            grown(self.count_shard(state, shard)?);
-            state.synced.remove(shard);
-            let renamed = self.disk.rename(&new.tmp, path);
-            renamed.map_err(|e| StoreError::io(&new.tmp, &e))?;
-            if let Some(size) = state.sizes.get_mut(shard) {
-                *size += new.len;
-            }
-            grown(new.len);
-        }
-        Ok(())
-    }
-
-    fn sync_shard(&self, state: &mut DirectoryState, shard: String) -> Result<(), StoreError> {
-        if !state.synced.contains(&shard) {
-            let dir = self.blocks().join(&shard);
-            let synced = self.disk.sync_dir(&dir);
-            synced.map_err(|e| StoreError::io(&dir, &e))?;
-            state.record(&shard, 0);
-            state.synced.insert(shard);
-        }
-        Ok(())
-    }
-
-    /// Creates a missing shard and makes its file names durable. Returns the size of its blocks, or
+    /// Makes the file names of a shard durable. Returns the size of its blocks, or
     /// 0 if it was already counted.
     pub(super) fn count_shard(
         &self,
@@ -401,14 +294,14 @@ impl BlockFiles {
             return Ok(0);
         }
         let dir = self.blocks().join(shard);
-        self.shards.write().insert(shard.to_owned());
-        let created = self.disk.create_dir_all(&dir);
-        created.map_err(|e| StoreError::io(&dir, &e))?;
+
         let list = self.disk.list(&dir).map_err(|e| StoreError::io(&dir, &e))?;
         // An earlier process may have died before it synced the new shard.
         let synced = self.disk.sync_dir(&self.blocks());
         synced.map_err(|e| StoreError::io(&dir, &e))?;
-        self.sync_shard(state, shard.to_owned())?;
+        self.disk
+            .sync_dir(&dir)
+            .map_err(|e| StoreError::io(&dir, &e))?;
         let bytes = list.iter().map(|e| e.len).sum();
         state.set_counted(shard.to_owned(), bytes);
         Ok(bytes)

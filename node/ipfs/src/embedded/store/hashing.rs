@@ -11,8 +11,10 @@ use ipfs_cluster_protocol::{
     id::Cid,
 };
 
+use ipfs_cluster_runtime::env::wall_clock;
+
 use super::{
-    BlockStore, BlockStoreShared, Reader, StoreError, cid_key, files::StoredBlock, leaves::LeafKey,
+    BlockStore, BlockStoreShared, PARTITIONS, Reader, StoreError, cid_key, leaves::LeafKey,
 };
 use crate::integrity::BlockState;
 
@@ -25,14 +27,9 @@ impl BlockStore {
         &self,
         cids: Vec<Cid>,
     ) -> Result<Vec<BlockState>, StoreError> {
-        self.wait_until_indexed().await?;
-
-        let store = self.0.clone();
-        let read = self
-            .0
-            .readers
-            .run(Reader::Upkeep, move || store.hash_blocks(cids));
-        let blocks = read.await??;
+        let blocks = self
+            .with_index(Reader::Upkeep, move |store| store.hash_blocks(&cids))
+            .await?;
 
         let mut states = Vec::with_capacity(blocks.len());
         for (cid, state, has_corrupt_header) in blocks {
@@ -41,13 +38,61 @@ impl BlockStore {
                 BlockState::Corrupt => match self.quarantine(cid).await {
                     Ok(Some(data)) => BlockState::Whole(data),
                     Err(StoreError::Closed) => return Err(StoreError::Closed),
-                    Err(error) if error.is_machine_limit() => return Err(error),
+                    Err(error) if error.is_transient() => return Err(error),
                     Ok(None) | Err(_) => BlockState::Corrupt,
                 },
                 state => state,
             });
         }
         Ok(states)
+    }
+
+    /// Hashes the last pack before a position. Returns its position and its hashed bytes.
+    pub(in super::super) async fn hash_pack(
+        &self,
+        before: u64,
+    ) -> Result<Option<(u64, u64)>, StoreError> {
+        self.wait_until_counted().await?;
+        self.wait_until_indexed().await?;
+        let last = self
+            .0
+            .partitions
+            .iter()
+            .enumerate()
+            .filter_map(|(n, partition)| {
+                let end = before.saturating_sub(n as u64).div_ceil(PARTITIONS as u64);
+                Some((
+                    partition
+                        .packs
+                        .last_below(end.try_into().unwrap_or(u32::MAX))?,
+                    n,
+                ))
+            });
+        let Some((number, n)) = last.max() else {
+            return self.read_index().await.map(|()| None);
+        };
+        let (partition, at, mut bytes) = (self.0.partitions[n].clone(), wall_clock(), 0);
+        let (job, executor) = (partition.clone(), partition.executor.clone());
+        if let Ok(hashing) = self
+            .on_partition(n, move |store| {
+                store.partitions[n].packs.begin_hashing(number)
+            })
+            .await
+            && let Some(whole) = self
+                .0
+                .readers
+                .run(Reader::Upkeep, move || job.packs.hash(hashing))
+                .await?
+        {
+            bytes = whole.bytes();
+            executor
+                .run(move || partition.packs.end_hashing(whole, at))
+                .await?;
+        }
+        Ok(Some((
+            u64::from(number) * PARTITIONS as u64 + n as u64,
+            bytes,
+        )))
     }
 
     /// Gives a whole block a new record in its pack. The block counts only if this works.
@@ -75,8 +120,8 @@ impl BlockStore {
     /// Runs on the executor that writes the block, because the block may have been replaced since
     /// the failed read.
     pub(super) async fn quarantine(&self, cid: Cid) -> Result<Option<Bytes>, StoreError> {
-        let (store, n) = (self.0.clone(), self.0.partition(&cid));
-        let moved = self.0.partitions[n].executor.run(move || {
+        let n = self.0.partition(&cid);
+        let moved = self.on_partition(n, move |store| {
             let Some(data) = store.read(&cid)? else {
                 return Ok(None);
             };
@@ -87,16 +132,16 @@ impl BlockStore {
             store.damage.add_corrupt(cid);
             Err(StoreError::Corrupt { cid, path })
         });
-        moved.await?
+        moved.await
     }
 }
 
 impl BlockStoreShared {
     /// Returns the states of the first blocks, and whether their records have corrupt headers.
-    fn hash_blocks(&self, cids: Vec<Cid>) -> Result<Vec<(Cid, BlockState, bool)>, StoreError> {
+    fn hash_blocks(&self, cids: &[Cid]) -> Result<Vec<(Cid, BlockState, bool)>, StoreError> {
         let mut blocks = Vec::new();
-        for (read, cid) in self
-            .read_batch(&cids, HASHED_BYTES_PER_JOB)
+        for ((place, read), &cid) in self
+            .read_batch(cids, HASHED_BYTES_PER_JOB)?
             .into_iter()
             .zip(cids)
         {
@@ -104,11 +149,13 @@ impl BlockStoreShared {
             let state = match inline.map_or(read, |data| Ok(Some(data))) {
                 Ok(Some(data)) => BlockState::of(&cid, data),
                 Ok(None) => BlockState::Missing,
-                Err(error) if error.is_machine_limit() => return Err(error),
+                Err(error) if error.is_transient() => return Err(error),
                 Err(error) => BlockState::Unreadable(error.to_string()),
             };
-            let has_corrupt_header = match &state {
-                BlockState::Whole(data) => self.has_corrupt_header(&cid, data),
+            let has_corrupt_header = match (&state, place) {
+                (BlockState::Whole(data), Some(at)) => self.partitions[self.partition(&cid)]
+                    .packs
+                    .has_corrupt_header(at, cid.0.hash(), data),
                 _ => false,
             };
             blocks.push((cid, state, has_corrupt_header));
@@ -119,11 +166,6 @@ impl BlockStoreShared {
         });
         self.leaves.record(LeafKey::of_blocks(whole));
         Ok(blocks)
-    }
-
-    fn has_corrupt_header(&self, cid: &Cid, data: &[u8]) -> bool {
-        let packs = &self.partitions[self.partition(cid)].packs;
-        cid_key(cid).is_some_and(|key| packs.has_corrupt_header(&key, cid.0.hash(), data))
     }
 
     /// Removes the stored copy of a valid block, unless it has the same bytes. Returns whether there
@@ -139,7 +181,7 @@ impl BlockStoreShared {
             }
             Ok(Some(data)) => Some(data),
             // An error that does not concern the stored bytes also prevents their replacement.
-            Err(error) if error.is_machine_limit() || self.find_sizes(&[*cid]).is_err() => {
+            Err(error) if error.is_transient() || self.look_up(&[*cid]).is_err() => {
                 return Err(error);
             }
             Err(_) => None,
@@ -153,29 +195,25 @@ impl BlockStoreShared {
     fn move_aside(&self, n: usize, cid: &Cid, data: Option<&[u8]>) -> Result<PathBuf, StoreError> {
         let packs = &self.partitions[n].packs;
         self.partitions[n].manifest.discard();
-        let (path, removed) = match cid_key(cid).filter(|key| packs.len(key).is_some()) {
-            Some(key) => {
-                let path = packs.pack_containing(&key);
-                let (cid, len) = (*cid, packs.len(&key).unwrap_or(0));
-                match data {
-                    Some(data) => {
-                        self.files.write_quarantined(&cid, data)?;
-                        packs.quarantine(&key, &cid);
-                    }
-                    // The read error may be temporary, so the record stays in its pack.
-                    None => {
-                        packs.remove_from_index(&StoredBlock { key, cid, len });
-                    }
-                }
-                (path, len)
-            }
-            None => {
-                let mut directories = self.partitions[n].directories.lock();
-                let removed = self.files.quarantine(&mut directories, cid)?;
-                (self.files.block_path(cid).path, removed)
-            }
+        let Some((key, at)) = cid_key(cid).zip(self.find(cid)?.1) else {
+            self.count_removal(
+                self.files
+                    .quarantine(&mut self.partitions[n].directories.lock(), cid)?,
+                true,
+            );
+            return Ok(self.files.block_path(cid).path);
         };
-        self.subtract_used(removed);
-        Ok(path)
+        if let Some(data) = data {
+            self.files.write_quarantined(cid, data)?;
+        }
+        packs.remove(at.pack, &at.block(key, *cid));
+        self.count_removal(at.len.into(), false);
+        // A read error may be temporary, so such a record stays in its pack.
+        if data.is_some()
+            && let Err(error) = packs.compact_if_needed(at.pack)
+        {
+            tracing::warn!(%error, %cid, "failed to remove corrupt block permanently");
+        }
+        Ok(packs.path(at.pack))
     }
 }

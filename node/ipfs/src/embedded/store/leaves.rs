@@ -62,20 +62,13 @@ impl LeafCache {
         }
     }
 
-    pub(super) fn contains(&self, cid: &Cid) -> bool {
-        self.find(cid, Duration::MAX)
-    }
-
     pub(super) fn is_recent(&self, cid: &Cid) -> bool {
-        self.find(cid, RECENT_AGE_MAX)
-    }
-
-    fn find(&self, cid: &Cid, age: Duration) -> bool {
         let Some(key) = LeafKey::of(cid) else {
             return false;
         };
         let known = self.0.lock();
-        let has_key = |known: &Generation| known.keys.contains(&key) && known.is_younger(age);
+        let has_key =
+            |known: &Generation| known.keys.contains(&key) && known.is_younger(RECENT_AGE_MAX);
         known.iter().any(has_key)
     }
 }
@@ -116,7 +109,7 @@ mod tests {
         record(&leaves, std::slice::from_ref(&block));
         assert!(leaves.is_recent(&block.cid));
         tokio::time::advance(RECENT_AGE_MAX).await;
-        assert!(leaves.contains(&block.cid) && !leaves.is_recent(&block.cid));
+        assert!(!leaves.is_recent(&block.cid));
     }
 
     #[test]
@@ -132,8 +125,8 @@ mod tests {
             data: None,
         });
         record(&leaves, &[below.clone(), node.clone()]);
-        assert!(leaves.contains(&below.cid) && !leaves.contains(&node.cid));
-        assert!(!leaves.contains(&leaf(2).cid));
+        assert!(leaves.is_recent(&below.cid) && !leaves.is_recent(&node.cid));
+        assert!(!leaves.is_recent(&leaf(2).cid));
     }
 
     #[test]
@@ -142,7 +135,7 @@ mod tests {
         let [plain, linked] =
             [JSON, DAG_JSON].map(|codec| build_cid(1, codec, 0x12, 32, data).unwrap());
         leaves.record(LeafKey::of_blocks([(&plain, &data[..])].into_iter()));
-        assert!(leaves.contains(&plain) && !leaves.contains(&linked));
+        assert!(leaves.is_recent(&plain) && !leaves.is_recent(&linked));
     }
 
     #[test]
@@ -153,9 +146,9 @@ mod tests {
         record(&leaves, &all);
         let known = all
             .iter()
-            .filter(|block| leaves.contains(&block.cid))
+            .filter(|block| leaves.is_recent(&block.cid))
             .count();
         assert!((LEAVES_KNOWN_MAX / 2..=LEAVES_KNOWN_MAX).contains(&known));
-        assert!(leaves.contains(&all[n as usize - 1].cid) && !leaves.contains(&all[0].cid));
+        assert!(leaves.is_recent(&all[n as usize - 1].cid) && !leaves.is_recent(&all[0].cid));
     }
 }

@@ -20,7 +20,6 @@ use std::{
 
 use ipfs_cluster_runtime::env::{Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 
 use super::Damage;
 
@@ -42,7 +41,7 @@ impl Part {
     }
 
     pub(super) fn shard(name: &str) -> Self {
-        Self(1 << 32 | checksum(name.as_bytes()) >> 1)
+        Self(1 << 32 | checksum(name.as_bytes()))
     }
 }
 
@@ -66,10 +65,7 @@ struct State {
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    Sha256::digest(bytes)
-        .first_chunk()
-        .copied()
-        .map_or(0, u64::from_be_bytes)
+    crc32fast::hash(bytes).into()
 }
 
 fn encode(key: u64, len: u64) -> Vec<u8> {
@@ -138,11 +134,11 @@ impl Manifest {
         self.is_saved.load(Ordering::Relaxed)
     }
 
-    /// Records the length that a part has on the disk. Returns whether it has lost bytes while the node was stopped.
+    /// Records the length that a part has on the disk. Returns whether it has lost bytes.
     pub(super) fn compare(&self, part: Part, len: u64) -> bool {
         let mut state = self.state.lock();
         let expected = state.expected.remove(&part).unwrap_or(0);
-        state.lengths.entry(part).or_insert(expected);
+        let expected = *state.lengths.entry(part).or_insert(expected);
         drop(state);
         if len < expected {
             self.report_damage();
@@ -170,7 +166,12 @@ impl Manifest {
             0 => state.lengths.remove(&part),
             _ => state.lengths.insert(part, len),
         };
-        let records_max = 2 * (state.lengths.len() + state.expected.len()) + OUTDATED_RECORDS_MAX;
+        let records_max = 2 * (state.lengths.len() + state.expected.len())
+            + if self.disk.wants_small_files() {
+                4
+            } else {
+                OUTDATED_RECORDS_MAX
+            };
         let written = match &mut state.file {
             _ if before.unwrap_or(0) == len => Ok(()),
             None => Ok(()),

@@ -1,7 +1,6 @@
 //! Block store: durable blocks, verified on every read.
 //!
-//! Large blocks are separate files ([`files`]), without an index in memory. Small blocks share
-//! files ([`packs`]), because a file, its name and its two syncs would cost more than their bytes.
+//! Blocks share files ([`packs`]). Earlier formats also had [`files`] for single blocks, which stay in place.
 //!
 //! Each [`Partition`] writes its share of the blocks on its own executor, so several syncs run at
 //! the same time. [`readers`] have separate executors and never wait for a sync.
@@ -12,6 +11,7 @@ mod files;
 mod garbage;
 mod hashing;
 mod leaves;
+mod lookup;
 mod manifest;
 mod packs;
 mod readers;
@@ -25,7 +25,6 @@ mod write_errors;
 mod writes;
 
 use std::{
-    collections::BTreeSet,
     fmt,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
@@ -39,7 +38,6 @@ use std::{
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
     content::{
-        RAW,
         hash::{inline_data, verify},
         links::{LinksError, links},
     },
@@ -73,8 +71,9 @@ pub(super) use self::{damage::Damage, scan::BlockGroup, write_errors::WriteError
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
 
-/// Maximum number of lookups of a block. A lookup is repeated if its pack lost blocks.
+/// Maximum number of attempts of an operation that meets a changed pack or a damaged index.
 const LOOKUPS_MAX: usize = 3;
+const LOADING: &str = "the index is being built from the packs";
 /// `ENOMEM`, `ENFILE` and `EMFILE`, which have the same numbers on Linux and macOS.
 const MACHINE_LIMITS: [i32; 3] = [12, 23, 24];
 /// Time for which the store reports no free space after the disk was full.
@@ -90,8 +89,8 @@ struct BlockStoreShared {
     readers: Readers,
     opened_at: Instant,
     client_load: Arc<ClientLoad>,
-    /// Size of the blocks counted so far, in bytes.
-    used_bytes: AtomicU64,
+    /// Size of the blocks outside of packs that are counted so far.
+    file_bytes: AtomicU64,
     storage_max: u64,
     /// See [`BlockStore::storage_max`].
     usable_bytes: AtomicU64,
@@ -107,8 +106,7 @@ struct BlockStoreShared {
     write_errors: WriteErrors,
     /// Notified after blocks were stored.
     grown: Notify,
-    /// Whether the locations of all blocks in packs are known.
-    indexed: watch::Sender<bool>,
+
     /// Whether all blocks of earlier processes are counted and durable.
     counted: watch::Sender<bool>,
     damage: Arc<Damage>,
@@ -150,6 +148,7 @@ impl BlockStore {
                 packs: Packs::new(
                     env.disk.clone(),
                     files.packs(n),
+                    files.index(n),
                     damage.clone(),
                     manifest.clone(),
                 ),
@@ -164,7 +163,7 @@ impl BlockStore {
             partitions: partitions.collect(),
             files,
             readers: Readers::new(env.executors.clone()),
-            used_bytes: AtomicU64::new(0),
+            file_bytes: AtomicU64::new(0),
             storage_max: max,
             opened_at: Instant::now(),
             usable_bytes: AtomicU64::new(max),
@@ -178,7 +177,7 @@ impl BlockStore {
             disk_full_since: Mutex::default(),
             write_errors: WriteErrors::default(),
             grown: Notify::new(),
-            indexed: watch::channel(false).0,
+
             counted: watch::channel(false).0,
             damage,
         }));
@@ -194,18 +193,13 @@ impl BlockStore {
     /// Returns the size of all blocks in bytes. Waits until they are counted.
     pub(super) async fn used_bytes(&self) -> Result<u64, StoreError> {
         self.wait_until_counted().await?;
-        Ok(self.0.used_bytes.load(Ordering::Relaxed))
+        self.wait_until_indexed().await?;
+        Ok(self.0.used_bytes())
     }
 
     /// Waits until blocks were stored after the last call.
     pub(super) async fn wait_for_growth(&self) {
         self.0.grown.notified().await;
-    }
-
-    /// Returns whether a block has no links. May return `false` for a leaf, and does not check
-    /// whether the block exists.
-    pub(super) fn is_leaf(&self, cid: &Cid) -> bool {
-        cid.0.codec() == RAW || self.0.leaves.contains(cid)
     }
 
     /// Returns whether a block has no links, and arrived or was hashed within the last hour.
@@ -215,11 +209,14 @@ impl BlockStore {
 
     /// Returns whether lookups no longer wait for the start.
     pub(super) fn is_indexed(&self) -> bool {
-        *self.0.indexed.borrow()
+        self.0
+            .partitions
+            .iter()
+            .all(|partition| *partition.packs.loaded().borrow())
     }
 
     pub(super) fn is_known_missing(&self, cid: &Cid) -> bool {
-        self.is_indexed() && self.0.is_missing(cid)
+        self.0.is_missing(cid)
     }
 
     pub(super) fn removals(&self) -> u64 {
@@ -270,16 +267,15 @@ impl BlockStore {
         if let Some(data) = inline_data(cid) {
             return Ok(Some(Bytes::copy_from_slice(data)));
         }
-        self.wait_until_indexed().await?;
-        let (store, cid) = (self.0.clone(), *cid);
-        let read = self.0.readers.run(reader, move || {
+        let cid = *cid;
+        let read = self.with_index(reader, move |store| {
             let data = store.read(&cid)?;
             let is_valid = data
                 .as_ref()
                 .is_none_or(|d| check(&store.verified, &cid, d));
             Ok::<_, StoreError>(is_valid.then_some(data))
         });
-        match read.await?? {
+        match read.await? {
             Some(data) => Ok(data),
             None => self.quarantine(cid).await,
         }
@@ -292,19 +288,19 @@ impl BlockStore {
         cids: Vec<Cid>,
         bytes_max: usize,
     ) -> Vec<Option<Bytes>> {
-        let (store, count) = (self.0.clone(), cids.len());
-        let read = move || {
-            store
-                .read_batch(&cids, bytes_max)
+        let count = cids.len();
+        match self
+            .with_index(Reader::Upkeep, move |store| {
+                store.read_batch(&cids, bytes_max)
+            })
+            .await
+        {
+            Ok(blocks) => blocks
                 .into_iter()
-                .map(|read| read.ok().flatten())
-                .collect()
-        };
-        let blocks = match self.wait_until_indexed().await {
-            Ok(()) => self.0.readers.run(Reader::Upkeep, read).await.ok(),
-            Err(_) => None,
-        };
-        blocks.unwrap_or_else(|| vec![None; count])
+                .map(|(_, read)| read.ok().flatten())
+                .collect(),
+            Err(_) => vec![None; count],
+        }
     }
 
     /// Returns whether the store has ever found a block corrupt.
@@ -329,40 +325,20 @@ impl BlockStore {
         }
     }
 
-    /// Returns the sizes of blocks, or `None` for missing blocks.
-    pub(super) async fn block_sizes(&self, cids: Vec<Cid>) -> Result<Vec<Option<u64>>, StoreError> {
-        self.wait_until_indexed().await?;
-        if cids.iter().all(|cid| self.0.is_missing(cid)) {
-            return Ok(vec![None; cids.len()]);
-        }
-        let cids = Arc::new(cids);
-        for _ in 0..LOOKUPS_MAX {
-            let (store, looked_up) = (self.0.clone(), cids.clone());
-            let lookup = self
-                .0
-                .readers
-                .run(Reader::Client, move || store.find_sizes(&looked_up))
-                .await??;
-            if lookup.incomplete_packs.is_empty() {
-                return Ok(lookup.sizes);
-            }
-            for (n, number) in lookup.incomplete_packs {
-                let partition = self.0.partitions[n].clone();
-                let executor = partition.executor.clone();
-                let checked = executor.run(move || partition.packs.check_file(number));
-                checked.await??;
-            }
-        }
-        Ok(vec![None; cids.len()])
-    }
-
     /// Removes a block, as a damaged disk would.
     pub(super) fn simulate_loss(&self, cid: &Cid) {
         let Some(key) = cid_key(cid) else { return };
         let (cid, len) = (*cid, 0);
-        let block = files::StoredBlock { key, cid, len };
+        let block = files::StoredBlock {
+            key,
+            cid,
+            len,
+            offset: 0,
+        };
         let partition = &self.0.partitions[self.0.partition(&cid)];
-        partition.packs.remove_from_index(&block);
+        if let Ok(Some(at)) = partition.packs.find(&key) {
+            partition.packs.remove(at.pack, &at.block(key, cid));
+        }
         let _ = self
             .0
             .files
@@ -380,93 +356,21 @@ impl BlockStoreShared {
         partition_of(&files::shard_and_name(cid).0)
     }
 
-    /// Returns whether a block is known to be missing without a read of the disk.
-    fn is_missing(&self, cid: &Cid) -> bool {
-        let packs = &self.partitions[self.partition(cid)].packs;
-        inline_data(cid).is_none()
-            && cid_key(cid).is_none_or(|key| packs.len(&key).is_none())
-            && self.files.possible_path(cid).is_none()
+    fn used_bytes(&self) -> u64 {
+        self.partitions
+            .iter()
+            .map(|partition| partition.packs.block_bytes())
+            .sum::<u64>()
+            + self.file_bytes.load(Ordering::Relaxed)
     }
 
-    /// Looks up the sizes of blocks, and checks the lengths of their packs.
-    fn find_sizes(&self, cids: &[Cid]) -> Result<Lookup, StoreError> {
-        let (mut sizes, mut packs) = (Vec::with_capacity(cids.len()), BTreeSet::new());
-        for cid in cids {
-            if let Some(data) = inline_data(cid) {
-                sizes.push(Some(data.len() as u64));
-                continue;
-            }
-            let n = self.partition(cid);
-            let key = cid_key(cid);
-            let packed = key.and_then(|key| {
-                let pack = self.partitions[n].packs.pack_of(&key)?;
-                packs.insert((n, pack));
-                self.partitions[n].packs.len(&key)
-            });
-            sizes.push(match packed {
-                Some(len) => Some(len),
-                None => self.files.len(cid)?,
-            });
-        }
-        let mut incomplete_packs = Vec::new();
-        for (n, number) in packs {
-            if !self.partitions[n].packs.is_complete(number)? {
-                incomplete_packs.push((n, number));
-            }
-        }
-        Ok(Lookup {
-            sizes,
-            incomplete_packs,
-        })
-    }
-
-    /// Reads a block without verifying it.
-    fn read(&self, cid: &Cid) -> Result<Option<Bytes>, StoreError> {
-        let packs = &self.partitions[self.partition(cid)].packs;
-        let packed = cid_key(cid).map(|key| packs.read(&key)).transpose()?;
-        match packed.flatten() {
-            Some(data) => Ok(Some(data)),
-            None => self.files.read(cid),
-        }
-    }
-
-    /// Reads the first blocks of a list in the order of the disk, up to this size and at least one.
-    fn read_batch(&self, cids: &[Cid], bytes_max: usize) -> Vec<Result<Option<Bytes>, StoreError>> {
-        let (mut places, mut bytes) = (Vec::new(), 0);
-        for (position, cid) in cids.iter().enumerate() {
-            let n = self.partition(cid);
-            let place = cid_key(cid).and_then(|key| self.partitions[n].packs.location(&key));
-            places.push((n, place, position));
-            bytes += match place {
-                Some(place) => u64::from(place.len),
-                None => self.files.len(cid).ok().flatten().unwrap_or(0),
-            };
-            if bytes >= bytes_max as u64 {
-                break;
-            }
-        }
-        places.sort_unstable();
-        let mut blocks = vec![Ok(None); places.len()];
-        for (.., position) in places {
-            blocks[position] = self.read(&cids[position]);
-        }
-        blocks
-    }
-
-    fn subtract_used(&self, bytes: u64) {
+    fn count_removal(&self, bytes: u64, is_file: bool) {
         self.removals.fetch_add(1, Ordering::Release);
         self.garbage.subtract(bytes);
-        let subtract = |used: u64| Some(used.saturating_sub(bytes));
+        let subtract = |used: u64| is_file.then(|| used.saturating_sub(bytes));
         let order = Ordering::Relaxed;
-        let _ = self.used_bytes.fetch_update(order, order, subtract);
+        let _ = self.file_bytes.fetch_update(order, order, subtract);
     }
-}
-
-/// Result of [`BlockStoreShared::find_sizes`].
-struct Lookup {
-    sizes: Vec<Option<u64>>,
-    /// Partitions and numbers of packs that are shorter than in the index.
-    incomplete_packs: Vec<(usize, u32)>,
 }
 
 /// Returns the partition that owns a shard.
@@ -545,21 +449,33 @@ impl From<StoreError> for IpfsError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Closed => Self::Unreachable(error.to_string()),
-            _ if error.is_machine_limit() => Self::Unreachable(error.to_string()),
+            _ if error.is_transient() => Self::Unreachable(error.to_string()),
             _ => Self::rejected(error),
         }
     }
 }
 
 impl StoreError {
-    /// Returns whether file descriptors or memory were short, which says nothing about the disk.
-    pub(super) fn is_machine_limit(&self) -> bool {
+    fn loading(index: &Path) -> Self {
+        Self::Io {
+            path: index.to_owned(),
+            text: LOADING.to_owned(),
+        }
+    }
+
+    fn is_loading(&self) -> bool {
+        matches!(self, Self::Io { text, .. } if text == LOADING)
+    }
+
+    /// Returns whether file descriptors, memory or the index were lacking, which says nothing about the blocks.
+    pub(super) fn is_transient(&self) -> bool {
         let Self::Io { text, .. } = self else {
             return false;
         };
-        MACHINE_LIMITS
-            .iter()
-            .any(|code| text.contains(&format!("(os error {code})")))
+        self.is_loading()
+            || MACHINE_LIMITS
+                .iter()
+                .any(|code| text.contains(&format!("(os error {code})")))
     }
 
     pub(super) fn io(path: &Path, error: &io::Error) -> Self {

@@ -49,19 +49,34 @@ pub(in super::super) struct VerifyCounts {
 impl BlockStore {
     /// Returns all groups.
     pub(in super::super) async fn groups(&self) -> Result<Vec<BlockGroup>, StoreError> {
-        let files = self.0.files.clone();
-        let shards = self
-            .0
-            .readers
-            .run(Reader::Client, move || files.shards())
-            .await??;
-        let packs = self.0.partitions.iter().enumerate();
-        let packs = packs.flat_map(|(n, partition)| {
-            let numbers = partition.packs.numbers().into_iter();
-            numbers.map(move |number| BlockGroup::Pack(n, number))
-        });
-        let shards = shards.into_iter().map(BlockGroup::Shard);
-        Ok(shards.chain(packs).collect())
+        self.groups_with(|_| true).await
+    }
+
+    /// Reads the index in order. This replaces a damaged one, and spares the lookups of a long walk their seeks.
+    pub(in super::super) async fn read_index(&self) -> Result<(), StoreError> {
+        self.groups_with(|_| false).await.map(drop)
+    }
+
+    /// Returns the groups that may have a selected block. Opens no pack.
+    pub(in super::super) async fn groups_with(
+        &self,
+        is_selected: impl Fn(&BlockKey) -> bool + Send + Sync + 'static,
+    ) -> Result<Vec<BlockGroup>, StoreError> {
+        self.with_index(Reader::Upkeep, move |store| {
+            let mut groups =
+                Vec::from_iter(store.files.shards()?.into_iter().map(BlockGroup::Shard));
+            for (n, partition) in store.partitions.iter().enumerate() {
+                groups.extend(
+                    partition
+                        .packs
+                        .packs_with(&is_selected)?
+                        .into_iter()
+                        .map(|number| BlockGroup::Pack(n, number)),
+                );
+            }
+            Ok(groups)
+        })
+        .await
     }
 
     /// Removes the blocks of a group that are neither marked nor protected.
@@ -79,10 +94,13 @@ impl BlockStore {
         let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
         for cid in cids {
             let Some(key) = cid_key(cid) else { continue };
-            let n = self.0.partition(cid);
-            let group = match self.0.partitions[n].packs.pack_of(&key) {
-                Some(number) => BlockGroup::Pack(n, number),
-                None => BlockGroup::Shard(self.0.files.block_path(cid).shard),
+            let cid = *cid;
+            let group = match self
+                .with_index(Reader::Client, move |store| store.find(&cid))
+                .await?
+            {
+                (n, Some(at)) => BlockGroup::Pack(n, at.pack),
+                (_, None) => BlockGroup::Shard(self.0.files.block_path(&cid).shard),
             };
             groups.entry(group).or_default().insert(key);
         }
@@ -111,10 +129,10 @@ impl BlockStore {
             events.extend(batch.await?);
         }
         if let BlockGroup::Pack(n, number) = group {
-            let (partition, any_removed) = (self.0.partitions[n].clone(), !events.is_empty());
-            let compacted =
-                executor.run(move || partition.packs.compact_if_needed(number, any_removed));
-            if let Err(error) = compacted.await? {
+            let compacted = self.on_partition(n, move |store| {
+                store.partitions[n].packs.compact_if_needed(number)
+            });
+            if let Err(error) = compacted.await {
                 // `compact_all` repeats the compaction.
                 tracing::debug!(%error, "failed to compact pack");
             }
@@ -176,11 +194,8 @@ impl BlockStore {
             }
             // Jobs of this executor change the last pack.
             BlockGroup::Pack(n, number) => {
-                let partition = self.0.partitions[n].clone();
-                let executor = partition.executor.clone();
-                executor
-                    .run(move || partition.packs.blocks_of(number))
-                    .await?
+                self.on_partition(n, move |store| store.partitions[n].packs.blocks_of(number))
+                    .await
             }
         }
     }
@@ -199,13 +214,13 @@ impl BlockStoreShared {
                             self.partitions[partition_of(shard)].directories.lock();
                         self.files.remove(&mut directories, &block).map(|()| true)
                     }
-                    BlockGroup::Pack(n, _) => {
-                        Ok(self.partitions[*n].packs.remove_from_index(&block))
+                    BlockGroup::Pack(n, number) => {
+                        Ok(self.partitions[*n].packs.remove(*number, &block))
                     }
                 });
             match result.transpose() {
                 Ok(Some(true)) => {
-                    self.subtract_used(block.len);
+                    self.count_removal(block.len, matches!(group, BlockGroup::Shard(_)));
                     events.push(GcEvent::Removed(block.cid));
                 }
                 Ok(_) => {}

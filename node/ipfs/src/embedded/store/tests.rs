@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
-use ipfs_cluster_protocol::content::{Block, hash::build_cid};
+use ipfs_cluster_protocol::content::{Block, RAW, hash::build_cid};
 use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::stubs::{failing_disk::env_with_failing_disk, log::Log};
 
-use super::{packs::PACKED_BLOCK_BYTES_MAX, *};
+use super::*;
+
+const LARGE_BYTES: usize = 512 * 1024;
 
 fn block(data: &[u8]) -> Block {
     let cid = build_cid(1, RAW, 0x12, 32, data).unwrap();
@@ -14,9 +16,9 @@ fn block(data: &[u8]) -> Block {
     Block { cid, data }
 }
 
-/// Returns a block that is stored in its own file.
+/// Returns a block that earlier formats stored in its own file.
 fn large(data: &[u8]) -> Block {
-    block(&[data, &[0; PACKED_BLOCK_BYTES_MAX]].concat())
+    block(&[data, &[0; LARGE_BYTES]].concat())
 }
 
 async fn open(dir: &Path, max: u64) -> BlockStore {
@@ -29,6 +31,16 @@ async fn open(dir: &Path, max: u64) -> BlockStore {
 
 fn file_of(store: &BlockStore, cid: &Cid) -> PathBuf {
     store.0.files.block_path(cid).path
+}
+
+/// Opens a store in which a block has its own file.
+async fn open_with_file(dir: &Path, block: &Block) -> BlockStore {
+    let path = BlockFiles::new(real::env().disk, dir.to_owned())
+        .block_path(&block.cid)
+        .path;
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, &block.data).unwrap();
+    open(dir, u64::MAX).await
 }
 
 #[tokio::test]
@@ -102,10 +114,7 @@ async fn block_count_is_retried_after_disk_failure() {
         async move { store.count_blocks_with_retry().await }
     });
     broken.store(false, Ordering::SeqCst);
-    assert_eq!(
-        store.used_bytes().await,
-        Ok(PACKED_BLOCK_BYTES_MAX as u64 + 3)
-    );
+    assert_eq!(store.used_bytes().await, Ok(LARGE_BYTES as u64 + 3));
     counting.await.unwrap();
 }
 
@@ -158,12 +167,11 @@ async fn similar_cids_neither_find_nor_remove_a_block() {
 
 #[tokio::test]
 async fn corrupt_block_file_is_quarantined_and_replaceable() {
-    let dir = tempfile::tempdir().unwrap();
     let a = large(b"some block");
-    let store = open(dir.path(), 10_000_000).await;
-    store.put(vec![a.clone()]).await.unwrap();
-    let path = file_of(&store, &a.cid);
     for bad in [&b"some clock"[..], b"some", b"", b"some block and more"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with_file(dir.path(), &a).await;
+        let path = file_of(&store, &a.cid);
         std::fs::write(&path, bad).unwrap();
         corrupt(store.get(&a.cid).await, &a.cid);
         assert_eq!(store.get(&a.cid).await, Ok(None));
@@ -176,7 +184,7 @@ async fn corrupt_block_file_is_quarantined_and_replaceable() {
 /// Returns the pack that contains a block, and the offset of its data.
 fn in_pack(store: &BlockStore, cid: &Cid, data: &[u8]) -> (PathBuf, usize) {
     let packs = &store.0.partitions[store.0.partition(cid)].packs;
-    let path = packs.pack_containing(&cid_key(cid).unwrap());
+    let path = packs.path(store.0.find(cid).unwrap().1.unwrap().pack);
     let pack = std::fs::read(&path).unwrap();
     let at = pack.windows(data.len()).position(|w| w == data).unwrap();
     (path, at)
@@ -255,22 +263,6 @@ async fn full_store_rejects_put_and_keeps_blocks() {
     );
 }
 
-#[tokio::test]
-async fn disk_error_leaves_no_temporary_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let a = large(b"x");
-    let store = open(dir.path(), 1_000_000).await;
-    // Block the directory of the shard with a file.
-    let shard = file_of(&store, &a.cid).parent().unwrap().to_path_buf();
-    std::fs::write(&shard, b"").unwrap();
-    let error = store.put(vec![a]).await.unwrap_err();
-    assert!(matches!(error, StoreError::Io { .. }), "{error}");
-    assert_eq!(
-        std::fs::read_dir(dir.path().join("tmp")).unwrap().count(),
-        0
-    );
-}
-
 /// Closes the store, applies a change to its directory, and opens the store again. Returns whether
 /// all pins must be checked.
 async fn needs_check_after(dir: &Path, store: BlockStore, change: impl FnOnce()) -> bool {
@@ -290,14 +282,14 @@ async fn needs_check_after(dir: &Path, store: BlockStore, change: impl FnOnce())
 async fn blocks_lost_while_stopped_are_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let (small, big) = (block(b"small"), large(b"big"));
-    let store = open(dir.path(), 10_000_000).await;
+    let store = open_with_file(dir.path(), &big).await;
     assert_eq!(*store.damage().reports().borrow(), 1, "no manifest yet");
     store.put(vec![small.clone(), big.clone()]).await.unwrap();
     let (pack, _) = in_pack(&store, &small.cid, &small.data);
     let file = file_of(&store, &big.cid);
     assert!(!needs_check_after(dir.path(), store, || ()).await);
     for path in [pack, file.clone(), file.parent().unwrap().to_path_buf()] {
-        let store = open(dir.path(), 10_000_000).await;
+        let store = open_with_file(dir.path(), &big).await;
         store.put(vec![small.clone(), big.clone()]).await.unwrap();
         assert!(
             !needs_check_after(dir.path(), store, || ()).await,
@@ -319,7 +311,7 @@ async fn blocks_lost_while_stopped_are_noticed() {
 async fn block_file_cut_while_stopped_is_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let big = large(b"big");
-    let store = open(dir.path(), 10_000_000).await;
+    let store = open_with_file(dir.path(), &big).await;
     store.put(vec![big.clone()]).await.unwrap();
     let file = file_of(&store, &big.cid);
     let cut = || std::fs::write(&file, &big.data[..1000]).unwrap();
@@ -346,7 +338,11 @@ async fn crash_requires_check_only_after_damage() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         assert!(!needs_check_after(dir, open(dir, 1000).await, || ()).await);
-        let (store, small, big) = (open(dir, u64::MAX).await, block(b"small"), large(b"big"));
+        let (store, small, big) = (
+            open_with_file(dir, &large(b"big")).await,
+            block(b"small"),
+            large(b"big"),
+        );
         store.put(vec![small.clone(), big.clone()]).await.unwrap();
         let ((pack, at), file) = (
             in_pack(&store, &small.cid, &small.data),
@@ -388,7 +384,7 @@ async fn crash_requires_check_only_after_damage() {
 async fn emptied_block_file_counts_as_missing() {
     let dir = tempfile::tempdir().unwrap();
     let (big, empty) = (large(b"big"), block(b""));
-    let store = open(dir.path(), 10_000_000).await;
+    let store = open_with_file(dir.path(), &big).await;
     store.put(vec![big.clone(), empty.clone()]).await.unwrap();
     std::fs::write(file_of(&store, &big.cid), b"").unwrap();
     let sizes = store.block_sizes(vec![big.cid, empty.cid]).await;

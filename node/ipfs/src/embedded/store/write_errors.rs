@@ -62,7 +62,7 @@ impl BlockStore {
             async { checked.await? }
         });
         match try_join_all(checks).await {
-            Err(error @ StoreError::Io { .. }) if !error.is_machine_limit() => {
+            Err(error @ StoreError::Io { .. }) if !error.is_transient() => {
                 self.0.write_errors.report(&error);
                 Err(error)
             }

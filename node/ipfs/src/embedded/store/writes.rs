@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
     sync::{Arc, Weak, atomic::Ordering},
 };
 
@@ -12,14 +13,12 @@ use futures::{
 use ipfs_cluster_protocol::{
     content::{Block, hash::inline_data},
     id::Cid,
+    limits::BLOCK_BYTES_MAX,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{BlockStore, BlockStoreShared, StoreError, leaves::LeafKey, packs::pack_key};
-
-/// Maximum number of files of large blocks that are synced together.
-const BATCH_FILES_MAX: usize = 64;
+use super::{BlockStore, BlockStoreShared, StoreError, cid_key, leaves::LeafKey};
 
 /// Latest job that writes to a partition.
 pub(super) struct QueuedWrite {
@@ -54,10 +53,7 @@ impl BlockStore {
             }
         }
         self.wait_until_indexed().await?;
-        let (used, max) = (
-            self.0.used_bytes.load(Ordering::Relaxed),
-            self.0.storage_max,
-        );
+        let (used, max) = (self.0.used_bytes(), self.0.storage_max);
         if used.saturating_add(incoming) > max {
             return Err(StoreError::StorageMaxReached {
                 used,
@@ -67,7 +63,7 @@ impl BlockStore {
         }
         let writes = by_partition
             .into_iter()
-            .map(|(n, blocks)| self.write(n, blocks));
+            .map(|(n, blocks)| self.when_indexed(move || self.write(n, blocks.clone())));
         let written = try_join_all(writes).await;
         match &written {
             Err(StoreError::DiskFull { .. }) => {
@@ -131,28 +127,29 @@ impl BlockStoreShared {
         removed: &mut Vec<Cid>,
     ) -> Result<(), StoreError> {
         self.files.check_free_space()?;
-        let grown = |bytes| {
-            self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.garbage.add(bytes);
-        };
-        let (mut small, mut large) = (vec![], vec![]);
+        let (partition, mut packed) = (&self.partitions[n], Vec::with_capacity(blocks.len()));
         for block in blocks {
-            if self.remove_if_different(n, &block)? {
+            let key = cid_key(&block.cid).filter(|_| block.data.len() <= BLOCK_BYTES_MAX);
+            let key = key.ok_or_else(|| {
+                StoreError::io(&self.files.packs(n), &ErrorKind::InvalidInput.into())
+            })?;
+            let is_new =
+                partition.packs.lacks(&key) && self.files.possible_path(&block.cid).is_none();
+            if !is_new && self.remove_if_different(n, &block)? {
                 removed.push(block.cid);
             }
-            match pack_key(&block) {
-                // Earlier versions stored small blocks as files. Those stay files.
-                Some(key) if self.files.len(&block.cid)? != Some(block.data.len() as u64) => {
-                    small.push((key, block));
-                }
-                Some(_) | None => large.push(block),
+            if self.files.len(&block.cid)? == Some(block.data.len() as u64) {
+                let shard = self.files.block_path(&block.cid).shard;
+                self.file_bytes.fetch_add(
+                    self.files
+                        .count_shard(&mut partition.directories.lock(), &shard)?,
+                    Ordering::Relaxed,
+                );
+            } else {
+                packed.push((key, block));
             }
         }
-        self.partitions[n].packs.write(&small, &grown)?;
-        for batch in large.chunks(BATCH_FILES_MAX) {
-            let mut directories = self.partitions[n].directories.lock();
-            self.files.write(n, &mut directories, batch, &grown)?;
-        }
+        self.garbage.add(partition.packs.write(&packed)?);
         Ok(())
     }
 }

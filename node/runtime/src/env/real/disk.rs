@@ -93,6 +93,15 @@ impl Disk for FileSystem {
         Ok(out)
     }
 
+    fn names(&self, path: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(path)? {
+            names.extend(entry?.file_name().into_string());
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
     fn exists(&self, path: &Path) -> bool {
         path.exists()
     }

@@ -7,7 +7,7 @@ use std::sync::{
 
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode, NodePinRequest, PinProgress,
-    copy::{DagPart, copy_dag, with_copy},
+    copy::{DagPart, Origins},
     embedded::PinDepth,
 };
 use ipfs_cluster_protocol::{
@@ -239,24 +239,10 @@ impl Fetch {
                 Box::new(report.clone()),
             )
         };
-        let origins = ipfs.use_origins(*cid, &self.origins);
-        let gateways = origins
-            .is_none()
-            .then(|| shared.gateways.source(&self.origins))
-            .flatten();
-        let pinned = async {
-            let Some(source) = &gateways else {
-                return request().await;
-            };
-            let mut part = DagPart::new(*cid, PinDepth::new(*mode, false));
-            part.bytes_max = limit;
-            with_copy(
-                request,
-                copy_dag(&**ipfs, source, part, report.clone()),
-                |_| false,
-            )
-            .await
-        };
+        let origins = Origins::new(&**ipfs, &shared.gateways, *cid, &self.origins);
+        let mut part = DagPart::new(*cid, PinDepth::new(*mode, false));
+        part.bytes_max = limit;
+        let pinned = origins.pin(&**ipfs, part, request, report.clone(), |_| false);
         let result = tokio::select! {
             biased;
             () = self.signals.stop.cancelled() => None,
@@ -273,10 +259,7 @@ impl Fetch {
             }
             None => return Err("the pin is no longer selected".to_owned()),
         };
-        let of_gateway = match origins {
-            Some(origins) => origins.last_error(),
-            None => gateways.and_then(|source| source.last_error()),
-        };
+        let of_gateway = origins.last_error();
         Err(Vec::from_iter(of_gateway.into_iter().chain([error.to_string()])).join("; "))
     }
 }

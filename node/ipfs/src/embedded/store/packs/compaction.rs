@@ -4,173 +4,174 @@
 //! blocks move to the last pack, and the file is removed. Otherwise, a new footer without the
 //! removed blocks is written.
 
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::{content::hash::verify, id::Cid};
 
 use super::{
-    super::files::StoredBlock, BlockKey, OpenMode, PackContents, PackEntry, Packs, Part, Record,
-    StoreError, batches, read_pack,
+    super::files::StoredBlock, BlockKey, Location, OpenMode, PackContents, PackEntry, Packs,
+    Record, StoreError, batches, index::Pack, read_pack,
 };
 
 /// A pack is compacted if at least `1 / WASTE_DIVISOR` of its bytes are unused.
-const WASTE_DIVISOR: u64 = 4;
+const WASTE_DIVISOR: u32 = 4;
+
+impl Pack {
+    fn is_wasteful(&self) -> bool {
+        self.blocks == 0 || self.end.saturating_sub(self.record_bytes) >= self.end / WASTE_DIVISOR
+    }
+}
+
+impl Location {
+    pub(in super::super) fn block(self, key: BlockKey, cid: Cid) -> StoredBlock {
+        StoredBlock {
+            key,
+            cid,
+            len: self.len.into(),
+            offset: self.offset,
+        }
+    }
+}
 
 impl Packs {
     /// Returns all records of a pack, including those of removed blocks.
     fn contents(&self, number: u32) -> Result<PackContents, StoreError> {
-        if let Some(open) = self.open.lock().as_ref().filter(|o| o.number == number) {
+        self.check_loaded()?;
+        self.check_file(number)?;
+        let Some(pack) = self.pack(number) else {
+            // The pack was compacted after it was listed.
+            return Ok(PackContents::default());
+        };
+        if let Some(open) = self
+            .open
+            .lock()
+            .iter()
+            .flatten()
+            .find(|open| open.number == number)
+        {
             return Ok(PackContents {
                 entries: open.entries.clone(),
                 ..PackContents::default()
             });
         }
         let path = self.path(number);
-        let failed = |e| StoreError::io(&path, &e);
-        let file = self.disk.open(&path, OpenMode::Read).map_err(failed)?;
-        read_pack(&*file).map_err(failed)
+        let read = || {
+            self.disk
+                .open(&path, OpenMode::Read)
+                .and_then(|file| read_pack(&*file))
+                .map_err(|e| StoreError::io(&path, &e))
+        };
+        let found = read()?;
+        if found.sealed || pack.sealed_len == 0 && found.valid_len() == Some(pack.end.into()) {
+            return Ok(found);
+        }
+        // The file has lost its footer or some records.
+        self.reload(number)?;
+        read()
     }
 
     /// Returns the entries of a pack without those of removed blocks.
-    fn live_blocks(&self, number: u32) -> Result<Vec<(BlockKey, PackEntry)>, StoreError> {
-        if !self.index.read().packs.contains_key(&number) {
-            // The pack was compacted after it was listed.
-            return Ok(vec![]);
-        }
-        let entries = self.contents(number)?.entries;
-        Ok(self.index.read().live_entries(number, &entries))
+    pub(super) fn live_blocks(&self, number: u32) -> Result<Vec<PackEntry>, StoreError> {
+        Ok(self.without_removed(number, self.contents(number)?.entries))
     }
 
     /// Returns the blocks of a pack.
     pub(in super::super) fn blocks_of(&self, number: u32) -> Result<Vec<StoredBlock>, StoreError> {
-        let stored = |(key, entry): (BlockKey, PackEntry)| StoredBlock {
-            key,
+        let stored = |entry: PackEntry| StoredBlock {
+            key: entry.key,
             cid: entry.cid(),
-            len: u64::from(entry.len),
+            len: entry.len.into(),
+            offset: entry.offset,
         };
         Ok(self.live_blocks(number)?.into_iter().map(stored).collect())
     }
 
     /// Removes a block from the index and returns whether it was there. Its bytes stay in the pack
     /// until [`Self::compact_if_needed`] moves the other blocks.
-    pub(in super::super) fn remove_from_index(&self, block: &StoredBlock) -> bool {
-        let mut index = self.index.write();
-        let Some(location) = index.locations.remove(&block.key) else {
-            return false;
-        };
+    pub(in super::super) fn remove(&self, number: u32, block: &StoredBlock) -> bool {
         let entry = PackEntry {
+            key: block.key,
             multihash: *block.cid.0.hash(),
-            offset: location.offset,
-            len: location.len,
+            offset: block.offset,
+            len: block.len as u32,
+            is_leaf: false,
         };
-        index.remove_bytes(location.pack, entry.record_bytes());
-        true
+        self.index.write().remove(number, &entry)
     }
 
     /// Compacts a pack if enough of it is unused. Otherwise, if blocks were removed, writes a new
     /// footer so that a restart does not restore them.
-    pub(in super::super) fn compact_if_needed(
-        &self,
-        number: u32,
-        any_removed: bool,
-    ) -> Result<(), StoreError> {
-        let Some(pack) = self.index.read().packs.get(&number).copied() else {
-            return Ok(());
-        };
-        if !self.check_file(number)? {
+    pub(in super::super) fn compact_if_needed(&self, number: u32) -> Result<(), StoreError> {
+        let found = self.contents(number)?;
+        if self.pack(number).is_some_and(|pack| pack.is_wasteful()) {
+            return self.move_blocks(number, &self.without_removed(number, found.entries));
+        }
+        // An open pack has no footer. Blocks that a restart restores are garbage again.
+        let is_open = self
+            .open
+            .lock()
+            .iter()
+            .flatten()
+            .any(|open| open.number == number);
+        if is_open || !self.index.read().removed.contains_key(&number) {
             return Ok(());
         }
         let path = self.path(number);
-        let end = u64::from(pack.end);
-        if pack.blocks == 0 || end.saturating_sub(pack.live_bytes) >= end / WASTE_DIVISOR {
-            return self.move_live_blocks(number);
-        }
-        // An open pack has no footer. Blocks that a restart restores are garbage again.
-        if !any_removed || self.is_open(number) {
-            return Ok(());
-        }
-        let file = self.disk.open(&path, OpenMode::ReadWrite);
-        let file = file.map_err(|e| StoreError::io(&path, &e))?;
-        let found = read_pack(&*file).map_err(|e| StoreError::io(&path, &e))?;
+        let file = self
+            .disk
+            .open(&path, OpenMode::ReadWrite)
+            .map_err(|e| StoreError::io(&path, &e))?;
         self.seal(number, &*file, &found)
     }
 
     /// Compacts all packs, starting with those that need the least space.
     pub(in super::super) fn compact_all(&self) -> Result<(), StoreError> {
         let index = self.index.read();
-        let mut packs: Vec<(u64, u32)> = index
-            .packs
-            .iter()
-            .map(|(n, p)| (p.live_bytes, *n))
-            .collect();
+        let wasteful = index.packs.iter().filter(|(_, pack)| pack.is_wasteful());
+        let mut packs = Vec::from_iter(wasteful.map(|(number, pack)| (pack.record_bytes, *number)));
         drop(index);
         packs.sort_unstable();
         packs
             .into_iter()
-            .try_for_each(|(_, n)| self.compact_if_needed(n, false))
-    }
-
-    /// Reads a pack again if another program or the disk has shortened or removed the file. Returns
-    /// whether the pack was complete.
-    pub(in super::super) fn check_file(&self, number: u32) -> Result<bool, StoreError> {
-        if self.is_complete(number)? {
-            return Ok(true);
-        }
-        tracing::error!(path = %self.path(number).display(), "pack lost blocks");
-        if self.is_open(number) {
-            *self.open.lock() = None;
-        }
-        let mut index = self.index.write();
-        index
-            .locations
-            .retain(|_, location| location.pack != number);
-        index.packs.remove(&number);
-        drop(index);
-        self.manifest.report_damage();
-        self.manifest.set(Part::pack(number), 0);
-        if self.disk.exists(&self.path(number)) {
-            self.index_pack(number)?;
-        }
-        Ok(false)
-    }
-
-    fn is_open(&self, number: u32) -> bool {
-        let open = self.open.lock();
-        open.as_ref().is_some_and(|open| open.number == number)
+            .try_for_each(|(_, number)| self.compact_if_needed(number))
     }
 
     /// Moves the remaining blocks to the last pack and removes the file.
-    fn move_live_blocks(&self, number: u32) -> Result<(), StoreError> {
-        let live = self.live_blocks(number)?;
-        if self.is_open(number) {
-            *self.open.lock() = None;
-        }
-        for batch in batches(&live, |(_, entry)| entry.len as usize) {
+    fn move_blocks(&self, number: u32, live: &[PackEntry]) -> Result<(), StoreError> {
+        self.take_open(number);
+        for batch in batches(live, |entry| entry.len as usize) {
             let mut records = Vec::with_capacity(batch.len());
-            for (key, entry) in batch {
-                records.push(Record {
-                    key: *key,
-                    multihash: entry.multihash,
-                    data: self.read(key)?.unwrap_or_default(),
-                });
+            for entry in batch {
+                let data = self
+                    .read_at(number, entry.offset, entry.len)?
+                    .unwrap_or_default();
+                if !self.has_other_record(number, entry)? {
+                    // The flags must follow from the true bytes.
+                    let is_whole = verify(&entry.cid(), &data).is_ok();
+                    let record = Record::new(entry.key, entry.multihash, data);
+                    records.push(Record {
+                        has_links: record.has_links.filter(|_| is_whole),
+                        ..record
+                    });
+                }
             }
-            self.append(&records)?;
+            self.append(records)?;
         }
-        self.remove_if_empty(number);
+        self.remove_pack(number);
         Ok(())
     }
 
-    /// Removes a corrupt block, also after a restart.
-    pub(in super::super) fn quarantine(&self, key: &BlockKey, cid: &Cid) {
-        let Some(location) = self.index.read().locations.get(key).copied() else {
-            return;
+    /// Returns whether another pack has a whole copy of a block, as after an interrupted compaction.
+    fn has_other_record(&self, number: u32, entry: &PackEntry) -> Result<bool, StoreError> {
+        let Some(other) = self.find(&entry.key)?.filter(|other| other.pack != number) else {
+            return Ok(false);
         };
-        let len = u64::from(location.len);
-        self.remove_from_index(&StoredBlock {
-            key: *key,
-            cid: *cid,
-            len,
+        let data = self
+            .read_at(other.pack, other.offset, other.len)
+            .ok()
+            .flatten();
+        let is_whole = data.is_some_and(|data| {
+            verify(&entry.cid(), &data).is_ok()
+                && !self.has_corrupt_header(other, &entry.multihash, &data)
         });
-        if let Err(error) = self.compact_if_needed(location.pack, true) {
-            tracing::warn!(%error, %cid, "failed to remove corrupt block permanently");
-        }
+        Ok(is_whole && self.is_complete(other.pack)?)
     }
 }

@@ -8,6 +8,7 @@
 //! | footer | entries, their length (4 bytes), first 8 bytes of their SHA-256, `PACKEND1` |
 //! | entry | length of the multihash (1 byte), offset of the data (4), length of the data (4), multihash |
 //!
+//! In an entry, the highest bit of the length marks a node of dag-pb without links. Formats before 4 do not set it.
 //! Numbers are big-endian. The multihash of a record is also its checksum.
 //!
 //! The footer is written after all records are durable. A block that the footer omits was removed.
@@ -16,14 +17,16 @@
 use std::io;
 
 use ipfs_cluster_protocol::{
-    content::{RAW, hash::verify},
+    content::{DAG_PB, RAW, hash::verify, links::links},
     id::{Cid, CidHash, WideCid},
+    limits::BLOCK_BYTES_MAX,
 };
 use ipfs_cluster_runtime::env::DiskFile;
 use sha2::{Digest as _, Sha256};
 
-/// Maximum size of a block in a pack, in bytes. Larger blocks have their own files.
-pub(in super::super) const PACKED_BLOCK_BYTES_MAX: usize = 512 * 1024;
+use super::{BlockKey, block_key};
+
+const LEAF_FLAG: u32 = 1 << 31;
 /// Maximum size of a footer in bytes.
 pub(super) const FOOTER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum size of a pack in bytes.
@@ -36,22 +39,44 @@ const RECORD_MAGIC: &[u8; 4] = b"BLCK";
 const FOOTER_MAGIC: &[u8; 8] = b"PACKEND1";
 /// Size of a record in bytes, without multihash and data.
 const RECORD_HEADER_BYTES: usize = 4 + 1 + 4;
+/// Size of the usual multihash.
+const SHA256_BYTES: usize = 34;
 /// Size of a footer in bytes, without its entries.
 const TRAILER_BYTES: usize = 4 + 8 + 8;
 
 /// Location of a block in its pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PackEntry {
+    pub(super) key: BlockKey,
     pub(super) multihash: CidHash,
     /// Offset of the data.
     pub(super) offset: u32,
     pub(super) len: u32,
+    pub(super) is_leaf: bool,
+}
+
+pub(super) fn join_flag(len: u32, is_leaf: bool) -> u32 {
+    len | (u32::from(is_leaf) * LEAF_FLAG)
+}
+
+pub(super) fn split_flag(word: u32) -> (u32, bool) {
+    (word & !LEAF_FLAG, word >= LEAF_FLAG)
+}
+
+/// Returns whether bytes have links as dag-pb, or `None` if they are no such node.
+pub(super) fn has_links(data: &[u8]) -> Option<bool> {
+    Some(
+        !links(&Cid(WideCid::new_v1(DAG_PB, CidHash::default())), data)
+            .ok()?
+            .is_empty(),
+    )
 }
 
 impl PackEntry {
     /// Returns the size of the record in bytes.
-    pub(super) fn record_bytes(&self) -> u64 {
-        (RECORD_HEADER_BYTES + self.multihash.to_bytes().len()) as u64 + u64::from(self.len)
+    pub(super) fn record_bytes(&self) -> u32 {
+        self.len
+            .saturating_add((RECORD_HEADER_BYTES + self.multihash.encoded_len()) as u32)
     }
 
     /// Returns the CID of the block with the codec of raw blocks, because packs do not contain the
@@ -69,6 +94,8 @@ pub(super) struct PackContents {
     pub(super) end: u32,
     /// Whether the pack has a footer.
     pub(super) sealed: bool,
+    /// Whether a pack without a footer begins with an inner node.
+    pub(super) has_inner_nodes: bool,
     /// Number of corrupt records, plus the number of bytes that belong to no record.
     pub(super) damaged: u64,
 }
@@ -86,7 +113,7 @@ impl PackContents {
         (self
             .entries
             .iter()
-            .map(PackEntry::record_bytes)
+            .map(|entry| u64::from(entry.record_bytes()))
             .sum::<u64>()
             == end)
             .then_some(end)
@@ -116,7 +143,7 @@ pub(super) fn footer(entries: &[PackEntry]) -> Option<Vec<u8>> {
         let multihash = entry.multihash.to_bytes();
         out.push(u8::try_from(multihash.len()).ok()?);
         out.extend_from_slice(&entry.offset.to_be_bytes());
-        out.extend_from_slice(&entry.len.to_be_bytes());
+        out.extend_from_slice(&join_flag(entry.len, entry.is_leaf).to_be_bytes());
         out.extend_from_slice(&multihash);
     }
     let (len, sum) = (u32_len(out.len())?, Sha256::digest(&out));
@@ -139,12 +166,18 @@ fn read_u32(rest: &mut &[u8]) -> Option<u32> {
 
 fn parse_entry(rest: &mut &[u8]) -> Option<PackEntry> {
     let hash_len = usize::from(*take(rest, 1)?.first()?);
-    let (offset, len) = (read_u32(rest)?, read_u32(rest)?);
-    let multihash = CidHash::from_bytes(take(rest, hash_len)?).ok()?;
-    Some(PackEntry {
+    let (offset, (len, is_leaf)) = (read_u32(rest)?, split_flag(read_u32(rest)?));
+    entry(take(rest, hash_len)?, offset, len, is_leaf)
+}
+
+fn entry(multihash: &[u8], offset: u32, len: u32, is_leaf: bool) -> Option<PackEntry> {
+    let (key, multihash) = (block_key(multihash)?, CidHash::from_bytes(multihash).ok()?);
+    (len as usize <= BLOCK_BYTES_MAX).then_some(PackEntry {
+        key,
         multihash,
         offset,
         len,
+        is_leaf,
     })
 }
 
@@ -202,6 +235,7 @@ fn read_footer(file: &dyn DiskFile, len: u64) -> io::Result<Option<PackContents>
         entries,
         end,
         sealed: true,
+        has_inner_nodes: false,
         damaged: 0,
     }))
 }
@@ -222,7 +256,12 @@ fn scan(file: &dyn DiskFile, len: u64) -> io::Result<PackContents> {
                 && verify(&entry.cid(), &data).is_ok();
             found.damaged += u64::from(at.saturating_sub(found.end)) + u64::from(!is_valid);
             found.end = found.end.max(end);
-            found.entries.extend(is_valid.then_some(entry));
+            let links = has_links(&data);
+            found.has_inner_nodes |= at == 0 && links == Some(true);
+            found.entries.extend(is_valid.then_some(PackEntry {
+                is_leaf: links == Some(false),
+                ..entry
+            }));
             next = Some(end);
         }
         if !is_valid {
@@ -255,7 +294,13 @@ fn next_magic(file: &dyn DiskFile, mut at: u32) -> io::Result<Option<u32>> {
 /// Reads the header of the record at an offset. Returns `None` if it is invalid.
 fn read_record_header(file: &dyn DiskFile, at: u32) -> io::Result<Option<PackEntry>> {
     let mut header = [0; RECORD_HEADER_BYTES + u8::MAX as usize];
-    let n = file.read_at(u64::from(at), &mut header)?;
+    let mut n = file.read_at(
+        u64::from(at),
+        &mut header[..RECORD_HEADER_BYTES + SHA256_BYTES],
+    )?;
+    if usize::from(header[RECORD_MAGIC.len()]) > SHA256_BYTES {
+        n = file.read_at(u64::from(at), &mut header)?;
+    }
     let mut rest = header.get(..n).unwrap_or_default();
     let parse = |rest: &mut &[u8]| {
         if take(rest, RECORD_MAGIC.len())? != RECORD_MAGIC {
@@ -263,13 +308,13 @@ fn read_record_header(file: &dyn DiskFile, at: u32) -> io::Result<Option<PackEnt
         }
         let hash_len = usize::from(*take(rest, 1)?.first()?);
         let len = read_u32(rest)?;
-        let multihash = CidHash::from_bytes(take(rest, hash_len)?).ok()?;
         let header_len = u32_len(RECORD_HEADER_BYTES + hash_len)?;
-        Some(PackEntry {
-            multihash,
-            offset: at.checked_add(header_len)?,
-            len: (len as usize <= PACKED_BLOCK_BYTES_MAX).then_some(len)?,
-        })
+        entry(
+            take(rest, hash_len)?,
+            at.checked_add(header_len)?,
+            len,
+            false,
+        )
     };
     Ok(parse(&mut rest))
 }

@@ -1,41 +1,125 @@
-//! Builds the index at the start, from the packs on disk.
+//! Loads the index, and adds the packs that its checkpoint lacks.
 
-use std::sync::atomic::Ordering;
+use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
 
-use super::{
-    OpenMode, OpenPack, PackContents, PackStats, Packs, Part, StoreError, block_key, file_name,
-    read_pack,
-};
+use super::{Index, OpenMode, OpenPack, PACK_BYTES, Packs, Part, StoreError, file_name, read_pack};
 
 impl Packs {
-    /// Returns the numbers of the existing packs, and makes their file names durable. The caller
-    /// passes each of them to [`Self::index_pack`] before it uses other methods.
+    pub(super) fn numbered_files(&self, dir: &Path) -> io::Result<BTreeSet<u32>> {
+        let number = |name: String| {
+            name.parse()
+                .ok()
+                .filter(|number| file_name(*number) == name)
+        };
+        Ok(self
+            .disk
+            .names(dir)?
+            .into_iter()
+            .filter_map(number)
+            .collect())
+    }
+
+    /// Returns the packs that the checkpoint lacks, and makes all file names durable. The caller passes each of
+    /// them to [`Self::index_pack`], and then sets [`Self::loaded`]. A further call discards the checkpoint.
     pub(in super::super) fn list(&self) -> Result<Vec<u32>, StoreError> {
-        // An earlier attempt may have indexed some packs.
-        *self.index.write() = super::PackIndex::default();
         let failed = |e| StoreError::io(&self.dir, &e);
         // An earlier process may have died before it synced a new file name.
         self.disk.sync_dir(&self.dir).map_err(failed)?;
-        let list = self.disk.list(&self.dir).map_err(failed)?;
-        let numbers = list.iter().filter_map(|entry| {
-            let number = entry.name.parse().ok()?;
-            // Ignore unknown files.
-            (file_name(number) == entry.name).then_some(number)
-        });
-        let numbers: Vec<u32> = numbers.collect();
-        let last = numbers.last().copied().unwrap_or_default();
-        self.last_number.store(last, Ordering::Relaxed);
-        Ok(numbers)
+        let mut numbers = self.numbered_files(&self.dir).map_err(failed)?;
+        self.last_number
+            .fetch_max(numbers.last().copied().unwrap_or(0), Ordering::Relaxed);
+        let mut index = self.first_index()?;
+        for number in self
+            .numbers()
+            .into_iter()
+            .filter(|number| !numbers.contains(number))
+        {
+            self.manifest.compare(Part::pack(number), 0);
+        }
+        for number in Vec::from_iter(index.packs.keys().copied()) {
+            match index.packs.get(&number).filter(|_| numbers.remove(&number)) {
+                Some(pack) => _ = self.manifest.compare(Part::pack(number), pack.end.into()),
+                None => index.drop_pack(number),
+            }
+        }
+        *self.open.lock() = Default::default();
+        *self.index.write() = index;
+        Ok(numbers.into_iter().collect())
+    }
+
+    fn first_index(&self) -> Result<Index, StoreError> {
+        let files = &mut *self.files.lock();
+        let saved = match (files.loads == 0).then(|| self.read_checkpoint(files)) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
+                let error = StoreError::io(&self.index_dir, &error);
+                if error.is_transient() {
+                    return Err(error);
+                }
+                tracing::warn!(%error, "ignored damaged index");
+                None
+            }
+            saved => saved.and_then(Result::ok),
+        };
+        files.loads += 1;
+        Ok(saved.unwrap_or_else(|| {
+            self.discard_checkpoint(files);
+            // A running lookup may have entries of the earlier index.
+            let Index {
+                last_id, version, ..
+            } = *self.index.read();
+            Index {
+                last_id,
+                version: version + 1,
+                ..Index::default()
+            }
+        }))
+    }
+
+    /// Returns the sealed packs whose lengths differ from those in the index.
+    pub(in super::super) fn changed(&self) -> Result<Vec<u32>, StoreError> {
+        let files = self
+            .disk
+            .list(&self.dir)
+            .map_err(|e| StoreError::io(&self.dir, &e))?;
+        let differs = |number: &u32, len: u64| {
+            self.pack(*number)
+                .is_some_and(|pack| ![0, len].contains(&pack.sealed_len.into()))
+        };
+        Ok(files
+            .iter()
+            .filter_map(|file| {
+                file.name
+                    .parse()
+                    .ok()
+                    .filter(|number| differs(number, file.len))
+            })
+            .collect())
+    }
+
+    /// Reads a pack again if its length differs from that in the index. Returns whether it was the same.
+    pub(in super::super) fn check_file(&self, number: u32) -> Result<bool, StoreError> {
+        if self.is_complete(number)? {
+            return Ok(true);
+        }
+        self.reload(number).map(|()| false)
+    }
+
+    /// The manifest tells damage from a footer that is newer than the checkpoint.
+    pub(super) fn reload(&self, number: u32) -> Result<(), StoreError> {
+        self.take_open(number);
+        self.index_pack(number)
     }
 
     /// Adds the blocks of a pack to the index, and makes them durable. An unreadable pack keeps its
     /// file.
     pub(in super::super) fn index_pack(&self, number: u32) -> Result<(), StoreError> {
         match self.try_index_pack(number) {
-            Err(error) if !error.is_machine_limit() => {
+            Err(error) if !error.is_transient() => {
                 let hint = "check the disk; the next start reads the pack again";
                 tracing::error!(%error, hint, "failed to read pack");
                 self.manifest.report_damage();
+                self.manifest.set(Part::pack(number), 0);
+                self.index.write().drop_pack(number);
                 Ok(())
             }
             result => result,
@@ -62,59 +146,48 @@ impl Packs {
             tracing::warn!(path = %path.display(), valid_blocks, "ignored damaged part of pack");
             self.manifest.report_damage();
         }
-        let mut index = self.index.write();
-        index.packs.insert(
-            number,
-            PackStats {
-                end: found.end,
-                ..PackStats::default()
-            },
-        );
-        for entry in &found.entries {
-            if let Some(key) = block_key(&entry.multihash.to_bytes()) {
-                index.insert(number, key, entry);
-            }
-        }
-        drop(index);
+        let sealed_len = if found.sealed {
+            file.len().map_err(failed)? as u32
+        } else {
+            0
+        };
+        self.index
+            .write()
+            .set_pack(number, &found.entries, found.end, sealed_len);
         if found.sealed {
             return Ok(());
         }
-        let is_last = number == self.last_number.load(Ordering::Relaxed);
-        if is_last && found.damaged == 0 {
-            let entries = found.entries;
-            *self.open.lock() = Some(OpenPack {
+        if found.damaged == 0
+            && u64::from(found.end) < PACK_BYTES
+            && found.entries.len() < self.limits.pack_records
+        {
+            let open = OpenPack {
                 number,
                 file,
-                entries,
-            });
+                entries: found.entries,
+            };
+            let earlier = self.open.lock()[usize::from(found.has_inner_nodes)].replace(open);
+            if let Some(earlier) = earlier {
+                self.seal_open(earlier);
+            }
         } else if let Err(error) = self.seal(number, &*file, &found) {
             tracing::warn!(%error, "failed to write footer of pack");
         }
         Ok(())
     }
 
-    /// Returns the size of all blocks in bytes.
-    pub(in super::super) fn block_bytes(&self) -> u64 {
-        let index = self.index.read();
-        let lens = index.locations.values().map(|location| location.len);
-        lens.map(u64::from).sum()
-    }
-
-    /// Ends the open pack if blocks were removed from it, so that the next start does not restore
-    /// them.
-    pub(in super::super) fn close(&self) -> Result<(), StoreError> {
-        let Some(open) = self.open.lock().take() else {
-            return Ok(());
-        };
-        let pack = self.index.read().packs.get(&open.number).copied();
-        if pack.is_none_or(|pack| pack.blocks == open.entries.len()) {
-            *self.open.lock() = Some(open);
+    /// Ends the open packs that have lost blocks, so that the next start does not restore these. Saves the index.
+    pub(in super::super) fn close(&self) -> io::Result<()> {
+        let changed = Vec::from_iter(self.index.read().removed.keys().copied());
+        for open in changed
+            .into_iter()
+            .filter_map(|number| self.take_open(number))
+        {
+            self.seal_open(open);
+        }
+        if self.index.read().unsaved == 0 {
             return Ok(());
         }
-        let found = PackContents {
-            entries: open.entries,
-            ..PackContents::default()
-        };
-        self.seal(open.number, &*open.file, &found)
+        self.save_checkpoint(&mut self.files.lock())
     }
 }

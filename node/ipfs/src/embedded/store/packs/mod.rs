@@ -1,24 +1,27 @@
-//! Packs: files with many small blocks each.
+//! Packs: files with many blocks each.
 //!
 //! `packs/<partition>/<number>` is one pack, in the layout of the module `format`. New blocks are
 //! appended to the last pack and synced together, so a thousand small files cost a few syncs and no
-//! file names. [`PackIndex`] keeps the location of each block in memory, about 50 bytes per block,
-//! and is rebuilt from the packs at the start.
+//! file names. The [`index`] finds the blocks. Inner nodes have their own packs, so that a walk reads few files.
 //!
 //! A removed block leaves its bytes in the pack. If a quarter of a pack is unused, [`compaction`]
 //! appends its remaining blocks to the last pack and removes the file.
 //!
 //! A crash may tear the end of the last pack. Each record contains the hash of its block, so a
-//! restart finds all complete blocks. A pack is durable before the next pack begins.
+//! restart finds all complete blocks.
 
+mod checkpoint;
 mod compaction;
 mod format;
+mod hashing;
+mod index;
 mod load;
+mod segment;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::BTreeSet,
     io::{self, ErrorKind},
     path::PathBuf,
     sync::{
@@ -28,22 +31,33 @@ use std::{
 };
 
 use bytes::Bytes;
-use ipfs_cluster_protocol::{content::Block, id::CidHash, limits::CID_BYTES_MAX};
+use ipfs_cluster_protocol::{
+    content::Block,
+    id::CidHash,
+    limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX},
+};
 use ipfs_cluster_runtime::env::{Disk, DiskFile, OpenMode};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 
-use self::format::{
-    FILE_BYTES_MAX, FOOTER_BYTES_MAX, PackContents, PackEntry, footer, read_pack, record_header,
+use self::{
+    checkpoint::IndexFiles,
+    format::{
+        FILE_BYTES_MAX, FOOTER_BYTES_MAX, PackContents, PackEntry, footer, has_links, read_pack,
+        record_header,
+    },
+    index::Index,
 };
 use super::{
-    super::gc_guard::{BlockKey, block_key, cid_key},
+    super::gc_guard::{BlockKey, block_key},
     Damage, StoreError,
     manifest::{Manifest, Part},
 };
 
-pub(super) use self::format::PACKED_BLOCK_BYTES_MAX;
+pub(super) use self::index::Location;
 
-/// Size in bytes at which a new pack begins. The last batch may exceed it.
+/// Size in bytes at which a new pack begins. The last batch may exceed it. On a full disk, the
+/// remaining blocks of a pack must fit into the reserve.
 const PACK_BYTES: u64 = 16 * 1024 * 1024;
 /// Number of blocks at which a new pack begins.
 const PACK_RECORDS_MAX: usize = 8 * 1024;
@@ -56,7 +70,7 @@ const DIRECT_WRITE_BYTES_MIN: usize = 32 * 1024;
 /// Number of attempts to read a block. Compaction may move the block before its pack is opened.
 const READ_TRIES: usize = 3;
 
-const _: () = assert!(PACKED_BLOCK_BYTES_MAX <= BATCH_BYTES_MAX);
+const _: () = assert!(BLOCK_BYTES_MAX <= BATCH_BYTES_MAX);
 const _: () =
     assert!((PACK_RECORDS_MAX + BATCH_BLOCKS_MAX) * (CID_BYTES_MAX + 9) < FOOTER_BYTES_MAX);
 const _: () = assert!(
@@ -71,81 +85,44 @@ const _: () = assert!(
 pub(super) struct Packs {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    index: RwLock<PackIndex>,
-    /// Pack that receives new blocks.
-    open: Mutex<Option<OpenPack>>,
+    index_dir: PathBuf,
+    limits: Limits,
+    index: RwLock<Index>,
+    files: Mutex<IndexFiles>,
+    loaded: watch::Sender<bool>,
+    /// Packs that receive new blocks. The second one is for inner nodes.
+    open: Mutex<[Option<OpenPack>; 2]>,
     /// Highest number of a pack so far.
     last_number: AtomicU32,
     damage: Arc<Damage>,
     manifest: Arc<Manifest>,
 }
 
-#[derive(Default)]
-struct PackIndex {
-    locations: HashMap<BlockKey, PackLocation>,
-    packs: BTreeMap<u32, PackStats>,
+/// Thresholds at which files end.
+struct Limits {
+    pack_records: usize,
+    /// Number of entries in memory, and of changed packs, at which a checkpoint is due.
+    recent_entries: usize,
+    unsaved_packs: usize,
 }
 
-/// Location of a block.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PackLocation {
-    pack: u32,
-    offset: u32,
-    pub(super) len: u32,
-}
-
-/// Statistics of a pack, which determine when it is compacted.
-#[derive(Debug, Clone, Copy, Default)]
-struct PackStats {
-    /// Number of blocks, without removed ones.
-    blocks: usize,
-    /// Size of their records in bytes.
-    live_bytes: u64,
-    /// Offset after the last record.
-    end: u32,
+impl Limits {
+    const REAL: Self = Self {
+        pack_records: PACK_RECORDS_MAX,
+        recent_entries: 128 * 1024,
+        unsaved_packs: 128,
+    };
+    const SMALL: Self = Self {
+        pack_records: 5,
+        recent_entries: 4,
+        unsaved_packs: 2,
+    };
 }
 
 struct OpenPack {
     number: u32,
     file: Arc<dyn DiskFile>,
     entries: Vec<PackEntry>,
-}
-
-impl PackIndex {
-    /// Sets the location of a block.
-    fn insert(&mut self, number: u32, key: BlockKey, entry: &PackEntry) {
-        let location = PackLocation {
-            pack: number,
-            offset: entry.offset,
-            len: entry.len,
-        };
-        let (previous, bytes) = (self.locations.insert(key, location), entry.record_bytes());
-        if let Some(previous) = previous {
-            self.remove_bytes(previous.pack, bytes);
-        }
-        let pack = self.packs.entry(number).or_default();
-        pack.blocks += 1;
-        pack.live_bytes += bytes;
-    }
-
-    /// Updates the statistics after a block was removed.
-    fn remove_bytes(&mut self, number: u32, record_bytes: u64) {
-        if let Some(pack) = self.packs.get_mut(&number) {
-            pack.blocks = pack.blocks.saturating_sub(1);
-            pack.live_bytes = pack.live_bytes.saturating_sub(record_bytes);
-        }
-    }
-
-    /// Returns the entries of a pack without removed or moved blocks.
-    fn live_entries(&self, number: u32, entries: &[PackEntry]) -> Vec<(BlockKey, PackEntry)> {
-        let live = entries.iter().filter_map(|entry| {
-            let key = block_key(&entry.multihash.to_bytes())?;
-            let location = self.locations.get(&key)?;
-            let is_live = (location.pack, location.offset) == (number, entry.offset);
-            is_live.then(|| (key, entry.clone()))
-        });
-        live.collect()
-    }
 }
 
 fn file_name(number: u32) -> String {
@@ -157,21 +134,30 @@ impl Packs {
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
+        index_dir: PathBuf,
         damage: Arc<Damage>,
         manifest: Arc<Manifest>,
     ) -> Self {
         Self {
+            limits: if disk.wants_small_files() {
+                Limits::SMALL
+            } else {
+                Limits::REAL
+            },
+            index_dir,
+            files: Mutex::default(),
+            loaded: watch::Sender::default(),
             disk,
             dir,
             index: RwLock::default(),
-            open: Mutex::new(None),
+            open: Mutex::default(),
             last_number: AtomicU32::new(0),
             damage,
             manifest,
         }
     }
 
-    fn path(&self, number: u32) -> PathBuf {
+    pub(super) fn path(&self, number: u32) -> PathBuf {
         self.dir.join(file_name(number))
     }
 
@@ -184,8 +170,7 @@ impl Packs {
     ) -> Result<(), StoreError> {
         let path = self.path(number);
         let failed = |e| StoreError::io(&path, &e);
-        let live = self.index.read().live_entries(number, &found.entries);
-        let entries: Vec<PackEntry> = live.into_iter().map(|(_, entry)| entry).collect();
+        let entries = self.without_removed(number, found.entries.clone());
         // Only an earlier footer may be overwritten. Damaged parts stay for a manual recovery.
         let at = if found.sealed {
             u64::from(found.end)
@@ -201,38 +186,46 @@ impl Packs {
         let written = file.write_at(at, &footer);
         let truncated = written.and_then(|()| file.set_len(at + footer.len() as u64));
         truncated.and_then(|()| file.sync()).map_err(failed)?;
-        if let Some(pack) = self.index.write().packs.get_mut(&number) {
-            pack.end = u32::try_from(at).unwrap_or(u32::MAX);
+        let (mut index, end) = (self.index.write(), at as u32);
+        let sealed_len = end + footer.len() as u32;
+        if index.removed.contains_key(&number) {
+            index.set_pack(number, &entries, end, sealed_len);
+        } else if let Some(pack) = index.packs.get_mut(&number) {
+            (pack.end, pack.sealed_len) = (end, sealed_len);
+            index.unsaved += 1;
         }
         Ok(())
     }
 
-    pub(super) fn location(&self, key: &BlockKey) -> Option<PackLocation> {
-        self.index.read().locations.get(key).copied()
+    /// Ends a pack. Its blocks are durable, and without the footer the next start reads all records.
+    fn seal_open(&self, open: OpenPack) {
+        let found = PackContents {
+            entries: open.entries,
+            ..PackContents::default()
+        };
+        if let Err(error) = self.seal(open.number, &*open.file, &found) {
+            tracing::warn!(%error, "failed to write footer of pack");
+        }
     }
 
-    /// Returns the size of a block, or `None` if no pack contains it.
-    pub(super) fn len(&self, key: &BlockKey) -> Option<u64> {
-        Some(self.location(key)?.len.into())
-    }
-
-    /// Returns the number of the pack that contains a block.
-    pub(super) fn pack_of(&self, key: &BlockKey) -> Option<u32> {
+    fn without_removed(&self, number: u32, mut entries: Vec<PackEntry>) -> Vec<PackEntry> {
         let index = self.index.read();
-        index.locations.get(key).map(|location| location.pack)
+        entries.retain(|entry| !index.is_removed(number, entry.offset, entry.key));
+        entries
     }
 
-    /// Returns the path of the pack that contains a block, or the directory of all packs.
-    pub(super) fn pack_containing(&self, key: &BlockKey) -> PathBuf {
-        let number = self.pack_of(key);
-        number.map_or_else(|| self.dir.clone(), |number| self.path(number))
+    fn take_open(&self, number: u32) -> Option<OpenPack> {
+        self.open
+            .lock()
+            .iter_mut()
+            .find_map(|slot| slot.take_if(|open| open.number == number))
     }
 
-    /// Returns whether the file of a pack has all blocks of the index. Does not read the blocks.
+    /// Returns whether the length of a pack matches the index. Does not read the blocks.
     pub(super) fn is_complete(&self, number: u32) -> Result<bool, StoreError> {
-        let pack = self.index.read().packs.get(&number).copied();
-        let end = pack.map_or(0, |pack| pack.end);
-        Ok(self.file_len(number)?.unwrap_or(0) >= u64::from(end))
+        let pack = self.pack(number).unwrap_or_default();
+        let len = self.file_len(number)?.unwrap_or(0);
+        Ok(len >= pack.end.into() && (pack.sealed_len == 0 || len == u64::from(pack.sealed_len)))
     }
 
     /// Returns the length of a pack in bytes, or `None` if the file does not exist.
@@ -249,37 +242,49 @@ impl Packs {
     /// pack.
     pub(super) fn read(&self, key: &BlockKey) -> Result<Option<Bytes>, StoreError> {
         for _ in 0..READ_TRIES {
-            let Some(location) = self.index.read().locations.get(key).copied() else {
+            let Some(location) = self.find(key)? else {
                 return Ok(None);
             };
-            let path = self.path(location.pack);
-            let failed = |e| StoreError::io(&path, &e);
-            let file = match self.disk.open(&path, OpenMode::Read) {
-                Err(e) if e.kind() == ErrorKind::NotFound => continue,
-                opened => opened.map_err(failed)?,
-            };
-            let mut out = vec![0; location.len as usize];
-            let n = file.read_at(u64::from(location.offset), &mut out);
-            out.truncate(n.map_err(failed)?);
-            return Ok(Some(out.into()));
+            if let Some(data) = self.read_at(location.pack, location.offset, location.len)? {
+                return Ok(Some(data));
+            }
         }
         Ok(Some(Bytes::new()))
     }
 
+    /// Returns `None` if the file does not exist.
+    pub(super) fn read_at(
+        &self,
+        number: u32,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let path = self.path(number);
+        let failed = |e| StoreError::io(&path, &e);
+        let file = match self.disk.open(&path, OpenMode::Read) {
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(failed)?,
+        };
+        let mut out = vec![0; len as usize];
+        let n = file.read_at(offset.into(), &mut out).map_err(failed)?;
+        out.truncate(n);
+        Ok(Some(out.into()))
+    }
+
     /// Returns whether the next start would miss a block that the index has. Only a pack without a
     /// footer depends on the headers of its records.
-    pub(super) fn has_corrupt_header(&self, key: &BlockKey, block: &CidHash, data: &[u8]) -> bool {
-        let location = self.index.read().locations.get(key).copied();
-        let last = self.last_number.load(Ordering::Relaxed);
-        let found = location
-            .filter(|location| location.pack == last)
-            .and_then(|location| {
+    pub(super) fn has_corrupt_header(&self, at: Location, block: &CidHash, data: &[u8]) -> bool {
+        let found = self
+            .pack(at.pack)
+            .filter(|pack| pack.sealed_len == 0)
+            .and_then(|_| {
                 let expected = record_header(block, data)?;
-                let at = u64::from(location.offset).checked_sub(expected.len() as u64)?;
-                let file = self.disk.open(&self.path(last), OpenMode::Read).ok()?;
-                let mut header = vec![0; expected.len()];
-                file.read_at(at, &mut header).ok()?;
-                Some(header != expected)
+                let len = expected.len() as u32;
+                Some(
+                    self.read_at(at.pack, at.offset.checked_sub(len)?, len)
+                        .ok()??
+                        != expected,
+                )
             });
         found.unwrap_or(false)
     }
@@ -287,22 +292,17 @@ impl Packs {
     /// Writes a block again whose record has a corrupt header.
     pub(super) fn rewrite(&self, key: BlockKey, block: Block) -> Result<(), StoreError> {
         let (multihash, data) = (*block.cid.0.hash(), block.data);
-        if !self.has_corrupt_header(&key, &multihash, &data) {
+        let Some(old) = self
+            .find(&key)?
+            .filter(|at| self.has_corrupt_header(*at, &multihash, &data))
+        else {
             return Ok(());
-        }
+        };
         self.damage.report_corrupt(block.cid);
-        self.append(&[Record {
-            key,
-            multihash,
-            data,
-        }])?;
+        self.append(vec![Record::new(key, multihash, data)])?;
+        self.remove(old.pack, &old.block(key, block.cid));
         self.damage.report_replaced(block.cid);
         Ok(())
-    }
-
-    /// Returns the numbers of all packs.
-    pub(super) fn numbers(&self) -> Vec<u32> {
-        self.index.read().packs.keys().copied().collect()
     }
 }
 
@@ -311,12 +311,19 @@ struct Record {
     key: BlockKey,
     multihash: CidHash,
     data: Bytes,
+    /// See [`has_links`].
+    has_links: Option<bool>,
 }
 
-/// Returns the key of a block that is small enough for a pack.
-pub(super) fn pack_key(block: &Block) -> Option<BlockKey> {
-    let is_small = block.data.len() <= PACKED_BLOCK_BYTES_MAX;
-    is_small.then(|| cid_key(&block.cid)).flatten()
+impl Record {
+    fn new(key: BlockKey, multihash: CidHash, data: Bytes) -> Self {
+        Self {
+            key,
+            multihash,
+            has_links: has_links(&data),
+            data,
+        }
+    }
 }
 
 /// Splits a list of blocks into batches that are written with one sync.
@@ -337,56 +344,56 @@ fn batches<T>(blocks: &[T], size: impl Fn(&T) -> usize) -> Vec<&[T]> {
 
 impl Packs {
     /// Stores blocks. They are durable when the method returns.
-    ///
-    /// Calls `grown` with the size of new blocks, even if a later batch fails.
-    pub(super) fn write(
-        &self,
-        blocks: &[(BlockKey, Block)],
-        grown: &dyn Fn(u64),
-    ) -> Result<(), StoreError> {
-        let packs = blocks.iter().filter_map(|(key, _)| self.pack_of(key));
-        for number in packs.collect::<BTreeSet<u32>>() {
-            self.check_file(number)?;
-        }
-        let mut records = Vec::with_capacity(blocks.len());
+    /// Returns the size of the new ones.
+    pub(super) fn write(&self, blocks: &[(BlockKey, Block)]) -> Result<u64, StoreError> {
+        let (mut records, mut checked) = (Vec::with_capacity(blocks.len()), BTreeSet::new());
         for (key, Block { cid, data }) in blocks {
-            if self.len(key) != Some(data.len() as u64) {
-                records.push(Record {
-                    key: *key,
-                    multihash: *cid.0.hash(),
-                    data: data.clone(),
-                });
+            let mut found = self.find(key)?;
+            while let Some(at) = found
+                && checked.insert(at.pack)
+                && !self.check_file(at.pack)?
+            {
+                found = self.find(key)?;
+            }
+            if found.is_none_or(|at| at.len as usize != data.len()) {
+                records.push(Record::new(*key, *cid.0.hash(), data.clone()));
             }
         }
-        for batch in batches(&records, |r| r.data.len()) {
-            self.append(batch)?;
-            grown(batch.iter().map(|r| r.data.len() as u64).sum());
+        let bytes = records.iter().map(|record| record.data.len() as u64).sum();
+        self.append(records).map(|()| bytes)
+    }
+
+    /// Writes and syncs records. If writing to an existing pack fails, tries a new pack.
+    fn append(&self, records: Vec<Record>) -> Result<(), StoreError> {
+        let (inner, others): (Vec<_>, Vec<_>) = records
+            .into_iter()
+            .partition(|record| record.has_links == Some(true));
+        for (slot, records) in self.open.lock().iter_mut().zip([others, inner]) {
+            for batch in batches(&records, |record| record.data.len()) {
+                let had_open_pack = slot.is_some();
+                match self.append_to_open(slot, batch) {
+                    Err(error) if had_open_pack => {
+                        let hint = "check the disk";
+                        tracing::error!(%error, hint, "failed to write or sync pack, starting a new one");
+                        self.append_to_open(slot, batch)?;
+                    }
+                    result => result?,
+                }
+            }
         }
         Ok(())
     }
 
-    /// Writes and syncs a batch. If writing to an existing pack fails, tries a new pack.
-    fn append(&self, records: &[Record]) -> Result<(), StoreError> {
-        let had_open_pack = self.open.lock().is_some();
-        match self.append_to_open(records) {
-            Err(error) if had_open_pack => {
-                let hint = "check the disk";
-                tracing::error!(%error, hint, "failed to write or sync pack, starting a new one");
-                self.append_to_open(records)
-            }
-            result => result,
-        }
-    }
-
-    fn append_to_open(&self, records: &[Record]) -> Result<(), StoreError> {
-        let mut slot = self.open.lock();
+    fn append_to_open(
+        &self,
+        slot: &mut Option<OpenPack>,
+        records: &[Record],
+    ) -> Result<(), StoreError> {
         let mut open = match slot.take() {
             Some(open) => open,
             None => self.create_pack()?,
         };
-        let index = self.index.read();
-        let start = index.packs.get(&open.number).map_or(0, |pack| pack.end);
-        drop(index);
+        let start = self.pack(open.number).map_or(0, |pack| pack.end);
         let end = match self.write_records(&mut open, start, records) {
             Ok(end) => end,
             Err(error) => {
@@ -395,19 +402,12 @@ impl Packs {
             }
         };
         self.manifest.set(Part::pack(open.number), end.into());
-        if u64::from(end) < PACK_BYTES && open.entries.len() < PACK_RECORDS_MAX {
+        if u64::from(end) < PACK_BYTES && open.entries.len() < self.limits.pack_records {
             *slot = Some(open);
             return Ok(());
         }
-        let found = PackContents {
-            entries: open.entries,
-            ..PackContents::default()
-        };
         self.manifest.sync();
-        // The blocks are durable. Without the footer, the next start reads all records.
-        if let Err(error) = self.seal(open.number, &*open.file, &found) {
-            tracing::warn!(%error, "failed to write footer of pack");
-        }
+        self.seal_open(open);
         Ok(())
     }
 
@@ -425,10 +425,7 @@ impl Packs {
         self.last_number.store(number, Ordering::Relaxed);
         // A lost pack may have had this number.
         self.manifest.compare(Part::pack(number), 0);
-        self.index
-            .write()
-            .packs
-            .insert(number, PackStats::default());
+        self.index.write().set_pack(number, &[], 0, 0);
         Ok(OpenPack {
             number,
             file,
@@ -446,11 +443,7 @@ impl Packs {
         let path = self.path(open.number);
         let written = append_records(&*open.file, start, records);
         let (end, entries) = written.map_err(|e| StoreError::io(&path, &e))?;
-        let mut index = self.index.write();
-        for (record, entry) in records.iter().zip(&entries) {
-            index.insert(open.number, record.key, entry);
-        }
-        index.packs.entry(open.number).or_default().end = end;
+        self.index.write().append(open.number, &entries, end);
         open.entries.extend(entries);
         Ok(end)
     }
@@ -459,17 +452,13 @@ impl Packs {
     fn abandon_pack(&self, open: &OpenPack, end: u32) {
         // If this fails, too, the next start only indexes valid records.
         let _ = open.file.set_len(u64::from(end));
-        self.remove_if_empty(open.number);
+        if open.entries.is_empty() {
+            self.remove_pack(open.number);
+        }
     }
 
-    /// Removes a pack without blocks.
-    fn remove_if_empty(&self, number: u32) {
-        let index = self.index.read();
-        if index.packs.get(&number).is_none_or(|pack| pack.blocks > 0) {
-            return;
-        }
-        // Readers must not wait for the disk, and do not need the pack any more.
-        drop(index);
+    /// Removes a pack whose blocks are removed or have moved.
+    fn remove_pack(&self, number: u32) {
         self.manifest.set(Part::pack(number), 0);
         self.manifest.sync();
         let path = self.path(number);
@@ -478,7 +467,7 @@ impl Packs {
                 tracing::warn!(%error, path = %path.display(), "failed to remove empty pack");
             }
             Ok(()) | Err(_) => {
-                self.index.write().packs.remove(&number);
+                self.index.write().drop_pack(number);
             }
         }
     }
@@ -496,12 +485,17 @@ fn append_records(
     let (mut at, mut buffer) = (u64::from(start), Vec::new());
     let mut entries = Vec::with_capacity(records.len());
     for Record {
-        multihash, data, ..
+        key,
+        multihash,
+        data,
+        has_links,
     } in records
     {
         buffer.extend(record_header(multihash, data).ok_or_else(too_large)?);
         entries.push(PackEntry {
+            key: *key,
             multihash: *multihash,
+            is_leaf: *has_links == Some(false),
             offset: offset(at + buffer.len() as u64)?,
             len: offset(data.len() as u64)?,
         });

@@ -1,6 +1,6 @@
 //! Tests of packs on the real disk.
 
-use std::{cell::Cell, fs, path::Path, sync::atomic::Ordering};
+use std::{fs, path::Path, sync::atomic::Ordering};
 
 use ipfs_cluster_protocol::{
     content::{RAW, hash::build_cid},
@@ -12,7 +12,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::embedded::store::files::StoredBlock;
+use crate::embedded::gc_guard::cid_key;
 
 type KeyedBlock = (BlockKey, Block);
 
@@ -31,10 +31,17 @@ fn blocks(n: u8, len: usize) -> Vec<KeyedBlock> {
 fn load_on(disk: Arc<dyn Disk>, dir: &Path) -> Packs {
     let damage = Arc::<Damage>::default();
     let manifest = Manifest::new(disk.clone(), dir.join("manifest"), damage.clone());
-    let packs = Packs::new(disk, dir.to_path_buf(), damage, manifest.into());
+    let packs = Packs::new(
+        disk,
+        dir.to_path_buf(),
+        dir.join("index"),
+        damage,
+        manifest.into(),
+    );
     for number in packs.list().unwrap() {
         packs.index_pack(number).unwrap();
     }
+    packs.loaded.send_replace(true);
     packs
 }
 
@@ -45,6 +52,7 @@ fn load(dir: &Path) -> Packs {
 fn files(dir: &TempDir) -> Vec<PathBuf> {
     let list = fs::read_dir(dir.path()).unwrap();
     let mut files: Vec<_> = list.map(|f| f.unwrap().path()).collect();
+    files.retain(|file| file.is_file());
     files.sort();
     files
 }
@@ -58,22 +66,18 @@ fn bytes(dir: &TempDir) -> u64 {
 fn has(packs: &Packs, blocks: &[KeyedBlock]) {
     for (key, Block { cid, data }) in blocks {
         assert_eq!(packs.read(key).unwrap().as_ref(), Some(data), "{cid}");
-        assert_eq!(packs.len(key), Some(data.len() as u64));
     }
 }
 
 /// Writes blocks and returns the size of the new ones.
 fn write(packs: &Packs, blocks: &[KeyedBlock]) -> Result<u64, StoreError> {
-    let grown = Cell::new(0);
-    packs.write(blocks, &|bytes| grown.set(grown.get() + bytes))?;
-    Ok(grown.get())
+    packs.write(blocks)
 }
 
 fn forget(packs: &Packs, blocks: &[KeyedBlock]) {
-    for (key, Block { cid, data }) in blocks {
-        let len = data.len() as u64;
-        let (key, cid) = (*key, *cid);
-        assert!(packs.remove_from_index(&StoredBlock { key, cid, len }));
+    for (key, Block { cid, .. }) in blocks {
+        let at = packs.find(key).unwrap().unwrap();
+        assert!(packs.remove(at.pack, &at.block(*key, *cid)));
     }
 }
 
@@ -126,7 +130,7 @@ fn removals_persist_while_pack_footer_is_intact() {
     let (dir, all) = (tempfile::tempdir().unwrap(), more_than_a_pack());
     let packs = filled(&dir, &all);
     forget(&packs, &all[..10]);
-    packs.compact_if_needed(1, true).unwrap();
+    packs.compact_if_needed(1).unwrap();
     assert_eq!(
         files(&dir).len(),
         2,
@@ -154,7 +158,7 @@ fn pack_is_compacted_after_quarter_is_removed() {
     let (gone, rest) = all.split_at(70);
     let before = bytes(&dir);
     forget(&packs, gone);
-    packs.compact_if_needed(1, true).unwrap();
+    packs.compact_if_needed(1).unwrap();
     assert!(!files(&dir).contains(&packs.path(1)));
     assert!(bytes(&dir) < before - 69 * LEN as u64);
     has(&packs, rest);
@@ -164,7 +168,7 @@ fn pack_is_compacted_after_quarter_is_removed() {
     // The last pack is removed with its last block.
     forget(&packs, rest);
     for number in packs.numbers() {
-        packs.compact_if_needed(number, true).unwrap();
+        packs.compact_if_needed(number).unwrap();
     }
     assert!(files(&dir).is_empty());
     write(&packs, gone).unwrap();
@@ -184,7 +188,7 @@ fn truncated_pack_keeps_blocks_before_cut() {
         let packs = load(dir.path());
         has(&packs, &all[..cut / record]);
         let more = &all[cut / record..];
-        assert!(more.iter().all(|b| packs.len(&b.0).is_none()));
+        assert!(more.iter().all(|b| packs.lacks(&b.0)));
         write(&packs, &all).unwrap();
         has(&packs, &all);
         has(&load(dir.path()), &all);
@@ -243,7 +247,7 @@ fn disk_failure_loses_no_acknowledged_block() {
     broken.store(false, Ordering::SeqCst);
     write(&packs, &all[6..]).unwrap();
     has(&packs, &all[..3]);
-    assert_eq!(packs.len(&all[3].0), None);
+    assert_eq!(packs.find(&all[3].0), Ok(None));
     write(&packs, &all).unwrap();
     has(&load(dir.path()), &all);
 }
@@ -257,7 +261,7 @@ fn failed_compaction_succeeds_after_disk_recovers() {
     write(&packs, &all).unwrap();
     forget(&packs, &all[..5]);
     broken.store(true, Ordering::SeqCst);
-    packs.compact_if_needed(1, true).unwrap_err();
+    packs.compact_if_needed(1).unwrap_err();
     packs.compact_all().unwrap_err();
     has(&packs, &all[5..]);
     broken.store(false, Ordering::SeqCst);
@@ -320,4 +324,90 @@ fn damaged_pack_keeps_blocks_before_damage() {
             fs::remove_file(file).unwrap();
         }
     }
+}
+
+fn numbered(numbers: std::ops::Range<u32>) -> Vec<KeyedBlock> {
+    numbers.map(|n| block(n.to_be_bytes().into())).collect()
+}
+
+#[test]
+fn merges_keep_blocks_and_drop_ended_entries() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), numbered(0..90_000));
+    let packs = load(dir.path());
+    let save = || {
+        packs.save_checkpoint(&mut packs.files.lock()).unwrap();
+        while packs.upkeep() {}
+        Vec::from_iter(
+            packs
+                .index
+                .read()
+                .segments
+                .iter()
+                .map(|segment| segment.len),
+        )
+    };
+    for part in all.chunks(10_000) {
+        write(&packs, part).unwrap();
+        assert!(save().len() <= 4);
+    }
+    assert_eq!(save(), [90_000]);
+    has(&packs, &all);
+    forget(&packs, &all[..60_000]);
+    packs.compact_all().unwrap();
+    assert_eq!(save(), [30_000]);
+    assert_eq!(fs::read_dir(&packs.index_dir).unwrap().count(), 2);
+    let packs = load(dir.path());
+    assert!(packs.index.read().recent.len() < PACK_RECORDS_MAX);
+    has(&packs, &all[60_000..]);
+    assert!(
+        all[..60_000]
+            .iter()
+            .all(|(key, _)| packs.find(key) == Ok(None))
+    );
+}
+
+#[test]
+fn block_removed_after_checkpoint_is_stored_again() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), numbered(0..9000));
+    let packs = load(dir.path());
+    write(&packs, &all).unwrap();
+    packs.close().unwrap();
+    forget(&packs, &all[..3]);
+    packs.compact_if_needed(1).unwrap();
+    let packs = load(dir.path());
+    assert_eq!(packs.changed(), Ok(vec![1]));
+    assert_eq!(write(&packs, &all), Ok(12));
+    assert!(packs.damage.is_resolved());
+    fs::remove_dir_all(&packs.index_dir).unwrap();
+    has(&load(dir.path()), &all);
+}
+
+#[test]
+fn hashing_finds_leaves_of_earlier_format_and_bad_blocks() {
+    use ipfs_cluster_protocol::time::Timestamp;
+    let (dir, leaf) = (
+        tempfile::tempdir().unwrap(),
+        [block(b"\x0a\x04leaf".to_vec())],
+    );
+    let packs = load(dir.path());
+    write(&packs, &leaf).unwrap();
+    let mut open = packs.take_open(1).unwrap();
+    open.entries[0].is_leaf = false;
+    packs.seal_open(open);
+    let packs = load(dir.path());
+    let found = || {
+        packs
+            .find(&leaf[0].0)
+            .unwrap()
+            .map(|at| (at.is_leaf, at.hashed_at))
+    };
+    assert_eq!(found(), Some((false, None)));
+    packs.end_hashing(
+        packs.hash(packs.begin_hashing(1).unwrap()).unwrap(),
+        Timestamp(7),
+    );
+    assert_eq!(found(), Some((true, Some(Timestamp(7)))));
+    ipfs_cluster_tests::corrupt::flip_stored_bit(dir.path(), b"leaf");
+    assert!(packs.hash(packs.begin_hashing(1).unwrap()).is_none());
+    assert_eq!(found(), Some((true, None)));
 }
