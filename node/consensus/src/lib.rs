@@ -67,6 +67,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{
     env::Env,
     member_watch::{ClusterIdentity, MemberPublisher, MemberWatch},
+    scratch::Scratch,
     spans,
     stage::StageTotals,
     worker::wait_for_value,
@@ -204,6 +205,16 @@ impl Consensus {
     #[must_use]
     pub fn data_dir(&self) -> &DataDir {
         &self.0.data_dir
+    }
+
+    /// Returns the place for temporary files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scratch(&self) -> Scratch {
+        Scratch {
+            env: self.0.env.clone(),
+            dir: self.0.data_dir.path().to_owned(),
+        }
     }
 
     /// Returns the time spent on writing and on syncing the log.

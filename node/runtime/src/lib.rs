@@ -16,6 +16,8 @@ pub mod member_watch;
 pub mod metrics;
 pub mod net;
 pub mod saved_file;
+#[doc(hidden)]
+pub mod scratch;
 pub mod spans;
 pub mod stage;
 pub mod turns;

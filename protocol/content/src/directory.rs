@@ -5,6 +5,9 @@
 //! the other. Files are imported beforehand. The tree keeps only their paths and roots. It does not
 //! store the directories above a file, because a short path can name hundreds of them.
 
+#[doc(hidden)]
+pub mod runs;
+
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, btree_map},
@@ -17,7 +20,7 @@ use ipfs_cluster_core::limits::PATH_DEPTH_MAX;
 use super::{
     Block, DagRoot,
     dag_pb::{DagPbLink, DagPbNode},
-    hamt,
+    hamt::{self, TrieWriter},
     options::{CidOptions, ImportOptions, OptionsError},
     push_node,
     unixfs::{Attributes, UnixFs, UnixFsType},
@@ -52,6 +55,29 @@ impl DirectoryBuilder {
         self.entries.insert(name, root);
     }
 
+    /// Returns the entries in a trie, if they are too many for one block.
+    fn to_trie(
+        &self,
+        options: &ImportOptions,
+        out: &mut Vec<Block>,
+    ) -> Result<Option<TrieWriter>, OptionsError> {
+        let limits = &options.directories;
+        if limits.links_max.is_none_or(|max| self.entries.len() <= max)
+            && self.estimate <= limits.sharding_threshold
+        {
+            return Ok(None);
+        }
+        let (mut entries, mut trie) = (
+            Vec::from_iter(&self.entries),
+            TrieWriter::new(limits.fanout),
+        );
+        entries.sort_by_cached_key(|(name, _)| hamt::position(name));
+        for (name, root) in entries {
+            trie.push(name.clone(), *root, &options.cid_options, out)?;
+        }
+        Ok(Some(trie))
+    }
+
     /// Builds the blocks of the directory. The root is the last block. A large directory becomes a
     /// trie of blocks.
     ///
@@ -61,16 +87,10 @@ impl DirectoryBuilder {
         options: &ImportOptions,
         out: &mut Vec<Block>,
     ) -> Result<DagRoot, OptionsError> {
-        let directory_options = &options.directories;
-        let too_many = directory_options
-            .links_max
-            .is_some_and(|m| self.entries.len() > m);
-        let entries = self.entries.iter();
-        if too_many || self.estimate > directory_options.sharding_threshold {
-            let entries = entries.map(|(name, root)| (name.as_slice(), *root));
-            let hamt_options = (&options.cid_options, directory_options.fanout);
-            return hamt::build(entries, hamt_options, self.attributes, out);
+        if let Some(trie) = self.to_trie(options, out)? {
+            return Ok(trie.finish(self.attributes, &options.cid_options, out));
         }
+        let entries = self.entries.iter();
         let links = entries.map(|(name, root)| DagPbLink {
             cid: root.cid,
             name: name.clone(),
@@ -174,6 +194,15 @@ enum TreeEntry {
     File(DagRoot),
 }
 
+impl TreeEntry {
+    /// Returns whether the entry is a directory that has no entries and is not outermost.
+    fn is_empty_directory(&self, path: &TreePath, next: Option<&TreePath>, wraps: bool) -> bool {
+        matches!(self, Self::Directory(_))
+            && (wraps || path.0.contains(&b'/'))
+            && next.is_none_or(|next| next.below(&path.0).is_none())
+    }
+}
+
 /// Files, symbolic links and directories by path.
 #[derive(Debug, Default)]
 pub struct DirectoryTree {
@@ -236,12 +265,7 @@ impl DirectoryTree {
         let wraps = self.wrap.is_some();
         let mut entries = std::mem::take(&mut self.entries).into_iter().peekable();
         while let Some((path, entry)) = entries.next() {
-            let is_outermost = !wraps && components(&path.0).count() == 1;
-            let has_entries = |next: &(TreePath, _)| next.0.below(&path.0).is_some();
-            let is_kept = is_outermost
-                || matches!(entry, TreeEntry::File(_))
-                || entries.peek().is_some_and(has_entries);
-            if is_kept {
+            if !entry.is_empty_directory(&path, entries.peek().map(|next| &next.0), wraps) {
                 self.entries.insert(path, entry);
             }
         }
@@ -269,9 +293,7 @@ impl DirectoryTree {
     pub fn into_writer(self) -> DirectoryWriter {
         DirectoryWriter {
             entries: self.entries.into_iter().peekable(),
-            wraps: self.wrap.is_some(),
-            path: Vec::new(),
-            open: vec![(0, DirectoryBuilder::new(self.wrap.unwrap_or_default()))],
+            parents: Parents::new(self.wrap, false),
         }
     }
 
@@ -293,12 +315,7 @@ impl DirectoryTree {
 #[derive(Debug)]
 pub struct DirectoryWriter {
     entries: Peekable<btree_map::IntoIter<TreePath, TreeEntry>>,
-    wraps: bool,
-    /// Path of the innermost open directory.
-    path: Vec<u8>,
-    /// Directories on the path, starting with the outermost one, with the lengths of their parents'
-    /// paths.
-    open: Vec<(usize, DirectoryBuilder)>,
+    parents: Parents,
 }
 
 impl DirectoryWriter {
@@ -308,36 +325,102 @@ impl DirectoryWriter {
         options: &ImportOptions,
         out: &mut Vec<Block>,
     ) -> Result<Option<ImportedDirectory>, OptionsError> {
-        while let Some((next, entry)) = self.entries.peek()
-            && let Some(rest) = next.below(&self.path)
+        while let Some(next) = self.entries.peek()
+            && self.parents.add(next, options, out)?
         {
+            self.entries.next();
+        }
+        self.parents.close_directory(options, out)
+    }
+}
+
+/// Directories on the path to the latest entry.
+#[derive(Debug)]
+struct Parents {
+    wraps: bool,
+    /// Whether the entries of a directory come in the order of its trie, so that they need not stay in memory.
+    streams: bool,
+    /// Path of the innermost directory.
+    path: Vec<u8>,
+    open: Vec<OpenDirectory>,
+}
+
+#[derive(Debug, Default)]
+struct OpenDirectory {
+    /// Length of the path of the parent.
+    parent_len: usize,
+    builder: DirectoryBuilder,
+    trie: Option<TrieWriter>,
+}
+
+impl Parents {
+    fn new(wrap: Option<Attributes>, streams: bool) -> Self {
+        let builder = DirectoryBuilder::new(wrap.unwrap_or_default());
+        Self {
+            wraps: wrap.is_some(),
+            streams,
+            path: Vec::new(),
+            open: vec![OpenDirectory {
+                builder,
+                ..OpenDirectory::default()
+            }],
+        }
+    }
+
+    /// Adds an entry. Returns false if the innermost directory ends before.
+    fn add(
+        &mut self,
+        (path, entry): &(TreePath, TreeEntry),
+        options: &ImportOptions,
+        out: &mut Vec<Block>,
+    ) -> Result<bool, OptionsError> {
+        while let Some(rest) = path.below(&self.path) {
             let name = components(rest).next().unwrap_or_default();
-            match (name.len() == rest.len(), entry) {
-                (true, TreeEntry::File(root)) => {
-                    let (name, root) = (rest.to_vec(), *root);
-                    if let Some((_, directory)) = self.open.last_mut() {
-                        directory.insert(name, root);
-                    }
-                    self.entries.next();
+            match (entry, self.open.last_mut()) {
+                (TreeEntry::File(root), _) if name.len() == rest.len() => {
+                    self.link(name, *root, options, out)?;
+                    return Ok(true);
                 }
-                (true, TreeEntry::Directory(attributes)) if rest.is_empty() => {
-                    // A directory is ordered before its entries.
-                    if let Some((_, directory)) = self.open.last_mut() {
-                        directory.attributes = *attributes;
-                    }
-                    self.entries.next();
+                // A directory is ordered before its entries.
+                (TreeEntry::Directory(attributes), Some(open)) if rest.is_empty() => {
+                    open.builder.attributes = *attributes;
+                    return Ok(true);
                 }
-                _ => {
-                    self.open
-                        .push((self.path.len(), DirectoryBuilder::default()));
-                    if !self.path.is_empty() {
-                        self.path.push(b'/');
-                    }
-                    self.path.extend_from_slice(name);
+                _ => {}
+            }
+            self.open.push(OpenDirectory {
+                parent_len: self.path.len(),
+                ..OpenDirectory::default()
+            });
+            if !self.path.is_empty() {
+                self.path.push(b'/');
+            }
+            self.path.extend_from_slice(name);
+        }
+        Ok(false)
+    }
+
+    fn link(
+        &mut self,
+        name: &[u8],
+        root: DagRoot,
+        options: &ImportOptions,
+        out: &mut Vec<Block>,
+    ) -> Result<(), OptionsError> {
+        let is_built = self.wraps || self.open.len() > 1;
+        match self.open.last_mut().filter(|_| is_built) {
+            Some(OpenDirectory {
+                trie: Some(trie), ..
+            }) => trie.push(name.into(), root, &options.cid_options, out)?,
+            Some(OpenDirectory { builder, trie, .. }) => {
+                builder.insert(name.into(), root);
+                if self.streams {
+                    *trie = builder.to_trie(options, out)?;
                 }
             }
+            None => {}
         }
-        self.close_directory(options, out)
+        Ok(())
     }
 
     fn close_directory(
@@ -345,19 +428,25 @@ impl DirectoryWriter {
         options: &ImportOptions,
         out: &mut Vec<Block>,
     ) -> Result<Option<ImportedDirectory>, OptionsError> {
-        let Some((parent_len, directory)) = self.open.pop() else {
+        let Some(OpenDirectory {
+            parent_len,
+            builder,
+            trie,
+        }) = self.open.pop()
+        else {
             return Ok(None);
         };
         if self.open.is_empty() && !self.wraps {
             return Ok(None);
         }
-        let root = directory.build(options, out)?;
+        let root = match trie {
+            Some(trie) => trie.finish(builder.attributes, &options.cid_options, out),
+            None => builder.build(options, out)?,
+        };
         let path = self.path.clone();
         self.path.truncate(parent_len);
-        if let Some((_, parent)) = self.open.last_mut() {
-            let name = &path[parent_len..];
-            parent.insert(name.strip_prefix(b"/").unwrap_or(name).into(), root);
-        }
+        let name = &path[parent_len..];
+        self.link(name.strip_prefix(b"/").unwrap_or(name), root, options, out)?;
         let path = String::from_utf8_lossy(&path).into_owned();
         Ok(Some(ImportedDirectory { path, root }))
     }

@@ -8,7 +8,7 @@
 //! entry. A bitmap marks the places in use. The format is that of the UnixFS specification and of
 //! Kubo's `boxo`.
 //!
-//! [`build`] creates the blocks of a directory. [`HamtNode`] reads a node.
+//! [`TrieWriter`] creates the blocks of a directory. [`HamtNode`] reads a node.
 //!
 //! **Invariant:** a directory that is listed has no more entries than links in its blocks.
 //! Otherwise a few nodes that link to each other many times would be a directory of any size. Hence
@@ -95,76 +95,118 @@ fn prefix_len(fanout: usize) -> usize {
     (highest.ilog2() / 4 + 1) as usize
 }
 
-/// Directory entry and the unused part of its hash.
-struct Entry<'a> {
-    name: &'a [u8],
-    root: DagRoot,
-    hash: NameHash,
+/// Returns the position of a name in a trie.
+pub(super) fn position(name: &[u8]) -> u64 {
+    NameHash::new(name).hash
 }
 
-/// Builds the blocks of a directory. The root is the last block.
-pub(super) fn build<'a>(
-    entries: impl Iterator<Item = (&'a [u8], DagRoot)>,
-    (cid_options, fanout): (&CidOptions, usize),
-    attributes: Attributes,
-    out: &mut Vec<Block>,
-) -> Result<DagRoot, OptionsError> {
-    let entries = entries.map(|(name, root)| Entry {
-        name,
-        root,
-        hash: NameHash::new(name),
-    });
-    build_node(entries.collect(), (cid_options, fanout), attributes, out)
+/// Builds a directory from entries in the order of their [`position`]. Keeps one node of each level.
+#[derive(Debug)]
+pub(super) struct TrieWriter {
+    fanout: usize,
+    /// Links of the open nodes with their places, beginning at the root.
+    levels: Vec<Vec<(usize, DagPbLink)>>,
+    /// Latest entry. Its level depends on the next one.
+    last: Option<(u64, Vec<u8>, DagRoot)>,
 }
 
-/// Builds a node and the nodes below it. The recursion ends after at most 22 levels.
-fn build_node(
-    entries: Vec<Entry<'_>>,
-    (cid_options, fanout): (&CidOptions, usize),
-    attributes: Attributes,
-    out: &mut Vec<Block>,
-) -> Result<DagRoot, OptionsError> {
-    let mut places: Vec<Vec<Entry<'_>>> = Vec::new();
-    places.resize_with(fanout, Vec::new);
-    for mut entry in entries {
-        let place = entry.hash.next(fanout).ok_or(OptionsError::TooDeep)?;
-        places[place].push(entry);
-    }
-    let mut bitmap = vec![0u8; fanout / 8];
-    let mut links = Vec::new();
-    let width = prefix_len(fanout);
-    for (place, mut entries) in places.into_iter().enumerate() {
-        if entries.is_empty() {
-            continue;
+impl TrieWriter {
+    pub(super) fn new(fanout: usize) -> Self {
+        Self {
+            fanout,
+            levels: vec![Vec::new()],
+            last: None,
         }
-        // The bitmap is a big-endian number whose lowest bit is the first place.
-        let byte = bitmap.len() - 1 - place / 8;
-        bitmap[byte] |= 1 << (place % 8);
-        let mut name = format!("{place:0width$X}").into_bytes();
-        let root = match entries.as_mut_slice() {
-            [only] => {
-                name.extend_from_slice(only.name);
-                only.root
-            }
-            _ => build_node(entries, (cid_options, fanout), Attributes::default(), out)?,
-        };
-        links.push(DagPbLink {
-            cid: root.cid,
-            name,
-            dag_size: root.dag_size,
-        });
     }
-    let mut fs = UnixFs::new(UnixFsType::HamtShard);
-    let zeros = bitmap.iter().take_while(|b| **b == 0).count();
-    fs.data = Some(bitmap.split_off(zeros));
-    fs.hash_type = Some(MURMUR3);
-    fs.fanout = Some(fanout as u64);
-    fs.attributes = attributes;
-    let node = DagPbNode {
-        links,
-        data: Some(fs.encode()),
-    };
-    Ok(push_node(cid_options, &node, 0, out))
+
+    pub(super) fn push(
+        &mut self,
+        name: Vec<u8>,
+        root: DagRoot,
+        options: &CidOptions,
+        out: &mut Vec<Block>,
+    ) -> Result<(), OptionsError> {
+        let (hash, bits) = (position(&name), self.fanout.ilog2());
+        let shared = self
+            .last
+            .as_ref()
+            .map_or(0, |(last, ..)| (last ^ hash).leading_zeros() / bits);
+        if shared >= u64::BITS / bits {
+            return Err(OptionsError::TooDeep);
+        }
+        self.place_last(shared as usize, options, out);
+        self.last = Some((hash, name, root));
+        Ok(())
+    }
+
+    /// Links the latest entry, and closes the nodes below the level at which the next one differs.
+    fn place_last(&mut self, shared: usize, options: &CidOptions, out: &mut Vec<Block>) {
+        let Some((hash, mut name, mut root)) = self.last.take() else {
+            return;
+        };
+        self.levels
+            .resize_with(self.levels.len().max(shared + 1), Vec::new);
+        let (bits, width) = (self.fanout.ilog2() as usize, prefix_len(self.fanout));
+        for level in (shared..self.levels.len()).rev() {
+            let place = (hash >> (64 - bits * (level + 1))) as usize & (self.fanout - 1);
+            let name = [
+                format!("{place:0width$X}").into_bytes(),
+                std::mem::take(&mut name),
+            ]
+            .concat();
+            self.levels[level].push((
+                place,
+                DagPbLink {
+                    cid: root.cid,
+                    name,
+                    dag_size: root.dag_size,
+                },
+            ));
+            if level > shared {
+                root = self.close_node(Attributes::default(), options, out);
+            }
+        }
+    }
+
+    fn close_node(
+        &mut self,
+        attributes: Attributes,
+        options: &CidOptions,
+        out: &mut Vec<Block>,
+    ) -> DagRoot {
+        let (places, links): (Vec<_>, _) = self.levels.pop().into_iter().flatten().unzip();
+        // The bitmap is a big-endian number whose lowest bit is the first place.
+        let mut bitmap = vec![0u8; places.last().map_or(0, |last| last / 8 + 1)];
+        for place in places {
+            bitmap[place / 8] |= 1 << (place % 8);
+        }
+        bitmap.reverse();
+        let mut fs = UnixFs::new(UnixFsType::HamtShard);
+        fs.data = Some(bitmap);
+        fs.hash_type = Some(MURMUR3);
+        fs.fanout = Some(self.fanout as u64);
+        fs.attributes = attributes;
+        push_node(
+            options,
+            &DagPbNode {
+                links,
+                data: Some(fs.encode()),
+            },
+            0,
+            out,
+        )
+    }
+
+    /// The root is the last block.
+    pub(super) fn finish(
+        mut self,
+        attributes: Attributes,
+        options: &CidOptions,
+        out: &mut Vec<Block>,
+    ) -> DagRoot {
+        self.place_last(0, options, out);
+        self.close_node(attributes, options, out)
+    }
 }
 
 /// Entries of a node, and the nodes below it with their prefixes.

@@ -50,7 +50,7 @@ use ipfs_cluster_protocol::{
     tenant::Refusal,
     units::format_count,
 };
-use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net};
+use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net, scratch::Scratch};
 use tokio::sync::watch;
 
 #[doc(hidden)]
@@ -191,6 +191,13 @@ impl Cluster {
     #[must_use]
     pub fn ipfs(&self) -> &SharedIpfs {
         &self.0.ipfs
+    }
+
+    /// Returns the place for temporary files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scratch(&self) -> Scratch {
+        self.0.consensus.scratch()
     }
 
     /// Returns the status tables of all members.

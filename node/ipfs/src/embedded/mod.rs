@@ -58,6 +58,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::{
     env::{Disk, Env},
     net::{InvalidKey, KeyPair, NetError},
+    scratch::Scratch,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -186,6 +187,7 @@ pub struct Embedded {
     /// Pins that garbage collection must also respect.
     wanted: Option<Arc<dyn WantedPins>>,
     pin_checks: PinChecks,
+    scratch: Scratch,
     announcer: Announcer,
     routing: Routing,
     search_ahead: SearchAhead,
@@ -313,6 +315,10 @@ fn start_boxed<'a>(
             pins,
             wanted,
             pin_checks: PinChecks::default(),
+            scratch: Scratch {
+                env: env.clone(),
+                dir: config.directory,
+            },
             announcer,
             routing,
             search_ahead,
@@ -407,6 +413,13 @@ impl Embedded {
     /// Returns the peer ID in the IPFS network.
     pub fn peer_id(&self) -> &PeerId {
         self.swarm.peer()
+    }
+
+    /// Returns the place for temporary files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scratch(&self) -> Scratch {
+        self.scratch.clone()
     }
 
     /// Returns the multiaddrs of the node, with `/p2p/`. The public ones come last, because members

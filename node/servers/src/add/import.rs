@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     content::{
         Block, DagRoot,
         car::CarError,
-        directory::{DirectoryTree, TreeError, symlink},
+        directory::{TreeError, symlink},
         file::FileBuilder,
         hash::VerifyError,
         options::{ImportOptions, OptionsError},
@@ -17,18 +17,19 @@ use ipfs_cluster_protocol::{
     },
     limits::BLOCK_BYTES_MAX,
 };
+use ipfs_cluster_runtime::scratch::Scratch;
 
 use super::{
     BATCH_BYTES, OutputSink, PENDING_OUTPUTS_MAX, STALL_TIMEOUT, UploadApi, UploadTarget,
     multipart::{MultipartError, PartHeaders},
     start_upload,
+    tree::UploadTree,
 };
 use crate::error::ApiError;
 
 /// Maximum length of the target of a symlink in bytes.
 const SYMLINK_TARGET_BYTES_MAX: usize = 4096;
-/// Maximum number of parts of an upload. All names stay in memory until the end.
-const PARTS_MAX: usize = 4 * 1024 * 1024;
+
 /// Maximum number of files and directories of an upload that have their own pins.
 pub(crate) const ROOTS_MAX: usize = 64 * 1024;
 /// Number of bytes between two progress lines.
@@ -45,6 +46,8 @@ pub(crate) enum AddError {
     Options(#[from] OptionsError),
     #[error(transparent)]
     Tree(#[from] TreeError),
+    #[error("failed to sort the files of the upload: {0}")]
+    Sort(#[from] std::io::Error),
     #[error(transparent)]
     Car(#[from] CarError),
     #[error(transparent)]
@@ -142,7 +145,8 @@ pub(super) struct UploadImport {
     import_options: ImportOptions,
     session: Box<dyn UploadSession>,
     /// Entries whose directories are not built yet.
-    tree: DirectoryTree,
+    tree: UploadTree,
+    scratch: Scratch,
     open: Option<OpenPart>,
     /// Blocks of the next batch.
     blocks: Vec<Block>,
@@ -153,7 +157,7 @@ pub(super) struct UploadImport {
     read: u64,
     /// Value of `read` in the latest progress line.
     reported: u64,
-    parts: usize,
+
     /// First component of the latest path.
     top_name: Vec<u8>,
     /// Pinned files and directories.
@@ -164,6 +168,7 @@ impl UploadImport {
     /// Checks the parameters and selects the peers that store the content.
     pub(super) async fn start(
         target: Option<UploadTarget>,
+        scratch: Scratch,
         params: AddParams,
         bytes: u64,
         api: UploadApi,
@@ -178,14 +183,15 @@ impl UploadImport {
             api,
             import_options,
             session,
-            tree: DirectoryTree::default(),
+            tree: UploadTree::default(),
+            scratch,
             open: None,
             blocks: Vec::new(),
             blocks_bytes: 0,
             progress_name: String::new(),
             read: 0,
             reported: 0,
-            parts: 0,
+
             top_name: Vec::new(),
             roots: Vec::new(),
         })
@@ -197,10 +203,6 @@ impl UploadImport {
         head: PartHeaders,
         outputs: &mut OutputSink<'_>,
     ) -> Result<(), AddError> {
-        self.parts += 1;
-        if self.parts > PARTS_MAX {
-            return Err(AddError::TooManyParts);
-        }
         let top_name = head.path.split(|b| *b == b'/').next().unwrap_or_default();
         if top_name != self.top_name {
             // Kubo imports one file or directory after the other.
@@ -259,7 +261,10 @@ impl UploadImport {
             None => return Ok(()),
             Some(OpenPart::Directory(path, attributes)) => {
                 if !path.is_empty() {
-                    self.tree.insert_directory(&path, attributes)?;
+                    self.tree
+                        .part_for(&path, &self.scratch)
+                        .await?
+                        .insert_directory(&path, attributes)?;
                 }
                 return Ok(());
             }
@@ -289,7 +294,10 @@ impl UploadImport {
             false => path,
         };
         if name.contains(&b'/') || self.params.wrap_with_directory {
-            self.tree.insert(&name, root)?;
+            self.tree
+                .part_for(&name, &self.scratch)
+                .await?
+                .insert(&name, root)?;
         } else {
             self.add_root(root)?;
         }
@@ -329,36 +337,39 @@ impl UploadImport {
     /// Creates and reports the directories of the entries so far. The directory of the latest entry
     /// is last, because clients treat the last line as the root.
     async fn build_directories(&mut self, outputs: &mut OutputSink<'_>) -> Result<(), AddError> {
-        let mut tree = mem::take(&mut self.tree);
+        let tree = mem::take(&mut self.tree);
         let wraps = self.params.wrap_with_directory;
-        if wraps {
-            tree.wrap(self.params.tuning.attributes(Attributes::default()));
-        }
-        if self.api.omits_empty_directories() {
-            tree.remove_empty_directories();
-        }
+        let wrap = wraps.then(|| self.params.tuning.attributes(Attributes::default()));
         let last_path = match wraps {
             true => String::new(),
             false => String::from_utf8_lossy(&self.top_name).into_owned(),
         };
-        let (mut directories, mut last) = (tree.into_writer(), None);
+        let (mut directories, mut last) = (
+            tree.into_directories(wrap, self.api.omits_empty_directories())
+                .await?,
+            None,
+        );
         loop {
             let from = self.blocks.len();
-            let next = directories.next_directory(&self.import_options, &mut self.blocks)?;
-            let Some(directory) = next else { break };
+            let next = directories
+                .next(&self.import_options, &mut self.blocks)
+                .await?;
+            let Some(completed) = next else { break };
             self.count_blocks(from);
             self.flush_blocks(BATCH_BYTES).await?;
-            let is_root = match wraps {
-                true => directory.path.is_empty(),
-                false => !directory.path.contains('/'),
-            };
-            if is_root {
-                self.add_root(directory.root)?;
-            }
-            if directory.path == last_path {
-                last = Some(directory);
-            } else {
-                self.report(outputs, directory.path, directory.root).await?;
+            for directory in completed {
+                let is_root = match wraps {
+                    true => directory.path.is_empty(),
+                    false => !directory.path.contains('/'),
+                };
+                if is_root {
+                    self.add_root(directory.root)?;
+                }
+                if directory.path == last_path {
+                    last = Some(directory);
+                } else {
+                    self.report(outputs, directory.path, directory.root).await?;
+                }
             }
         }
         match last {

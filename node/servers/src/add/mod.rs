@@ -18,6 +18,7 @@ mod missing;
 mod multipart;
 mod node;
 mod outputs;
+mod tree;
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,6 +39,7 @@ use ipfs_cluster_protocol::{
     rpc::Existing,
 };
 use ipfs_cluster_runtime::http::client::with_causes;
+use ipfs_cluster_runtime::scratch::Scratch;
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -88,6 +90,15 @@ pub(super) enum UploadTarget {
 }
 
 impl UploadTarget {
+    fn scratch(&self) -> Scratch {
+        match self {
+            Self::Cluster(cluster) | Self::Over(cluster, _) | Self::Deployment(cluster, _) => {
+                cluster.scratch()
+            }
+            Self::Node(node) => node.scratch(),
+        }
+    }
+
     pub(super) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Cluster(cluster) | Self::Over(cluster, _) | Self::Deployment(cluster, _) => {
@@ -231,7 +242,8 @@ pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
         }
     };
     upload(
-        (!only_hash).then_some(target),
+        target,
+        only_hash,
         UploadApi::Rest,
         params,
         &request.headers,
@@ -242,12 +254,14 @@ pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
 
 /// Imports an upload.
 pub(super) async fn upload(
-    target: Option<UploadTarget>,
+    target: UploadTarget,
+    only_hash: bool,
     api: UploadApi,
     params: AddParams,
     headers: &HeaderMap,
     body: RequestBody,
 ) -> Result<Response, ApiError> {
+    let (scratch, target) = (target.scratch(), (!only_hash).then_some(target));
     let invalid_body = |e: AddError| api.invalid("error reading request: ", e);
     let parts = UploadParts::open(headers, body);
     let mut parts = parts.map_err(|e| invalid_body(e.into()))?;
@@ -272,7 +286,7 @@ pub(super) async fn upload(
         true if frames::is_proxied(headers) => {
             let mut lines = Vec::new();
             let mut sink = OutputSink::new(OutputTarget::Lines(&mut lines), api);
-            match import(target, params, &mut parts, &mut sink, api).await {
+            match import(target, scratch, params, &mut parts, &mut sink, api).await {
                 Ok(position) => {
                     let lines = futures::stream::iter(lines).map(Ok).boxed();
                     with_position(response::chunked_output(lines), position)
@@ -280,11 +294,11 @@ pub(super) async fn upload(
                 Err(error) => api.error(error),
             }
         }
-        true => stream_outputs(target, params, parts, api),
+        true => stream_outputs(target, scratch, params, parts, api),
         false => {
             let mut outputs = Vec::new();
             let mut sink = OutputSink::new(OutputTarget::Array(&mut outputs), api);
-            match import(target, params, &mut parts, &mut sink, api).await {
+            match import(target, scratch, params, &mut parts, &mut sink, api).await {
                 Ok(position) => with_position(api.array(&outputs), position),
                 Err(error) => api.error(error),
             }
@@ -300,6 +314,7 @@ pub(super) async fn upload(
 /// response.
 fn stream_outputs(
     target: Option<UploadTarget>,
+    scratch: Scratch,
     params: AddParams,
     mut parts: UploadParts,
     api: UploadApi,
@@ -307,7 +322,7 @@ fn stream_outputs(
     let (tx, mut rx) = mpsc::channel(PENDING_OUTPUTS_MAX);
     let work = async move {
         let mut outputs = OutputSink::new(OutputTarget::Stream(tx.clone()), api);
-        if let Err(error) = import(target, params, &mut parts, &mut outputs, api).await {
+        if let Err(error) = import(target, scratch, params, &mut parts, &mut outputs, api).await {
             let _ = tx.send(Err(error.to_string())).await;
         }
     };
@@ -320,6 +335,7 @@ fn stream_outputs(
 /// the log.
 async fn import(
     target: Option<UploadTarget>,
+    scratch: Scratch,
     params: AddParams,
     parts: &mut UploadParts,
     outputs: &mut OutputSink<'_>,
@@ -327,7 +343,7 @@ async fn import(
 ) -> Result<Option<Commit>, AddError> {
     let imported = match params.format {
         AddFormat::Car => car_upload::import(target, &params, parts, outputs).await,
-        AddFormat::UnixFs => import_files(target, params, parts, outputs, api).await,
+        AddFormat::UnixFs => import_files(target, scratch, params, parts, outputs, api).await,
     };
     if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {
         outputs.warn_of_single_copy(single_copy);
@@ -341,12 +357,13 @@ async fn import(
 
 async fn import_files(
     target: Option<UploadTarget>,
+    scratch: Scratch,
     params: AddParams,
     parts: &mut UploadParts,
     outputs: &mut OutputSink<'_>,
     api: UploadApi,
 ) -> Result<Uploaded, AddError> {
-    let mut upload = UploadImport::start(target, params, parts.bytes, api).await?;
+    let mut upload = UploadImport::start(target, scratch, params, parts.bytes, api).await?;
     loop {
         match parts.next().await? {
             MultipartEvent::Part(head) => upload.open(head, outputs).await?,

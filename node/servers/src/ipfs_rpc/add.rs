@@ -25,13 +25,20 @@ pub(crate) async fn upload(
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
     let now = target.cluster().map_or_else(wall_clock, Cluster::now);
-    let target = (!request.flag("only-hash")).then_some(target);
     let api = UploadApi::Ipfs {
         encoder: request.cid_encoder()?,
         omits_empty_directories: !request.flag("empty-dirs"),
     };
     let params = add_params(&request, now)?;
-    add::upload(target, api, params, &request.headers, request.body).await
+    add::upload(
+        target,
+        request.flag("only-hash"),
+        api,
+        params,
+        &request.headers,
+        request.body,
+    )
+    .await
 }
 
 fn add_params(request: &IpfsRequest, now: Timestamp) -> Result<AddParams, ApiError> {

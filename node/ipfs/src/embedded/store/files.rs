@@ -126,7 +126,7 @@ impl BlockFiles {
         self.root.join(format!("manifest-{partition}"))
     }
 
-    pub(super) fn tmp(&self) -> PathBuf {
+    fn tmp(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
