@@ -211,10 +211,7 @@ impl Consensus {
     #[doc(hidden)]
     #[must_use]
     pub fn scratch(&self) -> Scratch {
-        Scratch {
-            env: self.0.env.clone(),
-            dir: self.0.data_dir.path().to_owned(),
-        }
+        Scratch::new(&self.0.env, self.0.data_dir.path())
     }
 
     /// Returns the time spent on writing and on syncing the log.

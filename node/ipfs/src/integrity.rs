@@ -108,7 +108,7 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
 
     /// Looks up blocks without reading them. `None` stands for a missing or an unknown one.
     #[doc(hidden)]
-    async fn look_up(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
+    async fn locate(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
         Ok(vec![None; cids.len()])
     }
 
@@ -384,7 +384,7 @@ impl<'a> PinWalk<'a> {
             let cids = batch.iter().map(|(cid, _)| *cid).collect();
             let stored = self
                 .blocks
-                .look_up(cids)
+                .locate(cids)
                 .await
                 .unwrap_or_else(|_| vec![None; batch.len()]);
             for (&(cid, place), block) in batch.iter().zip(stored) {

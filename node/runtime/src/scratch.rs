@@ -1,14 +1,18 @@
 //! Files for data that exceeds the memory. They have no names, so they end with their handles.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use crate::env::{DiskFile, Env, OpenMode, RESERVE_BYTES, SerialExecutor};
 
 /// Directory for such files.
 #[derive(Debug, Clone)]
 pub struct Scratch {
-    pub env: Env,
-    pub dir: PathBuf,
+    env: Env,
+    dir: PathBuf,
 }
 
 /// File that consists of parts. Its methods block.
@@ -27,6 +31,14 @@ pub struct ScratchPart {
 }
 
 impl Scratch {
+    #[must_use]
+    pub fn new(env: &Env, dir: &Path) -> Self {
+        Self {
+            env: env.clone(),
+            dir: dir.to_owned(),
+        }
+    }
+
     /// Returns a new file, and an executor for its methods.
     pub async fn create(&self) -> io::Result<(Arc<ScratchFile>, SerialExecutor)> {
         let (place, executor) = (self.clone(), self.env.executors.serial_executor("scratch"));

@@ -166,9 +166,21 @@ impl Monitor {
                 is_shared.then(|| (StoreFault::Shared(first.clone()), *since.max(other_since)))
             });
         let Some((fault, since)) = shared.or_else(|| own.fault.clone()) else {
-            // The start ends sooner than a repair would.
-            let is_loading = own.report.problems.contains_key(&ProblemCode::StoreLoading);
-            return is_loading.then_some((StoreFault::Loading, Duration::ZERO));
+            // A start with progress ends sooner than a repair would.
+            let is_stalled = own
+                .report
+                .problems
+                .get(&ProblemCode::StoreLoading)?
+                .severity
+                == Severity::Critical;
+            return Some((
+                StoreFault::Loading,
+                if is_stalled {
+                    Duration::from_secs(24 * 3600)
+                } else {
+                    Duration::ZERO
+                },
+            ));
         };
         Some((fault, since.elapsed()))
     }

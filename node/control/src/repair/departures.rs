@@ -212,7 +212,7 @@ impl Repairer {
 /// Returns the pins that only the IPFS node of a member has, if this node does not respond.
 fn dead_store(cluster: &Cluster, member: &Member) -> Option<Obstacle> {
     let fault = cluster.monitor().uncounted_store(&member.peer)?;
-    if matches!(fault, StoreFault::Shared(_)) {
+    if matches!(fault, StoreFault::Shared(_) | StoreFault::Loading) {
         return None;
     }
     let pins = cluster

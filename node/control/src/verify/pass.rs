@@ -277,6 +277,7 @@ impl Run<'_> {
                 self.pass.record.lock().pack.unwrap_or(u64::MAX),
                 Instant::now(),
             );
+            // After an error, the copies read the rest.
             let Ok(Some((position, bytes))) = blocks.hash_pack(before).await else {
                 return Ok(());
             };

@@ -80,7 +80,11 @@ impl Base {
             ..
         } = &mut *self.state.lock();
         links.retain(|link| {
-            let size = sizes.get(link).copied().unwrap_or(0);
+            let size = sizes
+                .get(link)
+                .filter(|_| !self.store.gc_guard().awaits_pin(link))
+                .copied()
+                .unwrap_or(0);
             *skipped_bytes = skipped_bytes.saturating_add(size);
             size == 0
         });

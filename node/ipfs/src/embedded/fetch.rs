@@ -175,7 +175,7 @@ impl DagFetch<'_> {
             return Ok(cids.to_vec());
         }
         leaves.iter().for_each(|cid| self.guard.protect(cid));
-        let sizes = self.store.look_up(leaves.clone()).await?;
+        let sizes = self.store.locate(leaves.clone()).await?;
         let mut leaves = leaves.iter().zip(sizes).peekable();
         let mut others = Vec::new();
         for cid in cids {

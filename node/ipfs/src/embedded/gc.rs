@@ -87,8 +87,9 @@ impl Embedded {
         // New pins protect their blocks from now on. Only the existing pins must be marked.
         let (gc_run, unfinished) = self.store.gc_guard().begin_gc();
         let started = Instant::now();
-        self.store.read_index().await?;
+        self.store.read_all_packs().await?;
         let marks = Arc::new(mark(unfinished).await?);
+        self.store.check_all_read()?;
         tracing::info!(blocks = marks.len(), duration = ?started.elapsed(), "marked pinned blocks");
         let sweep = Sweep {
             store: self.store.clone(),

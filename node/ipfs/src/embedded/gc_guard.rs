@@ -249,6 +249,11 @@ impl GcGuard {
         guard
     }
 
+    /// Returns whether an upload protects a block until a pin visits it.
+    pub(super) fn awaits_pin(&self, cid: &Cid) -> bool {
+        cid_key(cid).is_some_and(|key| self.0.lock().awaits_pin(&key))
+    }
+
     /// Protects a stored DAG without a walk. Fails during a garbage collection, whose marks may lack the DAG.
     pub(super) fn keep_dag(&self, root: Cid) -> Option<FetchGuard> {
         let guard = self.begin_fetch(root, PinDepth::All);

@@ -315,10 +315,7 @@ fn start_boxed<'a>(
             pins,
             wanted,
             pin_checks: PinChecks::default(),
-            scratch: Scratch {
-                env: env.clone(),
-                dir: config.directory,
-            },
+            scratch: Scratch::new(env, &config.directory),
             announcer,
             routing,
             search_ahead,

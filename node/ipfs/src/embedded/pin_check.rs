@@ -3,7 +3,12 @@
 //! [`Embedded::check_pins`] reads all blocks of all recursive pins. [`Embedded::find_bad_block`] checks
 //! a single pin and reads only the blocks with links.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
@@ -80,6 +85,7 @@ impl DagCheck {
                 None => return Ok(bad_blocks),
                 Some(Ok((place, links))) => frontier.push_links(place, links)?,
                 Some(Err((_, error @ IpfsError::Unreachable(_)))) => return Err(error),
+                Some(Err((cid, _))) if bad_blocks.iter().any(|bad: &BadBlock| bad.cid == cid) => {}
                 Some(Err((cid, error))) => {
                     let error = error.to_string();
                     bad_blocks.push(BadBlock { cid, error });
@@ -99,11 +105,11 @@ impl DagCheck {
             return Ok(vec![]);
         }
         if self.reads == ReadBlocks::All {
-            return Ok(links);
+            return Ok(BTreeSet::from_iter(links).into_iter().collect());
         }
         let stored = self
             .store
-            .look_up(links.clone())
+            .locate(links.clone())
             .await
             .map_err(|error| (cid, error.into()))?;
         let (mut nodes, has_levels) = (

@@ -52,8 +52,10 @@ impl Embedded {
             })?;
         self.store.wait_until_counted().await?;
         let (_run, unfinished) = self.store.gc_guard().begin_removal();
+        self.store.read_all_packs().await?;
         // Another peer may still have to fetch a loose block.
         let marks = self.mark_pins(unfinished, true).await?;
+        self.store.check_all_read()?;
         let sizes = self.store.block_sizes(cids.to_vec()).await?;
         let known = |(cid, size): (&Cid, Option<u64>)| match cid_key(cid) {
             // Such a CID contains its block.

@@ -64,7 +64,7 @@ impl SearchAhead {
         cid: Cid,
         origins: &[String],
     ) -> Result<(), IpfsError> {
-        node.store.wait_until_indexed().await?;
+        node.store.wait_until_indexed().await;
         // The gateways take turns, which a root from a member or a search does not wait for.
         let supply = Supply::new(&node.transfers, cid).without_gateways();
         if supply.get(&cid).await?.is_some() {

@@ -78,8 +78,8 @@ impl StoredBlocks for OwnBlocks {
         self.bitswap.storing_session().fetch(cid).await
     }
 
-    async fn look_up(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
-        Ok(self.store.look_up(cids).await?)
+    async fn locate(&self, cids: Vec<Cid>) -> Result<Vec<Option<Stored>>, IpfsError> {
+        Ok(self.store.locate(cids).await?)
     }
 
     async fn hash_pack(&self, before: u64) -> Result<Option<(u64, u64)>, IpfsError> {

@@ -46,7 +46,7 @@ pub(crate) enum AddError {
     Options(#[from] OptionsError),
     #[error(transparent)]
     Tree(#[from] TreeError),
-    #[error("failed to sort the files of the upload: {0}")]
+    #[error("failed to build the directories of the upload: {0}")]
     Sort(#[from] std::io::Error),
     #[error(transparent)]
     Car(#[from] CarError),

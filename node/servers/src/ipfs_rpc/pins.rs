@@ -195,8 +195,10 @@ pub(super) async fn update(
                 "'to' cid was already recursively pinned",
             ));
         }
+        // After damage, the peer checks only the pins of the cluster.
+        let is_whole = node.missing_content(from).await?.is_none();
         let pin = NodePinRequest {
-            update_from: Some(from),
+            update_from: is_whole.then_some(from),
             ..NodePinRequest::new(to, PinMode::Recursive, &old.name)
         };
         node.pin(pin, Box::new(|_| ())).await?;

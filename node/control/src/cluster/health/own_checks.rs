@@ -25,6 +25,8 @@ const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
 const QUEUE_STALLED_AFTER: Duration = Duration::from_secs(180);
 /// Time that a node has to join the DHT.
 const DHT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time without progress after which a loading store counts as broken.
+const LOADING_STALLED_AFTER: Duration = Duration::from_secs(1800);
 /// Interval between two reports about the start of the store.
 const LOADING_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two checks of the progress.
@@ -71,20 +73,28 @@ impl Cluster {
 
     async fn report_loading(&self) {
         let (name, code) = (&self.0.settings.peer_name, ProblemCode::StoreLoading);
-        // A small store is loaded before the first report.
-        sleep(LOADING_INTERVAL).await;
-        while let Some(percent) = self.0.ipfs.loading() {
-            let message =
-                format!("{name} has read {percent} % of its packs, and serves no content yet");
-            let problem = OwnProblem::new(
-                Severity::Warning,
-                message,
-                "wait before you stop another peer",
-            );
-            self.0.monitor.report_problem(code, Some(problem));
+        let (mut last, mut changed_at) = (None, Instant::now());
+        loop {
+            let percent = self.0.ipfs.loading();
+            if percent != last {
+                changed_at = Instant::now();
+            }
+            let (severity, step) = match changed_at.elapsed() < LOADING_STALLED_AFTER {
+                true => (Severity::Warning, "wait before you stop another peer"),
+                false => (Severity::Critical, "check its log and its disk"),
+            };
+            // A small store is loaded before the second check.
+            if std::mem::replace(&mut last, percent).is_some() {
+                let message = percent.map(|percent| {
+                    format!("{name} has read {percent} % of its packs, and serves no content yet")
+                });
+                self.0.monitor.report_problem(
+                    code,
+                    message.map(|message| OwnProblem::new(severity, message, step)),
+                );
+            }
             sleep(LOADING_INTERVAL).await;
         }
-        self.0.monitor.report_problem(code, None);
     }
 
     /// Compares all pins with a node that has returned or changed its ID, because it may be empty.

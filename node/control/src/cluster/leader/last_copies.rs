@@ -350,6 +350,7 @@ impl Leader {
         let is_lost = match (check.store_grace, check.store_failed_at) {
             (Some(grace), Some(since)) => since.elapsed() >= grace,
             (None, _) if check.is_down => true,
+            _ if fault == Some(StoreFault::Loading) => false,
             _ => fault.is_some() && !is_silent,
         };
         if is_lost {

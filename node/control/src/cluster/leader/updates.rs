@@ -48,25 +48,41 @@ pub async fn run(leader: Leader) {
 }
 
 impl Leader {
-    /// Ends the updates to a pin if its minimum number of holders have hashed their copies.
+    /// Ends the updates to a pin if its minimum number of holders have it. They hash it before another peer releases the old content.
     async fn finish_update(&self, pin: Pin) {
         let (tally, reported) = self.reported_copies(&pin);
         let needed = tally.minimum().max(1) as usize;
         if reported.len() < needed {
             return;
         }
-        let answers = reported
-            .iter()
-            .map(|peer| self.ask_for_copy(peer, pin.seq, pin.rev));
-        let confirmed = join_all(answers).await.into_iter();
-        if confirmed
-            .filter(|copy| *copy == Confirmation::Hashed)
-            .count()
-            < needed
-        {
+        let to = pin.spec.cid;
+        let Ok(old) = self
+            .read_state(move |state| query::pins_by_cid(state, &query::replaced_by(state, to)?))
+            .await
+        else {
             return;
+        };
+        let members = self.0.consensus.members().borrow().clone();
+        let stays =
+            |peer| reported.contains(peer) && self.0.monitor.uncounted_store(peer).is_none();
+        let mut old_holders = members
+            .members
+            .keys()
+            .filter(|peer| old.iter().flatten().any(|old| old.is_held_by(peer)));
+        if !old_holders.all(stays) || !self.0.monitor.expired_pings().is_empty() {
+            let answers = reported
+                .iter()
+                .map(|peer| self.ask_for_copy(peer, pin.seq, pin.rev));
+            let confirmed = join_all(answers).await.into_iter();
+            if confirmed
+                .filter(|copy| *copy == Confirmation::Hashed)
+                .count()
+                < needed
+            {
+                return;
+            }
         }
-        let (to, if_rev) = (pin.spec.cid, pin.rev);
+        let if_rev = pin.rev;
         let command = Command::Claim(ClaimCommand::FinishUpdate { to, if_rev });
         if let Err(error) = self.propose_internal(command).await {
             tracing::debug!(cid = %to, %error, "failed to finish update");

@@ -194,7 +194,7 @@ impl Session {
             Ok(Some(data)) => return Ok(data),
             Ok(None) => false,
             Err(error @ (StoreError::Corrupt { .. } | StoreError::Io { .. }))
-                if !error.is_machine_limit() =>
+                if !error.is_transient() =>
             {
                 tracing::error!(%error, "fetching corrupt block again");
                 true

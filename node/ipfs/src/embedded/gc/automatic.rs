@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Delay after which a store that stays full tries again, because its trash gets older.
 const FULL_PAUSE: Duration = Duration::from_secs(3600);
 /// Delay after which a store without known garbage tries again, because the estimate can miss some.
-const IDLE_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
+const IDLE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// Minimum delay after a collection that has left the store full, as a multiple of its duration.
 const REST_FACTOR: u32 = 10;
 /// New garbage counts if it exceeds one of this many parts of the storage limit.
@@ -104,7 +104,10 @@ impl Embedded {
             {
                 match event {
                     GcEvent::Removed(_) => removed += 1,
-                    GcEvent::Failed(error) => tracing::warn!(error, "failed to remove block"),
+                    GcEvent::Failed(error) => {
+                        tracing::warn!(error, "failed to remove block");
+                        self.store.garbage().set_unpins(true);
+                    }
                 }
             }
             taken = next.covering(self.bytes_above(STOP_PERCENT).await?);

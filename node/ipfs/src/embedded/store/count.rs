@@ -166,7 +166,7 @@ impl BlockStore {
             tokio::select! {
                 biased;
                 () = self.wait_for_damaged_index() => break,
-                verified = self.verify(BlockGroup::Shard(shard)) => _ = verified?,
+                verified = self.verify(BlockGroup::Shard(shard)) => drop(verified?),
             }
         }
         Ok(())
@@ -218,16 +218,16 @@ impl BlockStore {
     /// Fails during a long start, so that an upload continues on other peers.
     pub(in super::super) async fn admit_upload(&self) -> Result<(), IpfsError> {
         let indexed = timeout_at(self.0.opened_at + SHORT_START, self.wait_until_indexed()).await;
-        Ok(indexed.map_err(|_| {
+        indexed.map_err(|_| {
             IpfsError::Unreachable(
                 "the IPFS store still reads its packs after a start; retry when the peer is ready"
                     .to_owned(),
             )
-        })??)
+        })
     }
 
     /// Waits until the locations of all blocks in packs are known.
-    pub(in super::super) async fn wait_until_indexed(&self) -> Result<(), StoreError> {
+    pub(in super::super) async fn wait_until_indexed(&self) {
         for partition in self
             .0
             .partitions
@@ -236,7 +236,6 @@ impl BlockStore {
         {
             partition.wait_for_index(true).await;
         }
-        Ok(())
     }
 
     /// Waits until all blocks of earlier processes are counted and durable.

@@ -53,7 +53,7 @@ impl BlockStore {
         before: u64,
     ) -> Result<Option<(u64, u64)>, StoreError> {
         self.wait_until_counted().await?;
-        self.wait_until_indexed().await?;
+        self.wait_until_indexed().await;
         let last = self
             .0
             .partitions
@@ -78,6 +78,9 @@ impl BlockStore {
                 store.partitions[n].packs.begin_hashing(number)
             })
             .await
+            .inspect_err(
+                |error| tracing::error!(%error, hint = "check the disk", "failed to read pack"),
+            )
             && let Some(whole) = self
                 .0
                 .readers
@@ -181,7 +184,7 @@ impl BlockStoreShared {
             }
             Ok(Some(data)) => Some(data),
             // An error that does not concern the stored bytes also prevents their replacement.
-            Err(error) if error.is_transient() || self.look_up(&[*cid]).is_err() => {
+            Err(error) if error.is_transient() || self.locate(&[*cid]).is_err() => {
                 return Err(error);
             }
             Err(_) => None,

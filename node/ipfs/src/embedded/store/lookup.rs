@@ -1,6 +1,6 @@
 //! Finds and reads blocks in packs and files.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
@@ -29,7 +29,7 @@ impl BlockStore {
     ) -> Result<T, StoreError> {
         let mut attempts = 1;
         loop {
-            self.wait_until_indexed().await?;
+            self.wait_until_indexed().await;
             match attempt().await {
                 Err(error)
                     if error.is_loading() && attempts < LOOKUPS_MAX * self.0.partitions.len() =>
@@ -80,7 +80,7 @@ impl BlockStore {
         cids: Vec<Cid>,
     ) -> Result<Vec<Option<u64>>, StoreError> {
         Ok(self
-            .look_up(cids)
+            .locate(cids)
             .await?
             .into_iter()
             .map(|block| Some(block?.len))
@@ -88,28 +88,31 @@ impl BlockStore {
     }
 
     /// Returns what the store knows about blocks without reading them, or `None` for missing blocks.
-    pub(in super::super) async fn look_up(
+    pub(in super::super) async fn locate(
         &self,
         cids: Vec<Cid>,
     ) -> Result<Vec<Option<Stored>>, StoreError> {
         let cids = Arc::new(cids);
-        for _ in 0..LOOKUPS_MAX {
+        for attempt in 1..=LOOKUPS_MAX {
             if cids.iter().all(|cid| self.0.is_missing(cid)) {
-                break;
+                return Ok(vec![None; cids.len()]);
             }
             let cids = cids.clone();
             let lookup = self
-                .with_index(Reader::Client, move |store| store.look_up(&cids))
+                .with_index(Reader::Client, move |store| store.locate(&cids))
                 .await?;
-            if lookup.changed_packs.is_empty() {
-                return Ok(lookup.blocks);
-            }
+            // A length also differs while a collection writes the footer.
+            let mut is_current = lookup.changed_packs.is_empty() || attempt == LOOKUPS_MAX;
             for (n, number) in lookup.changed_packs {
-                self.on_partition(n, move |store| store.partitions[n].packs.check_file(number))
+                is_current &= self
+                    .on_partition(n, move |store| store.partitions[n].packs.check_file(number))
                     .await?;
             }
+            if is_current {
+                return Ok(lookup.blocks);
+            }
         }
-        Ok(vec![None; cids.len()])
+        Err(StoreError::loading(Path::new("index")))
     }
 }
 
@@ -132,7 +135,7 @@ impl BlockStoreShared {
     }
 
     /// Looks up blocks, and checks the lengths of their packs.
-    pub(super) fn look_up(&self, cids: &[Cid]) -> Result<Lookup, StoreError> {
+    pub(super) fn locate(&self, cids: &[Cid]) -> Result<Lookup, StoreError> {
         let (mut blocks, mut packs) = (Vec::with_capacity(cids.len()), BTreeSet::new());
         for cid in cids {
             let is_raw = cid.0.codec() == RAW;

@@ -193,7 +193,7 @@ impl BlockStore {
     /// Returns the size of all blocks in bytes. Waits until they are counted.
     pub(super) async fn used_bytes(&self) -> Result<u64, StoreError> {
         self.wait_until_counted().await?;
-        self.wait_until_indexed().await?;
+        self.wait_until_indexed().await;
         Ok(self.0.used_bytes())
     }
 

@@ -1,6 +1,6 @@
 //! Threads that read the store, with one queue. Clients go first.
 //!
-//! A job never waits for the future of another one, so a caller that pauses delays nobody.
+//! A job never waits for the future of another one, so a caller that pauses delays no other one.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -49,7 +49,7 @@ impl Queue {
     fn next(&mut self, ended: Reader, thread: &SerialExecutor) -> Option<(Reader, Job)> {
         self.running[ended as usize] -= 1;
         let order = match (self.running, ended) {
-            ([1.., 0], _) | ([0, 0], Reader::Client) => [Reader::Upkeep, Reader::Client],
+            ([(1..), 0], _) | ([0, 0], Reader::Client) => [Reader::Upkeep, Reader::Client],
             _ => [Reader::Client, Reader::Upkeep],
         };
         for reader in order {

@@ -16,7 +16,7 @@ use super::{
     files::StoredBlock,
     partition_of,
 };
-use crate::GcEvent;
+use crate::{GcEvent, IpfsError};
 
 /// Maximum number of blocks that one job removes, so that other jobs of the partition can run.
 const BLOCKS_REMOVED_PER_JOB: usize = 64;
@@ -50,6 +50,37 @@ impl BlockStore {
     /// Returns all groups.
     pub(in super::super) async fn groups(&self) -> Result<Vec<BlockGroup>, StoreError> {
         self.groups_with(|_| true).await
+    }
+
+    /// Prepares a marking.
+    pub(in super::super) async fn read_all_packs(&self) -> Result<(), IpfsError> {
+        self.read_index().await?;
+        for n in 0..PARTITIONS {
+            let read = self
+                .on_partition(n, move |store| store.partitions[n].packs.read_all_packs())
+                .await;
+            read.map_err(|error| {
+                IpfsError::Rejected(format!(
+                    "refused to remove blocks: {error}; repair the disk, or move this file away"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a pack has become unreadable since [`Self::read_all_packs`].
+    pub(in super::super) fn check_all_read(&self) -> Result<(), IpfsError> {
+        match self
+            .0
+            .partitions
+            .iter()
+            .any(|partition| partition.packs.has_unread())
+        {
+            true => Err(IpfsError::rejected(
+                "refused to remove blocks: a pack is unreadable; try again",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Reads the index in order. This replaces a damaged one, and spares the lookups of a long walk their seeks.

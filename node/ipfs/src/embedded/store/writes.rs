@@ -36,6 +36,8 @@ impl BlockStore {
             && *error != StoreError::Closed
         {
             self.0.write_errors.report(error);
+            // The estimate may have missed the garbage that fills the store.
+            self.0.garbage.set_unpins(true);
         }
         stored
     }
@@ -52,7 +54,7 @@ impl BlockStore {
                 by_partition.entry(partition).or_default().push(block);
             }
         }
-        self.wait_until_indexed().await?;
+        self.wait_until_indexed().await;
         let (used, max) = (self.0.used_bytes(), self.0.storage_max);
         if used.saturating_add(incoming) > max {
             return Err(StoreError::StorageMaxReached {
@@ -135,7 +137,8 @@ impl BlockStoreShared {
             })?;
             let is_new =
                 partition.packs.lacks(&key) && self.files.possible_path(&block.cid).is_none();
-            if !is_new && self.remove_if_different(n, &block)? {
+            // An interrupted compaction leaves two records.
+            while !is_new && self.remove_if_different(n, &block)? {
                 removed.push(block.cid);
             }
             if self.files.len(&block.cid)? == Some(block.data.len() as u64) {

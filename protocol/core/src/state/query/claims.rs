@@ -462,6 +462,15 @@ pub fn pending_updates(
     Ok(targets)
 }
 
+/// Returns the old content of the updates to a CID.
+#[doc(hidden)]
+pub fn replaced_by(read: &dyn StateRead, to: Cid) -> Result<Vec<Cid>, StoreError> {
+    Ok(store::of_owner(read, &Owner::Update(to))?
+        .iter()
+        .map(|claim| claim.spec.cid)
+        .collect())
+}
+
 /// Returns whether a version of a website claims a pin.
 pub fn is_version_of(read: &dyn StateRead, seq: PinSeq, host: &str) -> Result<bool, StoreError> {
     Ok(version_claim(read, seq, host)?.is_some())

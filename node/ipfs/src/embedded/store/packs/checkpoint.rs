@@ -42,15 +42,14 @@ const REBUILDS_MAX: u32 = 8;
 #[derive(Default)]
 pub(super) struct IndexFiles {
     last_segment: u32,
-    merge: Option<Merge>,
+    pub(super) merge: Option<Merge>,
     /// Whether a checkpoint may have made a merge due.
     may_merge: bool,
     paused_calls: u32,
-    /// Number of times that this process has begun to load the index.
-    pub(super) loads: u32,
+    pub(super) rebuilds: u32,
 }
 
-struct Merge {
+pub(super) struct Merge {
     inputs: Vec<Input>,
     output: SegmentWriter,
 }
@@ -141,6 +140,21 @@ impl Index {
     }
 }
 
+fn decode_pack(words: [u32; 11]) -> (u32, Pack) {
+    let pack = Pack {
+        id: words[1],
+        blocks: words[2],
+        block_bytes: words[3],
+        record_bytes: words[4],
+        leaves: words[5],
+        end: words[6],
+        sealed_len: words[7],
+        hashed_end: words[8],
+        hashed_at: Timestamp(u64::from(words[9]) << 32 | u64::from(words[10])),
+    };
+    (words[0], pack)
+}
+
 fn take_words<const N: usize>(rest: &mut &[[u8; 4]]) -> io::Result<[u32; N]> {
     let words;
     (words, *rest) = rest.split_first_chunk::<N>().ok_or_else(damaged)?;
@@ -178,39 +192,7 @@ impl Packs {
             files.last_segment = files.last_segment.max(number);
         }
         let packs = std::iter::from_fn(|| take_words(&mut rest).ok());
-        index.packs = packs
-            .map(
-                |[
-                    number,
-                    id,
-                    blocks,
-                    block_bytes,
-                    record_bytes,
-                    leaves,
-                    end,
-                    sealed_len,
-                    hashed_end,
-                    high,
-                    low,
-                ]| {
-                    let hashed_at = Timestamp(u64::from(high) << 32 | u64::from(low));
-                    (
-                        number,
-                        Pack {
-                            id,
-                            blocks,
-                            block_bytes,
-                            record_bytes,
-                            leaves,
-                            end,
-                            sealed_len,
-                            hashed_end,
-                            hashed_at,
-                        },
-                    )
-                },
-            )
-            .collect();
+        index.packs = packs.map(decode_pack).collect();
         index.numbers = index
             .packs
             .iter()
@@ -225,8 +207,7 @@ impl Packs {
         Ok(index)
     }
 
-    pub(super) fn discard_checkpoint(&self, files: &mut IndexFiles) {
-        files.merge = None;
+    pub(super) fn discard_checkpoint(&self) {
         if self
             .disk
             .remove_file(&self.index_dir.join(FILE_NAME))
@@ -268,7 +249,7 @@ impl Packs {
     pub(in super::super) fn upkeep(&self) -> bool {
         let files = &mut *self.files.lock();
         files.paused_calls = files.paused_calls.saturating_sub(1);
-        if files.paused_calls > 0 || files.loads > REBUILDS_MAX {
+        if files.paused_calls > 0 || files.rebuilds >= REBUILDS_MAX {
             return false;
         }
         let step = match self.is_checkpoint_due() {

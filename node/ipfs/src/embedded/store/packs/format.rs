@@ -191,9 +191,45 @@ fn read(file: &dyn DiskFile, at: u64, len: usize) -> io::Result<Option<Vec<u8>>>
 pub(super) fn read_pack(file: &dyn DiskFile) -> io::Result<PackContents> {
     let len = file.len()?;
     match read_footer(file, len)? {
-        Some(contents) => Ok(contents),
-        None => scan(file, len),
+        Some(contents) if !is_within_record(file, &contents, len)? => Ok(contents),
+        _ => scan(file, len),
     }
+}
+
+/// Returns whether a footer is only the end of the last block, which may contain a pack itself.
+fn is_within_record(file: &dyn DiskFile, footer: &PackContents, len: u64) -> io::Result<bool> {
+    if footer
+        .entries
+        .iter()
+        .map(|entry| u64::from(entry.record_bytes()))
+        .sum::<u64>()
+        == u64::from(footer.end)
+    {
+        return Ok(false);
+    }
+    let mut at = 0;
+    if let Some(last) = footer.entries.last() {
+        let start = last
+            .offset
+            .saturating_add(last.len)
+            .saturating_sub(last.record_bytes());
+        if start < footer.end
+            && read_record_header(file, start)?.is_some_and(|found| found.key == last.key)
+        {
+            at = start;
+        }
+    }
+    while at < footer.end
+        && let Some(entry) = read_record_header(file, at)?
+    {
+        at = entry.offset.saturating_add(entry.len);
+    }
+    Ok(u64::from(at) == len)
+}
+
+/// Returns whether a block could pass for the footer of an open pack.
+pub(super) fn ends_like_footer(data: &[u8]) -> bool {
+    data.ends_with(FOOTER_MAGIC)
 }
 
 /// Returns `None` if the footer is missing or invalid.

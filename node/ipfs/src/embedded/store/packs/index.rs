@@ -9,7 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use ipfs_cluster_protocol::time::Timestamp;
@@ -57,6 +57,8 @@ pub(super) struct Index {
     pub(super) numbers: HashMap<u32, u32>,
     /// Removed records that their packs still list, with their offsets.
     pub(super) removed: BTreeMap<u32, BTreeSet<(u32, BlockKey)>>,
+    /// Packs that could not be read.
+    pub(super) unread: BTreeSet<u32>,
     pub(super) recent: BTreeSet<Entry>,
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) last_id: u32,
@@ -211,6 +213,7 @@ impl Packs {
         if error.is_transient() {
             return error;
         }
+        self.has_damaged_index.store(true, Ordering::Relaxed);
         if self.loaded.send_replace(false) {
             tracing::warn!(%error, hint = "check the disk", "failed to read index, building it again from the packs");
         }
@@ -294,6 +297,10 @@ impl Packs {
     /// Returns the numbers of all packs.
     pub(in super::super) fn numbers(&self) -> Vec<u32> {
         self.index.read().packs.keys().copied().collect()
+    }
+
+    pub(in super::super) fn has_unread(&self) -> bool {
+        !self.index.read().unread.is_empty()
     }
 
     pub(super) fn pack(&self, number: u32) -> Option<Pack> {

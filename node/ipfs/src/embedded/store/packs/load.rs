@@ -20,7 +20,7 @@ impl Packs {
     }
 
     /// Returns the packs that the checkpoint lacks, and makes all file names durable. The caller passes each of
-    /// them to [`Self::index_pack`], and then sets [`Self::loaded`]. A further call discards the checkpoint.
+    /// them to [`Self::index_pack`], and then sets [`Self::loaded`].
     pub(in super::super) fn list(&self) -> Result<Vec<u32>, StoreError> {
         let failed = |e| StoreError::io(&self.dir, &e);
         // An earlier process may have died before it synced a new file name.
@@ -49,7 +49,9 @@ impl Packs {
 
     fn first_index(&self) -> Result<Index, StoreError> {
         let files = &mut *self.files.lock();
-        let saved = match (files.loads == 0).then(|| self.read_checkpoint(files)) {
+        let is_damaged = self.has_damaged_index.swap(false, Ordering::Relaxed);
+        files.merge = None;
+        let saved = match (!is_damaged).then(|| self.read_checkpoint(files)) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
                 let error = StoreError::io(&self.index_dir, &error);
                 if error.is_transient() {
@@ -60,9 +62,9 @@ impl Packs {
             }
             saved => saved.and_then(Result::ok),
         };
-        files.loads += 1;
+        files.rebuilds += u32::from(is_damaged);
         Ok(saved.unwrap_or_else(|| {
-            self.discard_checkpoint(files);
+            self.discard_checkpoint();
             // A running lookup may have entries of the earlier index.
             let Index {
                 last_id, version, ..
@@ -120,10 +122,26 @@ impl Packs {
                 self.manifest.report_damage();
                 self.manifest.set(Part::pack(number), 0);
                 self.index.write().drop_pack(number);
+                if self.disk.exists(&self.path(number)) {
+                    self.index.write().unread.insert(number);
+                }
                 Ok(())
             }
             result => result,
         }
+    }
+
+    /// Tries the unread packs again. Without their links, other blocks may look like garbage.
+    pub(in super::super) fn read_all_packs(&self) -> Result<(), StoreError> {
+        self.check_loaded()?;
+        let unread = self.index.read().unread.clone();
+        for number in unread {
+            if self.disk.exists(&self.path(number)) {
+                self.try_index_pack(number)?;
+            }
+            self.index.write().unread.remove(&number);
+        }
+        Ok(())
     }
 
     fn try_index_pack(&self, number: u32) -> Result<(), StoreError> {

@@ -26,7 +26,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
 };
 
@@ -90,6 +90,7 @@ pub(super) struct Packs {
     index: RwLock<Index>,
     files: Mutex<IndexFiles>,
     loaded: watch::Sender<bool>,
+    has_damaged_index: AtomicBool,
     /// Packs that receive new blocks. The second one is for inner nodes.
     open: Mutex<[Option<OpenPack>; 2]>,
     /// Highest number of a pack so far.
@@ -146,6 +147,7 @@ impl Packs {
             },
             index_dir,
             files: Mutex::default(),
+            has_damaged_index: AtomicBool::new(false),
             loaded: watch::Sender::default(),
             disk,
             dir,
@@ -402,7 +404,13 @@ impl Packs {
             }
         };
         self.manifest.set(Part::pack(open.number), end.into());
-        if u64::from(end) < PACK_BYTES && open.entries.len() < self.limits.pack_records {
+        let needs_footer = records
+            .last()
+            .is_some_and(|last| format::ends_like_footer(&last.data));
+        if !needs_footer
+            && u64::from(end) < PACK_BYTES
+            && open.entries.len() < self.limits.pack_records
+        {
             *slot = Some(open);
             return Ok(());
         }

@@ -411,3 +411,38 @@ fn hashing_finds_leaves_of_earlier_format_and_bad_blocks() {
     assert!(packs.hash(packs.begin_hashing(1).unwrap()).is_none());
     assert_eq!(found(), Some((true, None)));
 }
+
+#[test]
+fn stored_pack_does_not_pass_for_the_footer() {
+    let (dir, other, all) = (
+        tempfile::tempdir().unwrap(),
+        tempfile::tempdir().unwrap(),
+        numbered(0..6),
+    );
+    let inner = load(other.path());
+    write(&inner, &all[..3]).unwrap();
+    inner.seal_open(inner.take_open(1).unwrap());
+    let (packs, stored) = (
+        load(dir.path()),
+        [&all[3..], &[block(fs::read(inner.path(1)).unwrap())]].concat(),
+    );
+    write(&packs, &stored).unwrap();
+    has(&load(dir.path()), &stored);
+    // Earlier formats, and a crash before the true footer.
+    fs::write(
+        packs.path(1),
+        &fs::read(packs.path(1)).unwrap()[..packs.pack(1).unwrap().end as usize],
+    )
+    .unwrap();
+    has(&load(dir.path()), &stored);
+}
+
+#[test]
+fn unread_pack_prevents_collections() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("00000001")).unwrap();
+    let packs = load(dir.path());
+    assert!(packs.read_all_packs().is_err());
+    fs::remove_dir(packs.path(1)).unwrap();
+    assert_eq!(packs.read_all_packs(), Ok(()));
+}
