@@ -545,7 +545,6 @@ impl LocalIpfs {
                 let config = e.node_config();
                 let (swarm, wanted) = (e.swarm_settings(), Some(Arc::new(wanted) as _));
                 let embedded = embedded::start_with(config, &swarm, wanted, denylist, env).await?;
-                embedded.set_read_threads(e.read_threads);
                 // The peer verifies the pins of the cluster. Only clients of the RPC add other pins.
                 if !e.check_interval.is_zero() && !e.rpc_listen_multiaddress.is_empty() {
                     embedded.start_periodic_checks(e.check_interval);

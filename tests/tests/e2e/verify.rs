@@ -79,7 +79,6 @@ fn upload_replaces_damaged_blocks() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
-
         for query in ["cid-version=1", "cid-version=0", "chunker=size-1048576"] {
             let (cid, data) = store(&cluster, query, 1).await;
             damage(peer, &data);

@@ -336,8 +336,6 @@ section! {
         repo_folder: PathBuf = "ipfs",
         /// Maximum size of all blocks, in bytes; 0 for the size of the disk, less a margin.
         storage_max_bytes: u64 = 0,
-        /// Maximum number of concurrent reads of the store. Copies and checks use up to a quarter.
-        read_threads: usize = 32 => positive,
         /// Interval at which the peer hashes all of its copies; 0 for no schedule.
         check_interval: Duration = "168h0m0s",
         /// Time without progress after which a pin fails.

@@ -440,7 +440,6 @@ impl JobContext {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
-
         let fetch = || self.fetch(job, spec, mode);
         origins
             .pin(&*self.parts.ipfs, part, fetch, report, |e| {

@@ -127,7 +127,6 @@ impl DagFetch<'_> {
             self.supply.iter().for_each(Supply::block_received);
             progress(done);
         }
-
         denied.map_or(Ok(true), Err)
     }
 

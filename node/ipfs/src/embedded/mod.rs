@@ -401,12 +401,6 @@ impl Embedded {
         self.store.client_load().add_request();
     }
 
-    /// Sets the maximum number of concurrent reads of the store.
-    #[doc(hidden)]
-    pub fn set_read_threads(&self, threads: usize) {
-        self.store.set_read_threads(threads);
-    }
-
     /// Returns the peer ID in the IPFS network.
     pub fn peer_id(&self) -> &PeerId {
         self.swarm.peer()

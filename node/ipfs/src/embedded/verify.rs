@@ -161,7 +161,6 @@ impl Embedded {
     async fn replace_corrupt_block(&self, cid: Cid) -> Result<(), Cid> {
         let session = self.bitswap.storing_session();
         let fetched = timeout(REPLACE_TIMEOUT, session.fetch(&cid)).await;
-
         match fetched.unwrap_or(Err(IpfsError::Stalled(REPLACE_TIMEOUT))) {
             Ok(_) => {
                 self.store.damage().remove_corrupt(&cid);

@@ -157,7 +157,6 @@ pub(super) struct UploadImport {
     read: u64,
     /// Value of `read` in the latest progress line.
     reported: u64,
-
     /// First component of the latest path.
     top_name: Vec<u8>,
     /// Pinned files and directories.
@@ -191,7 +190,6 @@ impl UploadImport {
             progress_name: String::new(),
             read: 0,
             reported: 0,
-
             top_name: Vec::new(),
             roots: Vec::new(),
         })

@@ -493,3 +493,64 @@ async fn gc_keeps_unpinned_base_of_running_update() {
     drop(base);
     assert_eq!(collect(&a).await.unwrap().len(), 1007);
 }
+
+#[tokio::test]
+async fn fetch_verification_and_collection_agree_on_random_dags() {
+    use std::collections::BTreeSet;
+
+    use rand::{SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+    use crate::integrity::{PinWalk, Repair};
+
+    let dir = tempfile::tempdir().unwrap();
+    let a = node(&dir).await;
+    let kinds = [
+        (PinMode::Direct, false, 0),
+        (PinMode::Recursive, true, 1),
+        (PinMode::Recursive, false, 20),
+    ];
+    for (seed, (mode, links_only, levels)) in (0..18).zip(kinds.into_iter().cycle()) {
+        let mut rng = StdRng::seed_from_u64(seed.into());
+        let mut dag = Vec::from_iter((0..8).map(|n| (raw_block(&[seed, n]), vec![])));
+        for _ in 0..12 {
+            let links =
+                Vec::from_iter(dag.choose_multiple(&mut rng, 3).map(|(block, _)| block.cid));
+            dag.push((over(&links, 0x12), links));
+        }
+        let root = dag[19].0.cid;
+        let mut wanted = BTreeSet::from([root]);
+        for _ in 0..levels {
+            let reached = dag.iter().filter(|(block, _)| wanted.contains(&block.cid));
+            wanted.extend(Vec::from_iter(reached.flat_map(|(_, links)| links)));
+        }
+        let request = NodePinRequest {
+            links_only,
+            ..NodePinRequest::new(root, mode, "")
+        };
+        let is_whole = async || {
+            let is_fetched = a.pin_local(request.clone()).await.unwrap();
+            let walk = PinWalk::new(&*a, root, PinDepth::new(mode, links_only), Repair::Never);
+            assert_eq!(
+                walk.run().await.unwrap().lost == 0,
+                is_fetched,
+                "seed {seed}"
+            );
+            is_fetched
+        };
+        a.store
+            .put(dag.iter().map(|(block, _)| block.clone()).collect())
+            .await
+            .unwrap();
+        assert!(is_whole().await);
+        collect(&a).await.unwrap();
+        for (block, _) in dag {
+            let is_wanted = wanted.contains(&block.cid);
+            assert_eq!(a.has_block(block.cid).await, Ok(is_wanted), "seed {seed}");
+            a.simulate_loss(&block.cid);
+            assert_eq!(is_whole().await, !is_wanted, "seed {seed}");
+            if is_wanted {
+                a.store.put(vec![block]).await.unwrap();
+            }
+        }
+    }
+}

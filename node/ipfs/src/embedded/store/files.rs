@@ -294,7 +294,6 @@ impl BlockFiles {
             return Ok(0);
         }
         let dir = self.blocks().join(shard);
-
         let list = self.disk.list(&dir).map_err(|e| StoreError::io(&dir, &e))?;
         // An earlier process may have died before it synced the new shard.
         let synced = self.disk.sync_dir(&self.blocks());

@@ -10,7 +10,6 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
 };
-
 use ipfs_cluster_runtime::env::wall_clock;
 
 use super::{
@@ -30,7 +29,6 @@ impl BlockStore {
         let blocks = self
             .with_index(Reader::Upkeep, move |store| store.hash_blocks(&cids))
             .await?;
-
         let mut states = Vec::with_capacity(blocks.len());
         for (cid, state, has_corrupt_header) in blocks {
             states.push(match state {

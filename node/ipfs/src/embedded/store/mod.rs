@@ -16,7 +16,6 @@ mod manifest;
 mod packs;
 mod readers;
 mod scan;
-
 mod space;
 #[cfg(test)]
 mod tests;
@@ -98,7 +97,6 @@ struct BlockStoreShared {
     garbage: GarbageEstimate,
     leaves: LeafCache,
     verified: VerifiedBlocks,
-
     /// Number of blocks that were removed since the start.
     removals: AtomicU64,
     /// Time of the last write that failed because the disk was full, until another write succeeds.
@@ -106,7 +104,6 @@ struct BlockStoreShared {
     write_errors: WriteErrors,
     /// Notified after blocks were stored.
     grown: Notify,
-
     /// Whether all blocks of earlier processes are counted and durable.
     counted: watch::Sender<bool>,
     damage: Arc<Damage>,
@@ -158,7 +155,6 @@ impl BlockStore {
                 unread_packs: AtomicUsize::new(0),
             })
         });
-
         let store = Self(Arc::new(BlockStoreShared {
             partitions: partitions.collect(),
             files,
@@ -172,12 +168,10 @@ impl BlockStore {
             garbage: GarbageEstimate::default(),
             leaves: LeafCache::default(),
             verified: VerifiedBlocks::default(),
-
             removals: AtomicU64::new(0),
             disk_full_since: Mutex::default(),
             write_errors: WriteErrors::default(),
             grown: Notify::new(),
-
             counted: watch::channel(false).0,
             damage,
         }));
@@ -343,10 +337,6 @@ impl BlockStore {
             .0
             .files
             .remove(&mut partition.directories.lock(), &block);
-    }
-
-    pub(super) fn set_read_threads(&self, threads: usize) {
-        self.0.readers.set_threads(threads);
     }
 }
 

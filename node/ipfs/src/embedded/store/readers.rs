@@ -8,10 +8,10 @@ use ipfs_cluster_runtime::env::{ExecutorClosed, Executors, Job, SerialExecutor};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Default for the maximum number of threads.
+/// Maximum number of threads.
 const THREADS: usize = 32;
-/// Upkeep uses at most one of this many threads, because its reads also delay clients within the disk.
-const UPKEEP_DIVISOR: usize = 4;
+/// Maximum for upkeep, whose reads also delay clients within the disk.
+const UPKEEP_THREADS: usize = 8;
 
 /// Cause of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,6 @@ pub(super) struct Readers {
 
 #[derive(Default)]
 struct Queue {
-    threads_max: usize,
     idle: Vec<SerialExecutor>,
     /// Numbers of running jobs by [`Reader`].
     running: [usize; 2],
@@ -41,8 +40,7 @@ struct Queue {
 impl Queue {
     fn may_start(&self, reader: Reader) -> bool {
         let [clients, upkeep] = self.running;
-        clients + upkeep < self.threads_max
-            && (reader == Reader::Client || upkeep < self.threads_max.div_ceil(UPKEEP_DIVISOR))
+        clients + upkeep < THREADS && (reader == Reader::Client || upkeep < UPKEEP_THREADS)
     }
 
     /// Ends a job, and starts the next one on its thread. Upkeep keeps one thread under any load.
@@ -67,15 +65,8 @@ impl Queue {
 
 impl Readers {
     pub(super) fn new(executors: Arc<dyn Executors>) -> Self {
-        let queue = Arc::new(Mutex::new(Queue {
-            threads_max: THREADS,
-            ..Queue::default()
-        }));
+        let queue = Arc::default();
         Self { executors, queue }
-    }
-
-    pub(super) fn set_threads(&self, threads: usize) {
-        self.queue.lock().threads_max = threads.max(1);
     }
 
     /// Runs blocking work. Dropping the future cancels work that has not started.
@@ -135,7 +126,6 @@ mod tests {
     #[tokio::test]
     async fn clients_read_together_and_pass_waiting_upkeep() {
         let readers = Readers::new(real::env().executors);
-        readers.set_threads(8);
         let (gates, waits): (Vec<_>, Vec<_>) = (0..20).map(|_| mpsc::channel::<()>()).unzip();
         let mut upkeep = try_join_all(
             waits
@@ -143,8 +133,8 @@ mod tests {
                 .map(|gate| readers.run(Reader::Upkeep, move || gate.recv())),
         );
         assert!(poll!(&mut upkeep).is_pending());
-        assert_eq!(readers.queue.lock().running, [0, 2]);
-        let meetings = std::iter::repeat_n(Arc::new(Barrier::new(6)), 12);
+        assert_eq!(readers.queue.lock().running, [0, 8]);
+        let meetings = std::iter::repeat_n(Arc::new(Barrier::new(24)), 48);
         try_join_all(meetings.map(|all| readers.run(Reader::Client, move || all.wait())))
             .await
             .unwrap();

@@ -122,8 +122,15 @@ impl BlockStore {
 
     /// Removes stored blocks unless they are protected. The caller has checked that no pin holds them.
     pub(in super::super) async fn remove(&self, cids: &[Cid]) -> Result<Vec<GcEvent>, StoreError> {
+        let mut events = self.remove_latest_records(cids).await?;
+        // An interrupted compaction leaves a block in two packs.
+        events.extend(self.remove_latest_records(cids).await?);
+        Ok(events)
+    }
+
+    async fn remove_latest_records(&self, cids: &[Cid]) -> Result<Vec<GcEvent>, StoreError> {
         let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
-        for cid in cids {
+        for cid in cids.iter().filter(|cid| !self.is_known_missing(cid)) {
             let Some(key) = cid_key(cid) else { continue };
             let cid = *cid;
             let group = match self

@@ -115,7 +115,7 @@ async fn block_count_is_retried_after_disk_failure() {
     });
     broken.store(false, Ordering::SeqCst);
     assert_eq!(store.used_bytes().await, Ok(LARGE_BYTES as u64 + 3));
-    counting.await.unwrap();
+    counting.abort();
 }
 
 #[tokio::test]

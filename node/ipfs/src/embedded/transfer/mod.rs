@@ -139,7 +139,6 @@ impl Transfers {
             network,
             denylist,
             unwritten: Semaphore::new(UNWRITTEN_BYTES_MAX),
-
             own_fetches: WeakMap::default(),
             gateways,
             origins: WeakMap::default(),

@@ -260,9 +260,7 @@ async fn open_node(
     }
     let (mut node, swarm) = (settings.node_config(), settings.swarm_settings());
     node.storage_max = config.max_size;
-    let node = embedded::start_with(node, &swarm, None, denylist, env)
-        .await
-        .inspect(|node| node.set_read_threads(config.embedded.read_threads));
+    let node = embedded::start_with(node, &swarm, None, denylist, env).await;
     let node = node.map_err(FollowError::failed)?;
     Ok((node.clone(), Node::Embedded(node)))
 }

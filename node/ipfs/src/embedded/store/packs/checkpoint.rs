@@ -89,14 +89,10 @@ impl Index {
     /// Returns the latest segments as soon as they triple the first of them, or all if most entries have ended.
     fn mergeable(&self) -> &[Arc<Segment>] {
         let mut later: usize = self.segments.iter().map(|segment| segment.len).sum();
-        if later
-            > self
-                .packs
-                .values()
-                .map(|pack| 2 * pack.blocks as usize)
-                .sum()
-            && self.removed.is_empty()
-        {
+        let blocks = self.packs.values().map(|pack| pack.blocks as usize);
+        // The entry of a removed block lasts until its pack has a new footer.
+        let lasting: usize = blocks.chain(self.removed.values().map(BTreeSet::len)).sum();
+        if later > 2 * lasting {
             return &self.segments;
         }
         let first = self.segments.iter().position(|segment| {

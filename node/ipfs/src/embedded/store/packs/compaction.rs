@@ -125,8 +125,11 @@ impl Packs {
     /// Compacts all packs, starting with those that need the least space.
     pub(in super::super) fn compact_all(&self) -> Result<(), StoreError> {
         let index = self.index.read();
-        let wasteful = index.packs.iter().filter(|(_, pack)| pack.is_wasteful());
-        let mut packs = Vec::from_iter(wasteful.map(|(number, pack)| (pack.record_bytes, *number)));
+        let due = index
+            .packs
+            .iter()
+            .filter(|(number, pack)| pack.is_wasteful() || index.removed.contains_key(number));
+        let mut packs = Vec::from_iter(due.map(|(number, pack)| (pack.record_bytes, *number)));
         drop(index);
         packs.sort_unstable();
         packs
