@@ -4,6 +4,9 @@ use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
 
 use super::{Index, OpenMode, OpenPack, PACK_BYTES, Packs, Part, StoreError, file_name, read_pack};
 
+/// Maximum size of a pack that stays open after a stop.
+const RESUMED_BYTES_MAX: u32 = 256 * 1024;
+
 impl Packs {
     pub(super) fn numbered_files(&self, dir: &Path) -> io::Result<BTreeSet<u32>> {
         let number = |name: String| {
@@ -194,12 +197,20 @@ impl Packs {
         Ok(())
     }
 
-    /// Ends the open packs that have lost blocks, so that the next start does not restore these. Saves the index.
+    /// Saves the index. Ends the open packs that are large or have lost blocks, because the next start
+    /// would read them, and restore these blocks.
     pub(in super::super) fn close(&self) -> io::Result<()> {
-        let changed = Vec::from_iter(self.index.read().removed.keys().copied());
-        for open in changed
-            .into_iter()
-            .filter_map(|number| self.take_open(number))
+        let ends = |open: &mut OpenPack| {
+            let is_large = self
+                .pack(open.number)
+                .is_some_and(|pack| pack.end > RESUMED_BYTES_MAX);
+            is_large || self.index.read().removed.contains_key(&open.number)
+        };
+        for open in self
+            .open
+            .lock()
+            .iter_mut()
+            .filter_map(|slot| slot.take_if(ends))
         {
             self.seal_open(open);
         }

@@ -230,6 +230,18 @@ fn blocks_removed_from_open_pack_stay_removed_after_close() {
 }
 
 #[test]
+fn start_after_stop_reads_only_small_packs() {
+    for (len, unread) in [(100, vec![1]), (LEN, vec![])] {
+        let dir = tempfile::tempdir().unwrap();
+        let packs = load(dir.path());
+        write(&packs, &blocks(9, len)).unwrap();
+        packs.close().unwrap();
+        assert_eq!(load(dir.path()).list(), Ok(unread));
+        has(&load(dir.path()), &blocks(9, len));
+    }
+}
+
+#[test]
 fn disk_failure_loses_no_acknowledged_block() {
     let dir = tempfile::tempdir().unwrap();
     let (env, broken) = env_with_failing_disk();
