@@ -107,6 +107,7 @@ impl Sample {
                 age_ms: self.number,
             },
             RpcRequest::HandOverTrash(Rev(self.number), vec![MemberNo(1)]),
+            RpcRequest::HasUpdated(PinSeq(self.number), self.cid()),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),
@@ -403,7 +404,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
         RpcRequest::NameSecrets(_) | RpcRequest::Verify { .. } | RpcRequest::Damage { .. } => {}
-        RpcRequest::Announcements | RpcRequest::DhtServers => {}
+        RpcRequest::Announcements | RpcRequest::DhtServers | RpcRequest::HasUpdated(..) => {}
         RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) | RpcRequest::HandOverTrash(..) => {}
     }
     match response {

@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, random_bytes, wait_until,
+    Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, wait_until,
 };
 use serde_json::{Value, json};
 
-use crate::{add, cat, get, id, run_test};
+use crate::{
+    add, cat,
+    claims::{owners, wait_for_owners},
+    get, id, run_test,
+};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Exit code of a command that found a problem.
@@ -110,6 +114,42 @@ fn new_pin_hashes_old_blocks() {
             (code, &peers[id(&cluster, 1)]["copies"]),
             (0, &copies(1, 0, 0))
         );
+    });
+}
+
+async fn replace_pin(peer: &Peer, old: &str, new: &str) {
+    let update = format!("/api/v0/pin/update?arg={old}&arg={new}");
+    http::ok(http::request(peer.proxy_port(), "POST", &update).await).unwrap();
+}
+
+#[test]
+fn update_hashes_only_the_difference() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, (old, mut data)) = (&cluster.peers[0], store(&cluster, "", 2).await);
+        data.push(1);
+        let new = http::ipfs_add(peer.proxy_port(), "pin=false", &data).await;
+        replace_pin(peer, &old, &new).await;
+        wait_for_owners(peer, &old, "").await;
+        for peer in &cluster.peers {
+            assert_eq!(metric(peer, "ipfscluster_hashed_bytes_total").await, 0);
+            blocks::verify_dag(&blocks::ipfs_dir(&peer.dir), &new).unwrap();
+        }
+    });
+}
+
+#[test]
+fn update_to_damaged_earlier_pin_keeps_old_content() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, (old, _)) = (&cluster.peers[0], store(&cluster, "", 1).await);
+        let (new, data) = store(&cluster, "cid-version=1", 1).await;
+        damage(peer, &data);
+        replace_pin(peer, &old, &new).await;
+        cluster
+            .wait_for_status(0, &new, "unexpectedly_unpinned", 1)
+            .await;
+        assert_eq!(owners(peer, &old).await, "update");
     });
 }
 

@@ -64,6 +64,9 @@ impl Cluster {
         Ok(match request {
             RpcRequest::Id => RpcResponse::Id(Box::new(self.id().await)),
             RpcRequest::HasPin { seq, rev } => self.confirm_copy(seq, rev, None).await?.into_bool(),
+            RpcRequest::HasUpdated(seq, from) => {
+                RpcResponse::Bool(self.ledger().is_updated(seq, from))
+            }
             RpcRequest::HashCopy { seq, rev, age_ms } => {
                 let age = Some(Duration::from_millis(age_ms));
                 RpcResponse::Confirmation(self.confirm_copy(seq, rev, age).await?)

@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq, Rev},
     pin::{PinMode, PinPhase, PinSpec, PinType},
     reconcile::{Action, Desired, Observed, next_action},
-    state::StateHeader,
+    state::{StateHeader, query},
     status::AttemptInfo,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -161,11 +161,12 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     let is_moving = wanted
         .pin
         .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
-    // A pin by difference trusts the blocks and the sizes of the old version. That suffices neither for the release of a copy nor for a quota.
+    // A pin by difference trusts the blocks and the sizes of the old version. That suffices
+    // neither for the release of a copy nor for a quota.
     if let Desired::Hold { spec, .. } = &mut wanted.desired
-        && spec.pin_update.is_some()
-        && (is_moving || wanted.of_tenants.is_some() || context.ledger.has_damage())
+        && let Some(from) = spec.pin_update
         && context.parts.ipfs.stored_blocks().hashes_new_pins()
+        && (is_moving || wanted.of_tenants.is_some() || !context.has_whole_copy(from).await)
     {
         spec.pin_update = None;
     }
@@ -213,10 +214,10 @@ async fn reconcile(
         Err(e) => return JobResult::ipfs_failed(error_phase, &e),
     };
     let report = RemovalReport { seq, rev, as_of };
+    let hashes = observed == Observed::Unpinned && ipfs.stored_blocks().hashes_new_pins();
     // The release of the surplus copy follows at once, and need not read these bytes again. Any other
     // copy may lie on the disk for a long time before its confirmation.
-    let confirms =
-        is_moving && observed == Observed::Unpinned && ipfs.stored_blocks().hashes_new_pins();
+    let confirms = is_moving && hashes;
     let started_at = Instant::now();
     if confirms {
         ledger.start_hashing(seq);
@@ -242,11 +243,34 @@ async fn reconcile(
             ledger.set_hashed(seq, started_at.elapsed());
             JobResult::Pinned
         }
+        (JobResult::Pinned, Desired::Hold { spec, .. }) if hashes => {
+            if let Some(from) = spec.pin_update {
+                ledger.set_updated(seq, from);
+            }
+            JobResult::Pinned
+        }
         (result, _) => result,
     }
 }
 
 impl JobContext {
+    /// Returns whether this peer holds a CID without known damage. Checks cover only the pins of the cluster.
+    async fn has_whole_copy(&self, cid: Cid) -> bool {
+        let Ok(Some(pin)) = self
+            .parts
+            .state
+            .read(move |state| query::pin_by_cid(state, &cid))
+            .await
+        else {
+            return false;
+        };
+        let phase = self
+            .parts
+            .tables
+            .read_own(|own| Some(own.phases().get(pin.seq)?.0));
+        phase == Some(PinPhase::Pinned) && !self.ledger.has_damage()
+    }
+
     async fn observe(&self, seq: PinSeq, cid: Cid) -> Result<Observed, IpfsError> {
         let mode = self.parts.ipfs.pin_mode(cid).await?;
         Ok(mode.map_or(Observed::Unpinned, |mode| Observed::Pinned {

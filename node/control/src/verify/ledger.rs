@@ -33,6 +33,8 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
+/// Maximum number of remembered updates. Others need a hash of the whole copy.
+const UPDATES_MAX: usize = 4096;
 
 /// Copies of this peer. The tracker and the verification share the ledger.
 #[derive(Debug, Default)]
@@ -60,6 +62,8 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// Copies that were pinned by their difference to a CID, with the time.
+    updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
 
 /// Whole copies whose hashes expire together.
@@ -157,6 +161,24 @@ impl CopyLedger {
             expiry,
             seqs,
         });
+    }
+
+    /// Records that the node has hashed those blocks of a copy that `from` lacks.
+    pub(crate) fn set_updated(&self, seq: PinSeq, from: Cid) {
+        let updates = &mut self.sets.lock().updates;
+        updates.insert(seq, (from, Instant::now()));
+        if updates.len() > UPDATES_MAX {
+            updates.pop_front();
+        }
+    }
+
+    pub(crate) fn is_updated(&self, seq: PinSeq, from: Cid) -> bool {
+        let sets = self.sets.lock();
+        !sets.damaged.contains(seq.0)
+            && sets
+                .updates
+                .get(&seq)
+                .is_some_and(|(base, at)| *base == from && at.elapsed() < HASH_AGE_MAX)
     }
 
     /// Requires a new hash of a copy, because its pin changed or the node lost blocks.

@@ -6,9 +6,9 @@ use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     claim::ClaimCommand,
     command::Command,
-    id::Cid,
+    id::{Cid, PeerId},
     pin::Pin,
-    rpc::Confirmation,
+    rpc::{Confirmation, RpcRequest, RpcResponse},
     state::{StateRead, query},
 };
 
@@ -48,28 +48,14 @@ pub async fn run(leader: Leader) {
 }
 
 impl Leader {
-    /// Ends the updates to a pin if its minimum number of holders have it. They hash it before another peer releases the old content.
+    /// Ends the updates to a pin if its minimum number of holders have hashed their copies, or the difference.
     async fn finish_update(&self, pin: Pin) {
         let (tally, reported) = self.reported_copies(&pin);
         let needed = tally.minimum().max(1) as usize;
         if reported.len() < needed {
             return;
         }
-        let to = pin.spec.cid;
-        let Ok(old) = self
-            .read_state(move |state| query::pins_by_cid(state, &query::replaced_by(state, to)?))
-            .await
-        else {
-            return;
-        };
-        let members = self.0.consensus.members().borrow().clone();
-        let stays =
-            |peer| reported.contains(peer) && self.0.monitor.uncounted_store(peer).is_none();
-        let mut old_holders = members
-            .members
-            .keys()
-            .filter(|peer| old.iter().flatten().any(|old| old.is_held_by(peer)));
-        if !old_holders.all(stays) || !self.0.monitor.expired_pings().is_empty() {
+        if self.holders_have_updated(&pin, &reported).await != Some(true) {
             let answers = reported
                 .iter()
                 .map(|peer| self.ask_for_copy(peer, pin.seq, pin.rev));
@@ -82,10 +68,35 @@ impl Leader {
                 return;
             }
         }
-        let if_rev = pin.rev;
+        let (to, if_rev) = (pin.spec.cid, pin.rev);
         let command = Command::Claim(ClaimCommand::FinishUpdate { to, if_rev });
         if let Err(error) = self.propose_internal(command).await {
             tracing::debug!(cid = %to, %error, "failed to finish update");
         }
+    }
+
+    /// Returns whether each holder of the old pin has just hashed the difference. The shared blocks then lose no copy.
+    async fn holders_have_updated(&self, pin: &Pin, holders: &[PeerId]) -> Option<bool> {
+        let (to, cluster) = (pin.spec.cid, self.cluster().ok()?);
+        let old = self
+            .read_state(move |state| query::pins_by_cid(state, &query::replaced_by(state, to)?));
+        let [Some(old)] = &old.await.ok()?[..] else {
+            return None;
+        };
+        let members = self.0.consensus.members().borrow().clone();
+        let stays = |peer| holders.contains(peer) && self.0.monitor.uncounted_store(peer).is_none();
+        let mut old_holders = members.members.keys().filter(|peer| old.is_held_by(peer));
+        if !old_holders.all(stays) || !self.0.monitor.expired_pings().is_empty() {
+            return Some(false);
+        }
+        let answers = holders
+            .iter()
+            .map(|peer| cluster.call(peer, RpcRequest::HasUpdated(pin.seq, old.spec.cid)));
+        Some(
+            join_all(answers)
+                .await
+                .iter()
+                .all(|answer| matches!(answer, Ok(RpcResponse::Bool(true)))),
+        )
     }
 }
