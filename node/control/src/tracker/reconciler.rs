@@ -126,6 +126,7 @@ impl Reconciler {
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
         loop {
+            self.resolve_damage();
             self.start_jobs();
             let wakeup = self.next_wakeup();
             let (can_scan, can_refill) = (self.can_scan(), self.can_refill());

@@ -34,6 +34,8 @@ pub(super) struct ContentChecks {
     pub(super) damage: watch::Receiver<u64>,
     /// Number of damage reports before the last check.
     pub(super) handled_damage: u64,
+    /// The same number after the end of the check, until the lost pins are complete.
+    checked_damage: Option<u64>,
     /// Whether a client requested a check.
     is_requested: bool,
     running: Option<Run>,
@@ -63,6 +65,7 @@ impl ContentChecks {
         Self {
             damage,
             handled_damage: 0,
+            checked_damage: None,
             is_requested: false,
             running: None,
             page: JoinSet::new(),
@@ -173,10 +176,19 @@ impl Reconciler {
         if let Some(next) = next {
             run.next_pin = next;
             self.content_checks.running = Some(run);
-        } else if run.lost > 0 {
+            return;
+        }
+        if run.lost > 0 {
             tracing::warn!(pins = run.lost, "IPFS node lost content of pins");
-        } else if self.lost_pins.is_empty() {
-            let damage = self.content_checks.handled_damage;
+        }
+        self.content_checks.checked_damage = Some(self.content_checks.handled_damage);
+    }
+
+    /// Tells the IPFS node when all pins are complete after a check.
+    pub(super) fn resolve_damage(&mut self) {
+        if self.lost_pins.is_empty()
+            && let Some(damage) = self.content_checks.checked_damage.take()
+        {
             self.context.parts.ipfs.set_damage_checked(damage);
         }
     }

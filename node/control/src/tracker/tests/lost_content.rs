@@ -76,7 +76,6 @@ async fn incomplete_pins_are_errors_until_fetched_again() {
         peer.until_phase(n, PinPhase::Pinned).await;
         assert!(peer.node.holds(cid(n)));
     }
-    peer.node.report_damage();
     peer.until(|| peer.node.is_damage_checked()).await;
 }
 
