@@ -207,6 +207,7 @@ impl BlockStoreShared {
         if let Some(data) = data {
             self.files.write_quarantined(cid, data)?;
         }
+        packs.prepare_replacement(at);
         packs.remove(at.pack, &at.block(key, *cid));
         self.count_removal(at.len.into(), false);
         // A read error may be temporary, so such a record stays in its pack.

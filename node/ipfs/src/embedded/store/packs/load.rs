@@ -200,20 +200,12 @@ impl Packs {
     /// Saves the index. Ends the open packs that are large or have lost blocks, because the next start
     /// would read them, and restore these blocks.
     pub(in super::super) fn close(&self) -> io::Result<()> {
-        let ends = |open: &mut OpenPack| {
+        self.seal_if(|number| {
             let is_large = self
-                .pack(open.number)
+                .pack(number)
                 .is_some_and(|pack| pack.end > RESUMED_BYTES_MAX);
-            is_large || self.index.read().removed.contains_key(&open.number)
-        };
-        for open in self
-            .open
-            .lock()
-            .iter_mut()
-            .filter_map(|slot| slot.take_if(ends))
-        {
-            self.seal_open(open);
-        }
+            is_large || self.index.read().removed.contains_key(&number)
+        });
         if self.index.read().unsaved == 0 {
             return Ok(());
         }

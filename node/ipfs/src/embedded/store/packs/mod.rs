@@ -210,6 +210,22 @@ impl Packs {
         }
     }
 
+    /// Ends the packs before a bad record, because a lookup prefers the later of two records.
+    pub(super) fn prepare_replacement(&self, bad: Location) {
+        self.seal_if(|number| number < bad.pack);
+    }
+
+    fn seal_if(&self, ends: impl Fn(u32) -> bool) {
+        for open in self
+            .open
+            .lock()
+            .iter_mut()
+            .filter_map(|slot| slot.take_if(|open| ends(open.number)))
+        {
+            self.seal_open(open);
+        }
+    }
+
     fn without_removed(&self, number: u32, mut entries: Vec<PackEntry>) -> Vec<PackEntry> {
         let index = self.index.read();
         entries.retain(|entry| !index.is_removed(number, entry.offset, entry.key));
@@ -301,6 +317,7 @@ impl Packs {
             return Ok(());
         };
         self.damage.report_corrupt(block.cid);
+        self.prepare_replacement(old);
         self.append(vec![Record::new(key, multihash, data)])?;
         self.remove(old.pack, &old.block(key, block.cid));
         self.damage.report_replaced(block.cid);
@@ -451,6 +468,17 @@ impl Packs {
         let path = self.path(open.number);
         let written = append_records(&*open.file, start, records);
         let (end, entries) = written.map_err(|e| StoreError::io(&path, &e))?;
+        // Writes to a file that has lost its name succeed.
+        if self
+            .file_len(open.number)
+            .is_ok_and(|len| len < Some(end.into()))
+        {
+            self.manifest.report_damage();
+            return Err(StoreError::io(
+                &path,
+                &io::Error::other("another program has replaced or removed the file"),
+            ));
+        }
         self.index.write().append(open.number, &entries, end);
         open.entries.extend(entries);
         Ok(end)

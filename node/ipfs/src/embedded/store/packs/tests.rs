@@ -242,6 +242,35 @@ fn start_after_stop_reads_only_small_packs() {
 }
 
 #[test]
+fn blocks_do_not_go_to_a_replaced_file() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), blocks(6, 100));
+    let packs = load(dir.path());
+    write(&packs, &all[..3]).unwrap();
+    fs::copy(packs.path(1), dir.path().join("copy")).unwrap();
+    fs::rename(dir.path().join("copy"), packs.path(1)).unwrap();
+    write(&packs, &all[3..]).unwrap();
+    has(&packs, &all);
+    has(&load(dir.path()), &all);
+}
+
+#[test]
+fn replacement_hides_its_bad_record_after_a_crash() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), blocks(9, LEN));
+    let packs = load(dir.path());
+    write(&packs, &all[..1]).unwrap();
+    // As after a failed write, the first pack stays without a footer.
+    packs.take_open(1);
+    write(&packs, &all).unwrap();
+    packs.close().unwrap();
+    let packs = load(dir.path());
+    let bad = packs.find(&all[8].0).unwrap().unwrap();
+    packs.prepare_replacement(bad);
+    forget(&packs, &all[8..]);
+    write(&packs, &all).unwrap();
+    assert!(load(dir.path()).find(&all[8].0).unwrap() > Some(bad));
+}
+
+#[test]
 fn disk_failure_loses_no_acknowledged_block() {
     let dir = tempfile::tempdir().unwrap();
     let (env, broken) = env_with_failing_disk();
