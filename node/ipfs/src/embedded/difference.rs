@@ -31,7 +31,7 @@ pub(super) struct Base {
 struct State {
     /// Nodes of the base by the unvisited nodes that replace them.
     pairs: HashMap<Cid, Cid>,
-    /// Links in the visited nodes of the base, with the sizes that these state.
+    /// Links in the visited nodes of the base, with the sizes that these state, until they are counted.
     sizes: HashMap<Cid, u64>,
     skipped_bytes: u64,
 }
@@ -81,12 +81,11 @@ impl Base {
         } = &mut *self.state.lock();
         links.retain(|link| {
             let size = sizes
-                .get(link)
+                .get_mut(link)
                 .filter(|_| !self.store.gc_guard().awaits_pin(link))
-                .copied()
-                .unwrap_or(0);
-            *skipped_bytes = skipped_bytes.saturating_add(size);
-            size == 0
+                .map(std::mem::take);
+            *skipped_bytes = skipped_bytes.saturating_add(size.unwrap_or(0));
+            size.is_none()
         });
     }
 }
@@ -99,8 +98,11 @@ impl State {
         if self.pairs.len() > REMEMBERED_MAX {
             self.pairs.clear();
         }
-        self.sizes
-            .extend(old.iter().map(|link| (link.cid, link.dag_size)));
+        self.sizes.extend(
+            old.iter()
+                .filter(|link| link.dag_size > 0)
+                .map(|link| (link.cid, link.dag_size)),
+        );
         let by_name: HashMap<_, _> = old.iter().map(|link| (&link.name, link)).collect();
         for (position, link) in new.iter().enumerate() {
             // The parts of a file have no names.

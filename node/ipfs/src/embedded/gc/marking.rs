@@ -126,9 +126,9 @@ impl LinkReader<'_> {
     async fn find_leaves(&self, mut links: Vec<Link>) -> Result<Vec<Link>, StoreError> {
         let nodes = Vec::from_iter(links.iter_mut().filter(|link| link.cid.0.codec() == DAG_PB));
         let cids = nodes.iter().map(|link| link.cid).collect();
-        let stored = self.node.store.locate(cids).await?;
-        for (link, block) in nodes.into_iter().zip(stored) {
-            link.is_stored_leaf = block.is_some_and(|block| block.is_leaf);
+        let leaves = self.node.store.are_leaves(cids).await?;
+        for (link, is_leaf) in nodes.into_iter().zip(leaves) {
+            link.is_stored_leaf = is_leaf;
         }
         Ok(links)
     }

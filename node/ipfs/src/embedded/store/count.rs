@@ -118,14 +118,14 @@ impl BlockStore {
         if *self.0.counted.borrow() {
             return Ok(());
         }
-        for partition in &self.0.partitions {
-            let job = partition.clone();
-            for number in self
-                .0
+        let compare = |job: Arc<Partition>| {
+            self.0
                 .readers
                 .run(Reader::Upkeep, move || job.packs.changed())
-                .await??
-            {
+        };
+        let compared = join_all(self.0.partitions.iter().cloned().map(compare)).await;
+        for (partition, changed) in self.0.partitions.iter().zip(compared) {
+            for number in changed?? {
                 let job = partition.clone();
                 partition
                     .executor

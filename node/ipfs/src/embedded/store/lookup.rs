@@ -87,6 +87,22 @@ impl BlockStore {
             .collect())
     }
 
+    /// Returns for each block whether the index knows it as a leaf of dag-pb. Opens no pack.
+    pub(in super::super) async fn are_leaves(
+        &self,
+        cids: Vec<Cid>,
+    ) -> Result<Vec<bool>, StoreError> {
+        if cids.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.with_index(Reader::Upkeep, move |store| {
+            cids.iter()
+                .map(|cid| Ok(store.find(cid)?.1.is_some_and(|at| at.is_leaf)))
+                .collect()
+        })
+        .await
+    }
+
     /// Returns what the store knows about blocks without reading them, or `None` for missing blocks.
     pub(in super::super) async fn locate(
         &self,
