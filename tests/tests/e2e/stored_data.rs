@@ -22,7 +22,7 @@ use crate::{
 /// Time limit for reads from peers that have just started.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Starts the three peers on new ports.
+/// Starts the peers on new ports.
 async fn start(dir: &Path, secret: &str) -> Vec<Peer> {
     start_with(dir, &[("CLUSTER_SECRET", secret)]).await
 }
@@ -30,7 +30,7 @@ async fn start(dir: &Path, secret: &str) -> Vec<Peer> {
 async fn start_with(dir: &Path, variables: &[(&str, &str)]) -> Vec<Peer> {
     let mut bootstrap = Vec::new();
     let mut peers = Vec::new();
-    for number in 0..3 {
+    for number in (0..3).filter(|number| dir.join(format!("c{number}")).exists()) {
         let (name, port) = (format!("c{number}"), free_port());
         let dir = dir.join(&name);
         let listen = format!("/ip4/127.0.0.1/tcp/{port}");
@@ -220,6 +220,37 @@ async fn check_pages_of_0_4(peer: &Peer) {
 #[test]
 fn data_of_version_0_4_opens() {
     opens_whole("36a402d2");
+}
+
+#[test]
+fn full_packs_and_block_files_open_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("36a402d2-store", dir.path());
+    let ipfs = dir.path().join("c0/ipfs");
+    let packs = || {
+        Vec::from_iter((0..4).map(|n| fs::read(ipfs.join(format!("packs/{n}/00000001"))).unwrap()))
+    };
+    let before = packs();
+    run_test(async {
+        for crashes in [true, false, true] {
+            let peer = &mut start(dir.path(), &expected.secret).await[0];
+            peer.wait_for_ctl(&["ipfs", "gc"], "").await;
+            for (cid, digest) in &expected.files {
+                assert_eq!(
+                    format!("{:x}", Sha256::digest(cat(peer, cid).await)),
+                    *digest
+                );
+            }
+            peer.wait_for_ctl(&["verify", "--wait"], "Whole: 2 copies.\n")
+                .await;
+            if crashes {
+                peer.kill();
+            } else {
+                assert_eq!(peer.stop().await, Some(0));
+            }
+        }
+    });
+    assert!(packs() == before && ipfs.join("index/0/checkpoint").exists());
 }
 
 #[test]
