@@ -107,10 +107,10 @@ async fn node_reports_identity_and_traffic() {
         "{traffic}"
     );
     let version = peer.proxy.command("repo/version").await.json();
-    assert_eq!(version, json!({"Version": "3"}));
+    assert_eq!(version, json!({"Version": "4"}));
     for client in [&peer.proxy, &peer.rpc] {
         let stat = client.command("stats/repo").await.json();
-        assert_eq!(stat["Version"], "fs-repo@3");
+        assert_eq!(stat["Version"], "fs-repo@4");
     }
 }
 

@@ -372,7 +372,7 @@ impl Leader {
         }))
     }
 
-    fn cluster(&self) -> Result<Cluster, String> {
+    pub(super) fn cluster(&self) -> Result<Cluster, String> {
         let inner = self.0.cluster.get().and_then(Weak::upgrade);
         Ok(Cluster(inner.ok_or("the peer stops")?, None, None))
     }
