@@ -485,6 +485,7 @@ impl Cluster {
             },
             is_up,
             is_unknown,
+            is_local: member.peer == self.0.local_peer,
             is_silent: self.is_silent(&member.peer),
             down_since: member.down_since,
             awaited_until: match member.maintenance {

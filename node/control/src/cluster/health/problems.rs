@@ -84,6 +84,8 @@ pub(super) struct MemberSituation {
     pub(super) peer: Option<PeerId>,
     pub(super) name: String,
     pub(super) is_up: bool,
+    /// Whether the member is this peer. It can count as down after its clone has stopped.
+    pub(super) is_local: bool,
     /// Whether the member has not responded since this peer started.
     pub(super) is_unknown: bool,
     /// Whether the member has not responded to a request since its last ping.

@@ -13,7 +13,8 @@ use crate::{
 
 impl Detector<'_> {
     pub(super) fn check_reports(&mut self) {
-        let members = Vec::from_iter(self.situation.members.iter().filter(|member| member.is_up));
+        let members = self.situation.members.iter();
+        let members = Vec::from_iter(members.filter(|member| member.is_up || member.is_local));
         for member in &members {
             let (peer, name) = (member.peer.as_ref(), &member.name);
             for (code, own) in &member.report.problems {

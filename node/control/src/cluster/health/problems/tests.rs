@@ -354,6 +354,17 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
 }
 
 #[test]
+fn peer_that_counts_as_down_shows_its_own_problems() {
+    for is_local in [false, true] {
+        let found = problems(|s| {
+            add_problem(ProblemCode::OtherCluster, s);
+            (s.members[0].is_up, s.members[0].is_local) = (false, is_local);
+        });
+        assert_eq!(found.concat().contains("other_cluster"), is_local);
+    }
+}
+
+#[test]
 fn no_problem_offers_write_without_quorum() {
     for code in ProblemCode::ALL {
         let mut situation = healthy();
