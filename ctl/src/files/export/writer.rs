@@ -18,8 +18,7 @@ use ipfs_cluster_protocol::{
         input::printable,
         pin::Pin,
     },
-    content::car::block_key,
-    content::depth::PinDepth,
+    content::{car::block_key, depth::PinDepth},
     id::Cid,
 };
 use serde::Serialize;

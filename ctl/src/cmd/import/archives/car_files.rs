@@ -11,9 +11,9 @@ use ipfs_cluster_ctl::files::archives::{
 };
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
-    content::depth::PinDepth,
     content::{
         car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
+        depth::PinDepth,
         links::with_inline_links,
     },
     id::Cid,

@@ -40,8 +40,8 @@ use ipfs_cluster_protocol::{
     state::{StateHeader, StateRead, StoreError, query},
     trash::{Removal, Remover},
 };
-use ipfs_cluster_runtime::client_load::ClientLoad;
 use ipfs_cluster_runtime::{
+    client_load::ClientLoad,
     net::{Net, Protocol},
     stage::{StageTimer, StageTotals},
 };

@@ -34,7 +34,7 @@ pub(super) struct ContentChecks {
     pub(super) damage: watch::Receiver<u64>,
     /// Number of damage reports before the last check.
     pub(super) handled_damage: u64,
-    /// The same number after the end of the check, until the lost pins are complete.
+    /// Number of damage reports before an ended check whose lost pins are not complete yet.
     checked_damage: Option<u64>,
     /// Whether a client requested a check.
     is_requested: bool,
