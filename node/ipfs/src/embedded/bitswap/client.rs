@@ -398,7 +398,7 @@ impl Client {
         vec![self.request_block(peer.clone(), cid)]
     }
 
-    fn pending_blocks(&self, peer: &PeerId) -> usize {
+    pub(super) fn pending_blocks(&self, peer: &PeerId) -> usize {
         self.peers.get(peer).map_or(usize::MAX, |peer| peer.pending)
     }
 

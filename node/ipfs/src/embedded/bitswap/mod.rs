@@ -436,7 +436,8 @@ impl BitswapShared {
             return;
         }
         let _kept = self.store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
-        let stored = self.store.put(blocks.clone()).await;
+        let in_flight = peer.map_or(0, |peer| self.state.lock().client.pending_blocks(peer));
+        let stored = self.store.put_fetched(blocks.clone(), in_flight).await;
         for Block { cid, data } in blocks {
             let stored = stored.clone();
             self.complete_want(&cid, ReceivedBlock { data, stored }, peer);

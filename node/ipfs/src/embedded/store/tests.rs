@@ -80,6 +80,18 @@ async fn waiting_writes_share_a_job_and_count_each_block_once() {
 }
 
 #[tokio::test]
+async fn write_succeeds_after_canceled_fetch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, a) = (open(dir.path(), 1000).await, block(b"one"));
+    for in_flight in [0, 100] {
+        assert!(futures::poll!(Box::pin(store.put_fetched(vec![a.clone()], 100))).is_pending());
+        store.put_fetched(vec![a.clone()], in_flight).await.unwrap();
+        assert_eq!(store.get(&a.cid).await, Ok(Some(a.data.clone())));
+        assert_eq!(store.used_bytes().await, Ok(3));
+    }
+}
+
+#[tokio::test]
 async fn failed_writes_are_logged_once_per_interval() {
     let (log, _guard) = Log::start();
     let dir = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
     sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
 };
 
 use futures::{
@@ -16,14 +17,20 @@ use ipfs_cluster_protocol::{
     limits::BLOCK_BYTES_MAX,
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{BlockStore, BlockStoreShared, StoreError, cid_key, leaves::LeafKey};
+
+/// A write of fewer than `SMALL_WRITE` blocks waits this long for others, if `MANY_IN_FLIGHT` blocks are on their way.
+const GATHER_TIME: Duration = Duration::from_millis(15);
+const SMALL_WRITE: usize = 16;
+const MANY_IN_FLIGHT: usize = 64;
 
 /// Latest job that writes to a partition.
 pub(super) struct QueuedWrite {
     /// Blocks of the job, until it starts.
     blocks: Weak<Mutex<Option<Vec<Block>>>>,
+    gathers: bool,
     result: Shared<BoxFuture<'static, Result<(), StoreError>>>,
 }
 
@@ -31,7 +38,17 @@ impl BlockStore {
     /// Stores blocks. They are durable when the method returns. The caller has verified them and
     /// protects them from garbage collection.
     pub(in super::super) async fn put(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
-        let stored = self.store_blocks(blocks).await;
+        self.put_fetched(blocks, 0).await
+    }
+
+    /// Like [`Self::put`], while this number of blocks is requested from their sender.
+    pub(in super::super) async fn put_fetched(
+        &self,
+        blocks: Vec<Block>,
+        in_flight: usize,
+    ) -> Result<(), StoreError> {
+        let gathers = blocks.len() < SMALL_WRITE && in_flight >= MANY_IN_FLIGHT;
+        let stored = self.store_blocks(blocks, gathers).await;
         if let Err(error) = &stored
             && *error != StoreError::Closed
         {
@@ -42,7 +59,7 @@ impl BlockStore {
         stored
     }
 
-    async fn store_blocks(&self, blocks: Vec<Block>) -> Result<(), StoreError> {
+    async fn store_blocks(&self, blocks: Vec<Block>, gathers: bool) -> Result<(), StoreError> {
         let leaves = LeafKey::of_blocks(blocks.iter().map(|block| (&block.cid, &block.data[..])));
         let mut by_partition: BTreeMap<usize, Vec<Block>> = BTreeMap::new();
         let (mut incoming, mut names) = (0, BTreeSet::new());
@@ -65,7 +82,7 @@ impl BlockStore {
         }
         let writes = by_partition
             .into_iter()
-            .map(|(n, blocks)| self.when_indexed(move || self.write(n, blocks.clone())));
+            .map(|(n, blocks)| self.when_indexed(move || self.write(n, blocks.clone(), gathers)));
         let written = try_join_all(writes).await;
         match &written {
             Err(StoreError::DiskFull { .. }) => {
@@ -85,24 +102,45 @@ impl BlockStore {
         &self,
         n: usize,
         blocks: Vec<Block>,
+        gathers: bool,
     ) -> Shared<BoxFuture<'static, Result<(), StoreError>>> {
         let partition = &self.0.partitions[n];
         let mut queued = partition.queued.lock();
         if let Some(job) = &*queued
+            && (gathers || !job.gathers)
             && let Some(waiting) = job.blocks.upgrade()
             && let Some(waiting) = &mut *waiting.lock()
         {
             waiting.extend(blocks);
             return job.result.clone();
         }
-        let (store, waiting) = (self.0.clone(), Arc::new(Mutex::new(Some(blocks))));
-        let blocks = Arc::downgrade(&waiting);
-        let job = partition.executor.run(move || {
-            let blocks = waiting.lock().take();
-            store.write_and_report(n, blocks.unwrap_or_default())
-        });
-        let result = async { job.await? }.boxed().shared();
-        queued.insert(QueuedWrite { blocks, result }).result.clone()
+        let (store, waiting) = (Arc::downgrade(&self.0), Arc::new(Mutex::new(Some(blocks))));
+        let (blocks, pause) = (
+            Arc::downgrade(&waiting),
+            gathers.then(|| sleep(GATHER_TIME)),
+        );
+        let job = async move {
+            if let Some(pause) = pause {
+                pause.await;
+            }
+            let store = store.upgrade().ok_or(StoreError::Closed)?;
+            let executor = store.partitions[n].executor.clone();
+            executor
+                .run(move || {
+                    let blocks = waiting.lock().take();
+                    store.write_and_report(n, blocks.unwrap_or_default())
+                })
+                .await?
+        };
+        let result = job.boxed().shared();
+        queued
+            .insert(QueuedWrite {
+                blocks,
+                gathers,
+                result,
+            })
+            .result
+            .clone()
     }
 }
 

@@ -324,7 +324,7 @@ impl Link {
         if blocks.is_empty() {
             return;
         }
-        let stored = self.parts.put(&blocks).await;
+        let stored = self.parts.put(&blocks, self.load()).await;
         let mut state = self.state.lock();
         for Block { cid, data } in blocks {
             let awaited = state.awaited.remove(&cid);

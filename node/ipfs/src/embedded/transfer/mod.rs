@@ -91,9 +91,9 @@ impl Parts {
     }
 
     /// Stores verified blocks, and ends the wants for them.
-    async fn put(&self, blocks: &[Block]) -> Result<(), StoreError> {
+    async fn put(&self, blocks: &[Block], in_flight: usize) -> Result<(), StoreError> {
         let _kept = self.store.gc_guard().keep(blocks.iter().map(|b| &b.cid));
-        self.store.put(blocks.to_vec()).await?;
+        self.store.put_fetched(blocks.to_vec(), in_flight).await?;
         self.bitswap.blocks_stored(blocks);
         Ok(())
     }

@@ -156,7 +156,7 @@ impl PinOrigins {
             cid: *cid,
             data: data.clone(),
         };
-        parts.put(&[block]).await?;
+        parts.put(&[block], 0).await?;
         Ok(Some(data))
     }
 }
