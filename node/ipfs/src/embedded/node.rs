@@ -76,7 +76,9 @@ impl IpfsNode for Embedded {
     }
 
     async fn may_pin_local(&self, cid: Cid) -> bool {
-        matches!(self.has_block(cid).await, Ok(true))
+        // A small upload thus needs no job on another thread.
+        let is_new = self.store.is_recent_leaf(&cid) && !self.store.is_known_missing(&cid);
+        is_new || matches!(self.has_block(cid).await, Ok(true))
     }
 
     fn must_fetch(&self, cid: &Cid) -> bool {
