@@ -129,7 +129,7 @@ impl BlockStore {
             if verify(&cid, &data).is_ok() {
                 return Ok(Some(data));
             }
-            let path = store.move_aside(n, &cid, Some(&data))?;
+            let path = store.move_aside(n, &cid, &data)?;
             store.damage.add_corrupt(cid);
             Err(StoreError::Corrupt { cid, path })
         });
@@ -180,20 +180,30 @@ impl BlockStoreShared {
                 cid_key(cid).map_or(Ok(()), |key| packs.rewrite(key, block.clone()))?;
                 return Ok(false);
             }
-            Ok(Some(data)) => Some(data),
+            Ok(Some(data)) => data,
             // An error that does not concern the stored bytes also prevents their replacement.
             Err(error) if error.is_transient() || self.locate(&[*cid]).is_err() => {
                 return Err(error);
             }
-            Err(_) => None,
+            // A read error may be temporary, so such a record stays until it is replaced.
+            Err(_) => match cid_key(cid).zip(self.find(cid)?.1) {
+                Some((key, old)) => {
+                    return self.partitions[n]
+                        .packs
+                        .replace(old, key, block.clone())
+                        .map(|()| false);
+                }
+                // A separate file keeps its bytes.
+                None => Bytes::new(),
+            },
         };
         self.damage.report_corrupt(*cid);
-        self.move_aside(n, cid, stored.as_deref())?;
+        self.move_aside(n, cid, &stored)?;
         Ok(true)
     }
 
     /// Removes a bad block and keeps its bytes for a manual recovery. Returns its former file.
-    fn move_aside(&self, n: usize, cid: &Cid, data: Option<&[u8]>) -> Result<PathBuf, StoreError> {
+    fn move_aside(&self, n: usize, cid: &Cid, data: &[u8]) -> Result<PathBuf, StoreError> {
         let packs = &self.partitions[n].packs;
         self.partitions[n].manifest.discard();
         let Some((key, at)) = cid_key(cid).zip(self.find(cid)?.1) else {
@@ -204,16 +214,11 @@ impl BlockStoreShared {
             );
             return Ok(self.files.block_path(cid).path);
         };
-        if let Some(data) = data {
-            self.files.write_quarantined(cid, data)?;
-        }
+        self.files.write_quarantined(cid, data)?;
         packs.prepare_replacement(at);
         packs.remove(at.pack, &at.block(key, *cid));
         self.count_removal(at.len.into(), false);
-        // A read error may be temporary, so such a record stays in its pack.
-        if data.is_some()
-            && let Err(error) = packs.compact_if_needed(at.pack)
-        {
+        if let Err(error) = packs.compact_if_needed(at.pack) {
             tracing::warn!(%error, %cid, "failed to remove corrupt block permanently");
         }
         Ok(packs.path(at.pack))

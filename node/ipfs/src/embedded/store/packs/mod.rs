@@ -309,16 +309,24 @@ impl Packs {
 
     /// Writes a block again whose record has a corrupt header.
     pub(super) fn rewrite(&self, key: BlockKey, block: Block) -> Result<(), StoreError> {
-        let (multihash, data) = (*block.cid.0.hash(), block.data);
-        let Some(old) = self
-            .find(&key)?
-            .filter(|at| self.has_corrupt_header(*at, &multihash, &data))
-        else {
-            return Ok(());
-        };
+        match self.find(&key)? {
+            Some(old) if self.has_corrupt_header(old, block.cid.0.hash(), &block.data) => {
+                self.replace(old, key, block)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a record after a new one is durable.
+    pub(super) fn replace(
+        &self,
+        old: Location,
+        key: BlockKey,
+        block: Block,
+    ) -> Result<(), StoreError> {
         self.damage.report_corrupt(block.cid);
         self.prepare_replacement(old);
-        self.append(vec![Record::new(key, multihash, data)])?;
+        self.append(vec![Record::new(key, *block.cid.0.hash(), block.data)])?;
         self.remove(old.pack, &old.block(key, block.cid));
         self.damage.report_replaced(block.cid);
         Ok(())

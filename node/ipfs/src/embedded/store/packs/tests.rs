@@ -264,10 +264,22 @@ fn replacement_hides_its_bad_record_after_a_crash() {
     packs.close().unwrap();
     let packs = load(dir.path());
     let bad = packs.find(&all[8].0).unwrap().unwrap();
-    packs.prepare_replacement(bad);
-    forget(&packs, &all[8..]);
-    write(&packs, &all).unwrap();
+    packs.replace(bad, all[8].0, all[8].1.clone()).unwrap();
     assert!(load(dir.path()).find(&all[8].0).unwrap() > Some(bad));
+}
+
+#[test]
+fn failed_replacement_keeps_the_record() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), blocks(1, 100));
+    let (env, broken) = env_with_failing_disk();
+    let packs = load_on(env.disk, dir.path());
+    write(&packs, &all).unwrap();
+    let old = packs.find(&all[0].0).unwrap().unwrap();
+    broken.store(true, Ordering::SeqCst);
+    packs.replace(old, all[0].0, all[0].1.clone()).unwrap_err();
+    broken.store(false, Ordering::SeqCst);
+    packs.compact_all().unwrap();
+    has(&load(dir.path()), &all);
 }
 
 #[test]
