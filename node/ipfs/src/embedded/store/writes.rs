@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{BlockStore, BlockStoreShared, StoreError, cid_key, leaves::LeafKey};
 
-/// A write of fewer than `SMALL_WRITE` blocks waits this long for others, if `MANY_IN_FLIGHT` blocks are on their way.
+/// A write of fewer than `SMALL_WRITE` blocks waits this long for others, if `MANY_IN_FLIGHT` blocks are requested.
 const GATHER_TIME: Duration = Duration::from_millis(15);
 const SMALL_WRITE: usize = 16;
 const MANY_IN_FLIGHT: usize = 64;
