@@ -268,7 +268,13 @@ impl JobContext {
             .parts
             .tables
             .read_own(|own| Some(own.phases().get(pin.seq)?.0));
-        phase == Some(PinPhase::Pinned) && !self.ledger.has_damage()
+        !self.ledger.has_damage()
+            && match phase {
+                Some(PinPhase::Pinned) => true,
+                // Another job checks a changed pin, and shares its reads.
+                Some(PinPhase::PinQueued) => self.parts.ipfs.missing_content(cid).await == Ok(None),
+                _ => false,
+            }
     }
 
     async fn observe(&self, seq: PinSeq, cid: Cid) -> Result<Observed, IpfsError> {

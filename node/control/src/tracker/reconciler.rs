@@ -82,6 +82,8 @@ pub(super) struct Reconciler {
     /// Pins that the IPFS node lost, completely or in part. Only a job can confirm them again,
     /// because the list of the IPFS node may contain incomplete pins.
     lost_pins: RoaringTreemap,
+    /// Pins whose last desired mode was direct.
+    direct_pins: RoaringTreemap,
     failure_log: FailureLog,
     processed_rev: Rev,
     /// Time of the next read of changes.
@@ -114,6 +116,7 @@ impl Reconciler {
             comparison: Comparison::new(now + context.parts.scan_interval),
             content_checks: ContentChecks::new(context.parts.ipfs.damage_reports()),
             lost_pins: RoaringTreemap::new(),
+            direct_pins: RoaringTreemap::new(),
             failure_log: FailureLog::default(),
             processed_rev: Rev(0),
             changes_at: now,

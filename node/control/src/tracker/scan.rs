@@ -12,6 +12,7 @@ use futures::TryStreamExt;
 use ipfs_cluster_consensus::storage::{ReadError, StateStore};
 use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
 use ipfs_cluster_protocol::{
+    claim::Owner,
     id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::PinMode,
@@ -230,6 +231,15 @@ pub(super) struct DesiredPin {
     pub(super) desired: Desired,
     /// Result of [`tenant_pins::unmeasured`].
     pub(super) unmeasured: Option<Vec<String>>,
+    /// Whether an update has taken the place of the operator.
+    pub(super) is_replaced: bool,
+}
+
+fn is_replaced(state: &dyn StateRead, seq: PinSeq) -> Result<bool, StoreError> {
+    let claims = query::stored(state, seq)?.and_then(|pin| pin.live()?.claims);
+    let is_update = |owner: &Owner| matches!(owner, Owner::Update(_));
+    Ok(claims
+        .is_some_and(|claims| claims.operator.is_none() && claims.owners.iter().any(is_update)))
 }
 
 /// Returns the desired state of some pins on this peer.
@@ -239,6 +249,7 @@ pub(super) fn desired_pins(
     seqs: &[PinSeq],
 ) -> Result<Vec<DesiredPin>, StoreError> {
     let has_tenants = query::has_tenants(state)?;
+    let has_updates = !query::pending_updates(state, None, 1)?.is_empty();
     let read = |&seq: &PinSeq| {
         let desired = query::desired_state(state, number, seq)?;
         let unmeasured = match has_tenants {
@@ -249,6 +260,7 @@ pub(super) fn desired_pins(
             seq,
             desired,
             unmeasured,
+            is_replaced: has_updates && is_replaced(state, seq)?,
         })
     };
     seqs.iter().map(read).collect()

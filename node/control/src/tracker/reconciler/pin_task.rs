@@ -112,6 +112,7 @@ impl Reconciler {
             seq,
             ref desired,
             unmeasured,
+            is_replaced,
         } = pin;
         let is_unmeasured = unmeasured.is_some();
         if is_unmeasured || self.tasks.contains_key(&seq) {
@@ -128,6 +129,7 @@ impl Reconciler {
         }
         if !matches!(desired, Desired::Hold { .. }) {
             self.context.ledger.remove_damaged(seq);
+            self.direct_pins.remove(seq.0);
         }
         if matches!(trigger, Trigger::Refilled { has_failed: true }) {
             let attempts = self.shown_attempt(seq).map_or(1, |info| info.attempts);
@@ -136,7 +138,16 @@ impl Reconciler {
         match desired {
             Desired::Hold {
                 spec, submitted_at, ..
-            } => self.ensure_pinned(seq, spec, *submitted_at, trigger),
+            } => {
+                let keeps_mode = match spec.mode {
+                    PinMode::Direct => !self.direct_pins.insert(seq.0),
+                    PinMode::Recursive => !self.direct_pins.remove(seq.0),
+                };
+                // The new holders or the next version use this copy, which must not appear as queued.
+                let is_same_copy = matches!(trigger, Trigger::Changed(Some(moved))
+    if moved.contains(seq.0) || is_replaced && keeps_mode && self.scan.is_none());
+                self.ensure_pinned(seq, spec, *submitted_at, trigger, is_same_copy);
+            }
             Desired::Unpin { .. } => {
                 self.lost_pins.remove(seq.0);
                 if !self.is_in_progress(seq, Goal::Unpin) {
@@ -158,6 +169,7 @@ impl Reconciler {
         spec: &PinSpec,
         submitted_at: Timestamp,
         trigger: Trigger<'_>,
+        is_same_copy: bool,
     ) {
         let goal = Goal::Pin(spec.mode);
         let kind = self.job_kind(submitted_at, trigger);
@@ -179,14 +191,12 @@ impl Reconciler {
             ledger.report_damage(spec, "the IPFS node lost the pin or some of its blocks");
         }
         let is_lost = self.lost_pins.contains(seq.0);
-        let is_moved = matches!(trigger, Trigger::Changed(Some(moved)) if moved.contains(seq.0));
         // Only a job finds the size for which the tenants pay.
         let needs_size = self
             .tasks
             .get(&seq)
             .is_some_and(|task| task.unmeasured.is_some());
-        if is_moved && !needs_size && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
-            // The new holders copy from this one, which must not appear as queued.
+        if is_same_copy && !needs_size && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
             return;
         }
         if is_pinned && !is_running && !is_lost && !needs_size {
