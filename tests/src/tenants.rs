@@ -75,6 +75,7 @@ impl User {
         let mut ctl = Command::new(binary::ctl());
         ctl.env_clear()
             .env("IPFS_CLUSTER_TOKEN", &self.0)
+            .env("XDG_CACHE_HOME", peer.dir.join("cache"))
             .current_dir(&peer.dir);
         let output = ctl
             .args(["--force-http", "--host", &peer.addresses().rest[0]])

@@ -5,6 +5,8 @@
 //! `copy` stores a DAG from another source.
 
 mod capacity;
+#[doc(hidden)]
+pub mod changed_paths;
 pub mod copy;
 pub mod denylist;
 pub mod embedded;
@@ -16,6 +18,8 @@ pub mod kubo;
 pub mod links;
 pub mod read;
 pub mod size;
+#[doc(hidden)]
+pub mod uploaded;
 
 use std::{
     collections::BTreeSet,
@@ -333,6 +337,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         watch::channel(0).1
     }
 
+    /// Returns whether the node knows of damage that it has not repaired yet.
+    #[doc(hidden)]
+    fn has_damage(&self) -> bool {
+        false
+    }
+
     /// Records that a check found all pins complete. The check started after this number of damage
     /// reports.
     fn set_damage_checked(&self, _reports: u64) {}
@@ -563,6 +573,12 @@ pub fn connect_origins(node: &SharedIpfs, origins: &[String]) -> JoinSet<()> {
 pub trait Upload: Send + Sync + fmt::Debug {
     /// Stores blocks. They are durable when the method returns. The caller has verified them.
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError>;
+
+    /// Protects blocks like uploaded ones. Those that the node has afterwards are durable.
+    #[doc(hidden)]
+    async fn keep(&self, _cids: &[Cid]) -> Result<(), IpfsError> {
+        Ok(())
+    }
 
     /// Ends the upload. The node still protects the blocks for some time, so that the caller can
     /// pin them.

@@ -42,7 +42,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
         "add.js" "api.js" "app.js" "catalogs.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
-        "errors.js" "events.js" "files.js" "format.js" "html.js" "http.js" "input.js"
+        "errors.js" "events.js" "files.js" "folders.js" "format.js" "html.js" "http.js" "input.js"
         "names.js" "overview.js" "parts.js" "peer.js" "picker.js" "pin-actions.js" "pin.js"
         "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "trash.js"
         "uploads.js" "verify.js" "viewer.js";

@@ -45,6 +45,7 @@ enum RequestContent {
     /// One JSON value per line.
     Lines(SchemaFn),
     Upload,
+    Bytes,
 }
 
 #[derive(Clone, Copy)]
@@ -213,6 +214,12 @@ impl Route {
         self
     }
 
+    /// Describes a binary request body.
+    pub(crate) const fn body_bytes(mut self) -> Self {
+        self.operation.body = RequestContent::Bytes;
+        self
+    }
+
     /// Sets the type of the response.
     pub(crate) const fn json<T: JsonSchema>(mut self) -> Self {
         self.operation.response = ResponseContent::Json(SchemaGenerator::subschema_for::<T>);
@@ -265,6 +272,9 @@ impl Operation {
             }
             RequestContent::Lines(schema) => {
                 Some(json!({"application/x-ndjson": {"x-item-schema": schema(schemas)}}))
+            }
+            RequestContent::Bytes => {
+                Some(json!({"application/octet-stream": {"schema": {"type": "string"}}}))
             }
             RequestContent::Upload => Some(json!({"multipart/form-data": {"schema": {
                 "type": "object",

@@ -282,6 +282,7 @@ impl Components {
             receive::serve(cluster.clone(), stream)
         });
         workers.spawn("block server", uploads);
+        workers.spawn("unfinished uploads", self.cluster.clone().run_leases());
     }
 
     /// Starts the components that observe the cluster and do not change anything.

@@ -504,6 +504,18 @@ const MISTAKES: &str = r#"
 400 POST /sites/a_b {"target":"/ipfs/{dir}"}
 400 POST /sites/a.test {"target":"abc"}
 409 POST /sites/a.test {"target":"/ipfs/{dir}/none"}
+400 GET /folders/a@b
+404 GET /folders/a/diff
+404 GET /folders/a/versions/1
+400 POST /folders/a
+400 POST /folders/a?keep=0
+400 POST /folders/a?keep-within=6m
+404 DELETE /folders/a
+400 POST /uploads?folder=ipfs {}
+400 POST /uploads?folder=a&expire-in=1h {}
+400 POST /uploads?shard=true {}
+404 POST /uploads/{other}-1/missing []
+400 POST /uploads/a/blocks zzz
 404 DELETE /sites/a.test
 404 GET /sites/a.test
 404 POST /sites/a.test/previews/p {"target":"/ipfs/{dir}"}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_content::ipns::format_name;
+use ipfs_cluster_core::records::folder::{label, split_key};
 use ipfs_cluster_core::{
     claim::{self, Claim, Owner},
     id::PeerId,
@@ -26,7 +27,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct OwnerInfo {
-    /// `operator`, `list`, `site`, `name`, `root`, `upload`, `deployment`, `backup`, `request`, `update` or `tenant`.
+    /// `operator`, `list`, `site`, `folder`, `name`, `root`, `upload`, `deployment`, `backup`, `request`, `update` or `tenant`.
     pub kind: String,
     /// Name of the list, host, IPNS name, root CID, number of the upload, request ID, or new CID of the update.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -43,7 +44,11 @@ impl From<&Owner> for OwnerInfo {
     fn from(owner: &Owner) -> Self {
         let (kind, id, version) = match owner {
             Owner::Operator => ("operator", String::new(), None),
-            Owner::Version(host, number) => ("site", host.clone(), Some(*number)),
+            Owner::Version(host, number) => (
+                split_key(host).map_or("site", |_| "folder"),
+                label(host).to_owned(),
+                Some(*number),
+            ),
             Owner::Name(id) => ("name", format_name(id), None),
             Owner::Root(cid) => ("root", cid.to_string(), None),
             Owner::Upload(number) => ("upload", number.to_string(), None),
@@ -78,6 +83,7 @@ impl OwnerInfo {
             "name" => Owner::Name(parse_name(id).ok()?),
             "root" => Owner::Root(parse_cid(id).ok()?),
             "upload" => Owner::Upload(id.parse().ok()?),
+            "deployment" if split_key(id).is_some() => Owner::Deployment(id.to_owned()),
             "deployment" => Owner::Deployment(parse_host(id).ok()?),
             "backup" => Owner::Backup,
             "list" => ListId::of(metadata)?.owner(),

@@ -22,6 +22,7 @@ pub mod explain;
 pub mod export;
 #[doc(hidden)]
 pub mod failure;
+pub mod folder;
 mod former_names;
 pub mod frames;
 pub mod health;
@@ -47,6 +48,8 @@ pub mod tenant;
 pub mod token;
 #[doc(hidden)]
 pub mod trash;
+#[doc(hidden)]
+pub mod upload;
 pub mod verify;
 
 pub use ipfs_cluster_core::time_text as time;

@@ -182,7 +182,7 @@ pub fn parse_preview_name(text: &str) -> Result<String, String> {
 /// Maximum number of versions in a page of a history.
 pub const VERSION_PAGE_MAX: usize = 1000;
 
-/// Version in the history of a website.
+/// Version in the history of a website or a folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct VersionInfo {
@@ -202,6 +202,15 @@ pub struct VersionInfo {
     pub unpinned: bool,
     /// Whether a denylist of the contacted peer refuses the target.
     pub denied: bool,
+    /// Bytes that the version needs in addition to an earlier one. Absent if it shares none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added: Option<u64>,
+    /// Message of a version of a folder. Absent if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Whether the client could not read some files of the folder. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 impl From<Version> for VersionInfo {
@@ -213,6 +222,9 @@ impl From<Version> for VersionInfo {
             by: Some(version.by).filter(|by| !by.is_empty()),
             size: None,
             live: false,
+            added: None,
+            message: version.message,
+            incomplete: version.is_incomplete,
             unpinned: false,
             denied: false,
         }

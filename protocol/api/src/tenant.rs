@@ -1,5 +1,6 @@
 //! Tenants in the API, and the selection of one tenant from a backup.
 
+use ipfs_cluster_core::records::{folder::Folder, share::Share};
 pub use ipfs_cluster_core::tenant::{TenantSettings, TenantState, Usage};
 use ipfs_cluster_core::{
     limited_token::LimitedToken, name::Name, site::Site, tenant::Tenant, token::TokenScope,
@@ -82,6 +83,8 @@ impl SavedRecord {
         tenant
             .or_else(|| self.decode::<LimitedToken>()?.tenant)
             .or_else(|| self.decode::<Site>()?.tenant)
+            .or_else(|| self.decode::<Folder>()?.0.tenant)
+            .or_else(|| Some(self.decode::<Share>()?.payer).filter(|payer| !payer.is_empty()))
             .or_else(|| self.decode::<Version>()?.tenant)
             .or_else(|| self.decode::<Name>()?.tenant().map(str::to_owned))
     }

@@ -4,12 +4,13 @@
 //! |---|---|---|
 //! | root | dag-cbor | map of `version`, `title`, `lineage`, `pins`, `bytes`, `unsized`, `gateways`, `addresses` and `groups` |
 //! | group | dag-cbor | list of links to pages |
-//! | page | raw | CBOR list of entries `[CID as bytes, size, is direct, name if any]`, sorted by CID |
+//! | page | raw | CBOR list of entries `[CID as bytes, size, is direct, name, family, total]`, sorted by CID; the last items are optional |
 //!
 //! All links use SHA-256. Entries are not links, so a pin of the root stores only the list. Readers ignore
 //! unknown keys and further items of an entry, and reject another version.
 
 use bytes::Bytes;
+use ipfs_cluster_core::records::share::Lineage;
 use ipfs_cluster_core::{
     catalog::CatalogEntry,
     id::{Cid, CidHash, WideCid},
@@ -293,7 +294,12 @@ pub fn encode_page(entries: &[CatalogEntry]) -> (BlockId, Block) {
             is_direct,
         ];
         let name = &entry.name[..entry.name.floor_char_boundary(NAME_BYTES_MAX)];
-        fields.extend((!name.is_empty()).then(|| Ipld::Text(name.to_owned())));
+        fields.extend(
+            (!name.is_empty() || entry.lineage.is_some()).then(|| Ipld::Text(name.to_owned())),
+        );
+        if let Some(Lineage { family, total }) = entry.lineage {
+            fields.extend([family, total].map(|number| Ipld::Integer(number.into())));
+        }
         Ipld::List(fields)
     });
     encode(RAW, &Ipld::List(items.collect()))
@@ -317,6 +323,11 @@ pub fn decode_page(data: &[u8]) -> Result<Vec<CatalogEntry>, CatalogError> {
         let mut entry = CatalogEntry::new(Cid::from_bytes(cid).ok()?, number(size)?, mode);
         if let Some(name) = rest.first() {
             entry.name = text(name, NAME_BYTES_MAX)?;
+        }
+        if let [_, family, total, ..] = rest {
+            entry.lineage = number(family)
+                .zip(number(total))
+                .map(|(family, total)| Lineage { family, total });
         }
         Some(entry)
     })?;

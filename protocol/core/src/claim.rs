@@ -29,6 +29,11 @@ use crate::{
     time::Timestamp,
     trash::{Disposal, RowId},
 };
+use crate::{
+    command::LEVEL_FOLDERS,
+    records::folder::{Retention, VersionOptions},
+    tenant::Lease,
+};
 
 /// Time in milliseconds after which the claims of an upload or a deployment end by themselves.
 pub const TEMPORARY_CLAIM_MS: u64 = 3600 * 1000;
@@ -41,7 +46,7 @@ pub enum Owner {
     /// Any client that pins the CID itself. Clients of Go IPFS Cluster call this claim the pin.
     #[serde(rename = "o")]
     Operator,
-    /// Version of a website: the host and the number.
+    /// Version of a website or a folder: the host or the key, and the number.
     #[serde(rename = "v")]
     Version(String, u64),
     /// IPNS name. The claim on a former target expires with the TTL of its record.
@@ -396,6 +401,15 @@ pub enum ClaimCommand {
     /// Puts the pin of an interrupted write into the trash of the operator.
     #[doc(hidden)]
     Salvage(Box<PinSpec>),
+    /// Changes the retention of the folder with this key.
+    #[doc(hidden)]
+    Retain(String, Retention),
+    /// Ends the versions that a folder no longer keeps at a time, if its newest version still has this target.
+    #[doc(hidden)]
+    ExpireVersions(String, String, Timestamp),
+    /// Sets the bytes of the unfinished uploads of a tenant through a peer. More bytes must fit into the quota.
+    #[doc(hidden)]
+    Lease(Lease),
 }
 
 impl ClaimCommand {
@@ -404,6 +418,12 @@ impl ClaimCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
+            Self::Deploy(Deployment {
+                folder: Some(_), ..
+            })
+            | Self::Retain(..)
+            | Self::ExpireVersions(..)
+            | Self::Lease(_) => LEVEL_FOLDERS,
             Self::Deploy(Deployment {
                 preview: Some(_), ..
             })
@@ -480,6 +500,10 @@ pub struct Deployment {
     /// Set if the host is that of a preview. Its upload has the host of the website.
     #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,
+    /// Set if the host is the key of a folder.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub folder: Option<Box<VersionOptions>>,
 }
 
 impl Deployment {
@@ -495,6 +519,7 @@ impl Deployment {
             number: None,
             tenant: None,
             preview: None,
+            folder: None,
         }
     }
 

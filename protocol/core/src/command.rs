@@ -63,11 +63,14 @@ pub const LEVEL_TRASH: u32 = 16;
 /// Feature level from which interrupted writes go to the trash, and an unpin cancels an update to shared content.
 #[doc(hidden)]
 pub const LEVEL_SALVAGE: u32 = 17;
+/// Feature level from which folders have versions, uploads send what is missing, and versions share their cost.
+#[doc(hidden)]
+pub const LEVEL_FOLDERS: u32 = 18;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_SALVAGE {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_FOLDERS {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_SALVAGE
+    LEVEL_FOLDERS
 };
 
 /// Format of the body of a log entry, on disk and between peers.

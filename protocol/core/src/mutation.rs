@@ -66,6 +66,8 @@ pub enum Mutation {
     StoreUnchecked,
     /// An automatic collection deletes the content of the trash.
     CollectionIgnoresTrash,
+    /// An upload relies on an earlier version without looking at its copy.
+    BaseUnchecked,
 }
 
 thread_local! {

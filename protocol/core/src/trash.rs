@@ -2,6 +2,8 @@
 //!
 //! The operator and each tenant have their own rows. A row pins nothing, and counts for no quota.
 
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -38,11 +40,11 @@ pub enum Removal {
     Prune,
     /// The claim expired.
     Expiry,
-    /// A deployment kept only later versions.
+    /// A site or a folder kept only later versions.
     Keep,
     /// The successor of an update got its copies.
     Update,
-    /// A client removed the site.
+    /// A client removed the site or the folder.
     Site,
     /// A client removed the key of the name.
     Key,
@@ -74,7 +76,7 @@ impl Removal {
                     ClaimCommand::Prune(..) => Self::Prune,
                     ClaimCommand::EndPreview { if_ended: true, .. } => Self::Expiry,
                     ClaimCommand::RemoveSite { .. } | ClaimCommand::EndPreview { .. } => Self::Site,
-                    ClaimCommand::Deploy(_) => Self::Keep,
+                    ClaimCommand::Deploy(_) | ClaimCommand::ExpireVersions(..) => Self::Keep,
                     ClaimCommand::Salvage(_) => Self::Interrupted,
                     ClaimCommand::FinishUpdate { .. } => Self::Update,
                     _ => return None,
@@ -119,9 +121,19 @@ pub struct TrashRow {
     /// Sender and time of the removal.
     #[serde(rename = "r")]
     pub remover: Remover,
+    /// Bytes that a later version has too, and that do not count for the size of the trash.
+    #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared: Option<NonZeroU64>,
 }
 
 impl TrashRow {
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.claim
+            .spec
+            .size
+            .saturating_sub(self.shared.map_or(0, u64::from))
+    }
+
     /// Returns whether peers keep the blocks. No quota limits those of an incomplete fetch, and the parts of a
     /// sharded root have their own rows.
     #[must_use]

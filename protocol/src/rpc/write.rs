@@ -7,7 +7,7 @@ use crate::{
     claim::{Claim, ClaimCommand, Owner},
     command::{
         Command, LEVEL_CLAIMS, LEVEL_NAMES, LEVEL_OPERATIONS, LEVEL_PLACEMENT, LEVEL_REQUESTS,
-        LEVEL_SITES, LEVEL_SIZES, LEVEL_TENANTS, LEVEL_TRASH, LearnedSize, Rejection, Session,
+        LEVEL_SITES, LEVEL_SIZES, LEVEL_TRASH, LearnedSize, Rejection, Session,
     },
     deny::RuleHash,
     id::{Cid, LogIndex, PeerId, PinSeq, Rev},
@@ -281,8 +281,8 @@ impl WriteRequest {
             Self::ChangeRecord(change) => change.feature_level(),
             Self::Claim(request) => request.feature_level(),
             Self::Tenant(_, write) => match &**write {
-                TenantWrite::Pin(..) => LEVEL_TENANTS,
-                TenantWrite::Raise(..) => LEVEL_TRASH,
+                TenantWrite::Pin(pin, _) => pin.feature_level(),
+                TenantWrite::Raise(pin, _) => pin.feature_level().max(LEVEL_TRASH),
                 TenantWrite::Action(action) => action.feature_level(),
             },
             Self::SetMaintenance { .. }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::records::{Record, folder::Folder, share::Share};
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, RestoreOptions, RestoreResult, SavedRecord},
@@ -39,7 +40,8 @@ const ERRORS_MAX: usize = 10;
 
 fn count_kinds<'a>(records: impl Iterator<Item = &'a SavedRecord>) -> BTreeMap<&'a str, u64> {
     let mut counts = BTreeMap::new();
-    for record in records {
+    // Users do not create these.
+    for record in records.filter(|record| record.kind != Share::NOUN) {
         *counts.entry(record.kind.as_str()).or_default() += 1;
     }
     counts
@@ -159,7 +161,14 @@ pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
             .is_none_or(|site| site.preview.is_none())
     });
 
-    let hosts = BTreeSet::from_iter(backup.of_kind::<Site>().into_iter().map(|site| site.host));
+    let folders = backup.of_kind().into_iter().map(|Folder(folder)| folder);
+    let hosts = BTreeSet::from_iter(
+        backup
+            .of_kind::<Site>()
+            .into_iter()
+            .chain(folders)
+            .map(|site| site.host),
+    );
     backup.records.retain(|record| {
         let version = record.decode::<Version>();
         version.is_none_or(|version| hosts.contains(&version.host))

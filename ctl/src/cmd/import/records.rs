@@ -4,7 +4,10 @@ use std::path::Path;
 
 use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_ctl::files::partial_file::with_suffix;
-use ipfs_cluster_protocol::api::backup::{RecordBackup, RestoreOptions};
+use ipfs_cluster_protocol::{
+    api::backup::{RecordBackup, RestoreOptions},
+    records::{Record, share::Share},
+};
 
 use super::account::Account;
 use crate::{
@@ -35,6 +38,8 @@ pub(super) async fn compare_records(
     (options.dry_run, options.overwrite) = (true, true);
     let mut backup = backup.clone();
     drop_unrestorable(&mut backup);
+    // Those of pins that have not returned do not return either.
+    backup.records.retain(|record| record.kind != Share::NOUN);
     let result = client.restore_records(&backup, options).await?;
     let kinds = result.restored.iter().filter(|(_, count)| **count > 0);
     let mut kinds = Vec::from_iter(kinds.map(|(kind, count)| counted(*count, kind)));

@@ -9,7 +9,8 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use futures::TryStreamExt;
+
+use ipfs_cluster_ctl::client::upload::{UploadGoal, UploadJob};
 use ipfs_cluster_ctl::client::{Consistency, EntryContent, Error};
 use ipfs_cluster_protocol::{
     api::{
@@ -32,11 +33,10 @@ pub(super) use self::text::marked_target;
 use self::text::{SiteTable, VersionTable, print_problems};
 use super::{
     CommandContext,
-    add::print_warning,
     flags::optional_duration,
     ignore::IgnoreRules,
-    status::progress_bar,
     tree::{UploadTree, WalkOptions, note_omitted},
+    upload::UploadDisplay,
 };
 use crate::{
     args::help,
@@ -150,6 +150,21 @@ fn parse_keep(text: &str) -> Result<NonZeroU64, &'static str> {
 impl SwitchFlags {
     fn timeout(&self) -> Result<Option<Duration>, CommandError> {
         optional_duration("parsing wait-timeout", &self.wait_timeout)
+    }
+}
+
+/// Reads all pages of a history.
+pub(super) async fn all_versions<F: Future<Output = Result<Vec<VersionInfo>, Error>>>(
+    page_before: impl Fn(u64) -> F,
+) -> Result<Vec<VersionInfo>, Error> {
+    let mut versions = Vec::<VersionInfo>::new();
+    loop {
+        let page = page_before(versions.last().map_or(u64::MAX, |oldest| oldest.number)).await?;
+        let is_last = page.len() < VERSION_PAGE_MAX;
+        versions.extend(page);
+        if is_last || versions.len() as u64 >= VERSIONS_PER_SITE_MAX {
+            return Ok(versions);
+        }
     }
 }
 
@@ -330,19 +345,11 @@ impl CommandContext {
     }
 
     async fn site_history(&self, host: &str) -> Result<(), CommandError> {
-        let mut versions = Vec::<VersionInfo>::new();
-        loop {
-            let before = versions.last().map_or(u64::MAX, |oldest| oldest.number);
-            let page = self
-                .client
-                .site_history(host, before, VERSION_PAGE_MAX)
-                .await?;
-            let is_last = page.len() < VERSION_PAGE_MAX;
-            versions.extend(page);
-            if is_last || versions.len() as u64 >= VERSIONS_PER_SITE_MAX {
-                return self.encoding.print(&VersionTable(versions));
-            }
-        }
+        self.print(
+            all_versions(|before| self.client.site_history(host, before, VERSION_PAGE_MAX))
+                .await
+                .map(VersionTable),
+        )
     }
 
     async fn deploy(&self, args: &DeployArgs) -> Result<(), CommandError> {
@@ -355,8 +362,7 @@ impl CommandContext {
         if args.preview.is_some() {
             self.require_site(&host).await?;
         }
-        let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
-        bar.set_length(tree.bytes);
+        let mut display = UploadDisplay::new(tree.bytes);
         let params = AddParams {
             options: PinOptions {
                 name: host.clone(),
@@ -368,24 +374,16 @@ impl CommandContext {
             hidden: true,
             cid_version: 1,
             raw_leaves: true,
-            progress: !bar.is_hidden(),
+            progress: !display.bar.is_hidden(),
             ..AddParams::default()
         };
-        let mut lines = self
+        let job = UploadJob::new(tree.uploads, params, UploadGoal::Site(host.clone()));
+        let root = self
             .client
-            .add_exact(tree.uploads, &params, Some(&host))
-            .await?;
-        let mut last = None;
-        while let Some(line) = lines.try_next().await? {
-            match line.cid {
-                Some(_) => last = Some(line),
-                None => bar.set_position(line.bytes),
-            }
-        }
-        bar.finish_and_clear();
-        last.iter().for_each(print_warning);
-        let root = last.and_then(|line| line.cid);
-        let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
+            .upload(job, &mut |event| display.show(&event))
+            .await?
+            .root;
+        display.bar.finish_and_clear();
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
         let Some(name) = &args.preview else {

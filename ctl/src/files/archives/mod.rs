@@ -20,6 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use ipfs_cluster_protocol::content::protobuf::put_varint;
 use ipfs_cluster_protocol::{
     content::{
         Block, DAG_PB, RAW,
@@ -187,7 +188,10 @@ impl Archives {
                 offset: at + data.start as u64,
                 file,
                 size: u32::try_from(data.len()).unwrap_or(u32::MAX),
-                is_leaf: false,
+                is_leaf: has_only_data(
+                    head[..read].get(data.start..).unwrap_or_default(),
+                    data.len(),
+                ),
             };
             at += data.end as u64;
             if at > len {
@@ -252,6 +256,15 @@ async fn check_header(input: &impl FileExt, roots: &[Cid], end: u64) -> Result<(
     let found = &mut |_, _| checked = Err("the header is damaged".to_owned());
     Salvage::new(input, start..end).run(found).await;
     checked
+}
+
+/// Returns whether a block of this length and with this start has no links as dag-pb: its field of data fills it.
+fn has_only_data(start: &[u8], len: usize) -> bool {
+    (2..=5).any(|head_len| {
+        let mut head = vec![0x0a];
+        put_varint(&mut head, len.saturating_sub(head_len) as u64);
+        head.len() == head_len && len >= head_len && start.starts_with(&head)
+    })
 }
 
 fn describe(error: &CarError) -> String {

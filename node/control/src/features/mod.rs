@@ -1,14 +1,17 @@
-//! Features that stand on [`Cluster`]: websites, IPNS names, catalogs, denylists and certificates.
+//! Features that stand on [`Cluster`]: websites, folders, IPNS names, catalogs, denylists and certificates.
 //!
 //! **Architecture invariant:** features import the cluster, and the cluster imports no feature.
 
 pub mod catalogs;
 pub mod denylists;
+#[doc(hidden)]
+pub mod folders;
 pub mod https;
 pub mod names;
 mod restore;
 pub mod sites;
 mod targets;
+mod versions;
 
 use std::{any::Any, time::Duration};
 

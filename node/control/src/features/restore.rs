@@ -19,6 +19,13 @@ use ipfs_cluster_protocol::{
     tenant,
     token::AccessToken,
 };
+use ipfs_cluster_protocol::{
+    records::{
+        folder::{Folder, check_name, split_key},
+        share::Share,
+    },
+    state::query,
+};
 
 use super::{
     names::Names,
@@ -143,7 +150,8 @@ async fn restore_one(
     {
         check_site(&host, &target)?;
         // The preview to which the version belongs has not returned.
-        if host.split('.').nth(1) == Some("preview")
+        if split_key(&host).is_none()
+            && host.split('.').nth(1) == Some("preview")
             && find_site(&Sites::of(cluster).all(), &host).is_none()
         {
             return Ok(false);
@@ -155,7 +163,16 @@ async fn restore_one(
             return Err(tenant::unknown(&tenant).into());
         }
     }
+    // The pins then only count in full.
+    if kind.noun == Share::NOUN && !cluster.has_folders().await? {
+        return Ok(false);
+    }
+    if let Some(Folder(folder)) = record.decode() {
+        check_site(&folder.host, &folder.target)?;
+        return Box::pin(restore_live_version(cluster, folder, request)).await;
+    }
     if let Some(site) = record.decode::<Site>() {
+        parse_host(&site.host).map_err(|_| RequestError::invalid("invalid host or target"))?;
         check_site(&site.host, &site.target)?;
         // The content of a preview does not return either.
         if site.preview.is_some() {
@@ -173,13 +190,17 @@ async fn restore_one(
 
 /// Checks a saved host and its target. Hosts become the names of files and of certificates.
 fn check_site(host: &str, target: &str) -> Result<(), RequestError> {
-    match parse_host(host).is_ok_and(|parsed| parsed == host) && parse_target(target).is_ok() {
+    let is_valid = match split_key(host) {
+        Some((_, name)) => check_name(name).is_ok(),
+        None => parse_host(host).is_ok_and(|parsed| parsed == host),
+    };
+    match is_valid && parse_target(target).is_ok() {
         true => Ok(()),
         false => Err(RequestError::invalid("invalid host or target")),
     }
 }
 
-/// Restores a website under the number of its live version, so that the other versions fit.
+/// Restores a website or a folder under the number of its live version, so that the other versions fit.
 async fn restore_live_version(
     cluster: &Cluster,
     site: Site,
@@ -188,7 +209,12 @@ async fn restore_live_version(
     let mut deployment = Deployment::new(site.host.clone(), site.target.clone());
     deployment.number = Some(site.history.live);
     deployment.tenant.clone_from(&site.tenant);
-    let current = find_site(&Sites::of(cluster).all(), &site.host).cloned();
+    let host = site.host.clone();
+    deployment.folder = split_key(&host).map(|_| Box::default());
+
+    let current = cluster
+        .read_state(move |state| query::site(state, &host))
+        .await?;
     if current
         .as_ref()
         .is_some_and(|current| current.tenant != site.tenant)
@@ -196,6 +222,10 @@ async fn restore_live_version(
         return Err(RequestError::Conflict(
             "the site now belongs to another owner".to_owned().into(),
         ));
+    }
+    // An older retention could end versions that the user now keeps.
+    if let (Some(options), None) = (&mut deployment.folder, &current) {
+        options.retention = Some(site.history.retention);
     }
     let is_due = !site.restore(current, request.options.overwrite).is_empty();
     if is_due && !request.options.dry_run {

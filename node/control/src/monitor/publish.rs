@@ -206,8 +206,11 @@ pub fn pin_sizes(state: &StateStore) -> PinSizes {
         Box::pin(async move {
             let read = state.read(move |state| {
                 let stored = query::pins_or_tombstones(state, &seqs)?;
-                let pins = stored.into_iter().filter_map(StoredPin::live);
-                Ok(pins.fold(0u64, |sum, pin| sum.saturating_add(pin.spec.size)))
+                let pins = Vec::from_iter(stored.into_iter().filter_map(StoredPin::live));
+                let families = query::families(state, pins.iter().map(|pin| pin.spec.cid))?;
+                Ok(pins
+                    .iter()
+                    .fold(0u64, |sum, pin| sum.saturating_add(families.own_bytes(pin))))
             });
             // The next sample reads the sizes again.
             read.await.unwrap_or_default()

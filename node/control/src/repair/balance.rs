@@ -93,13 +93,14 @@ impl Repairer {
             let Some(from) = balance.next_page(self.budget([u64::MAX])) else {
                 break;
             };
+            let page = cluster.pin_page(from).await?;
             // The moves of the last page have reserved space.
-            let candidates = cluster.leader().candidates().await?;
+            let candidates = cluster.leader().candidates_for(&page.items).await?;
             if let Some(peer) = balance.awaited_peer(&candidates) {
                 let name = name_of(peer, &round.members);
                 return Ok(format!("{name} {}", Obstacle::NoMetrics.predicate()));
             }
-            let page = cluster.pin_page(from).await?;
+
             let movable = cluster.movable_pins(&page.items);
             let input = PlanInput::new(&round.health, grace_ms, false, &candidates);
             let input = input.with_balance(Some(&movable));

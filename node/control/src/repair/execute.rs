@@ -59,7 +59,7 @@ impl Repairer {
             match step {
                 RepairStep::AddReplicas(command) => {
                     tracing::debug!(?urgency, ?command, "adding replicas");
-                    let added = reserve_space(cluster, &command, pins);
+                    let added = reserve_space(cluster, &command, pins, input);
                     propose(cluster, *command).await.then_some(added?)
                 }
                 RepairStep::ReleaseReplicas(release) => {
@@ -87,6 +87,7 @@ fn reserve_space(
     cluster: &Cluster,
     command: &Command,
     pins: &BTreeMap<PinSeq, &Pin>,
+    input: &PlanInput<'_>,
 ) -> Option<(PinSeq, u64, Vec<PeerId>)> {
     let (Command::SetAllocations {
         seq, allocations, ..
@@ -102,7 +103,7 @@ fn reserve_space(
     let pin = pins.get(seq)?;
     let new = allocations.iter().filter(|p| !pin.allocations.contains(p));
     let new: Vec<PeerId> = new.cloned().collect();
-    cluster.leader().reserve(&new, pin.spec.size);
+    cluster.leader().reserve(&new, input.own_bytes(pin));
     Some((*seq, pin.spec.size, new))
 }
 

@@ -87,7 +87,7 @@ impl Repairer {
         let mut pins = cluster
             .read_state(move |state| query::live_pins(state, &seqs))
             .await?;
-        let candidates = cluster.leader().candidates().await?;
+        let candidates = cluster.leader().candidates_for(&pins).await?;
         let input = PlanInput::new(&round.health, self.grace_ms(), false, &candidates);
         let plan =
             |pins: &[Pin]| plan_replacements(pins, &input, &|pin, peer| fails(cluster, pin, peer));

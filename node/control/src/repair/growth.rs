@@ -98,7 +98,7 @@ impl Repairer {
             .read_state(move |state| query::live_pins(state, &seqs))
             .await?;
         let with_content = self.cluster.movable_pins(&pins);
-        let candidates = self.cluster.leader().candidates().await?;
+        let candidates = self.cluster.leader().candidates_for(&pins).await?;
         let input = PlanInput::new(&round.health, self.grace_ms(), false, &candidates);
         pins.retain(|pin| {
             with_content.contains(pin.seq)

@@ -290,12 +290,15 @@ impl Repairer {
                 took: started_at.elapsed(),
             });
         }
-        let Ok(candidates) = self.cluster.leader().candidates().await else {
+        let Ok(mut candidates) = self.cluster.leader().candidates().await else {
             return Ok(false);
         };
         let select = self.with_queue(move |queue, state| {
             queue.check_rules(state, &candidates)?;
-            Ok((queue.select(state, &sets, is_paused)?, candidates))
+            let selection = queue.select(state, &sets, is_paused)?;
+            let cids = selection.pins.iter().map(|pin| pin.spec.cid);
+            candidates.set_families(query::families(state, cids)?);
+            Ok((selection, candidates))
         });
         let (selection, candidates) = select.await?;
         let movable = round

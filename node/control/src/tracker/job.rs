@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq, Rev},
     pin::{PinMode, PinPhase, PinSpec, PinType},
     reconcile::{Action, Desired, Observed, next_action},
-    state::{StateHeader, query},
+    state::StateHeader,
     status::AttemptInfo,
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -162,11 +162,13 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
         .pin
         .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
     // A pin by difference trusts the blocks and the sizes of the old version. That suffices
-    // neither for the release of a copy nor for a quota.
+    // neither for the release of a copy nor for the size that a tenant pays.
     if let Desired::Hold { spec, .. } = &mut wanted.desired
         && let Some(from) = spec.pin_update
         && context.parts.ipfs.stored_blocks().hashes_new_pins()
-        && (is_moving || wanted.of_tenants.is_some() || !context.has_whole_copy(from).await)
+        && (is_moving
+            || wanted.of_tenants.is_some() && spec.needs_size()
+            || !context.has_whole_copy(from).await)
     {
         spec.pin_update = None;
     }
@@ -254,29 +256,6 @@ async fn reconcile(
 }
 
 impl JobContext {
-    /// Returns whether this peer holds a CID without known damage. Checks cover only the pins of the cluster.
-    async fn has_whole_copy(&self, cid: Cid) -> bool {
-        let Ok(Some(pin)) = self
-            .parts
-            .state
-            .read(move |state| query::pin_by_cid(state, &cid))
-            .await
-        else {
-            return false;
-        };
-        let phase = self
-            .parts
-            .tables
-            .read_own(|own| Some(own.phases().get(pin.seq)?.0));
-        !self.ledger.has_damage()
-            && match phase {
-                Some(PinPhase::Pinned) => true,
-                // Another job checks a changed pin, and shares its reads.
-                Some(PinPhase::PinQueued) => self.parts.ipfs.missing_content(cid).await == Ok(None),
-                _ => false,
-            }
-    }
-
     async fn observe(&self, seq: PinSeq, cid: Cid) -> Result<Observed, IpfsError> {
         let mode = self.parts.ipfs.pin_mode(cid).await?;
         Ok(mode.map_or(Observed::Unpinned, |mode| Observed::Pinned {

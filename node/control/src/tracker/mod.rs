@@ -18,6 +18,7 @@
 //! **Invariant:** the tracker unpins only pins that the cluster ordered.
 
 mod admission;
+mod base;
 mod failure_log;
 mod job;
 mod mutations;
@@ -50,6 +51,7 @@ use ipfs_cluster_runtime::env::Env;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::base::is_whole_copy;
 pub use self::owned_pins::owns_pins;
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};

@@ -128,6 +128,10 @@ impl IpfsNode for Embedded {
         self.store.damage().reports()
     }
 
+    fn has_damage(&self) -> bool {
+        !self.store.damage().is_resolved()
+    }
+
     fn set_damage_checked(&self, reports: u64) {
         self.store.damage().set_checked(reports);
     }
@@ -277,6 +281,12 @@ impl Upload for EmbeddedUpload {
         load.add(started_at.elapsed());
         self.bitswap.blocks_stored(&blocks);
         Ok(())
+    }
+
+    async fn keep(&self, cids: &[Cid]) -> Result<(), IpfsError> {
+        self.store.admit_upload().await?;
+        self.guard.protect(cids.iter());
+        Ok(self.store.wait_until_counted().await?)
     }
 
     fn complete(self: Box<Self>) {

@@ -224,7 +224,8 @@ pub(super) async fn import(
         archives.end_part(name, &archive)?;
     }
     archives.find_roots()?;
-    let is_deployment = matches!(target, Some(UploadTarget::Deployment(..)));
+    let is_deployment =
+        matches!(&target, Some(UploadTarget::Cluster(_, purpose)) if purpose.host().is_some());
     if archives.roots.len() > 1 && (params.shard || is_deployment) {
         return Err(AddError::CarSingleRoot);
     }

@@ -232,7 +232,7 @@ async fn start_import(
     bytes: u64,
 ) -> Result<Box<dyn ImportSession>, ApiError> {
     Ok(match target {
-        UploadTarget::Cluster(cluster) => {
+        UploadTarget::Cluster(cluster, _) => {
             let options = PinOptions::from_query(query, cluster.now());
             let options = options.map_err(ApiError::internal)?;
             Box::new(ClusterImport {
@@ -241,9 +241,7 @@ async fn start_import(
                 missing: MissingBlocks::default(),
             })
         }
-        UploadTarget::Deployment(..) | UploadTarget::Over(..) => {
-            return Err(ApiError::bad_request("use POST /add"));
-        }
+
         UploadTarget::Node(node) => Box::new(NodeImport {
             upload: Some(node.begin_upload()),
             node,

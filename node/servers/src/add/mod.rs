@@ -27,7 +27,9 @@ use futures::{FutureExt, StreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyDataStream;
 use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
+use ipfs_cluster_control::{cluster::add::Purpose, features::folders::Folders};
 use ipfs_cluster_ipfs::embedded::Embedded;
+use ipfs_cluster_protocol::api::folder::read_options;
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams, AddedOutput},
@@ -80,11 +82,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
-    Cluster(Cluster),
-    /// Peers that the cluster selects, with another treatment of an existing pin.
-    Over(Cluster, Existing),
-    /// Peers that the cluster selects, for the next version of the website with this host.
-    Deployment(Cluster, String),
+    Cluster(Cluster, Purpose),
     /// Only the embedded IPFS node.
     Node(Arc<Embedded>),
 }
@@ -92,18 +90,14 @@ pub(super) enum UploadTarget {
 impl UploadTarget {
     fn scratch(&self) -> Scratch {
         match self {
-            Self::Cluster(cluster) | Self::Over(cluster, _) | Self::Deployment(cluster, _) => {
-                cluster.scratch()
-            }
+            Self::Cluster(cluster, _) => cluster.scratch(),
             Self::Node(node) => node.scratch(),
         }
     }
 
     pub(super) fn cluster(&self) -> Option<&Cluster> {
         match self {
-            Self::Cluster(cluster) | Self::Over(cluster, _) | Self::Deployment(cluster, _) => {
-                Some(cluster)
-            }
+            Self::Cluster(cluster, _) => Some(cluster),
             Self::Node(_) => None,
         }
     }
@@ -116,15 +110,10 @@ async fn start_upload(
     bytes: u64,
 ) -> Result<Box<dyn UploadSession>, ClusterError> {
     match target {
-        Some(UploadTarget::Cluster(cluster)) => cluster.start_upload(params.clone(), bytes).await,
-        Some(UploadTarget::Over(cluster, existing)) => {
+        Some(UploadTarget::Cluster(cluster, purpose)) => {
             cluster
-                .start_upload_over(params.clone(), bytes, existing)
+                .start_upload_for(purpose, params.clone(), bytes)
                 .await
-        }
-        Some(UploadTarget::Deployment(cluster, host)) => {
-            let upload = cluster.start_deployment_upload(host, params.clone(), bytes);
-            upload.await
         }
         Some(UploadTarget::Node(node)) => Ok(Box::new(NodeUpload::start(node, params))),
         None => Ok(Box::new(HashOnly)),
@@ -214,33 +203,36 @@ impl UploadApi {
     }
 }
 
+/// Reads the use of an upload from its query.
+pub(super) fn purpose(request: &ApiRequest) -> Result<Purpose, ApiError> {
+    let query = &request.query;
+    let flag = |key| query.bool(key, false).map_err(ApiError::bad_request);
+    Ok(
+        match (
+            query.get_all("folder").next(),
+            query.get("deploy"),
+            flag("raise")?,
+        ) {
+            (Some(name), "", _) => Purpose::Folder(
+                Folders(&request.cluster).key(name)?,
+                read_options(query).map_err(ApiError::bad_request)?,
+            ),
+            (Some(_), ..) => return Err(ApiError::bad_request("use either folder or deploy")),
+            (None, "", true) => Purpose::Pin(Existing::RaiseByUpload { relabels: false }),
+            (None, "", false) if flag("replace")? => Purpose::Pin(Existing::Replace),
+            (None, "", false) => Purpose::default(),
+            (None, host, _) => Purpose::Site(parse_host(host).map_err(ApiError::bad_request)?),
+        },
+    )
+}
+
 /// Handles `POST /add` of the REST API.
 pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
     let params = AddParams::from_query(&request.query, request.cluster.now());
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
-    let raises = request
-        .query
-        .bool("raise", false)
-        .map_err(ApiError::bad_request)?;
-    let target = match request.query.get("deploy") {
-        "" if raises => {
-            UploadTarget::Over(request.cluster, Existing::RaiseByUpload { relabels: false })
-        }
-        "" if request
-            .query
-            .bool("replace", false)
-            .map_err(ApiError::bad_request)? =>
-        {
-            UploadTarget::Over(request.cluster, Existing::Replace)
-        }
-        "" => UploadTarget::Cluster(request.cluster),
-        host => {
-            let host = parse_host(host).map_err(ApiError::bad_request)?;
-            UploadTarget::Deployment(request.cluster, host)
-        }
-    };
+    let target = UploadTarget::Cluster(request.cluster.clone(), purpose(&request)?);
     upload(
         target,
         only_hash,
@@ -270,11 +262,8 @@ pub(super) async fn upload(
     }
     // A streamed response could report the refusal only in its trailer.
     let checked = match &target {
-        Some(UploadTarget::Cluster(cluster) | UploadTarget::Over(cluster, _)) => {
-            cluster.check_upload(&params, None).await
-        }
-        Some(UploadTarget::Deployment(cluster, host)) => {
-            cluster.check_upload(&params, Some(host)).await
+        Some(UploadTarget::Cluster(cluster, purpose)) => {
+            cluster.check_upload(&params, purpose.host()).await
         }
         _ => Ok(()),
     };

@@ -254,6 +254,15 @@ export async function read(path, size, isWhole, signal, onProgress) {
   return new Blob(parts, { type: 'application/octet-stream' });
 }
 
+// Folders
+
+/** @type {() => Promise<Folder[]>} */
+export const folders = () => get('/folders');
+/** @type {(name: string, tenant: string) => Promise<Folder>} */
+export const folder = (name, tenant) => object('GET', at`/folders/${name}`, asTenant(tenant));
+/** @type {(name: string, tenant: string, before: string | undefined, limit: number) => Promise<Version[]>} */
+export const folderVersions = (name, tenant, before, limit) => object('GET', at`/folders/${name}/versions`, { ...asTenant(tenant), query: { before, limit } });
+
 // Sites
 
 /** @type {() => Promise<Site[]>} */

@@ -10,6 +10,7 @@ import { isDialogOpen } from './dialog.js';
 import * as errors from './errors.js';
 import * as events from './events.js';
 import * as files from './files.js';
+import * as folders from './folders.js';
 import { clock } from './format.js';
 import { $, fill, html } from './html.js';
 import { asFailure } from './http.js';
@@ -33,7 +34,8 @@ import * as verify from './verify.js';
 const REFRESH_INTERVAL = 5000;
 
 /** @type {Record<string, View>} */
-const SHARED_VIEWS = { pins: pins.view, files: files.view, sites: sites.view, site: site.view, names: names.view, tokens: tokens.view, trash: trash.view };
+const SHARED_VIEWS = { pins: pins.view, files: files.view, folders: folders.view, folder: folders.folderView,
+  sites: sites.view, site: site.view, names: names.view, tokens: tokens.view, trash: trash.view };
 /** @type {Record<string, View>} */
 const TENANT_VIEWS = { ...SHARED_VIEWS, '': tenants.homeView, pin: pin.tenantView };
 /** @type {Record<string, View>} */
@@ -42,7 +44,7 @@ const OPERATOR_VIEWS = {
   catalogs: catalogs.view, tenants: tenants.view, tenant: tenants.detailView,
 };
 /** @type {Record<string, string>} Entries of the navigation for pages that have none. */
-const PARENT = { pin: 'pins', files: 'pins', site: 'sites', tenant: 'tenants', peer: '', verify: '' };
+const PARENT = { pin: 'pins', files: 'pins', folder: 'folders', site: 'sites', tenant: 'tenants', peer: '', verify: '' };
 
 const main = $('#main');
 const views = () => state.cluster.tenant ? TENANT_VIEWS : OPERATOR_VIEWS;

@@ -68,7 +68,10 @@ interface Site extends Target, Health {
   certificate?: { expires_at: string; ordered: boolean } | null; previews?: Preview[];
 }
 interface Preview extends Target, Health { name: string; host: string; url: string | null; updated_at: string; expires_at: string }
-interface Version extends Target { number: number; deployed_at: string; by: string | null; size: number | null; live: boolean }
+interface Version extends Target {
+  number: number; deployed_at: string; by: string | null; size: number | null; live: boolean; added?: number; message?: string; incomplete?: boolean;
+}
+interface Folder { name: string; tenant: string | null; newest: Version; versions: number; retention: { count: number | null; seconds: number | null } }
 
 interface Name { name: string; key: string | null; target: string | null; valid_until: string | null; error: string | null; unpinned: boolean; denied: boolean }
 interface CatalogSettings { all: boolean; meta: Record<string, string>; name_prefix: string; with_names: boolean; gateways: string[] }

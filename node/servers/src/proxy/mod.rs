@@ -26,6 +26,7 @@ use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_control::cluster::add::Purpose;
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::api::query::Query;
 use ipfs_cluster_runtime::{
@@ -433,10 +434,14 @@ impl ProxyService {
                     cluster_commands::update(cluster, node, &request).await
                 }
                 ClusterCommand::Add => {
-                    ipfs_rpc::upload(UploadTarget::Cluster(cluster.clone()), request).await
+                    ipfs_rpc::upload(
+                        UploadTarget::Cluster(cluster.clone(), Purpose::default()),
+                        request,
+                    )
+                    .await
                 }
                 ClusterCommand::DagImport => {
-                    let target = UploadTarget::Cluster(cluster.clone());
+                    let target = UploadTarget::Cluster(cluster.clone(), Purpose::default());
                     let (options, headers) = (&request.options, &request.headers);
                     add::dag_import(target, options, headers, request.body).await
                 }

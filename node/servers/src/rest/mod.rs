@@ -10,6 +10,7 @@ mod catalogs;
 mod content;
 mod denylist;
 mod events;
+mod folders;
 pub(crate) mod health;
 mod lists;
 mod maintenance;
@@ -21,6 +22,7 @@ mod sites;
 mod tenants;
 mod tokens;
 mod trash;
+mod uploads;
 mod verify;
 
 use http::{HeaderValue, StatusCode};
@@ -40,6 +42,7 @@ use ipfs_cluster_protocol::{
         edit::PinChanges,
         event::Event,
         explain::PinExplanation,
+        folder::{FolderInfo, PathChange},
         health::{Alert, Metric, RepairReport},
         maintenance::PeerImpact,
         name::{
@@ -54,6 +57,7 @@ use ipfs_cluster_protocol::{
         tenant::{TenantInfo, TenantSettings},
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
         trash::{TrashEntry, TrashInfo, TrashReport},
+        upload::{UploadEnd, UploadLease, UploadResult, UploadStart},
         verify::Verification,
     },
     export::ExportedPin,
@@ -65,10 +69,10 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DRAIN, EVENTS,
-    KEEP, KEEP_RULES, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, ROLLBACK,
-    SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UPLOAD,
-    VERIFY, VERSIONS,
+    ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
+    EVENTS, FOLDER, KEEP, KEEP_RULES, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY,
+    RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH,
+    TRASH_CHANGE, TRASH_LIST, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -159,6 +163,38 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<SetSiteRequest>(), json::<PreviewInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     DELETE "/sites/{host}/previews/{name}" Pin, tenants, sites => sites::remove_preview(r).await;
         "previewRemove", "Remove a preview with its content", errors(&[400, 404, 409, 500, 503]);
+    GET "/folders" Read, tenants => folders::list(r).await;
+        "folders", "List the folders", parameters(&[READ]), json::<Vec<FolderInfo>>(), errors(&[400, 409, 500, 503]);
+    GET "/folders/{name}" Read, tenants => folders::get(r).await;
+        "folder", "Return a folder with its newest version", parameters(&[READ]), json::<FolderInfo>(),
+        errors(&[400, 404, 409, 500, 503]);
+    POST "/folders/{name}" Pin, tenants => folders::retain(r).await;
+        "folderSet", "Replace the retention of a folder", parameters(&[RETENTION]), json::<FolderInfo>(),
+        errors(&[400, 404, 409, 500, 503]);
+    DELETE "/folders/{name}" Admin, tenants => folders::remove(r).await;
+        "folderRemove", "Remove a folder, and unpin its versions", errors(&[400, 404, 409, 500, 503]);
+    GET "/folders/{name}/versions" Read, tenants => folders::history(r).await;
+        "folderHistory", "List the versions of a folder, the newest first", parameters(&[VERSIONS, READ]),
+        json::<Vec<VersionInfo>>(), errors(&[400, 404, 409, 500, 503]);
+    GET "/folders/{name}/versions/{version}" Read, tenants => folders::version(r).await;
+        "folderVersion", "Return the version with a number, of a day or a time, or `latest`", parameters(&[READ]),
+        json::<VersionInfo>(), errors(&[400, 404, 409, 500, 503]);
+    GET "/folders/{name}/diff" Read, tenants => folders::diff(r).await;
+        "folderDiff", "List the paths that differ between two versions", parameters(&[DIFF, READ]),
+        lines::<PathChange>(), errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/uploads" Pin, tenants, sites => uploads::start(r).await;
+        "uploadStart", "Start or resume an upload that sends only the missing blocks",
+        parameters(&[PIN, DEPLOY, FOLDER, RETENTION]), body::<UploadStart>(), json::<UploadLease>(),
+        errors(&[400, 409, 412, 500, 503]);
+    POST "/uploads/{id}/missing" Pin, tenants, sites => uploads::missing(r).await;
+        "uploadMissing", "Return the positions of the blocks to send, among up to 4096 CIDs", body::<Vec<Cid>>(),
+        json::<Vec<u32>>(), errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/uploads/{id}/blocks" Pin, tenants, sites => uploads::put(r).await;
+        "uploadBlocks", "Send up to 3 MiB of blocks, as the sections of a CAR archive without its header", body_bytes(),
+        errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/uploads/{id}/finish" Pin, tenants, sites => uploads::finish(r).await;
+        "uploadFinish", "Check and pin the root; status 412 if blocks are missing", body::<UploadEnd>(),
+        json::<UploadResult>(), position(), errors(&[400, 404, 409, 410, 412, 500, 503]);
     GET "/names" Read, tenants => ok(&r.cluster.names().list_with_pins().await?);
         "names", "List the IPNS names", json::<Vec<NameInfo>>(), errors(&[500]);
     POST "/names/{name}" Admin => names::keep(r).await;
@@ -232,7 +268,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         body::<DenyRequest>(), json::<DenyResult>(), errors(&[400, 500, 503]);
     POST "/add" Pin, like_go, tenants, sites => add::add(r).await;
         "add", "Upload content and pin it",
-        parameters(&[PIN, UPLOAD, DEPLOY]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
+        parameters(&[PIN, UPLOAD, DEPLOY, FOLDER, RETENTION]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
     GET "/allocations" Read, like_go, tenants => pins::list_allocations(r).await;
         "allocations", "List all pins", parameters(&[ALLOCATIONS, SELECTION, READ]),
         lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);

@@ -175,6 +175,19 @@ parameters! {
     KEEP {
         "keep", Integer, "Number of the versions that stay, including the new one. Default: all.";
     }
+    FOLDER {
+        "folder", Text, "Name of a folder. The upload becomes its next version, unless it is unchanged.";
+        "message", Text, "Message of this version.";
+        "incomplete", Boolean, "Files are missing, so no older version may expire. Default: false.";
+    }
+    RETENTION {
+        "keep", Text, "Number of the newest versions of the folder that stay, or `all`.";
+        "keep-within", Text, "Time for which a replaced version stays, such as 30d.";
+    }
+    DIFF {
+        "from", Text, "First version. Default: the one before the second.";
+        "to", Text, "Second version. Default: the newest one.";
+    }
     SITE_REMOVAL {
         "unpin", Boolean, "Unpin the versions that nothing else needs. Default: false.";
     }

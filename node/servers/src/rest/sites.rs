@@ -5,7 +5,9 @@ use std::num::NonZeroU64;
 use http::StatusCode;
 use ipfs_cluster_control::features::sites::Sites;
 use ipfs_cluster_protocol::{
-    api::site::{PREVIEW_LIFETIME, SetSiteRequest, VERSION_PAGE_MAX, parse_preview_lifetime},
+    api::site::{
+        PREVIEW_LIFETIME, SetSiteRequest, VERSION_PAGE_MAX, VersionInfo, parse_preview_lifetime,
+    },
     token::TokenScope,
 };
 
@@ -67,20 +69,32 @@ pub(super) async fn remove(request: ApiRequest) -> Result<Response, ApiError> {
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn history(request: ApiRequest) -> Result<Response, ApiError> {
-    let before = number(&request, "before")?.map_or(u64::MAX, u64::from);
-    let limit = number(&request, "limit")?.map_or(VERSIONS_PER_PAGE, u64::from);
+/// Returns the parameters `before` and `limit`.
+pub(super) fn page_of_versions(request: &ApiRequest) -> Result<(u64, usize), ApiError> {
+    let before = number(request, "before")?.map_or(u64::MAX, u64::from);
+    let limit = number(request, "limit")?.map_or(VERSIONS_PER_PAGE, u64::from);
     let Ok(limit @ ..=VERSION_PAGE_MAX) = usize::try_from(limit) else {
         let text = format!("invalid limit: the maximum is {VERSION_PAGE_MAX}");
         return Err(ApiError::bad_request(text));
     };
+    Ok((before, limit))
+}
+
+/// Removes the names of tokens and users for a client that may only read.
+pub(super) fn hide_users<'a>(
+    request: &ApiRequest,
+    versions: impl IntoIterator<Item = &'a mut VersionInfo>,
+) {
+    if request.scope < TokenScope::Pin {
+        versions.into_iter().for_each(|version| version.by = None);
+    }
+}
+
+pub(super) async fn history(request: ApiRequest) -> Result<Response, ApiError> {
+    let (before, limit) = page_of_versions(&request)?;
     let (sites, host) = (Sites::of(&request.cluster), request.path_parameter());
     let mut versions = sites.history(host, before, limit).await?;
-    if request.scope < TokenScope::Pin {
-        for version in &mut versions {
-            version.by = None;
-        }
-    }
+    hide_users(&request, &mut versions);
     ok(&versions)
 }
 

@@ -20,6 +20,7 @@
 //! [`Candidates`] contains the availability, the metrics and the reservations of all members.
 
 mod by_tag;
+mod families;
 mod obstacle;
 mod options;
 #[cfg(test)]
@@ -31,6 +32,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use self::families::Families;
 pub use self::{
     obstacle::Obstacle,
     options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
@@ -182,7 +185,10 @@ fn best_peers(
         }
         let all = [holders, &chosen[..]].concat();
         let is_available = |peer: &PeerId| {
-            can_store(&peer) && !chosen.contains(peer) && candidates.fill(peer) == fill
+            can_store(&peer)
+                && !chosen.contains(peer)
+                && (candidates.fill(peer) == fill
+                    || candidates.families.added_on(request.cid, peer).is_some())
         };
         let best = spread::choose_peers(candidates, request.cid, &all, &is_available, missing);
         chosen.extend(best);
@@ -308,6 +314,7 @@ pub struct Candidates {
     members: BTreeMap<PeerId, Candidate>,
     fills: BTreeMap<PeerId, Fill>,
     broken_stores: BTreeSet<PeerId>,
+    families: Families,
 }
 
 /// Name of the metric whose weight is the free space. A peer without free space stores no new pins.
@@ -327,6 +334,7 @@ impl Candidates {
             members: BTreeMap::new(),
             fills: BTreeMap::new(),
             broken_stores: BTreeSet::new(),
+            families: Families::default(),
         }
     }
 
@@ -380,10 +388,11 @@ impl Candidates {
     /// Returns whether a peer can store a new copy of the requested pin.
     fn can_store(&self, peer: &PeerId, request: &PlacementRequest<'_>) -> bool {
         let candidate = self.members.get(peer);
-        let fits = |candidate| {
-            self.obstacle(candidate, request.size, request.rules)
-                .is_none()
-        };
+        let size = self
+            .families
+            .added_on(request.cid, peer)
+            .unwrap_or(request.size);
+        let fits = |candidate| self.obstacle(candidate, size, request.rules).is_none();
         candidate.is_some_and(fits) && !request.excluded.contains(peer)
     }
 

@@ -27,6 +27,8 @@ struct Partition<'a> {
     replicas: usize,
     /// Number of peers that can store a new copy.
     available_peers: usize,
+    /// Whether one of these holds the family of the pin.
+    has_family: bool,
     children: Children<'a>,
 }
 
@@ -45,6 +47,7 @@ pub(super) fn choose_peers(
 ) -> Vec<PeerId> {
     let tree = PartitionTree {
         candidates,
+        root: *cid,
         cid: cid.to_bytes(),
         holders,
         is_available,
@@ -63,6 +66,7 @@ pub(super) fn choose_peers(
 
 struct PartitionTree<'a> {
     candidates: &'a Candidates,
+    root: Cid,
     cid: Vec<u8>,
     holders: &'a [PeerId],
     is_available: &'a dyn Fn(&PeerId) -> bool,
@@ -113,6 +117,7 @@ impl<'a> PartitionTree<'a> {
             total,
             replicas: below.iter().map(|p| p.replicas).sum(),
             available_peers: below.iter().map(|p| p.available_peers).sum(),
+            has_family: below.iter().any(|p| p.has_family),
             children: Children::Partitions(below),
         }
     }
@@ -124,6 +129,12 @@ impl<'a> PartitionTree<'a> {
             total: 0,
             replicas: usize::from(self.holders.contains(&candidate.peer)),
             available_peers: usize::from((self.is_available)(&candidate.peer)),
+            has_family: self
+                .candidates
+                .families
+                .added_on(&self.root, &candidate.peer)
+                .is_some()
+                && (self.is_available)(&candidate.peer),
             children: Children::Peer(&candidate.peer),
         }
     }
@@ -140,7 +151,7 @@ impl<'a> PartitionTree<'a> {
 /// Takes the next peer from the available partition with the fewest copies.
 fn take_best<'a>(partitions: &mut [Partition<'a>]) -> Option<&'a PeerId> {
     let open = partitions.iter_mut().filter(|p| p.available_peers > 0);
-    let partition = open.min_by(|a, b| (a.replicas, a.rank).cmp(&(b.replicas, b.rank)))?;
+    let partition = open.min_by_key(|p| (p.replicas, !p.has_family, p.rank))?;
     let peer = match &mut partition.children {
         Children::Peer(peer) => *peer,
         Children::Partitions(below) => take_best(below)?,

@@ -93,6 +93,10 @@ pub struct CatalogEntry {
     /// Name of the pin. Empty unless the catalog has names.
     #[serde(rename = "n")]
     pub name: String,
+    /// Place among the pins with which this one shares blocks. `None` for the first of them.
+    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub lineage: Option<super::share::Lineage>,
 }
 
 /// Change of a catalog.
@@ -130,6 +134,7 @@ impl CatalogEntry {
     pub fn new(cid: Cid, size: u64, mode: PinMode) -> Self {
         let name = String::new();
         Self {
+            lineage: None,
             cid,
             size,
             mode,

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Changes, CommandError, Listed, Record, with_kinds};
+use super::{folder::split_key, version::Version};
+use crate::command::LEVEL_FOLDERS;
 use crate::{
     codec::DecodeError,
     command::LEVEL_RECORDS,
@@ -162,7 +164,10 @@ impl RecordChange {
     /// Returns the feature level from which peers understand the change in this form.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
-        LEVEL_RECORDS.max(self.kind().map_or(0, |kind| kind.level))
+        match self.decode::<Version>() {
+            Some(version) if split_key(&version.host).is_some() => LEVEL_FOLDERS,
+            _ => LEVEL_RECORDS.max(self.kind().map_or(0, |kind| kind.level)),
+        }
     }
 
     pub(crate) fn apply(

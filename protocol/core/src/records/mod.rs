@@ -6,11 +6,15 @@
 
 pub mod catalog;
 pub mod deny;
+#[doc(hidden)]
+pub mod folder;
 mod former;
 mod kind;
 pub mod limited_token;
 pub mod name;
 mod rows;
+#[doc(hidden)]
+pub mod share;
 pub mod site;
 pub mod tenant;
 #[cfg(test)]
@@ -44,6 +48,8 @@ macro_rules! with_kinds {
             Version = 15, "version": version::Version;
             LimitedToken = 19, "limited_token": limited_token::LimitedToken;
             Catalog = 21, "catalog": catalog::Catalog;
+            Folder = 23, "folder": folder::Folder;
+            Share = 24, "share": share::Share;
         }
     };
 }

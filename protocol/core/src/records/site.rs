@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::folder::{Retention, split_key};
 use super::{CommandError, Mirror, Record, Rows, version::Version};
+use crate::pin::is_default;
 use crate::{
     command::{LEVEL_SITES, Rejection},
     id::Cid,
@@ -93,6 +95,14 @@ pub struct History {
     /// first.
     #[serde(rename = "r")]
     pub recent: Vec<FormerVersion>,
+    /// Versions that a folder keeps.
+    #[serde(rename = "k", default, skip_serializing_if = "is_default")]
+    #[doc(hidden)]
+    pub retention: Retention,
+    /// Time at which the next version of a folder ends. A restore suspends this until the next change.
+    #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub next_expiry: Option<Timestamp>,
 }
 
 impl History {
@@ -145,7 +155,7 @@ impl Site {
         }
         let target = std::mem::replace(&mut self.target, version.target.clone());
         self.updated_at = now;
-        if number > 0 {
+        if number > 0 && split_key(&self.host).is_none() {
             self.previous = Some(target.clone());
             history.recent.insert(
                 0,

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CommandError, Record, Rows};
+use super::{folder::split_key, share::Share};
 use crate::{
     claim::ClaimCommand,
     command::{IfRev, LEVEL_TENANTS, Rejection},
@@ -19,6 +20,7 @@ use crate::{
     request::{PinRequestId, PinRequestKey},
     units::{format_count, format_size},
 };
+use crate::{command::LEVEL_FOLDERS, pin::is_default};
 
 /// Tenant as the state contains it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +115,36 @@ pub struct Usage {
     pub bytes: u64,
     /// Number of the distinct pins that no peer has fetched yet.
     pub pending: u64,
+    /// Bytes that do not count, because pins share them with earlier versions. Absent if 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shared: u64,
+    /// Part of `bytes` that belongs to unfinished uploads. Absent if 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub leased: u64,
+}
+
+/// Bytes of the unfinished uploads of a tenant through one peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[doc(hidden)]
+pub struct Lease {
+    pub tenant: String,
+    pub peer: PeerId,
+    pub bytes: u64,
+}
+
+impl Lease {
+    /// First byte of the keys in the table of the usage. No name of a tenant has it.
+    pub(crate) const PREFIX: u8 = 0;
+
+    pub(crate) fn key(&self) -> Vec<u8> {
+        [
+            &[Self::PREFIX],
+            self.peer.as_bytes(),
+            self.tenant.as_bytes(),
+        ]
+        .concat()
+    }
 }
 
 impl Usage {
@@ -121,6 +153,8 @@ impl Usage {
         pins: 1,
         bytes: 0,
         pending: 0,
+        shared: 0,
+        leased: 0,
     };
 
     /// Returns the usage by the content of a pin, without its claims. `None` is a new pin.
@@ -150,6 +184,7 @@ impl Usage {
             pins: with(self.pins, other.pins),
             bytes: with(self.bytes, other.bytes),
             pending: with(self.pending, other.pending),
+            ..self
         }
     }
 }
@@ -222,6 +257,7 @@ impl TenantAction {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Claim(command) => command.feature_level().max(LEVEL_TENANTS),
+            Self::Pin { pin, .. } => pin.feature_level(),
             _ => LEVEL_TENANTS,
         }
     }
@@ -254,6 +290,22 @@ pub struct WantedPin {
     /// Host of the website, if the pin is the upload of a deployment and no request.
     #[serde(rename = "h")]
     pub deploys_to: Option<String>,
+    /// Bytes that the upload shares with another pin of the tenant.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub share: Option<Box<Share>>,
+}
+
+impl WantedPin {
+    /// Returns the feature level that this pin requires.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        match self.share.is_some() || self.deploys_to.as_deref().and_then(split_key).is_some() {
+            true => LEVEL_FOLDERS,
+            false => LEVEL_TENANTS,
+        }
+    }
 }
 
 impl From<PinSpec> for WantedPin {
@@ -263,6 +315,7 @@ impl From<PinSpec> for WantedPin {
             id: None,
             replaces: None,
             deploys_to: None,
+            share: None,
         }
     }
 }
@@ -323,9 +376,13 @@ impl Tenant {
         )))
     }
 
-    /// Fails unless a host is among the domains of the tenant.
+    /// Fails unless a host is among the domains of the tenant, or the key of one of its folders.
     pub fn check_domain(&self, host: &str) -> Result<(), Refusal> {
-        if self.domains.iter().any(|domain| includes(domain, host)) {
+        let is_own = match split_key(host) {
+            Some((tenant, _)) => tenant == Some(&self.name),
+            None => self.domains.iter().any(|domain| includes(domain, host)),
+        };
+        if is_own {
             return Ok(());
         }
         let name = &self.name;
@@ -352,7 +409,14 @@ impl Tenant {
             Some(1..) => ", and the content is larger than the rest",
             _ => "",
         };
-        Refusal::Quota(format!("tenant {:?} uses {used} of {max}{rest}", self.name))
+        let leased = match usage.leased {
+            0 => String::new(),
+            bytes => format!(" ({} for unfinished uploads)", format_size(bytes)),
+        };
+        Refusal::Quota(format!(
+            "tenant {:?} uses {used} of {max}{leased}{rest}",
+            self.name
+        ))
     }
 
     /// Checks a write that adds to the usage, and that frees `replaced` when its content has copies.

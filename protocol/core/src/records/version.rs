@@ -1,12 +1,12 @@
-//! Versions of websites. The commands of the sites create and remove them.
+//! Versions of websites and folders. The commands of the sites create and remove them.
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandError, Record, Rows};
+use super::{CommandError, Record, Rows, folder::split_key};
 use crate::{command::LEVEL_CLAIMS, limits::VERSIONS_MAX, time::Timestamp};
 
 /// Target that a website has or had.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Version {
@@ -28,6 +28,18 @@ pub struct Version {
     /// Tenant of the website, so that a restore cannot put the version into that of another owner.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// Text of the client. This and the following fields are only for folders.
+    #[serde(rename = "m", default, skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub message: String,
+    /// Time at which a later version followed.
+    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub replaced_at: Option<Timestamp>,
+    /// Whether the client could not read some files.
+    #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
+    #[doc(hidden)]
+    pub is_incomplete: bool,
 }
 
 /// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.
@@ -60,12 +72,21 @@ impl Record for Version {
     }
 
     fn describe(&self) -> String {
-        format!("{} of {}: {}", self.number, self.host, self.target)
+        format!(
+            "{} of {}: {}",
+            self.number,
+            self.host.trim_start_matches('/'),
+            self.target
+        )
     }
 
     /// The restore of a website creates its live version with the time of the restore.
     fn restore(self, current: Option<Self>, _: bool) -> Vec<Self> {
-        let is_later = |now: Self| now.target == self.target && now.deployed_at > self.deployed_at;
-        Vec::from_iter(current.is_none_or(is_later).then_some(self))
+        let is_due = |now: Self| match now.target == self.target {
+            true => now.deployed_at > self.deployed_at,
+            // The state machine names the conflict.
+            false => split_key(&self.host).is_some(),
+        };
+        Vec::from_iter(current.is_none_or(is_due).then_some(self))
     }
 }

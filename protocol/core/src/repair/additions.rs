@@ -5,12 +5,12 @@ use crate::{
     command::Command,
     id::PeerId,
     pin::Pin,
-    placement::{Candidates, PlacementRequest, Reserved, place, place_additional},
+    placement::{Candidates, PlacementRequest, place, place_additional},
 };
 
 fn reserve(candidates: &mut Candidates, pin: &Pin, peers: &[PeerId]) {
     for peer in peers {
-        candidates.reserve(peer, Reserved::for_pin(pin.spec.size));
+        candidates.reserve_copy(pin, peer);
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     id::PeerId,
     pin::{Holders, Pin},
-    placement::{self, Availability, Candidates, PlacementRequest, Reserved},
+    placement::{self, Availability, Candidates, PlacementRequest},
 };
 
 /// Result for the examined pins of a member.
@@ -38,7 +38,9 @@ impl DrainEstimate {
         self.examined += 1;
         if pin.spec.size > 0 {
             self.sized_pins += 1;
-            self.known_bytes = self.known_bytes.saturating_add(pin.spec.size);
+            self.known_bytes = self
+                .known_bytes
+                .saturating_add(candidates.families().own_bytes(pin));
         }
         let rules = pin.spec.placement().rules;
         let stays = |peer: &&PeerId| {
@@ -59,7 +61,7 @@ impl DrainEstimate {
             self.needed_peers = self.needed_peers.max(min);
         }
         for peer in &added {
-            candidates.reserve(peer, Reserved::for_pin(pin.spec.size));
+            candidates.reserve_copy(pin, peer);
         }
     }
 }

@@ -43,7 +43,7 @@ use crate::{
     id::{PeerId, PinSeq, Rev},
     mutation::{Mutation, is_injected},
     pin::{Holders, Pin},
-    placement::{self, Candidates, PlacementRequest, Reserved, Rules},
+    placement::{self, Candidates, PlacementRequest, Rules},
 };
 
 #[doc(hidden)]
@@ -109,6 +109,13 @@ impl<'a> PlanInput<'a> {
     #[must_use]
     pub fn with_balance(self, movable: Option<&'a SeqSet>) -> Self {
         Self { movable, ..self }
+    }
+
+    /// Returns the bytes that a pin needs next to its base.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_bytes(&self, pin: &Pin) -> u64 {
+        self.candidates.families().own_bytes(pin)
     }
 
     fn is_movable(&self, pin: &Pin) -> bool {
@@ -203,7 +210,7 @@ pub fn plan(
             let added = plan.add_replicas(pin, need, input, &candidates);
             budget -= usize::from(!added.is_empty());
             for peer in &added {
-                candidates.reserve(peer, Reserved::for_pin(pin.spec.size));
+                candidates.reserve_copy(pin, peer);
             }
         }
     }

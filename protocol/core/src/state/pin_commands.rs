@@ -64,6 +64,8 @@ pub(crate) struct Effects {
     pub(crate) changed: Vec<PinSeq>,
     /// Removed pins and changed roots, on which claims of other pins may depend.
     pub(crate) followed: Vec<Cid>,
+    /// Payers and pins whose shares may be outdated.
+    pub(crate) repriced: Vec<(String, Cid)>,
     pub(crate) removing: Option<super::trash::Removing>,
 }
 

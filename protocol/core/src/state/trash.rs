@@ -67,7 +67,7 @@ fn content_prefix(row: &TrashRow) -> Vec<u8> {
         owner,
         vec![kind],
         part,
-        spec.size.to_be_bytes().to_vec(),
+        row.counted_bytes().to_be_bytes().to_vec(),
     ]
     .concat()
 }
@@ -291,6 +291,10 @@ impl CommandContext<'_> {
         }
         let row = TrashRow {
             id: RowId(self.rev, removing.rows),
+            shared: self
+                .bytes_in_successor(claim.tenant().unwrap_or_default(), &claim.spec.cid)?
+                .try_into()
+                .ok(),
             tenant,
             claim,
             holders,
@@ -319,7 +323,7 @@ impl CommandContext<'_> {
         };
         let mut size = size(self.tx, tenant)?;
         size.rows = step(size.rows, 1);
-        size.bytes = step(size.bytes, if is_alone { row.claim.spec.size } else { 0 });
+        size.bytes = step(size.bytes, if is_alone { row.counted_bytes() } else { 0 });
         match size.rows {
             0 => self.tx.delete(Table::Trash, &tenant_key(b's', tenant)),
             _ => self.tx.put(
@@ -397,7 +401,7 @@ pub(crate) fn check_trash(read: &dyn StateRead) -> Result<(), StateViolation> {
             let size = sizes.entry(row.tenant.clone()).or_default();
             size.rows += 1;
             if counted.insert(content_prefix(&row)) {
-                size.bytes = size.bytes.saturating_add(row.claim.spec.size);
+                size.bytes = size.bytes.saturating_add(row.counted_bytes());
             }
             expected.insert(index_key(&row), key);
         } else if key != b"d" {

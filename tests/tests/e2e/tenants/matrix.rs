@@ -20,11 +20,13 @@ const OPEN: &str = "add allocation allocations contentList contentRead contentSt
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
+    folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
+    uploadBlocks uploadFinish uploadMissing uploadStart \
     pinSet syncedPins trash trashEmpty trashInfo trashRestore \
     cat dag/export dag/get dag/import get ls pin/add pin/ls pin/rm pin/update";
 /// Operations that the token for one site may call.
-const OPEN_TO_SITES: &str =
-    "add allocation copies previewRemove previewSet site siteHistory siteRollback siteSet version";
+const OPEN_TO_SITES: &str = "add allocation copies previewRemove previewSet site siteHistory siteRollback siteSet version \
+    uploadBlocks uploadFinish uploadMissing uploadStart";
 const SCOPES: [&str; 3] = ["read", "pin", "admin"];
 const PEER: &str = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA";
 
@@ -108,6 +110,7 @@ impl Endpoint {
             .request
             .replace("{namespace}", "ipfs")
             .replace("{peer}", PEER)
+            .replace("{version}", "1")
             .replace("{file}", "app.js");
         for (key, value) in things {
             request = request.replace(&format!("{{{key}}}"), value);

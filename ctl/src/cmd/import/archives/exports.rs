@@ -15,9 +15,10 @@ use ipfs_cluster_protocol::{
         pin::{Pin, PinOptions},
     },
     export::ExportedPin,
-    id::PeerId,
+    id::{Cid, PeerId},
     pin::PinType,
     placement::RULES_KEY,
+    records::share::Share,
     units::format_count,
 };
 
@@ -68,6 +69,14 @@ fn left_out(pin: &Pin) -> Option<LeftOut> {
     }
 }
 
+fn families(export: &Export) -> BTreeMap<Cid, u64> {
+    let shares = export.backup.records.of_kind::<Share>().into_iter();
+    shares
+        .filter(|share| share.payer.is_empty())
+        .map(|share| (share.cid, share.lineage().family))
+        .collect()
+}
+
 fn has_tenants(pin: &Pin) -> bool {
     let mut saved = pin.claims.iter().flat_map(|claims| &claims.saved);
     saved.any(|claim| claim.owner.tenant.is_some())
@@ -89,6 +98,20 @@ fn override_factors(pin: &mut Pin, options: &PinOptions) {
     }
 }
 
+fn check_options(options: &PinOptions) -> Result<(), CommandError> {
+    let others = PinOptions {
+        replication_factor_min: 0,
+        replication_factor_max: 0,
+        origins: Vec::new(),
+        ..options.clone()
+    };
+    if others == PinOptions::default() {
+        return Ok(());
+    }
+    let error = CommandError::local("importing", "the pins of an export keep their options");
+    Err(error.with_hint("of the flags for pins, use only --rmin, --rmax and --origin"))
+}
+
 /// Import of the pins of an export.
 struct PinImport<'a> {
     context: &'a CommandContext,
@@ -97,6 +120,8 @@ struct PinImport<'a> {
     uploader: Uploader<'a>,
     members: BTreeSet<PeerId>,
     checked: Walk,
+    /// Family of each pin that shares blocks. One upload brings the pins of a family to the same peers.
+    families: BTreeMap<Cid, u64>,
     /// Number of pins whose content neither the export nor the cluster has.
     incomplete: u64,
 }
@@ -111,6 +136,7 @@ impl PinImport<'_> {
             let mut bytes = 0;
             if presence != Presence::Held {
                 match self.checked.check(&self.uploader.archives, root).await {
+                    Ok(_) if self.families.contains_key(&root.cid) => {}
                     Ok(new) => bytes = new.max(exported.size),
                     Err(lack) => {
                         let line =
@@ -233,19 +259,7 @@ impl CommandContext {
         mut only: Selection,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
-        let others = PinOptions {
-            replication_factor_min: 0,
-            replication_factor_max: 0,
-            origins: Vec::new(),
-            ..job.options.clone()
-        };
-        if others != PinOptions::default() {
-            let error =
-                CommandError::local("importing", "the pins of an export keep their options");
-            return Err(
-                error.with_hint("of the flags for pins, use only --rmin, --rmax and --origin")
-            );
-        }
+        check_options(&job.options)?;
         let members = self.client.peers().await?.map_ok(|peer| peer.id);
         let members = members.try_collect().await?;
         // A fault matters only through the pins that it leaves incomplete.
@@ -257,9 +271,11 @@ impl CommandContext {
             uploader: Uploader::new(&self.client, archives),
             members,
             checked: Walk::default(),
+            families: families(export),
             incomplete: 0,
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
+        let mut related = BTreeMap::<u64, Vec<_>>::new();
         while lines.peek().is_some() {
             let all = format_count(export.backup.records.summary.pins);
             let message = format!("{} of {all} pins", format_count(done));
@@ -271,12 +287,24 @@ impl CommandContext {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
-                match left_out(&exported.pin) {
-                    Some(reason) => import.account.leave_out(reason),
-                    None => pins.push(exported),
+                match (
+                    left_out(&exported.pin),
+                    import.families.get(&exported.pin.cid),
+                ) {
+                    (Some(reason), _) => import.account.leave_out(reason),
+                    (None, Some(family)) => related.entry(*family).or_default().push(exported),
+                    (None, None) => pins.push(exported),
                 }
             }
             if !import.import(pins).await? {
+                return Ok(false);
+            }
+        }
+        for pins in related
+            .values()
+            .flat_map(|pins| pins.chunks(UPLOAD_PINS_MAX))
+        {
+            if !import.import(pins.to_vec()).await? {
                 return Ok(false);
             }
         }

@@ -33,7 +33,7 @@ impl Cluster {
             ..AddParams::default()
         };
         Ok(ArchiveUpload {
-            upload: self.start_replicated_upload(params, bytes, None).await?,
+            upload: self.start_replicated_upload(params, bytes).await?,
         })
     }
 }

@@ -11,6 +11,7 @@ use ipfs_cluster_ipfs::{
     Upload,
     copy::{DagPart, read_stored},
 };
+use ipfs_cluster_protocol::codec::encoded_len;
 use ipfs_cluster_protocol::{
     content::Block,
     id::PeerId,
@@ -18,8 +19,13 @@ use ipfs_cluster_protocol::{
     rpc::{BlockAck, BlockBatch},
 };
 use ipfs_cluster_runtime::net::{PeerStream, Protocol};
-use tokio::{sync::mpsc, task::JoinHandle};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinHandle,
+    time::timeout,
+};
 
+use super::queries::{BlockQuery, BlockReply, LocalUpload};
 use super::receive::{UploadMessage, end_upload};
 use crate::cluster::Cluster;
 
@@ -33,13 +39,22 @@ const BLOCK_BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 const _: () = assert!(BLOCK_BATCH_BYTES_MAX + BLOCK_BYTES_MAX < FRAME_BYTES_MAX);
 
+/// Time for a reply, and further time for each block that the upload has named so far.
+const REPLY_TIMEOUT: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(20));
+
+#[derive(Debug)]
+enum Queued<T> {
+    Batch(Vec<T>),
+    Query(Box<BlockQuery>, Duration, oneshot::Sender<BlockReply>),
+}
+
 /// Queue of the batches for one peer.
 #[derive(Debug)]
 enum BatchSender {
     /// Blocks for the IPFS node of this peer.
-    Local(mpsc::Sender<Vec<Block>>),
+    Local(mpsc::Sender<Queued<Block>>),
     /// Encoded frames for another peer. All peers share the same frames.
-    Remote(mpsc::Sender<Vec<Bytes>>),
+    Remote(mpsc::Sender<Queued<Bytes>>),
 }
 
 /// Peer that receives the blocks.
@@ -102,13 +117,35 @@ impl Destination {
     /// `frames` caches the encoded blocks for the other peers.
     pub(super) async fn send(&self, blocks: &[Block], frames: &mut Option<Vec<Bytes>>) -> bool {
         match &self.batches {
-            Some(BatchSender::Local(batches)) => batches.send(blocks.to_vec()).await.is_ok(),
+            Some(BatchSender::Local(batches)) => {
+                batches.send(Queued::Batch(blocks.to_vec())).await.is_ok()
+            }
             Some(BatchSender::Remote(batches)) => {
                 let frames = frames.get_or_insert_with(|| encode_frames(blocks)).clone();
-                batches.send(frames).await.is_ok()
+                batches.send(Queued::Batch(frames)).await.is_ok()
             }
             None => false,
         }
+    }
+
+    /// Queues a query that may concern this number of blocks. Only a peer that has failed gives no reply.
+    pub(super) async fn ask(
+        &self,
+        query: BlockQuery,
+        blocks: usize,
+    ) -> oneshot::Receiver<BlockReply> {
+        let (sender, reply) = oneshot::channel();
+        let limit = REPLY_TIMEOUT.0 + REPLY_TIMEOUT.1 * blocks.try_into().unwrap_or(u32::MAX);
+        match &self.batches {
+            Some(BatchSender::Local(queue)) => {
+                drop(queue.send(Queued::Query(query.into(), limit, sender)).await)
+            }
+            Some(BatchSender::Remote(queue)) => {
+                drop(queue.send(Queued::Query(query.into(), limit, sender)).await)
+            }
+            None => {}
+        }
+        reply
     }
 
     /// Waits until the peer has synced all blocks.
@@ -147,8 +184,10 @@ impl StoredCopy {
             OpenUpload::Local(upload) => end_upload(upload, is_pinned).is_ok(),
             OpenUpload::Remote(mut stream) => {
                 let exchange = async {
-                    let blocks = Vec::new();
-                    let end = UploadMessage { blocks, is_pinned };
+                    let end = UploadMessage {
+                        is_pinned,
+                        ..UploadMessage::default()
+                    };
                     stream.send_msg(&end).await.map_err(|e| e.to_string())?;
                     receive_ack(&mut stream).await
                 };
@@ -162,14 +201,28 @@ impl StoredCopy {
 
 async fn store_local(
     cluster: Cluster,
-    mut queue: mpsc::Receiver<Vec<Block>>,
+    mut queue: mpsc::Receiver<Queued<Block>>,
 ) -> Result<OpenUpload, String> {
-    let upload = cluster.ipfs().begin_upload();
-    let mut batches = Vec::new();
-    while queue.recv_many(&mut batches, UNACKNOWLEDGED_BATCHES).await > 0 {
-        let blocks = take(&mut batches).concat();
-        let stored = cluster.uploads().store_blocks(&*upload, blocks);
-        stored.await.map_err(|e| e.to_string())?;
+    let (upload, mut waiting) = (LocalUpload::begin(&cluster), Vec::new());
+    while queue.recv_many(&mut waiting, UNACKNOWLEDGED_BATCHES).await > 0 {
+        let (mut blocks, mut queries) = (Vec::new(), Vec::new());
+        for next in take(&mut waiting) {
+            match next {
+                Queued::Batch(batch) => blocks.extend(batch),
+                Queued::Query(query, limit, sender) => queries.push((query, limit, sender)),
+            }
+        }
+        if !blocks.is_empty() {
+            let stored = cluster.uploads().store_blocks(&*upload, blocks);
+            stored.await.map_err(|e| e.to_string())?;
+        }
+        for (query, limit, sender) in queries {
+            let _ = sender.send(
+                timeout(limit, upload.reply(*query))
+                    .await
+                    .map_err(|e| e.to_string())??,
+            );
+        }
     }
     Ok(OpenUpload::Local(upload))
 }
@@ -178,34 +231,73 @@ async fn send_to_peer(
     cluster: Cluster,
     peer: PeerId,
     mut stream: PeerStream,
-    mut queue: mpsc::Receiver<Vec<Bytes>>,
+    mut queue: mpsc::Receiver<Queued<Bytes>>,
 ) -> Result<OpenUpload, String> {
     let (net, silent) = (&cluster.0.net, &cluster.0.silent_peers);
     // Sizes of the frames without a response.
     let mut pending = VecDeque::new();
-    while let Some(frames) = queue.recv().await {
-        for frame in frames {
-            if pending.len() == UNACKNOWLEDGED_BATCHES {
-                let ack = receive_ack(&mut stream);
-                silent
-                    .watch(net, &peer, pending.iter().sum(), ack)
-                    .await??;
-                pending.pop_front();
+    while let Some(next) = queue.recv().await {
+        match next {
+            Queued::Batch(frames) => {
+                for frame in frames {
+                    receive_acks(
+                        (&cluster, &peer),
+                        &mut stream,
+                        &mut pending,
+                        UNACKNOWLEDGED_BATCHES - 1,
+                    )
+                    .await?;
+                    pending.push_back(frame.len() as u64);
+                    let sent = stream.send_large(&frame);
+                    let sent = silent.watch(net, &peer, pending.iter().sum(), sent);
+                    sent.await?.map_err(|e| e.to_string())?;
+                }
             }
-            pending.push_back(frame.len() as u64);
-            let sent = stream.send_large(&frame);
-            let sent = silent.watch(net, &peer, pending.iter().sum(), sent);
-            sent.await?.map_err(|e| e.to_string())?;
+            Queued::Query(query, limit, sender) => {
+                receive_acks((&cluster, &peer), &mut stream, &mut pending, 0).await?;
+                let message = UploadMessage {
+                    query: Some(query),
+                    ..UploadMessage::default()
+                };
+                let exchange = async {
+                    stream.send_msg(&message).await?;
+                    stream.recv_msg_timeout(limit).await
+                };
+                match Box::pin(silent.watch(net, &peer, encoded_len(&message) as u64, exchange))
+                    .await?
+                    .map_err(|e| e.to_string())?
+                {
+                    BlockReply::Failed(error) => return Err(error),
+                    reply => drop(sender.send(reply)),
+                }
+            }
         }
     }
-    while !pending.is_empty() {
-        let ack = receive_ack(&mut stream);
-        silent
-            .watch(net, &peer, pending.iter().sum(), ack)
+    receive_acks((&cluster, &peer), &mut stream, &mut pending, 0).await?;
+    Ok(OpenUpload::Remote(Box::new(stream)))
+}
+
+/// Waits until at most `left` frames are without a response.
+async fn receive_acks(
+    (cluster, peer): (&Cluster, &PeerId),
+    stream: &mut PeerStream,
+    pending: &mut VecDeque<u64>,
+    left: usize,
+) -> Result<(), String> {
+    while pending.len() > left {
+        cluster
+            .0
+            .silent_peers
+            .watch(
+                &cluster.0.net,
+                peer,
+                pending.iter().sum(),
+                receive_ack(stream),
+            )
             .await??;
         pending.pop_front();
     }
-    Ok(OpenUpload::Remote(Box::new(stream)))
+    Ok(())
 }
 
 async fn receive_ack(stream: &mut PeerStream) -> Result<(), String> {

@@ -5,14 +5,21 @@
 //! blocks. The upload also waits for a second peer, and reports a warning if there is none.
 
 pub mod archives;
+mod base;
 mod copies;
 mod destination;
+mod forwarded;
+#[doc(hidden)]
+pub mod leases;
+mod queries;
 pub mod receive;
 pub(crate) mod sharded;
 pub(super) mod silent_peers;
+mod start;
+mod steps;
+mod versions;
 
 use std::mem::take;
-use tokio::time::{Instant, sleep};
 
 use async_trait::async_trait;
 use futures::{
@@ -21,24 +28,26 @@ use futures::{
     stream::FuturesOrdered,
 };
 use ipfs_cluster_ipfs::size::measure;
+use ipfs_cluster_protocol::tenant::WantedPin;
 use ipfs_cluster_protocol::{
     api::add::{AddFormat, AddParams, AddedOutput},
     claim::Owner,
     content::Block,
     id::{Cid, PeerId},
-    pin::{Holders, Pin, PinSpec},
-    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
+    pin::{Pin, PinSpec},
+    rpc::{Claimant, Existing, PinIntent},
 };
 use parking_lot::Mutex;
 
 pub use self::copies::SingleCopy;
+#[doc(hidden)]
+pub use self::start::Purpose;
 use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},
 };
 use super::{
     Cluster, ClusterError,
-    health::overview::METRICS_TIMEOUT,
     pins::{Commit, rules::UploadSize},
 };
 
@@ -46,9 +55,6 @@ use super::{
 const SELECTIONS_MAX: usize = 3;
 /// Maximum number of roots of an upload that are pinned concurrently.
 const CONCURRENT_PINS: usize = 64;
-
-/// Usual treatment of an existing pin. The sender cannot know the CID before.
-const UPLOAD: Existing = Existing::RaiseByUpload { relabels: true };
 
 /// Root of uploaded content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +133,11 @@ struct ReplicatedUpload {
     params: AddParams,
     /// Temporary owner of the roots, or `None` if they belong to the operator.
     owner: Option<Owner>,
-    existing: Existing,
+    purpose: Purpose,
+    /// Earlier pin with which the content probably shares blocks.
+    base: Option<Box<base::Base>>,
+    /// Bytes that the base lacks. Set only if the sizes in all links are known to be right.
+    added: Option<u64>,
     /// Selected peers. Empty if all members store the content.
     allocations: Vec<PeerId>,
     /// Number of copies that the response waits for.
@@ -139,174 +149,6 @@ struct ReplicatedUpload {
     stored: Mutex<Vec<StoredCopy>>,
     /// Peers that failed, with their errors.
     failed: Vec<(PeerId, String)>,
-}
-
-impl Cluster {
-    /// Starts an upload, which weakens no existing pin. `bytes` is the expected size, or 0 if it is unknown.
-    pub async fn start_upload(
-        &self,
-        params: AddParams,
-        bytes: u64,
-    ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        self.start_upload_over(params, bytes, UPLOAD).await
-    }
-
-    /// Starts an upload with another treatment of an existing pin.
-    #[doc(hidden)]
-    pub async fn start_upload_over(
-        &self,
-        params: AddParams,
-        bytes: u64,
-        existing: Existing,
-    ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        Ok(match params.shard && !self.is_limited() {
-            true => Box::new(self.start_sharded_upload(params, existing).await?),
-            false => Box::new(ReplicatedUpload {
-                existing,
-                ..Box::pin(self.start_replicated_upload(params, bytes, None)).await?
-            }),
-        })
-    }
-
-    /// Starts an upload that also keeps the name and the metadata of an existing pin.
-    pub async fn start_raising_upload(
-        &self,
-        params: AddParams,
-        bytes: u64,
-    ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        self.start_upload_over(params, bytes, Existing::RaiseByUpload { relabels: false })
-            .await
-    }
-
-    /// Starts the upload of a deployment. Its root gets a temporary claim without a name, which the
-    /// next version of the website takes over. While a member lacks claims, the operator gets the root.
-    pub async fn start_deployment_upload(
-        &self,
-        host: String,
-        params: AddParams,
-        bytes: u64,
-    ) -> Result<Box<dyn UploadSession>, ClusterError> {
-        if params.shard || params.options.expire_at.is_some() {
-            return Err(ClusterError::invalid(
-                "a deployment can have no shards and no expiry",
-            ));
-        }
-        let upload = self
-            .start_replicated_upload(params, bytes, Some(&host))
-            .await?;
-        let owner = self.has_claims().await?.then_some(Owner::Deployment(host));
-        Ok(Box::new(ReplicatedUpload { owner, ..upload }))
-    }
-
-    /// Commits the pin of uploaded content, for a temporary owner or else for the operator.
-    async fn pin_upload(
-        &self,
-        owner: Option<Owner>,
-        spec: PinSpec,
-        holders: Option<Vec<PeerId>>,
-    ) -> Result<(Pin, Commit), ClusterError> {
-        let request = match owner {
-            Some(owner) => WriteRequest::Claim(Box::new(ClaimRequest::Upload {
-                owner,
-                spec,
-                holders,
-            })),
-            None => WriteRequest::Pin {
-                spec: Box::new(spec),
-                holders,
-            },
-        };
-        self.committed_pin(self.write(request).await?)
-    }
-
-    /// Selects the peers that will store the content, and starts an upload to them.
-    async fn start_replicated_upload(
-        &self,
-        params: AddParams,
-        bytes: u64,
-        host: Option<&str>,
-    ) -> Result<ReplicatedUpload, ClusterError> {
-        self.check_not_fenced()?;
-        let quota = self.upload_quota(&params, host).await?;
-        // The CID is still unknown. It only affects the placement if several peers are equally
-        // suitable.
-        let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
-        let mut allocations = match spec.holders() {
-            Holders::Allocated { .. } => {
-                let selected = Box::pin(self.select_receivers(&spec, bytes)).await?;
-                let silent = self.0.silent_peers.current(&self.0.net);
-                self.replace_peers(&spec, selected, &silent, bytes).await
-            }
-            Holders::Everywhere | Holders::NoPeer => Vec::new(),
-        };
-        let local_peer = &self.0.local_peer;
-        let can_hold = allocations.is_empty()
-            || (spec.user_allocations.is_empty() && spec.placement().rules.is_empty())
-            || allocations.contains(local_peer);
-        // A peer that will not hold the content may delete it before others have fetched it.
-        let is_local = params.local && can_hold && !self.is_draining().await?;
-        if is_local && !allocations.is_empty() && !allocations.contains(local_peer) {
-            // This peer replaces the least suitable one.
-            allocations.pop();
-            allocations.insert(0, local_peer.clone());
-        }
-        let mut peers = match (&allocations[..], is_local) {
-            (_, true) => vec![local_peer.clone()],
-            ([], false) => self.available_members().await?,
-            (selected, false) => selected.to_vec(),
-        };
-        // These peers fetch the content when they respond again.
-        let silent = self.0.silent_peers.current(&self.0.net);
-        if peers.iter().any(|peer| !silent.contains(peer)) {
-            peers.retain(|peer| !silent.contains(peer));
-        }
-        let mut upload = ReplicatedUpload {
-            cluster: self.clone(),
-            size: UploadSize::new(&params.options)?.with_quota(quota),
-            params,
-            owner: None,
-            existing: UPLOAD,
-            allocations,
-            copies: if is_local {
-                1
-            } else {
-                self.awaited_copies(&spec).await
-            },
-            is_partial: false,
-            destinations: Vec::new(),
-            stored: Mutex::default(),
-            failed: Vec::new(),
-        };
-        Box::pin(upload.connect(&spec, peers, bytes)).await?;
-        Ok(upload)
-    }
-
-    /// Selects the peers of an upload. Just after its start, this peer may have to wait for their metrics.
-    async fn select_receivers(
-        &self,
-        spec: &PinSpec,
-        bytes: u64,
-    ) -> Result<Vec<PeerId>, ClusterError> {
-        let deadline = Instant::now() + METRICS_TIMEOUT;
-        loop {
-            let is_last = self.has_metrics() || Instant::now() >= deadline;
-            match self.0.leader.select_peers(spec, &[], bytes).await {
-                Err(_) if !is_last => sleep(METRICS_TIMEOUT / 50).await,
-                selected => return Ok(selected?),
-            }
-        }
-    }
-
-    /// Returns the members with a recent ping and a working store. If no store works, returns the others
-    /// for their errors.
-    async fn available_members(&self) -> Result<Vec<PeerId>, ClusterError> {
-        let members = self.members().await?.into_iter().map(|m| m.peer);
-        let expired = self.0.monitor.expired_pings();
-        let live = members.filter(|p| !expired.contains(p));
-        let (working, broken): (Vec<_>, Vec<_>) =
-            live.partition(|p| self.0.monitor.store_fault(p).is_none());
-        Ok(if working.is_empty() { broken } else { working })
-    }
 }
 
 #[async_trait]
@@ -355,6 +197,18 @@ impl UploadSession for ReplicatedUpload {
         let Some(first) = roots.first() else {
             return Ok(Uploaded::default());
         };
+        if roots.len() > 1 && matches!(self.purpose, Purpose::Folder(..)) {
+            return Err(ClusterError::invalid(
+                "a version is one file or directory; use wrap-with-directory=true",
+            ));
+        }
+        if roots.len() == 1
+            && self.owner.is_some()
+            && self.added.is_none()
+            && self.params.format == AddFormat::UnixFs
+        {
+            Box::pin(self.compare_with_base(*first)).await;
+        }
         self.finish_blocks(first.cid).await?;
         if self.params.no_pin {
             return Ok(self.end_without_pin().await);
@@ -363,7 +217,14 @@ impl UploadSession for ReplicatedUpload {
             .pin_roots(&roots, true, OnError::Stop)
             .await
             .into_iter();
-        results.try_fold(Uploaded::default(), |all, root| Ok(all.merge(root?.into())))
+        let mut uploaded = results.try_fold(Uploaded::default(), |all, root| {
+            root.map(|root| all.merge(root.into()))
+        })?;
+        if let Purpose::Folder(key, options) = &self.purpose {
+            uploaded.commit =
+                Some(Box::pin(self.cluster.commit_version(key, first.cid, options)).await?);
+        }
+        Ok(uploaded)
     }
 }
 
@@ -437,7 +298,7 @@ impl ReplicatedUpload {
     async fn commit_pin(&self, root: UploadRoot) -> Result<(Pin, Commit), ClusterError> {
         let mut spec = self.cluster.pin_spec(root.cid, &self.params.options)?;
         spec.size = root.bytes;
-        if self.is_partial && self.cluster.must_not_search() {
+        if self.is_partial && self.added.is_none() && self.cluster.must_not_search() {
             spec.size = 0;
         } else if self.cluster.is_limited() && self.params.format == AddFormat::Car {
             // An archive can contain other blocks than those of its root. If some lack, the holders measure.
@@ -452,18 +313,41 @@ impl ReplicatedUpload {
         }
         let cluster = &self.cluster;
         // A tenant chooses neither copies nor an expiry.
-        let existing = match self.existing {
-            existing if !cluster.is_limited() => existing,
-            Existing::RaiseByUpload { relabels: false } => Existing::Raise,
+        let existing = match self.purpose {
+            Purpose::Pin(existing) if !cluster.is_limited() => existing,
+            Purpose::Pin(Existing::RaiseByUpload { relabels: false }) => Existing::Raise,
+            _ if !cluster.is_limited() && self.owner.is_none() => {
+                Existing::RaiseByUpload { relabels: true }
+            }
             _ => Existing::Replace,
         };
-        if self.owner.is_some() || existing == Existing::Replace {
-            return cluster
-                .pin_upload(self.owner.clone(), spec, self.holders())
-                .await;
+        let share = self.share_of(root);
+        if self.owner.is_some() {
+            spec.pin_update = share.as_ref().and_then(|share| share.base);
         }
-        let intent = PinIntent::new(Claimant::Operator, spec, existing).stored_on(self.holders());
-        cluster.committed_pin(cluster.write(cluster.request_for(intent).await?).await?)
+        // The quota of a tenant needs the share in the same command.
+        let claimant = match cluster.tenant().zip(share.clone()) {
+            Some((tenant, share)) => {
+                let mut pin = WantedPin::from(spec.clone());
+                (pin.deploys_to, pin.share) = (self.purpose.host().map(str::to_owned), Some(share));
+                Claimant::Tenant(tenant.to_owned(), pin.into())
+            }
+            None => Claimant::Operator,
+        };
+        let pinned = if claimant == Claimant::Operator
+            && (self.owner.is_some() || existing == Existing::Replace)
+        {
+            cluster
+                .pin_upload(self.owner.clone(), spec, self.holders())
+                .await?
+        } else {
+            let intent = PinIntent::new(claimant, spec, existing).stored_on(self.holders());
+            cluster.committed_pin(cluster.write(cluster.request_for(intent).await?).await?)?
+        };
+        if let Some(share) = share.filter(|_| cluster.tenant().is_none()) {
+            Box::pin(cluster.record_share(&share)).await;
+        }
+        Ok(pinned)
     }
 
     /// Pins roots on the peers that received the blocks, ends the upload, and waits for the copies.
@@ -477,7 +361,13 @@ impl ReplicatedUpload {
     ) -> Vec<Result<PinnedRoot, ClusterError>> {
         let commits = (0..roots.len()).map(|n| self.commit_pin(roots[n]).boxed());
         let pins = run_in_order(commits, on_error).await;
-        let stored = take(&mut *self.stored.lock());
+        let mut stored = take(&mut *self.stored.lock());
+        // A checked DAG needs its protection only until the holders have pinned it.
+        let kept = if self.is_partial && self.added.is_some() {
+            take(&mut stored)
+        } else {
+            Vec::new()
+        };
         let is_refused = |pin: &Result<_, _>| !matches!(pin, Ok(_) | Err(ClusterError::Unknown(_)));
         let mut intact = Vec::new();
         let is_final = has_all_roots && !self.is_partial && pins.len() == roots.len();
@@ -514,7 +404,14 @@ impl ReplicatedUpload {
             }
             .boxed()
         });
-        run_in_order(confirmed, on_error).await
+        let confirmed = run_in_order(confirmed, on_error).await;
+        let is_done = self.cluster.is_limited() || confirmed.iter().all(Result::is_ok);
+        join_all(
+            kept.into_iter()
+                .map(|copy| copy.end(&self.cluster, is_done)),
+        )
+        .await;
+        confirmed
     }
 
     /// Ends the upload. The peers protect the blocks for a limited time.
@@ -563,17 +460,19 @@ impl ReplicatedUpload {
 
     /// Returns an error if all peers have failed.
     fn check_destinations(&self) -> Result<(), ClusterError> {
-        if !self.destinations.is_empty() {
-            return Ok(());
+        match self.destinations.is_empty() {
+            true => Err(self.failure()),
+            false => Ok(()),
         }
+    }
+
+    fn failure(&self) -> ClusterError {
         let errors = self.failed.iter();
         let errors: Vec<String> = errors
             .map(|(peer, error)| format!("{peer}: {error}"))
             .collect();
         let errors = errors.join("; ");
-        Err(ClusterError::unavailable(format!(
-            "no peer stored the blocks: {errors}"
-        )))
+        ClusterError::unavailable(format!("no peer stored the blocks: {errors}"))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::destination::UNACKNOWLEDGED_BATCHES;
+use super::{
+    forwarded::Forwarded,
+    queries::{BlockQuery, LocalUpload},
+};
 use crate::cluster::Cluster;
 
 /// Maximum number of concurrent uploads from other peers.
@@ -37,17 +41,25 @@ pub(crate) struct UploadCounters {
     pub(in crate::cluster) stored: AtomicU64,
     /// Size of the stored blocks in bytes.
     pub(in crate::cluster) bytes: AtomicU64,
+    /// Blocks that the running uploads remember.
+    pub(super) remembered: AtomicUsize,
 }
 
 /// [`BlockBatch`] with a field for the end of the upload, which older peers ignore.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct UploadMessage {
-    /// Next blocks. An empty list ends the upload.
+    /// Next blocks. An empty list without a query ends the upload.
     #[serde(rename = "b")]
     pub(super) blocks: Vec<Block>,
     /// Whether committed pins keep the blocks of the ended upload on the receiver.
     #[serde(rename = "p", default)]
     pub(super) is_pinned: bool,
+    /// Query after the confirmation of all blocks so far. Older peers get none.
+    #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
+    pub(super) query: Option<Box<BlockQuery>>,
+    /// Request for an upload that the receiver leads. It is the only message of its stream.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub(super) forwarded: Option<Box<Forwarded>>,
 }
 
 /// Ends an upload. Without a pin, the node protects the blocks for some time.
@@ -108,13 +120,13 @@ async fn receive_batch(stream: &mut PeerStream) -> Result<UploadMessage, String>
     Ok(batch)
 }
 
-/// Stores and confirms all batches. Receives the next ones while the disk is busy. Returns whether
-/// committed pins keep the blocks.
+/// Stores and confirms all batches. Receives the next ones while the disk is busy. Returns the first
+/// message without blocks.
 async fn store_upload(
     counters: &UploadCounters,
     upload: &dyn Upload,
     stream: &mut PeerStream,
-) -> Result<bool, String> {
+) -> Result<UploadMessage, String> {
     let mut batches = Vec::new();
     loop {
         if batches.is_empty() {
@@ -122,7 +134,7 @@ async fn store_upload(
         }
         // The sender ends the upload after the last confirmation.
         if batches.iter().all(|batch| batch.blocks.is_empty()) {
-            return Ok(batches.iter().all(|batch| batch.is_pinned));
+            return Ok(batches.pop().unwrap_or_default());
         }
         let storing = batches.len();
         let blocks = batches.drain(..).flat_map(|batch| batch.blocks).collect();
@@ -145,9 +157,23 @@ async fn store_upload(
 
 /// Receives an upload from another peer.
 pub async fn serve(cluster: Cluster, mut stream: PeerStream) -> Result<(), String> {
-    let upload = cluster.ipfs().begin_upload();
-    match store_upload(cluster.uploads(), &*upload, &mut stream).await {
-        Ok(is_pinned) => {
+    let upload = LocalUpload::begin(&cluster);
+    let received = async {
+        loop {
+            let mut message = store_upload(cluster.uploads(), &*upload, &mut stream).await?;
+            let Some(query) = message.query.take() else {
+                return Ok::<_, String>(message);
+            };
+            let reply = upload.reply(*query).await?;
+            stream.send_msg(&reply).await.map_err(|e| e.to_string())?;
+        }
+    };
+    match received.await {
+        Ok(UploadMessage {
+            forwarded: Some(request),
+            ..
+        }) => request.reply(&cluster, stream).await,
+        Ok(UploadMessage { is_pinned, .. }) => {
             let ended = end_upload(upload, is_pinned);
             let ack = ended.map_or_else(BlockAck::Failed, |()| BlockAck::Stored);
             // Older peers have closed the stream.
@@ -230,15 +256,17 @@ mod tests {
                 .unwrap();
         };
         let (stored, ()) = tokio::join!(store_upload(&counters, &disk, &mut receiver), confirmed);
-        assert_eq!(stored, Ok(false));
+        assert!(!stored.unwrap().is_pinned);
         assert_eq!(*disk.0.lock(), [1, UNACKNOWLEDGED_BATCHES - 1, 1]);
     }
 
     #[tokio::test]
     async fn older_peer_reads_end_of_pinned_upload() {
         let (mut sender, mut receiver) = stream_with(vec![]).await;
-        let (blocks, is_pinned) = (vec![], true);
-        let end = UploadMessage { blocks, is_pinned };
+        let end = UploadMessage {
+            is_pinned: true,
+            ..UploadMessage::default()
+        };
         sender.send_msg(&end).await.unwrap();
         let batch = receiver.recv_msg().await.unwrap();
         assert_eq!(batch, Some(BlockBatch { blocks: vec![] }));

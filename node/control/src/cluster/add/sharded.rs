@@ -328,7 +328,7 @@ impl ShardedUpload {
             let params = self.params.clone();
             let upload = self
                 .cluster
-                .start_replicated_upload(params, self.shard_bytes, None);
+                .start_replicated_upload(params, self.shard_bytes);
             let upload = upload.await?;
             self.allocations = upload.allocations();
             self.current = Some(OpenShard {

@@ -1,4 +1,4 @@
-//! Removes expired pins, previews and rows of the trash while this peer leads.
+//! Removes expired pins, previews, versions of folders and rows of the trash while this peer leads.
 //!
 //! One command removes many pins. Clusters with an older member need a command for each pin.
 
@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
     },
     trash::{Disposal, KEPT_MS, ROWS_MAX, ROWS_PER_COMMAND},
 };
+use ipfs_cluster_protocol::{records::folder::Folder, site::target_root};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 
@@ -48,6 +49,7 @@ pub async fn run(leader: Leader, interval: Duration) {
         ticks.tick().await;
         leader.remove_expired(&mut unconfirmed_rounds).await;
         leader.remove_ended_previews().await;
+        Box::pin(leader.remove_expired_versions()).await;
         if leader.is_leader() && swept_at.elapsed() >= TRASH_INTERVAL {
             if let Err(error) = Box::pin(leader.expire_trash()).await {
                 tracing::debug!(%error, "failed to expire trash");
@@ -173,6 +175,45 @@ impl Leader {
             };
             if let Err(error) = self.propose_internal(Command::Claim(command)).await {
                 return tracing::debug!(host = site.host, %error, "failed to remove preview");
+            }
+        }
+    }
+
+    pub(crate) fn has_due_version(&self, Folder(folder): &Folder) -> bool {
+        folder
+            .history
+            .next_expiry
+            .is_some_and(|at| at <= self.0.monitor.earliest_time().unwrap_or_default())
+    }
+
+    /// Returns the command that ends the due versions of a folder, if the newest one has its minimum number of copies.
+    pub(crate) async fn expiry_of_versions(&self, Folder(folder): &Folder) -> Option<ClaimCommand> {
+        let root = target_root(&folder.target)?;
+        let newest = self
+            .read_state(move |state| query::pin_by_cid(state, &root))
+            .await
+            .ok()??;
+        let ((tally, mut whole), down) = (
+            self.reported_copies(&newest),
+            self.0.monitor.expired_pings(),
+        );
+        whole.retain(|peer| !down.contains(peer));
+        let now = self.0.monitor.earliest_time().unwrap_or_default();
+        (whole.len() >= tally.minimum().max(1) as usize)
+            .then(|| ClaimCommand::ExpireVersions(folder.host.clone(), folder.target.clone(), now))
+    }
+
+    async fn remove_expired_versions(&self) {
+        let folders = self.0.consensus.records::<Folder>().borrow().clone();
+        for folder in folders.values() {
+            if !self.is_leader() {
+                return;
+            }
+            if self.has_due_version(folder)
+                && let Some(command) = self.expiry_of_versions(folder).await
+                && let Err(error) = self.propose_internal(Command::Claim(command)).await
+            {
+                return tracing::debug!(%error, "failed to remove expired versions");
             }
         }
     }

@@ -122,9 +122,9 @@ impl Leader {
             };
         };
         // The metrics of these peers do not include the new content yet. A second reservation for a
-        // shard would take the space of the next ones.
+        // shard would take the space of the next ones. The size of a difference is unknown here.
         if spec.pin_type != PinType::Shard {
-            self.reserve(peers, planned.size);
+            self.reserve(peers, spec.pin_update.map_or(planned.size, |_| 0));
         }
         let is_enough = peers.len() >= usize::try_from(planned.replication.min()).unwrap_or(0);
         if is_placed || planned.replication == spec.replication && (is_enough || present.is_empty())

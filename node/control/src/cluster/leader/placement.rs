@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
     rpc::WriteError,
     state::query,
 };
+use ipfs_cluster_protocol::{pin::Pin, placement::Families};
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -117,6 +118,19 @@ impl Leader {
     /// Returns all members with their availability, metrics and reserved space.
     pub(crate) async fn candidates(&self) -> Result<Candidates, WriteError> {
         Ok(self.load_candidates().await?.0)
+    }
+
+    /// Returns the members for the placement of existing pins, which follow their families.
+    pub(crate) async fn candidates_for(&self, pins: &[Pin]) -> Result<Candidates, WriteError> {
+        let mut candidates = self.candidates().await?;
+        candidates.set_families(self.families(pins).await?);
+        Ok(candidates)
+    }
+
+    pub(crate) async fn families(&self, pins: &[Pin]) -> Result<Families, WriteError> {
+        let cids = Vec::from_iter(pins.iter().map(|pin| pin.spec.cid));
+        self.read_state(move |state| query::families(state, cids))
+            .await
     }
 
     async fn load_candidates(&self) -> Result<(Candidates, MetricTimes), WriteError> {

@@ -94,6 +94,7 @@ impl Cluster {
         while let Some(from) = next {
             let page = self.pin_page(from).await?;
             let movable = self.movable_pins(&page.items);
+            estimate.set_families(&self.0.leader.families(&page.items).await?);
             next = estimate.examine(page, &movable);
         }
         let (before, (moved, after)) = (estimate.before(), estimate.after());

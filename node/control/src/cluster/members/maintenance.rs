@@ -226,6 +226,7 @@ impl Cluster {
                 query::pins_in_set(state, set, from, EXAMINED_PAGE_PINS)
             };
             let page = self.read_state(read).await?;
+            candidates.set_families(self.0.leader.families(&page.items).await?);
             for pin in &page.items {
                 estimate.examine(pin, leaving, &mut candidates);
                 denied += u64::from(self.0.ipfs.denylist().check_cid(&pin.spec.cid).is_err());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ipfs_cluster_protocol::rpc::Claimant;
 use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
     claim::Owner,
@@ -45,7 +46,7 @@ fn checked(mut pin: WantedPin) -> Result<Box<WantedPin>, ClusterError> {
         pin.spec.shard_size,
         pin.spec.pin_update,
         pin.spec.related_cid,
-    ) = (0, None, None);
+    ) = (0, pin.spec.pin_update.filter(|_| pin.share.is_some()), None);
     Ok(Box::new(pin))
 }
 
@@ -150,7 +151,20 @@ impl Cluster {
         if !self.is_limited() {
             return Ok(request);
         }
-        let is_of_site = matches!(&request, WriteRequest::Claim(claim) if matches!(**claim, ClaimRequest::Upload { owner: Owner::Deployment(_), .. } | ClaimRequest::Command(_)));
+        let is_of_site = match &request {
+            WriteRequest::Claim(claim) => match &**claim {
+                ClaimRequest::Upload {
+                    owner: Owner::Deployment(_),
+                    ..
+                }
+                | ClaimRequest::Command(_) => true,
+                ClaimRequest::Pin(intent) => {
+                    matches!(&intent.claimant, Claimant::Tenant(_, pin) if pin.deploys_to.is_some())
+                }
+                _ => false,
+            },
+            _ => false,
+        };
         if self.only_site().is_some() && !is_of_site {
             return Err(denied(&request));
         }
@@ -192,13 +206,17 @@ impl Cluster {
                 Ok(TenantWrite::Action(TenantAction::Name(id, *change)))
             }
             WriteRequest::Claim(claim) => match *claim {
-                ClaimRequest::Pin(intent) => match (intent.existing, intent.peers) {
-                    (Existing::Raise, peers) => {
-                        Ok(TenantWrite::Raise(checked(intent.spec.into())?, peers))
+                ClaimRequest::Pin(intent) => {
+                    let pin = match intent.claimant {
+                        Claimant::Tenant(_, pin) => *pin,
+                        _ => intent.spec.into(),
+                    };
+                    match (intent.existing, intent.peers) {
+                        (Existing::Raise, peers) => Ok(TenantWrite::Raise(checked(pin)?, peers)),
+                        (_, Peers::Stored(holders)) => pin_write(pin, Some(holders)),
+                        _ => pin_write(pin, None),
                     }
-                    (_, Peers::Stored(holders)) => pin_write(intent.spec.into(), Some(holders)),
-                    _ => pin_write(intent.spec.into(), None),
-                },
+                }
                 ClaimRequest::Upload {
                     owner: Owner::Deployment(host),
                     spec,

@@ -7,12 +7,12 @@ use ipfs_cluster_protocol::{
         site::{SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_target},
     },
     records::version::Version,
-    site::{Site, target_root},
+    site::Site,
     state::{StateRead, StoreError, query},
 };
 
 use super::{SiteChange, Sites};
-use crate::{cluster::RequestError, features::targets::recursive_pin};
+use crate::{cluster::RequestError, features::versions};
 
 impl Sites {
     /// Returns an error while the feature level has no versions.
@@ -33,18 +33,7 @@ impl Sites {
         limit: usize,
     ) -> Result<Vec<VersionInfo>, RequestError> {
         self.require_versions().await?;
-        let site = self.find(host)?;
-        let read = self.0.read_state(move |state| {
-            let limit = limit.min(VERSION_PAGE_MAX);
-            let versions = query::newest_versions(state, &site.host, before, limit)?;
-            let describe = |version| describe(state, version, site.history.live);
-            versions.into_iter().map(describe).collect()
-        });
-        let mut versions: Vec<VersionInfo> = read.await?;
-        for version in &mut versions {
-            version.denied = self.targets().is_denied(&version.target);
-        }
-        Ok(versions)
+        Ok(versions::page(&self.0, &self.find(host)?, before, limit).await?)
     }
 
     /// Makes an existing version live, with the checks of a deployment.
@@ -122,15 +111,4 @@ fn newest_within(
             return Ok(Some(found));
         }
     }
-}
-
-fn describe(state: &dyn StateRead, version: Version, live: u64) -> Result<VersionInfo, StoreError> {
-    let mut info = VersionInfo::from(version);
-    info.live = info.number == live;
-    if let Some(root) = target_root(&info.target) {
-        let pin = recursive_pin(state, &root)?;
-        info.unpinned = pin.is_none();
-        info.size = pin.map(|pin| pin.spec.size).filter(|size| *size > 0);
-    }
-    Ok(info)
 }

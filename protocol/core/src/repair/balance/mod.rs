@@ -18,7 +18,7 @@ use super::{PlanInput, RepairStep, SeqSet, Urgency, placement_command, repair_ne
 use crate::{
     id::{PeerId, PinSeq},
     pin::Pin,
-    placement::{Candidates, Obstacle, Rules},
+    placement::{Candidates, Families, Obstacle, Rules},
     state::query::Page,
 };
 
@@ -168,7 +168,7 @@ impl Balance {
 
     fn count_page(&mut self, mut levels: FillLevels, pins: &[Pin], input: &PlanInput<'_>) {
         for pin in pins {
-            levels.count(pin);
+            levels.count(pin, input.candidates.families());
             if has_surplus(pin, input) {
                 match input.is_movable(pin) {
                     true => self.moving.insert(pin.seq),
@@ -215,11 +215,24 @@ impl BalanceEstimate {
         }
     }
 
+    /// Sets the families of the pins on the next page.
+    #[doc(hidden)]
+    pub fn set_families(&mut self, families: &Families) {
+        for candidates in self
+            .passes
+            .iter_mut()
+            .map(|pass| &mut pass.1)
+            .chain([&mut self.candidates])
+        {
+            candidates.set_families(families.clone());
+        }
+    }
+
     /// Examines a page of all pins. Returns the start of the next page, or `None` at the end.
     pub fn examine(&mut self, page: Page<Pin>, movable: &SeqSet) -> Option<PinSeq> {
         for mut pin in page.items {
             if self.passes.is_empty() {
-                self.before.count(&pin);
+                self.before.count(&pin, self.candidates.families());
             } else if movable.contains(pin.seq) {
                 pin.allocations.truncate(pin.target_copies as usize);
                 for (pass, candidates) in &mut self.passes {

@@ -1,7 +1,8 @@
 //! Fill levels of the peers, and the choice of the copies that move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::placement::Families;
 use crate::{
     id::PeerId,
     pin::{Holders, Pin},
@@ -23,16 +24,24 @@ struct Load {
 }
 
 impl Load {
-    fn add(&mut self, size: u64) {
-        self.pins += 1;
-        self.unsized_pins += u64::from(size == 0);
-        self.known_bytes = self.known_bytes.saturating_add(size);
+    fn of(size: u64) -> Self {
+        Self {
+            pins: 1,
+            unsized_pins: u64::from(size == 0),
+            known_bytes: size,
+        }
     }
 
-    fn remove(&mut self, size: u64) {
-        self.pins = self.pins.saturating_sub(1);
-        self.unsized_pins = self.unsized_pins.saturating_sub(u64::from(size == 0));
-        self.known_bytes = self.known_bytes.saturating_sub(size);
+    fn add(&mut self, other: Self) {
+        self.pins += other.pins;
+        self.unsized_pins += other.unsized_pins;
+        self.known_bytes = self.known_bytes.saturating_add(other.known_bytes);
+    }
+
+    fn remove(&mut self, other: Self) {
+        self.pins = self.pins.saturating_sub(other.pins);
+        self.unsized_pins = self.unsized_pins.saturating_sub(other.unsized_pins);
+        self.known_bytes = self.known_bytes.saturating_sub(other.known_bytes);
     }
 }
 
@@ -48,6 +57,8 @@ pub struct FillLevels {
     peers: BTreeMap<PeerId, (Load, u64)>,
     /// All pins, each once.
     all: Load,
+    /// Pins of each family on each of its peers.
+    families: BTreeMap<u64, BTreeMap<PeerId, Load>>,
 }
 
 impl FillLevels {
@@ -56,20 +67,33 @@ impl FillLevels {
         Self {
             peers: capacities.iter().map(empty).collect(),
             all: Load::default(),
+            families: BTreeMap::new(),
         }
     }
 
     /// Adds a pin. A copy that is moving counts at its destination.
-    pub(super) fn count(&mut self, pin: &Pin) {
+    pub(super) fn count(&mut self, pin: &Pin, families: &Families) {
         let is_everywhere = match pin.spec.holders() {
             Holders::NoPeer => return,
             holders => holders == Holders::Everywhere,
         };
-        self.all.add(pin.spec.size);
+        self.all.add(Load::of(pin.spec.size));
         for (peer, (load, _)) in &mut self.peers {
             let mut holders = pin.allocations.iter().take(pin.target_copies as usize);
             if is_everywhere || holders.any(|holder| holder == peer) {
-                load.add(pin.spec.size);
+                let Some((family, added)) = families.of(&pin.spec.cid) else {
+                    load.add(Load::of(pin.spec.size));
+                    continue;
+                };
+                let all = self
+                    .families
+                    .entry(family)
+                    .or_default()
+                    .entry(peer.clone())
+                    .or_default();
+                load.remove(*all);
+                all.add(Load::of(if all.pins == 0 { pin.spec.size } else { added }));
+                load.add(*all);
             }
         }
     }
@@ -165,6 +189,8 @@ pub(super) struct Pass {
     /// vain. Rules and zones can make the mean unreachable. Later passes therefore level any two
     /// peers.
     is_strict: bool,
+    /// Holders that the first examined pin of each family has chosen for all with the same holders.
+    homes: BTreeMap<(u64, BTreeSet<PeerId>), Vec<PeerId>>,
 }
 
 impl Pass {
@@ -177,6 +203,7 @@ impl Pass {
             levels,
             moved: previous.map(|pass| pass.moved).unwrap_or_default(),
             has_moved: false,
+            homes: BTreeMap::new(),
             number,
             is_strict: is_strict && number < PASSES_MAX / 2,
         })
@@ -190,24 +217,48 @@ impl Pass {
     ) -> Option<Vec<PeerId>> {
         let (rules, size) = (pin.spec.placement().rules, pin.spec.size);
         let mut holders = pin.allocations.clone();
+        let family = candidates
+            .families()
+            .of(&pin.spec.cid)
+            .map(|(family, _)| family);
+        let group = family.map(|family| (family, holders.iter().cloned().collect()));
+        if let Some(home) = group.as_ref().and_then(|group| self.homes.get(group)) {
+            let holders = follow(pin, home, candidates);
+            self.has_moved |= holders.is_some();
+            return holders;
+        }
+        let loads = family.and_then(|family| self.levels.families.get(&family));
+        let load = loads
+            .and_then(|loads| {
+                holders
+                    .iter()
+                    .filter_map(|peer| loads.get(peer))
+                    .copied()
+                    .min_by_key(|load| load.known_bytes)
+            })
+            .unwrap_or(Load::of(size));
+        let size = load.known_bytes;
         for _ in 0..holders.len() {
             let request = PlacementRequest {
                 excluded: &pin.allocations,
+                size,
                 ..PlacementRequest::new(&pin.spec, &rules, &holders)
             };
             let Some((from, to)) = self.best_move(&request, candidates) else {
                 break;
             };
             let peers = &mut self.levels.peers;
-            peers.get_mut(&from)?.0.remove(size);
-            peers.get_mut(&to)?.0.add(size);
-            candidates.reserve(&to, Reserved::for_pin(size));
-            self.moved.copies += 1;
+            peers.get_mut(&from)?.0.remove(load);
+            peers.get_mut(&to)?.0.add(load);
+            candidates.reserve_copy(pin, &to);
+            self.moved.copies += load.pins;
             self.moved.bytes = self.moved.bytes.saturating_add(self.levels.weight(size));
             self.has_moved = true;
             holders.retain(|peer| *peer != from);
             holders.push(to);
         }
+        self.homes
+            .extend(group.map(|group| (group, holders.clone())));
         (holders != pin.allocations).then_some(holders)
     }
 
@@ -234,4 +285,24 @@ impl Pass {
             Some((from.clone(), (*to).clone()))
         })
     }
+}
+
+/// Returns the holders with which a pin joins its family, or `None` if the pin stays. Reserves their space.
+fn follow(pin: &Pin, home: &[PeerId], candidates: &mut Candidates) -> Option<Vec<PeerId>> {
+    let (rules, mut holders) = (pin.spec.placement().rules, pin.allocations.clone());
+    for from in pin.allocations.iter().filter(|peer| !home.contains(peer)) {
+        let request = PlacementRequest {
+            excluded: &pin.allocations,
+            ..PlacementRequest::new(&pin.spec, &rules, &holders)
+        };
+        if let Some(to) = home
+            .iter()
+            .find(|to| !holders.contains(to) && candidates.can_replace(&request, from, to))
+        {
+            candidates.reserve_copy(pin, to);
+            holders.retain(|peer| peer != from);
+            holders.push(to.clone());
+        }
+    }
+    (holders != pin.allocations).then_some(holders)
 }

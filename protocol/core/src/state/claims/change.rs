@@ -158,6 +158,11 @@ impl CommandContext<'_> {
             counts.count_claim(&claim, false);
             store::delete(self.tx, seq, &claim)?;
             self.charge(seq, &claim, content, Usage::minus)?;
+            self.effects.repriced.extend(
+                claim
+                    .tenant()
+                    .map(|tenant| (tenant.to_owned(), claim.spec.cid)),
+            );
             if let Owner::Request(id) = owner {
                 self.delete_request(seq, *id)?;
             }
@@ -270,7 +275,7 @@ impl CommandContext<'_> {
                 }
             }
         }
-        Ok(())
+        self.follow_shares()
     }
 }
 

@@ -6,6 +6,7 @@ use super::{
     change::{ClaimChange, Placement},
     store::{self, ClaimCounts, kind},
 };
+use crate::records::share::Share;
 use crate::{
     catalog::{Catalog, CatalogChange},
     claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
@@ -111,6 +112,11 @@ impl CommandContext<'_> {
                 self.add_row(claim, Vec::new())?;
             }
             ClaimCommand::Deploy(deployment) => self.deploy(deployment)?,
+            ClaimCommand::Retain(key, retention) => self.set_retention(key, *retention)?,
+            ClaimCommand::ExpireVersions(key, newest, now) => {
+                self.expire_versions(key, newest, *now)?
+            }
+            ClaimCommand::Lease(lease) => self.set_lease(lease)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
             ClaimCommand::EndPreview { host, if_ended } => self.end_preview(host, *if_ended)?,
@@ -148,6 +154,9 @@ impl CommandContext<'_> {
                 }
                 Some(SiteTarget { host, .. }) => return Ok(self.remove_site(&host, false)?),
                 None => {}
+            }
+            if let Some(share) = change.decode::<Share>() {
+                return Ok(self.add_share(&share.payer, &share)?);
             }
             if let Some(version) = change.decode::<Version>() {
                 return self.restore_version(&version, change);

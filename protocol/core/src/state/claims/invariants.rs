@@ -24,6 +24,7 @@ use crate::{
     },
     tenant::Usage,
 };
+use crate::{records::share::Share, tenant::Lease};
 
 /// Checks that each claim has its pin, its owner and its index rows, and each website its versions.
 pub(crate) fn check_claims(
@@ -65,12 +66,50 @@ pub(crate) fn check_claims(
             found: found.len().to_string(),
         });
     }
+    check_shares(read, &mut usage)?;
+    for lease in query::leases(read)? {
+        usage.entry(lease.tenant).or_default().leased += lease.bytes;
+    }
     check_usage(read, &usage)?;
     crate::state::trash::check_trash(read)?;
     match header.feature_level >= LEVEL_CLAIMS {
         true => check_versions(read),
         false => Ok(()),
     }
+}
+
+/// Checks that each share has its pin and its relatives, and counts the savings.
+fn check_shares(
+    read: &dyn StateRead,
+    usage: &mut BTreeMap<String, Usage>,
+) -> Result<(), StateViolation> {
+    each_row(read, Table::Share, |key, value| {
+        let share: Share = rows::decode(Table::Share, &key, &value)?;
+        let (payer, cid) = (&share.payer, share.cid);
+        let saved = rows::live_row_of_cid(read, &cid)?.map(|(_, row)| {
+            share
+                .base
+                .map_or(0, |_| row.spec.size.saturating_sub(share.added))
+        });
+        let mut is_valid = saved == Some(share.saved);
+        if let Some(base) = &share.base {
+            is_valid &=
+                query::share(read, payer, base)?.is_some_and(|base| base.successors.contains(&cid));
+        }
+        for next in &share.successors {
+            is_valid &= query::share(read, payer, next)?.is_some_and(|next| next.base == Some(cid));
+        }
+        if !payer.is_empty() {
+            is_valid &= query::tenant_claim(read, payer, &cid)?.is_some();
+            usage.entry(payer.clone()).or_default().shared += share.saved;
+        }
+        match is_valid {
+            true => Ok(()),
+            false => Err(StateViolation::System(format!(
+                "{share:?} does not match its pin or its relatives"
+            ))),
+        }
+    })
 }
 
 /// Checks that the counters of the tenants equal a recount.
@@ -80,6 +119,9 @@ fn check_usage(
 ) -> Result<(), StateViolation> {
     let mut stored = BTreeMap::new();
     each_row(read, Table::Usage, |key, value| {
+        if key.starts_with(&[Lease::PREFIX]) {
+            return Ok(());
+        }
         let name = String::from_utf8_lossy(&key).into_owned();
         if query::tenant(read, &name)?.is_none() {
             return Err(StateViolation::System(format!(
@@ -138,7 +180,7 @@ fn check_versions(read: &dyn StateRead) -> Result<(), StateViolation> {
         (*count, *last) = (*count + 1, version.number);
         Ok(())
     })?;
-    for site in query::sites(read)? {
+    for site in query::sites_and_folders(read)? {
         let (count, last) = counted.remove(&site.host).unwrap_or_default();
         if let Some(preview) = &site.preview {
             let parent: Option<Site> = rows::load(read, Table::Site, preview.of.as_bytes())?;

@@ -2,7 +2,9 @@
 //!
 //! Only a name with a key in the cluster has claims. Otherwise a foreign signer could keep any pin.
 
+use super::folders::take_metadata;
 use super::{change::ClaimChange, store};
+use crate::records::folder::split_key;
 use crate::{
     catalog::FORMER_ROOT_MS,
     claim::{Claim, Owner},
@@ -124,6 +126,12 @@ impl CommandContext<'_> {
         spec.name = name.map_or(row.spec.name, str::to_owned);
         spec.metadata = row.spec.metadata;
         spec.metadata.retain(|key, _| key == RULES_KEY);
+        if matches!(&owner, Owner::Version(key, _) if split_key(key).is_some())
+            && let Some(stand_in) = stand_ins.first()
+            && let Some(saved) = store::get(self.tx, seq, stand_in)?
+        {
+            take_metadata(&mut spec, &saved.spec);
+        }
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }

@@ -1,8 +1,13 @@
-//! Websites with their versions and the claims of these.
+//! Websites and folders with their versions and the claims of these.
 
 use std::collections::BTreeMap;
 
-use super::{change::ClaimChange, store};
+use super::{
+    change::ClaimChange,
+    folders::{check_folder, take_metadata},
+    store,
+};
+use crate::records::folder::{Folder, MESSAGE_BYTES_MAX, label, split_key};
 use crate::{
     claim::{Claim, Deployment, Owner},
     command::Rejection,
@@ -31,11 +36,28 @@ pub(super) fn of_another_owner(host: &str) -> Rejection {
 
 impl CommandContext<'_> {
     pub(super) fn site(&self, host: &str) -> Result<Option<Site>, StoreError> {
-        rows::load(self.tx, Table::Site, host.as_bytes())
+        query::site(self.tx, host)
+    }
+
+    pub(super) fn write_site(
+        &mut self,
+        site: Site,
+        note: Option<String>,
+    ) -> Result<(), StoreError> {
+        match split_key(&site.host) {
+            Some(_) => self.effects.records.write(self.tx, Folder(site), note),
+            None => self.effects.records.write(self.tx, site, note),
+        }
     }
 
     pub(super) fn existing_site(&self, host: &str) -> Result<Site, CommandError> {
-        let unknown = || Rejection::UnknownRecord(format!("site {host} does not exist"));
+        let unknown = || {
+            Rejection::UnknownRecord(format!(
+                "{} {} does not exist",
+                split_key(host).map_or("site", |_| "folder"),
+                label(host)
+            ))
+        };
         Ok(self.site(host)?.ok_or_else(unknown)?)
     }
 
@@ -53,15 +75,17 @@ impl CommandContext<'_> {
     }
 
     pub(crate) fn deploy(&mut self, deployment: &Deployment) -> Result<(), CommandError> {
-        let Deployment {
-            host, target, by, ..
-        } = deployment;
+        let Deployment { host, target, .. } = deployment;
         check_sizes(host, Some(target))?;
+        check_folder(deployment)?;
         if deployment.needs_pin {
             self.require_pin(target)?;
         }
         let old = self.site(host)?;
-        Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?;
+        match deployment.folder {
+            Some(_) => Changes::check_room::<Folder>(self.tx, usize::from(old.is_none()))?,
+            None => Changes::check_room::<Site>(self.tx, usize::from(old.is_none()))?,
+        }
         if old
             .as_ref()
             .is_some_and(|site| !deployment.may_change(site))
@@ -82,38 +106,56 @@ impl CommandContext<'_> {
             None => {
                 // Otherwise a full history could never become shorter.
                 if keep.is_none_or(|keep| keep > site.history.count) {
-                    self.check_version_room(&site)?;
+                    // The last place is for a complete version, after which others can expire.
+                    let is_incomplete = deployment
+                        .folder
+                        .as_ref()
+                        .is_some_and(|options| options.is_incomplete);
+                    self.check_version_room(&site, is_incomplete.into())?;
                 }
-                if let Some(tenant) = &site.tenant {
-                    self.ensure_tenants([tenant.as_str()])?;
-                }
-                // A tenant does not learn the users of the operator.
-                let by = if site.tenant == deployment.tenant {
-                    by
-                } else {
-                    "operator"
-                };
-                let by = by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned();
-                let (host, target) = (host.clone(), target.clone());
-                let version = Version {
-                    host,
-                    number,
-                    target,
-                    deployed_at: self.log_time,
-                    by,
-                    tenant: site.tenant.clone(),
-                };
-                self.add_version(&mut site.history, &version)?;
-                version
+                self.new_version(&mut site, number, deployment)?
             }
         };
         self.claim_version(&version, deployment.site())?;
         let note = (site.history.live != number).then(|| format!("version {number}"));
+        if let Some(options) = &deployment.folder {
+            self.replace_newest(&mut site, &version, options, deployment.number.is_some())?;
+        }
         site.switch_to(&version, self.log_time);
+        match deployment.number {
+            Some(_) => site.history.next_expiry = None,
+            None => self.schedule_expiry(&mut site)?,
+        }
         if let Some(keep) = keep {
             self.keep_versions(&mut site, keep)?;
         }
-        Ok(self.effects.records.write(self.tx, site, note)?)
+        Ok(self.write_site(site, note)?)
+    }
+
+    fn new_version(
+        &mut self,
+        site: &mut Site,
+        number: u64,
+        deployment: &Deployment,
+    ) -> Result<Version, CommandError> {
+        self.ensure_tenants(site.tenant.as_deref())?;
+        // A tenant does not learn the users of the operator.
+        let by = if site.tenant == deployment.tenant {
+            &deployment.by
+        } else {
+            "operator"
+        };
+        let version = Version {
+            host: site.host.clone(),
+            number,
+            target: deployment.target.clone(),
+            deployed_at: self.log_time,
+            by: by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned(),
+            tenant: site.tenant.clone(),
+            ..Version::default()
+        };
+        self.add_version(&mut site.history, &version)?;
+        Ok(version)
     }
 
     /// Returns the number of the version for a deployment, and the version if it exists.
@@ -138,15 +180,17 @@ impl CommandContext<'_> {
         Ok((site.history.last + 1, None))
     }
 
-    fn check_version_room(&self, site: &Site) -> Result<(), CommandError> {
+    fn check_version_room(&self, site: &Site, spare: u64) -> Result<(), CommandError> {
         let max = match site.tenant {
             Some(_) => TENANT_VERSIONS_MAX,
             None => VERSIONS_PER_SITE_MAX,
         };
-        if site.history.count >= max {
+        if site.history.count + spare >= max {
+            let next = split_key(&site.host)
+                .map_or("deploy with --keep", |_| "keep fewer with \"folder set\"");
             return Err(Rejection::LimitExceeded(format!(
-                "too many versions of {}: the limit is {max}; deploy with --keep",
-                site.host
+                "too many versions of {}: the limit is {max}; {next}",
+                label(&site.host)
             ))
             .into());
         }
@@ -156,6 +200,10 @@ impl CommandContext<'_> {
     fn add_version(&mut self, history: &mut History, version: &Version) -> Result<(), StoreError> {
         history.count += 1;
         history.last = history.last.max(version.number);
+        self.write_version(version)
+    }
+
+    pub(super) fn write_version(&mut self, version: &Version) -> Result<(), StoreError> {
         let key = version_key(&version.host, version.number);
         self.tx
             .put(Table::Version, &key, &rows::ROW_FORMAT.encode(version))
@@ -169,7 +217,8 @@ impl CommandContext<'_> {
         let owner = Owner::Version(version.host.clone(), version.number);
         let tenant = version.tenant.as_deref();
         let Some(upload) = self.claim(&cid, &Owner::Deployment(site.to_owned()))? else {
-            let Some(mut change) = self.claim_like_pin(owner, &cid, Some(&version.host), tenant)?
+            let Some(mut change) =
+                self.claim_like_pin(owner, &cid, Some(label(&version.host)), tenant)?
             else {
                 return Ok(());
             };
@@ -180,7 +229,7 @@ impl CommandContext<'_> {
             return self.change_claims(&cid, change);
         };
         let mut spec = PinSpec {
-            name: version.host.clone(),
+            name: label(&version.host).to_owned(),
             expire_at: None,
             ..upload.shared_spec()
         };
@@ -192,8 +241,16 @@ impl CommandContext<'_> {
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }
-        let claim = self.raised_claim(Claim::new(owner, spec).paid_by(tenant))?;
-        self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))
+        let mut claim = self.raised_claim(Claim::new(owner, spec).paid_by(tenant))?;
+        if split_key(site).is_some() {
+            take_metadata(&mut claim.spec, &upload.spec);
+        }
+        let new_payer = tenant.filter(|_| upload.tenant() != tenant);
+        self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))?;
+        match new_payer.zip(query::share(self.tx, "", &cid)?) {
+            Some((tenant, share)) => self.add_share(tenant, &share),
+            None => Ok(()),
+        }
     }
 
     /// Removes the oldest versions until `keep` are left. The live one stays, and next the one that it
@@ -209,13 +266,21 @@ impl CommandContext<'_> {
         ];
         oldest.retain(|version| !spared.contains(&Some(version.number)));
         for version in oldest.into_iter().take(excess) {
-            self.delete_version(site, version.number)?;
-            if let Some(cid) = target_root(&version.target) {
-                let owner = Owner::Version(version.host, version.number);
-                self.change_claims(&cid, ClaimChange::new([owner], []))?;
-            }
+            self.end_version(site, version)?;
         }
         Ok(())
+    }
+
+    pub(super) fn end_version(
+        &mut self,
+        site: &mut Site,
+        version: Version,
+    ) -> Result<(), StoreError> {
+        self.delete_version(site, version.number)?;
+        let owner = Owner::Version(version.host, version.number);
+        target_root(&version.target).map_or(Ok(()), |cid| {
+            self.change_claims(&cid, ClaimChange::new([owner], []))
+        })
     }
 
     fn delete_version(&mut self, site: &mut Site, number: u64) -> Result<(), StoreError> {
@@ -240,7 +305,7 @@ impl CommandContext<'_> {
             for number in numbers {
                 self.delete_version(&mut site, number)?;
             }
-            self.effects.records.write(self.tx, site, None)?;
+            self.write_site(site, None)?;
         }
         Ok(())
     }
@@ -256,11 +321,11 @@ impl CommandContext<'_> {
                 .claim(&cid, &owner)?
                 .is_none_or(|claim| claim.spec.mode != PinMode::Recursive)
         {
-            self.claim_pinned(owner, &cid, Some(host), site.tenant.as_deref())?;
+            self.claim_pinned(owner, &cid, Some(label(host)), site.tenant.as_deref())?;
         }
         let note = (site.history.live != number).then(|| format!("rollback to version {number}"));
         site.switch_to(&version, self.log_time);
-        Ok(self.effects.records.write(self.tx, site, note)?)
+        Ok(self.write_site(site, note)?)
     }
 
     pub(crate) fn remove_site(&mut self, host: &str, unpin: bool) -> Result<(), StoreError> {
@@ -288,7 +353,10 @@ impl CommandContext<'_> {
             self.tx
                 .delete(Table::Version, &version_key(host, version.number))?;
         }
-        self.effects.records.remove(self.tx, site)
+        match split_key(host) {
+            Some(_) => self.effects.records.remove(self.tx, &Folder(site.clone())),
+            None => self.effects.records.remove(self.tx, site),
+        }
     }
 
     /// Returns the claim of the operator that keeps the content of a version as it is, and those of
@@ -320,20 +388,23 @@ impl CommandContext<'_> {
         if site.preview.is_some() {
             return Ok(());
         }
+        self.check_same_history(&site, version)?;
         let current = query::version(self.tx, host, *number)?;
         if current
             .as_ref()
             .is_some_and(|now| now.target != version.target)
             || !(1..=RESTORED_NUMBER_MAX).contains(number)
             || version.by.len() > TOKEN_NAME_BYTES_MAX
+            || version.message.len() > MESSAGE_BYTES_MAX
         {
             let text =
                 format!("cannot restore version {number} of {host}: it is invalid or exists");
             return Err(Rejection::RecordConflict(text).into());
         }
         if current.is_none() {
-            self.check_version_room(&site)?;
+            self.check_version_room(&site, 0)?;
             site.history.count += 1;
+            site.history.next_expiry = None;
             site.history.last = site.history.last.max(*number);
         }
         change.apply(&mut self.effects.records, self.tx, self.log_time)?;
@@ -341,11 +412,11 @@ impl CommandContext<'_> {
             self.claim_pinned(
                 Owner::Version(host.clone(), *number),
                 &cid,
-                Some(host),
+                Some(label(host)),
                 site.tenant.as_deref(),
             )?;
         }
-        Ok(self.effects.records.write(self.tx, site, None)?)
+        Ok(self.write_site(site, None)?)
     }
 
     /// Gives the websites and names of an earlier feature level their versions and claims.
@@ -366,13 +437,13 @@ impl CommandContext<'_> {
                     target,
                     deployed_at,
                     by,
-                    tenant: None,
+                    ..Version::default()
                 };
                 self.add_version(&mut site.history, &version)?;
                 self.claim_version(&version, &old.host)?;
                 site.switch_to(&version, old.updated_at);
             }
-            self.effects.records.write(self.tx, site, None)?;
+            self.write_site(site, None)?;
         }
         for name in query::records::<Name>(self.tx)? {
             self.follow_name(&name.id, None)?;

@@ -21,6 +21,7 @@ use crate::{
     state::{pin_commands::CommandContext, query, tx::StoreError},
     tenant::{self, Refusal, Tenant, TenantAction, TenantState, Usage, WantedPin},
 };
+use crate::{records::share::Share, tenant::Lease};
 
 /// Number of claims after which a command leaves the rest of a tenant to the next one.
 const REMOVED_CLAIMS_MAX: usize = 1024;
@@ -116,6 +117,7 @@ impl CommandContext<'_> {
         self.check_cost(
             tenant,
             (&claims[0].spec, known),
+            pin.share.as_deref(),
             ended.is_empty(),
             replaced.as_ref(),
         )?;
@@ -146,6 +148,9 @@ impl CommandContext<'_> {
         let mut change = ClaimChange::new(ended.into_iter().map(|claim| claim.owner), claims);
         change.placement = placement;
         self.change_claims(&cid, change)?;
+        if let Some(share) = &pin.share {
+            self.add_share(name, share)?;
+        }
         // The holders use new origins and a larger quota, even if the shared pin stays the same.
         self.effects
             .changed
@@ -174,6 +179,7 @@ impl CommandContext<'_> {
         &self,
         tenant: &Tenant,
         (wanted, known): (&PinSpec, Option<&PinSpec>),
+        share: Option<&Share>,
         is_further: bool,
         replaced: Option<&(Cid, Vec<Claim>)>,
     ) -> Result<(), CommandError> {
@@ -186,7 +192,13 @@ impl CommandContext<'_> {
             // Its successor has already taken its part of the quota.
             Some(Owner::TenantUpdate(..)) => usage = usage.minus(paid.plus(Usage::CLAIM)),
             Some(_) => added = added.minus(paid),
-            None => {}
+            None => {
+                if let Some(share) = share
+                    && self.usable_base(name, share)?.is_some()
+                {
+                    added.bytes = added.bytes.min(share.added);
+                }
+            }
         }
         added.pins = u64::from(is_further);
         let mut freed = Usage::default();
@@ -454,6 +466,8 @@ impl CommandContext<'_> {
             ClaimCommand::Deploy(deployment) => return self.deploy_for_tenant(tenant, deployment),
             ClaimCommand::RollBack { host, .. }
             | ClaimCommand::RemoveSite { host, .. }
+            | ClaimCommand::Retain(host, _)
+            | ClaimCommand::ExpireVersions(host, ..)
             | ClaimCommand::EndPreview { host, .. } => {
                 if self
                     .site(host)?
@@ -493,7 +507,7 @@ impl CommandContext<'_> {
         let site = self.site(host)?;
         if site.is_none() && self.sites_of(name)?.len() >= TENANT_SITES_MAX {
             let text = format!(
-                "too many sites and previews: the limit is {TENANT_SITES_MAX} for each tenant"
+                "too many sites, previews and folders: the limit is {TENANT_SITES_MAX} for each tenant"
             );
             return Err(Rejection::LimitExceeded(text).into());
         }
@@ -550,9 +564,9 @@ impl CommandContext<'_> {
         Err(rejection.into())
     }
 
-    /// Returns the hosts of the websites of a tenant.
+    /// Returns the hosts of the websites of a tenant, and the keys of its folders.
     fn sites_of(&self, tenant: &str) -> Result<Vec<String>, StoreError> {
-        let own = query::sites(self.tx)?
+        let own = query::sites_and_folders(self.tx)?
             .into_iter()
             .filter(|site| site.tenant.as_deref() == Some(tenant));
         Ok(own.map(|site| site.host).collect())
@@ -582,6 +596,12 @@ impl CommandContext<'_> {
             self.effects.records.remove(self.tx, &token)?;
         }
         if self.remove_content(&name)? && self.inherit_trash(&name)? {
+            for lease in query::leases(self.tx)?
+                .into_iter()
+                .filter(|lease| lease.tenant == name)
+            {
+                self.write_lease(&Lease { bytes: 0, ..lease })?;
+            }
             return self.effects.records.remove(self.tx, &tenant);
         }
         tenant.state = TenantState::Removing;

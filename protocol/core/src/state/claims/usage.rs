@@ -1,6 +1,7 @@
 //! Counts the usage of tenants.
 //!
 //! **Invariant:** a tenant pays once for each claim, and once for the content of each pin with one of its claims.
+//! [`query::tenant_usage`] subtracts the shared bytes, and adds those of the leases.
 
 use crate::{
     claim::Claim,
@@ -12,6 +13,10 @@ use crate::{
         tx::{StoreError, Table},
     },
     tenant::Usage,
+};
+use crate::{
+    state::{apply::CommandError, rows},
+    tenant::{self, Lease},
 };
 
 impl CommandContext<'_> {
@@ -40,6 +45,12 @@ impl CommandContext<'_> {
         old: Option<&LiveRow>,
         new: Option<&LiveRow>,
     ) -> Result<(), StoreError> {
+        let resized = old
+            .filter(|old| new.is_none_or(|new| new.spec.size != old.spec.size))
+            .map(|old| old.spec.cid);
+        self.effects
+            .repriced
+            .extend(resized.map(|cid| (String::new(), cid)));
         if new
             .and_then(|row| row.claims.as_ref())
             .is_none_or(|counts| counts.of_tenants == 0)
@@ -50,17 +61,58 @@ impl CommandContext<'_> {
         if before != after {
             for tenant in query::tenants::payers(self.tx, seq)? {
                 self.change_usage(&tenant, |usage| usage.minus(before).plus(after))?;
+                self.effects
+                    .repriced
+                    .extend(resized.map(|cid| (tenant, cid)));
             }
         }
         Ok(())
     }
 
-    fn change_usage(
+    pub(super) fn set_lease(&mut self, lease: &Lease) -> Result<(), CommandError> {
+        let bytes = lease.bytes.saturating_sub(self.leased_bytes(lease)?);
+        if bytes > 0 {
+            let tenant = query::tenant(self.tx, &lease.tenant)?
+                .ok_or_else(|| tenant::unknown(&lease.tenant))?;
+            tenant.check_quotas(
+                query::tenant_usage(self.tx, &lease.tenant)?,
+                Usage {
+                    bytes,
+                    ..Usage::default()
+                },
+                Usage::default(),
+            )?;
+        }
+        Ok(self.write_lease(lease)?)
+    }
+
+    fn leased_bytes(&self, lease: &Lease) -> Result<u64, StoreError> {
+        Ok(rows::load(self.tx, Table::Usage, &lease.key())?.map_or(0, |old: Lease| old.bytes))
+    }
+
+    pub(super) fn write_lease(&mut self, lease: &Lease) -> Result<(), StoreError> {
+        let before = self.leased_bytes(lease)?;
+        self.change_usage(&lease.tenant, |usage| Usage {
+            leased: usage
+                .leased
+                .saturating_sub(before)
+                .saturating_add(lease.bytes),
+            ..usage
+        })?;
+        match lease.bytes {
+            0 => self.tx.delete(Table::Usage, &lease.key()),
+            _ => self
+                .tx
+                .put(Table::Usage, &lease.key(), &ROW_FORMAT.encode(lease)),
+        }
+    }
+
+    pub(super) fn change_usage(
         &mut self,
         tenant: &str,
         change: impl Fn(Usage) -> Usage,
     ) -> Result<(), StoreError> {
-        match change(query::tenant_usage(self.tx, tenant)?) {
+        match change(query::tenants::stored_usage(self.tx, tenant)?) {
             usage if usage == Usage::default() => self.tx.delete(Table::Usage, tenant.as_bytes()),
             usage => self
                 .tx

@@ -92,6 +92,12 @@ pub fn catalog_entry(
     {
         entry.size = sharded_size(read, pin)?;
     }
+    if let Some(entry) = entry
+        .as_mut()
+        .filter(|entry| entry.mode == PinMode::Recursive)
+    {
+        entry.lineage = super::share(read, "", &entry.cid)?.and_then(|share| share.lineage);
+    }
     Ok(entry)
 }
 
@@ -126,6 +132,7 @@ fn entry_of(pin: &Pin, claimed: &PinSpec) -> CatalogEntry {
         size: if is_part { 0 } else { pin.spec.size },
         mode,
         name: claimed.name.clone(),
+        lineage: None,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{catalogs::catalog_of, page_limit, request, request_ids};
+use crate::records::folder::{label, split_key};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner},
@@ -13,7 +14,7 @@ use crate::{
     pin::PinSpec,
     records::version::{Version, version_key},
     request::PinRequest,
-    site::{Preview, Site},
+    site::Preview,
     state::{
         StateHeader,
         claims::store::{self, ClaimCounts, kind},
@@ -124,6 +125,9 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             format!("the predecessor of {to} for tenant {tenant}"),
             "wait until that has its copies".to_owned(),
         ),
+        Owner::Version(key, number) if split_key(key).is_some() => {
+            role_in_folder(read, claim, key, *number)?
+        }
         Owner::Version(host, number) if claim.payer.is_some() => (
             format!("version {number} of {host}, a site of a tenant"),
             format!("deploy with --keep or run \"site rm --unpin {host}\""),
@@ -145,7 +149,10 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             "a part of a running upload".to_owned(),
             format!("stop the upload if it still runs, or {expiry}"),
         ),
-        Owner::Deployment(host) => (format!("the upload of a deployment to {host}"), expiry),
+        Owner::Deployment(host) => (
+            format!("the upload of a deployment to {}", label(host)),
+            expiry,
+        ),
         Owner::Backup => (
             "restored content of a site, a name or an update".to_owned(),
             unpin,
@@ -166,6 +173,33 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             format!("wait until that has its copies, or cancel the update with \"pin rm {to}\""),
         ),
     })
+}
+
+fn role_in_folder(
+    read: &dyn StateRead,
+    claim: &Claim,
+    key: &str,
+    number: u64,
+) -> Result<(String, String), StoreError> {
+    let (name, flag) = (
+        label(key),
+        claim
+            .tenant()
+            .map(|tenant| format!("--tenant {tenant} "))
+            .unwrap_or_default(),
+    );
+    Ok(
+        match super::site(read, key)?.is_some_and(|folder| folder.history.live == number) {
+            true => (
+                format!("the newest version of folder {name}"),
+                format!("run \"{flag}folder rm {name}\""),
+            ),
+            false => (
+                format!("version {number} of folder {name}"),
+                format!("run \"{flag}pin rm {}\"", claim.spec.cid),
+            ),
+        },
+    )
 }
 
 /// `expiry` is the ending of a claim on former content.
@@ -200,7 +234,7 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
         Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
         Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
         Owner::Version(host, number) => {
-            let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
+            let site = super::site(read, host)?;
             site.is_none_or(|site| site.history.live != *number)
         }
         Owner::Root(root) => rows::live_row_of_cid(read, root)?.is_none(),
@@ -364,7 +398,7 @@ pub(super) fn preview_of(
     let Owner::Version(host, _) = &claim.owner else {
         return Ok(None);
     };
-    let site: Option<Site> = rows::load(read, Table::Site, host.as_bytes())?;
+    let site = super::site(read, host)?;
     Ok(site.and_then(|site| site.preview))
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod pins;
 mod records;
 pub(crate) mod requests;
 pub(crate) mod sets;
+mod shares;
 pub(crate) mod tenants;
 
 pub(crate) use catalogs::catalog_of;
@@ -42,6 +43,14 @@ pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin
 pub use tenants::{
     TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_requests,
     tenant_requests_page, tenant_unpin_refusal, tenant_usage,
+};
+
+pub(crate) use records::sites_and_folders;
+#[doc(hidden)]
+pub use {
+    records::site,
+    shares::{families, newest_named, share},
+    tenants::leases,
 };
 
 pub use super::sessions::{applied_rev, is_superseded};

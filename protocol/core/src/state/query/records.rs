@@ -8,6 +8,10 @@ use crate::{
     state::{StateRead, StoreError, rows},
     token::AccessToken,
 };
+use crate::{
+    records::folder::{Folder, split_key},
+    state::Table,
+};
 
 /// Returns all records of a kind in the order of their keys.
 pub fn records<R: Record>(read: &dyn StateRead) -> Result<Vec<R>, StoreError> {
@@ -26,6 +30,20 @@ pub fn tokens(read: &dyn StateRead) -> Result<Vec<AccessToken>, StoreError> {
 /// Returns all websites in the order of their hosts.
 pub fn sites(read: &dyn StateRead) -> Result<Vec<Site>, StoreError> {
     records(read)
+}
+
+pub(crate) fn sites_and_folders(read: &dyn StateRead) -> Result<Vec<Site>, StoreError> {
+    let folders = records(read)?.into_iter().map(|Folder(folder)| folder);
+    Ok(sites(read)?.into_iter().chain(folders).collect())
+}
+
+/// Returns the website with a host, or the folder with a key.
+pub fn site(read: &dyn StateRead, key: &str) -> Result<Option<Site>, StoreError> {
+    rows::load(
+        read,
+        split_key(key).map_or(Table::Site, |_| Table::Folder),
+        key.as_bytes(),
+    )
 }
 
 /// Returns all names.

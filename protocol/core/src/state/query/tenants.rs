@@ -1,6 +1,7 @@
 //! Queries for tenants and their claims.
 
 use super::{PinOrder, claim, page_limit, pin_by_cid};
+use crate::records::share::Share;
 use crate::{
     claim::{Claim, Owner},
     command::Rejection,
@@ -14,6 +15,10 @@ use crate::{
         tx::{StateRead, StoreError, Table},
     },
     tenant::{Tenant, Usage},
+};
+use crate::{
+    records::folder::{label, split_key},
+    tenant::Lease,
 };
 
 /// Maximum number of origins of tenants that a fetch uses.
@@ -33,7 +38,28 @@ pub fn has_tenants(read: &dyn StateRead) -> Result<bool, StoreError> {
 
 /// Returns the usage of a tenant.
 pub fn tenant_usage(read: &dyn StateRead, name: &str) -> Result<Usage, StoreError> {
+    let usage = stored_usage(read, name)?;
+    Ok(Usage {
+        bytes: usage
+            .bytes
+            .saturating_sub(usage.shared)
+            .saturating_add(usage.leased),
+        ..usage
+    })
+}
+
+/// Returns the row of a tenant, whose bytes are the sum of the sizes of its pins.
+pub(crate) fn stored_usage(read: &dyn StateRead, name: &str) -> Result<Usage, StoreError> {
     Ok(rows::load(read, Table::Usage, name.as_bytes())?.unwrap_or_default())
+}
+
+/// Returns the leases of all tenants.
+pub fn leases(read: &dyn StateRead) -> Result<Vec<Lease>, StoreError> {
+    let found = read.range(Table::Usage, &[], Some(&[Lease::PREFIX + 1]), usize::MAX)?;
+    found
+        .iter()
+        .map(|(key, value)| rows::decode(Table::Usage, key, value))
+        .collect()
 }
 
 /// Request of a tenant, with the pin that it shares with other owners.
@@ -228,8 +254,11 @@ pub(crate) fn freed_by(
     claims: usize,
 ) -> Result<Usage, StoreError> {
     let mut freed = Usage::default();
+    // Other pins of a family may keep all of its bytes.
+    let is_alone = |share: Share| share.base.is_none() && share.successors.is_empty();
     if let Some((seq, row)) = rows::live_row_of_cid(read, cid)?
         && paid_claims(read, tenant, seq, claims + 1)? <= claims
+        && super::share(read, tenant, cid)?.is_none_or(is_alone)
     {
         freed = Usage::of_content(Some(&row.spec));
     }
@@ -346,6 +375,10 @@ pub(crate) fn unpin_refusal(
     cid: &Cid,
 ) -> Result<Rejection, StoreError> {
     let cause = match tenant_claim(read, tenant, cid)?.map(|claim| claim.owner) {
+        Some(Owner::Version(key, _)) if split_key(&key).is_some() => format!(
+            "the newest version of folder {0}; run \"folder rm {0}\"",
+            label(&key)
+        ),
         Some(Owner::Version(host, _)) => format!(
             "the live version of {host}; deploy another version, or run \"site rm --unpin {host}\""
         ),
@@ -375,8 +408,7 @@ pub(crate) fn former_versions(
     let mut former = Vec::new();
     for claim in store::with_prefix(read, &store::payer_prefix(seq, tenant), ENDED_VERSIONS_MAX)? {
         if let Owner::Version(host, number) = &claim.owner
-            && rows::load(read, Table::Site, host.as_bytes())?
-                .is_some_and(|site: Site| site.history.live != *number)
+            && super::site(read, host)?.is_some_and(|site: Site| site.history.live != *number)
         {
             former.push(claim);
         }

@@ -9,6 +9,7 @@
 //! confirms the catalog, and only after `keep_removed`, unless the pins exceed `max_size`.
 
 mod fetch;
+mod overlap;
 mod pins;
 mod reader;
 mod selection;

@@ -23,6 +23,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
+use super::overlap::Overlap;
 use super::{
     FailedPin, FollowError, Shared,
     fetch::{Fetch, FetchError, Fetched, Signals, release},
@@ -78,8 +79,10 @@ pub(super) struct Pins<'a> {
     unfinished: BTreeSet<Rank>,
     /// Whether a pin to adopt has no size yet.
     adoption_waits: bool,
-    /// Bytes of the owned pins and of the running attempts.
+    /// Sum of the sizes of the owned pins and of the running attempts.
     used: u64,
+    /// Whether new pins may count on shared bytes. Only the catalog claims these, so the node must be within its limit.
+    trusts_overlap: bool,
     first_attempts: PageQueue,
     retries: PageQueue,
     jobs: JoinSet<Fetched>,
@@ -128,6 +131,7 @@ impl<'a> Pins<'a> {
             unfinished: BTreeSet::new(),
             adoption_waits: false,
             used: 0,
+            trusts_overlap: false,
             first_attempts: PageQueue::default(),
             retries: PageQueue::default(),
             jobs: JoinSet::new(),
@@ -237,6 +241,7 @@ impl<'a> Pins<'a> {
             let owned = self.inventory.owned.remove(&rank).unwrap_or_default();
             self.used = self.used.saturating_sub(owned.bytes);
             self.inventory.present.remove(&rank);
+            self.inventory.overlap.set(&rank, false);
             self.kept.remove(&rank);
             self.collection.is_due |= unpins && shared.owns_node();
         }
@@ -306,6 +311,16 @@ impl<'a> Pins<'a> {
             .map(|pin| pin.bytes)
             .chain(self.running.values().map(|r| r.0));
         self.used = bytes.fold(0, u64::saturating_add);
+        self.inventory.overlap = plan.overlap.of(&self.inventory.overlap, |rank| {
+            owned.contains_key(rank) || self.running.contains_key(rank)
+        });
+        let (ipfs, max_size) = (&self.shared.ipfs, self.shared.config.max_size);
+        self.trusts_overlap = self.shared.owns_node()
+            || (plan.overlap.has_families() || self.inventory.overlap.bytes() > 0)
+                && ipfs
+                    .repo_stat()
+                    .await
+                    .is_ok_and(|stat| stat.repo_size <= max_size);
         self.mark_unselected().await
     }
 
@@ -356,7 +371,11 @@ impl<'a> Pins<'a> {
         }
         let config = &self.shared.config;
         let (now, keep) = (wall_clock(), config.keep_removed);
-        let (mut used, is_over) = (self.used, self.used > config.max_size);
+        let overlap = &mut self.inventory.overlap;
+        let (mut used, is_over) = (
+            self.used,
+            self.used.saturating_sub(overlap.bytes()) > config.max_size,
+        );
         let mut due = Vec::new();
         let idle = self
             .kept
@@ -376,7 +395,10 @@ impl<'a> Pins<'a> {
                 .unselected
                 .is_some_and(|pin| now >= kept_until(pin, keep));
             let has_ended = has_ended || is_injected(Mutation::FollowerUnpinsAtOnce);
-            if has_ended || is_over && used > budget(config.max_size) {
+            if has_ended
+                || is_over && used.saturating_sub(overlap.bytes()) > budget(config.max_size)
+            {
+                overlap.set(rank, false);
                 used = used.saturating_sub(pin.bytes);
                 due.push(*rank);
             }
@@ -406,18 +428,19 @@ impl<'a> Pins<'a> {
 
     /// Queues the failed pins whose pause is over, and those that fit now.
     fn resume_waiting(&mut self) {
-        let (room, now) = (
-            budget(self.shared.config.max_size).saturating_sub(self.used),
-            Instant::now(),
-        );
+        let (budget, now) = (budget(self.shared.config.max_size), Instant::now());
         let is_due = |rank| {
             self.failures
                 .get(rank)
                 .is_none_or(|f: &Failure| f.retry_at <= now)
         };
         for slot in self.plan.iter_mut().flat_map(|plan| &mut plan.slots) {
+            let mut common =
+                || u64::from(self.trusts_overlap) * self.inventory.overlap.bytes_with(&slot.rank);
             let (progress, queue) = match slot.progress {
-                Progress::NoRoom if slot.cost <= room => {
+                Progress::NoRoom
+                    if self.used.saturating_add(slot.cost).saturating_sub(common()) <= budget =>
+                {
                     (Progress::Queued, &mut self.first_attempts)
                 }
                 Progress::Failed if is_due(&slot.rank) => (Progress::Retry, &mut self.retries),
@@ -478,7 +501,9 @@ impl<'a> Pins<'a> {
         let Some(slot) = plan.slot(&rank) else { return };
         let owned = self.inventory.owned.get(&rank).map_or(0, |pin| pin.bytes);
         let added = slot.cost.saturating_sub(owned);
-        let fits = self.used.saturating_add(added) <= budget(shared.config.max_size);
+        let common = u64::from(self.trusts_overlap) * self.inventory.overlap.bytes_with(&rank);
+        let fits = self.used.saturating_add(added).saturating_sub(common)
+            <= budget(shared.config.max_size);
         if !(fits || added == 0 || self.unfinished.contains(&rank)) {
             slot.progress = Progress::NoRoom;
             return;
@@ -493,6 +518,7 @@ impl<'a> Pins<'a> {
             signals: Signals::default(),
         };
         self.used = self.used.saturating_add(added);
+        self.inventory.overlap.set(&rank, true);
         self.running.insert(rank, (added, fetch.signals.clone()));
         self.jobs.spawn(fetch.run(shared.clone()));
     }
@@ -508,6 +534,7 @@ impl<'a> Pins<'a> {
     ) -> Result<(), FollowError> {
         let added = self.running.remove(&rank).map_or(0, |(added, _)| added);
         let before = self.inventory.owned.remove(&rank).unwrap_or_default();
+        self.inventory.overlap.set(&rank, owned.is_some());
         self.used = self.used.saturating_sub(added.saturating_add(before.bytes));
         let mut slot = self.plan.as_mut().and_then(|plan| plan.slot(&rank));
         if let Some(bytes) = owned {
@@ -581,6 +608,16 @@ impl<'a> Pins<'a> {
                 Progress::Failed | Progress::Retry => counts.failed += 1,
                 Progress::Queued | Progress::Running => counts.queued += 1,
             }
+        }
+        if let Some(plan) = &self.plan {
+            let is_pinned = |rank: &Rank| {
+                plan.position(rank)
+                    .is_some_and(|at| plan.slots[at].progress == Progress::Pinned)
+            };
+            counts.selected_bytes = counts.selected_bytes.saturating_sub(plan.overlap.bytes());
+            counts.pinned_bytes = counts
+                .pinned_bytes
+                .saturating_sub(plan.overlap.of(&Overlap::default(), is_pinned).bytes());
         }
         counts.kept = match self.plan {
             Some(_) => self.kept.len(),

@@ -17,6 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
+use super::overlap::Overlap;
 use super::{
     FollowError, PinCounts, PinState, Shared,
     reader::Version,
@@ -82,6 +83,8 @@ pub(super) struct Plan {
     pub(super) left_out: PinCounts,
     /// Owned pins that are listed but not selected.
     pub(super) surplus: BTreeSet<Rank>,
+    /// Shared bytes of the selected pins.
+    pub(super) overlap: Overlap,
 }
 
 impl Plan {
@@ -107,6 +110,8 @@ pub(super) struct Inventory {
     node: PeerId,
     pub(super) present: BTreeMap<Rank, PinMode>,
     pub(super) owned: BTreeMap<Rank, Owned>,
+    /// Shared bytes of the owned pins and of the running attempts.
+    pub(super) overlap: Overlap,
 }
 
 /// Returns the entries of a page, or `None` if a newer catalog has replaced it.
@@ -137,6 +142,7 @@ impl Inventory {
             node: shared.ipfs.id().await.map_err(node_error)?.id,
             present: BTreeMap::new(),
             owned: BTreeMap::new(),
+            overlap: Overlap::default(),
         };
         let mut corrections = inventory.read_owned(shared).await?;
         let mut pins = shared.ipfs.pins().await.map_err(node_error)?;
@@ -156,11 +162,20 @@ impl Inventory {
         let (store, owned) = (&shared.store, &mut self.owned);
         let rank = |key: &[u8]| Rank::try_from(key).unwrap_or_default();
         let scan = store.scan(OWNED, |key, value| {
-            owned.entry(rank(key)).or_default().bytes =
-                store::decode::<OwnedPin>(value)?.entry.size;
+            let entry = store::decode::<OwnedPin>(value)?.entry;
+            owned.entry(rank(key)).or_default().bytes = entry.size;
+            self.overlap.learn(&entry, || rank(key));
             Ok(())
         });
         scan.await?;
+        if self.overlap.has_families() {
+            store
+                .scan(OWNED, |key, value| {
+                    store::decode(value)
+                        .map(|pin: OwnedPin| self.overlap.learn(&pin.entry, || rank(key)))
+                })
+                .await?;
+        }
         let scan = store.scan(UNSELECTED, |key, value| {
             if let Some(pin) = owned.get_mut(&rank(key)) {
                 pin.unselected = Some(store::decode(value)?);
@@ -240,13 +255,14 @@ impl Inventory {
         version: Arc<Version>,
     ) -> Result<Option<Plan>, FollowError> {
         let (mut slots, mut left_out) = (Vec::new(), PinCounts::default());
-        let mut surplus = BTreeSet::new();
+        let (mut surplus, mut overlap) = (BTreeSet::new(), Overlap::default());
         let owned = |rank: Rank| self.owned.contains_key(&rank).then_some(rank);
         for (id, page) in version.pages.iter().zip(0..) {
             let Some(entries) = read_page(shared, id).await? else {
                 return Ok(None);
             };
             for entry in &entries {
+                overlap.learn(entry, || self.rank(&entry.cid));
                 match self.candidate(shared, entry) {
                     Ok(slot) => slots.push(Slot { page, ..slot }),
                     Err(state) => {
@@ -257,18 +273,28 @@ impl Inventory {
                 }
             }
         }
+        if overlap.has_families() {
+            for id in &version.pages {
+                for entry in read_page(shared, id).await?.unwrap_or_default() {
+                    overlap.learn(&entry, || self.rank(&entry.cid));
+                }
+            }
+        }
         // A CID that moves to another page can be on both.
         slots.sort_unstable_by_key(|slot| (slot.rank, slot.mode, slot.page));
         slots.dedup_by_key(|slot| slot.rank);
-        let mut room = budget(shared.config.max_size);
+        let mut sum = 0_u64;
         slots.retain(|slot| {
-            let rest = room.checked_sub(slot.cost);
-            room = rest.unwrap_or(room);
-            if rest.is_none() {
+            let raised = sum.checked_add(slot.cost).filter(|sum| {
+                sum.saturating_sub(overlap.bytes_with(&slot.rank)) <= budget(shared.config.max_size)
+            });
+            overlap.set(&slot.rank, raised.is_some());
+            sum = raised.unwrap_or(sum);
+            if raised.is_none() {
                 left_out.over_budget += 1;
                 surplus.extend(owned(slot.rank));
             }
-            rest.is_some()
+            raised.is_some()
         });
         slots.shrink_to_fit();
         Ok(Some(Plan {
@@ -276,6 +302,7 @@ impl Inventory {
             slots,
             left_out,
             surplus,
+            overlap,
         }))
     }
 

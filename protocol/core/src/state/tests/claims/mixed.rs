@@ -166,6 +166,9 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         state.run(draw(runner, of_previews_and_catalogs(state.clock)));
         let command = draw(runner, super::trash::any_command(state));
         state.run(command);
+        for command in draw(runner, super::folders::any_commands(state.clock)) {
+            state.run(command);
+        }
     }
     history.state.log
 }

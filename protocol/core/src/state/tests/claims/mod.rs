@@ -2,6 +2,7 @@
 
 mod catalogs;
 mod costs;
+mod folders;
 pub(super) mod mixed;
 mod model;
 mod owners;

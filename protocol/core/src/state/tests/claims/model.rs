@@ -292,6 +292,7 @@ impl Model {
         Some(())
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm per command")]
     fn run_claim(&mut self, command: &ClaimCommand) -> Option<()> {
         match command {
             ClaimCommand::Add { claims, .. } => self.add_claim(claims.first()?)?,
@@ -342,6 +343,9 @@ impl Model {
             | ClaimCommand::Prune(..)
             | ClaimCommand::Edit(..)
             | ClaimCommand::Dispose(..)
+            | ClaimCommand::Retain(..)
+            | ClaimCommand::ExpireVersions(..)
+            | ClaimCommand::Lease(_)
             | ClaimCommand::Salvage(_)
             | ClaimCommand::PublishCatalog { .. } => {}
             ClaimCommand::EndAll(cid) => {

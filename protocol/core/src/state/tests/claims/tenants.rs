@@ -105,6 +105,7 @@ fn usage(cluster: &TestState, tenant: &str) -> (u64, u64, u64) {
         pins,
         bytes,
         pending,
+        ..
     } = query::tenant_usage(&cluster.model, tenant).unwrap();
     (pins, bytes, pending)
 }

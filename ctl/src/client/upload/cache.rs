@@ -1,0 +1,114 @@
+//! Remembers the CIDs of the files of a version.
+
+use std::{collections::HashMap, fmt};
+
+use ipfs_cluster_protocol::{
+    content::{DagRoot, options::ImportOptions},
+    id::Cid,
+};
+use sha2::{Digest, Sha256};
+
+/// Part of the checksum, so that a cache of another format counts as damaged.
+const FORMAT: &str = "file cache 1";
+
+pub(super) type Key = [u8; 16];
+
+/// Files of one version of a folder. The next upload does not read those whose size, times and inode are the same.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct FileCache {
+    /// Binary CID of the version.
+    pub(super) root: Vec<u8>,
+    /// Sizes of the DAGs and binary CIDs.
+    entries: HashMap<Key, (u64, Box<[u8]>)>,
+}
+
+impl fmt::Debug for FileCache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FileCache({} entries)", self.entries.len())
+    }
+}
+
+/// Hash of everything but the file itself that decides about its CID.
+pub(super) struct Keys(Sha256);
+
+impl Keys {
+    pub(super) fn new(options: &ImportOptions, tuning: &impl fmt::Debug) -> Self {
+        Self(Sha256::new_with_prefix(format!("{options:?} {tuning:?}")))
+    }
+
+    /// Returns the key of a path in a state. The name of the top directory is not part of a version.
+    pub(super) fn of(&self, path: &[u8], state: &[u8]) -> Key {
+        let below = path
+            .iter()
+            .position(|byte| *byte == b'/')
+            .map_or(path, |at| &path[at..]);
+        let hash = self
+            .0
+            .clone()
+            .chain_update(below)
+            .chain_update([0])
+            .chain_update(state)
+            .finalize();
+        hash.first_chunk().copied().unwrap_or_default()
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 32] {
+    Sha256::new_with_prefix(FORMAT)
+        .chain_update(bytes)
+        .finalize()
+        .into()
+}
+
+/// Splits off a CID that follows its length.
+fn split_cid(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first()?;
+    rest.split_at_checked((*len).into())
+}
+
+impl FileCache {
+    pub(super) fn get(&self, key: &Key) -> Option<DagRoot> {
+        let (dag_size, cid) = self.entries.get(key)?;
+        Some(DagRoot {
+            cid: Cid::from_bytes(cid).ok()?,
+            file_size: 0,
+            dag_size: *dag_size,
+        })
+    }
+
+    pub(super) fn insert(&mut self, key: Key, root: &DagRoot) {
+        self.entries
+            .insert(key, (root.dag_size, root.cid.to_bytes().into()));
+    }
+
+    /// Returns the content for a file.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = [&[self.root.len() as u8], &self.root[..]].concat();
+        for (key, (size, cid)) in &self.entries {
+            bytes.extend([&key[..], &size.to_le_bytes(), &[cid.len() as u8], cid].concat());
+        }
+        bytes.extend(checksum(&bytes));
+        bytes
+    }
+
+    /// Reads the result of [`Self::to_bytes`]. Returns `None` if it is damaged.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (bytes, _) = bytes
+            .split_last_chunk()
+            .filter(|(bytes, sum)| checksum(bytes) == **sum)?;
+        let ((root, mut rest), mut entries) = (split_cid(bytes)?, HashMap::new());
+        while let Some((key, value)) = rest.split_first_chunk() {
+            let (size, value) = value.split_first_chunk()?;
+            let (cid, next) = split_cid(value)?;
+            rest = next;
+            entries.insert(*key, (u64::from_le_bytes(*size), cid.into()));
+        }
+        Some(Self {
+            root: root.into(),
+            entries,
+        })
+    }
+}

@@ -1,0 +1,413 @@
+//! Uploads that send only what the peers lack, and continue after an interruption. See [`Client::upload`].
+
+mod cache;
+mod import;
+mod source;
+mod steps;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::{self, PathBuf},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{
+    FutureExt, TryStreamExt,
+    future::{BoxFuture, try_join},
+};
+use ipfs_cluster_protocol::{
+    api::{
+        add::{AddFormat, AddParams, AddedOutput},
+        folder::{VersionOptions, write_options},
+        query::Query,
+        upload::{LEASED_BLOCKS_MAX, TOO_MANY_BLOCKS, UploadEnd, UploadLease},
+    },
+    content::options::ChunkerSpec,
+    id::Cid,
+};
+use sha2::{Digest, Sha256};
+use tokio::{sync::mpsc, time::sleep};
+
+pub(super) use self::source::Source;
+pub use self::{cache::FileCache, import::hash};
+use self::{
+    import::Import,
+    steps::{Steps, retrying},
+};
+use super::{Client, EntryContent, Error, ExactEntry};
+
+/// Size below which a query would take longer than the content.
+const SMALL_BYTES: u64 = 1 << 20;
+/// Maximum number of passes through the files.
+const PASSES_MAX: u32 = 4;
+const PASS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Use of the root of an upload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UploadGoal {
+    /// Pin with the options of the upload.
+    Pin,
+    /// Content for the website with this host, as in [`Client::add_deployment`].
+    Site(String),
+    /// Next version of the folder with this name. Files that cannot be read are reported and left out.
+    Folder(String, VersionOptions),
+}
+
+/// Files and options of an upload.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct UploadJob {
+    /// Entries below one root. Only those of [`ExactEntry::file`] and [`ExactEntry::in_memory`] can be read twice. With
+    /// other files, the upload sends everything.
+    pub entries: Vec<ExactEntry>,
+    /// Options of the conversion and of the pin.
+    pub params: AddParams,
+    /// Use of the root.
+    pub goal: UploadGoal,
+    /// Result of the previous upload of a folder. Without it, all files are read, and the peers hash their blocks.
+    pub cache: FileCache,
+}
+
+/// Progress of an upload.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum UploadEvent {
+    /// The upload has passed this number of bytes of the files.
+    Progress(u64),
+    /// A file or a directory has its CID. The root is last.
+    Added(AddedOutput),
+    /// A file was not read as expected.
+    Problem(PathBuf, FileProblem),
+    /// The upload tries again after this error.
+    Retry(String),
+}
+
+/// Trouble with one file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileProblem {
+    /// The upload has the bytes as they were read.
+    #[error("changed during the upload, and may be stored half changed")]
+    Changed,
+    /// The file no longer exists.
+    #[error("vanished during the upload, and is left out")]
+    Vanished,
+    /// The file could not be read, for this reason.
+    #[error("is unreadable, and left out: {0}")]
+    Unreadable(String),
+}
+
+impl From<io::Error> for FileProblem {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::NotFound => Self::Vanished,
+            _ => Self::Unreadable(error.to_string()),
+        }
+    }
+}
+
+/// Result of an upload.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct UploadReport {
+    /// Last root.
+    pub root: Cid,
+    /// Bytes that were read from files with a known size.
+    pub read_bytes: u64,
+    /// Bytes that were sent, without repeated requests.
+    pub sent_bytes: u64,
+    /// Cache for the next version of a folder.
+    pub cache: FileCache,
+}
+
+/// Receiver of the events. An error ends the upload.
+pub type OnEvent<'a> = &'a mut (dyn FnMut(UploadEvent) -> Result<(), Error> + Send);
+
+/// Passes on events, except those that an earlier pass has had.
+struct Events<'a> {
+    receiver: Mutex<OnEvent<'a>>,
+    results: AtomicUsize,
+    problems: Mutex<BTreeSet<(PathBuf, bool)>>,
+}
+
+impl<'a> Events<'a> {
+    fn new(receiver: OnEvent<'a>) -> Self {
+        Self {
+            receiver: receiver.into(),
+            results: AtomicUsize::new(0),
+            problems: Mutex::default(),
+        }
+    }
+
+    fn send(&self, event: UploadEvent) -> Result<(), Error> {
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner)(event)
+    }
+
+    fn retry(&self, error: &Error) -> Result<(), Error> {
+        self.send(UploadEvent::Retry(error.to_string()))
+    }
+
+    /// `number` counts from 1 in each pass.
+    fn result(&self, number: usize, line: AddedOutput) -> Result<(), Error> {
+        match self.results.fetch_max(number, Ordering::Relaxed) < number {
+            true => self.send(UploadEvent::Added(line)),
+            false => Ok(()),
+        }
+    }
+
+    fn problem(&self, exact: &ExactEntry, problem: FileProblem) -> Result<(), Error> {
+        let Some(Source::File(path, _)) = &exact.source else {
+            return Ok(());
+        };
+        let is_new = self
+            .problems
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert((path.clone(), problem == FileProblem::Changed));
+        match is_new {
+            true => self.send(UploadEvent::Problem(path.clone(), problem)),
+            false => Ok(()),
+        }
+    }
+}
+
+impl UploadJob {
+    /// Describes an upload without a cache.
+    #[must_use]
+    pub fn new(entries: Vec<ExactEntry>, params: AddParams, goal: UploadGoal) -> Self {
+        Self {
+            entries,
+            params,
+            goal,
+            cache: FileCache::default(),
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.entries
+            .iter()
+            .filter_map(|exact| exact.source.as_ref())
+            .map(Source::size)
+            .sum()
+    }
+
+    fn is_folder(&self) -> bool {
+        matches!(self.goal, UploadGoal::Folder(..))
+    }
+
+    fn query(&self) -> Query {
+        let mut query = self.params.to_query();
+        match &self.goal {
+            UploadGoal::Pin => {}
+            UploadGoal::Site(host) => query.push("deploy", host),
+            UploadGoal::Folder(name, options) => {
+                query.push("folder", name);
+                write_options(options, &mut query);
+            }
+        }
+        query
+    }
+
+    /// Returns whether an upload in steps is possible and pays. The peer reports invalid options.
+    fn suits_steps(&self) -> bool {
+        let (params, Ok(options), Some(first)) = (
+            &self.params,
+            self.params.import_options(),
+            self.entries.first(),
+        ) else {
+            return false;
+        };
+        let chunk_bytes = match options.chunker {
+            ChunkerSpec::Size(size) | ChunkerSpec::Rabin { avg: size, .. } => size,
+            _ => 128 << 10,
+        };
+        let fits = |exact: &ExactEntry| {
+            (exact.source.is_some() || !matches!(exact.entry.content, EntryContent::File(_)))
+                && !exact.path.is_empty()
+                && (params.wrap_with_directory || top_name(exact) == top_name(first))
+        };
+        !(params.shard || params.no_pin || params.nocopy)
+            && params.format == AddFormat::UnixFs
+            && (self.is_folder() || self.bytes() >= SMALL_BYTES)
+            && self.bytes() / chunk_bytes as u64 + self.entries.len() as u64
+                <= LEASED_BLOCKS_MAX as u64 * 7 / 8
+            && self.entries.iter().all(fits)
+    }
+
+    /// Returns a number that the same command has again.
+    fn key(&self) -> u32 {
+        let mut hash = Sha256::new_with_prefix(&self.params.options.name);
+        if let UploadGoal::Site(name) | UploadGoal::Folder(name, _) = &self.goal {
+            hash.update(name);
+        } else if let Some(exact) = self.entries.iter().find(|exact| exact.source.is_some()) {
+            hash.update(top_name(exact));
+            if let Some(Source::File(file, _)) = &exact.source {
+                let (file, depth) = (
+                    path::absolute(file).unwrap_or_default(),
+                    exact.path.split(|byte| *byte == b'/').count(),
+                );
+                hash.update(
+                    file.ancestors()
+                        .nth(depth)
+                        .unwrap_or(&file)
+                        .as_os_str()
+                        .as_bytes(),
+                );
+            }
+        }
+        u32::from_le_bytes(hash.finalize().first_chunk().copied().unwrap_or_default())
+    }
+}
+
+fn top_name(exact: &ExactEntry) -> &[u8] {
+    exact
+        .path
+        .split(|byte| *byte == b'/')
+        .next()
+        .unwrap_or_default()
+}
+
+impl Client {
+    /// Uploads files, with the CIDs and the guarantees of [`Client::add`]. Sends only the blocks that the selected peers
+    /// lack, and retries by itself. Small uploads, and those to older peers, send everything in one request.
+    ///
+    /// Reads of files block the thread.
+    pub fn upload<'a>(
+        &'a self,
+        mut job: UploadJob,
+        on_event: OnEvent<'a>,
+    ) -> BoxFuture<'a, Result<UploadReport, Error>> {
+        Box::pin(async move {
+            let events = Events::new(on_event);
+            if job.suits_steps()
+                && let Some(report) = self.upload_in_steps(&mut job, &events).await?
+            {
+                return Ok(report);
+            }
+            // An older peer would ignore the folder, and pin the content.
+            if let UploadGoal::Folder(name, _) = &job.goal {
+                self.folder(name).await?;
+            }
+            let (bytes, query, mut results, mut root) = (job.bytes(), job.query(), 0, None);
+            let mut lines = self.add_with_query(job.entries, query).await?;
+            while let Some(line) = lines.try_next().await? {
+                (root, results) = (line.cid.or(root), results + usize::from(line.cid.is_some()));
+                match line.cid {
+                    Some(_) => events.result(results, line)?,
+                    None => events.send(UploadEvent::Progress(line.bytes))?,
+                }
+            }
+            // An older peer behind a proxy reports no error.
+            let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
+            Ok(UploadReport {
+                root,
+                read_bytes: bytes,
+                sent_bytes: bytes,
+                cache: FileCache::default(),
+            })
+        })
+    }
+
+    /// Returns `None` if the cluster wants everything in one request.
+    async fn upload_in_steps(
+        &self,
+        job: &mut UploadJob,
+        events: &Events<'_>,
+    ) -> Result<Option<UploadReport>, Error> {
+        let path = format!("/uploads?{}", job.query());
+        let (key, is_folder) = (job.key(), job.is_folder());
+        let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
+        let (mut passes, mut read_bytes, sent_bytes) = (0, 0, &AtomicU64::new(0));
+        loop {
+            passes += 1;
+            let mut import = Import::new(&job.params, events)?;
+            import.known = known.filter(|_| is_folder);
+            import.found = is_folder.then(FileCache::default);
+            let mut start = import.describe(&job.entries);
+            (start.key, start.resume) = (key, resume);
+            let request = || async { self.post_json(&path, &start).await?.json().await };
+            let lease = match open.take() {
+                Some(lease) => Ok(lease),
+                None if passes == 1 => request().await,
+                None => retrying(events, request).await,
+            };
+            let mut lease: UploadLease = match lease {
+                Err(error) if matches!(error.status(), 403..=405 | 501) => return Ok(None),
+                Err(error) if error.status() == 412 && !is_folder => return Ok(None),
+                Err(error) if error.status() == 412 => return events.retry(&error).map(|()| None),
+                Err(error) if error.status() == 500 && (2..PASSES_MAX).contains(&passes) => {
+                    sleep(PASS_PAUSE * passes).await;
+                    continue;
+                }
+                lease => lease?,
+            };
+            import
+                .known
+                .take_if(|known| lease.base.is_none_or(|base| base.to_bytes() != known.root));
+            import.allocations.clone_from(&lease.allocations);
+            let steps = Steps {
+                client: self,
+                events,
+                lease: &lease,
+                sent_bytes,
+            };
+            let result = run_pass(&mut import, &mut job.entries, &steps).await;
+            read_bytes += import.read_bytes;
+            let error = match result {
+                Ok(root) => return Ok(Some(steps.report(root, read_bytes, import.found))),
+                Err(error) => error,
+            };
+            match error.status() {
+                _ if error.to_string().contains(TOO_MANY_BLOCKS) => {
+                    return events.retry(&error).map(|()| None);
+                }
+                _ if passes == PASSES_MAX => return Err(error),
+                412 => {
+                    lease.is_new = false;
+                    (known, open) = (None, Some(lease));
+                }
+                // Two runs of one command must not take the upload from each other in turn.
+                404 => resume = false,
+                500 => {
+                    known = known.filter(|_| passes == 1);
+                    sleep(PASS_PAUSE * passes).await;
+                }
+                _ => return Err(error),
+            }
+            events.retry(&error)?;
+        }
+    }
+}
+
+async fn run_pass(
+    import: &mut Import<'_, '_>,
+    entries: &mut [ExactEntry],
+    steps: &Steps<'_, '_>,
+) -> Result<Cid, Error> {
+    let (offers, offered) = mpsc::channel(1);
+    let ((root, line), ()) = try_join(
+        import.run(entries, Some(offers)).boxed(),
+        steps.send_missing(offered).boxed(),
+    )
+    .await?;
+    let end = UploadEnd {
+        root,
+        size: line.size,
+        uses_base: import.known.is_some(),
+        incomplete: import.is_incomplete,
+    };
+    let result = steps.finish(end).await?;
+    steps.events.send(UploadEvent::Added(AddedOutput {
+        allocations: result.allocations,
+        warning: result.warning,
+        ..line
+    }))?;
+    Ok(root)
+}

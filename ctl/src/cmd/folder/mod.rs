@@ -1,0 +1,158 @@
+//! `folder`: stores folders under names, and lists, compares and removes their versions.
+
+mod save;
+mod text;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use ipfs_cluster_protocol::{
+    api::{
+        folder::{Retention, parse_retention},
+        site::VERSION_PAGE_MAX,
+    },
+    records::folder::check_name,
+    trash::Removal,
+};
+
+use self::{
+    save::SaveArgs,
+    text::{FolderTable, VersionTable, describe_versions},
+};
+use super::{CommandContext, parse_link, site::all_versions};
+use crate::{
+    args::help,
+    exit::{CommandError, ExitReason},
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum FolderArgs {
+    /// Store a directory as the next version of a folder
+    ///
+    /// Reads and sends only what has changed. An unchanged directory makes no version.
+    Save(Box<SaveArgs>),
+    /// List the folders
+    Ls,
+    /// List the versions of a folder, the newest first
+    History {
+        /// List the versions of this folder
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+    /// List the paths that differ between two versions: added (+), removed (-) or changed (M)
+    Diff {
+        /// Compare versions of this folder
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Start at the version with this number, or of this day [default: the one before TO]
+        from: Option<String>,
+        /// End at this version [default: the newest one]
+        to: Option<String>,
+    },
+    /// Change which versions a folder keeps, and unpin the others
+    Set {
+        /// Change this folder
+        #[arg(value_parser = parse_name)]
+        name: String,
+        #[command(flatten)]
+        retention: RetentionFlags,
+    },
+    /// Remove a folder, and unpin all of its versions
+    Rm {
+        /// Remove this folder
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+}
+
+/// Flags that replace the retention of a folder.
+#[derive(Debug, Args)]
+pub(crate) struct RetentionFlags {
+    /// Keep this many of the newest versions, or "all" [default: as before, at first all]
+    #[arg(long, value_name = "N")]
+    keep: Option<String>,
+    /// Keep each version for this time after its replacement, such as 30d; adds to --keep
+    #[arg(long, value_name = "DURATION")]
+    keep_within: Option<String>,
+}
+
+impl RetentionFlags {
+    fn parse(&self) -> Result<Option<Retention>, CommandError> {
+        parse_retention(self.keep.as_deref(), self.keep_within.as_deref())
+            .map_err(|e| CommandError::local("parsing the retention", e))
+    }
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
+impl CommandContext {
+    pub(super) async fn folder(
+        &self,
+        command: Option<FolderArgs>,
+    ) -> Result<ExitReason, CommandError> {
+        let client = &self.client;
+        match command {
+            None => return Ok(help(&["folder"])),
+            Some(FolderArgs::Save(args)) => return self.save_folder(&args).await,
+            Some(FolderArgs::Ls) => self.print(client.folders().await.map(FolderTable))?,
+            Some(FolderArgs::History { name }) => {
+                self.print(
+                    all_versions(|before| client.folder_history(&name, before, VERSION_PAGE_MAX))
+                        .await
+                        .map(VersionTable),
+                )?;
+            }
+            Some(FolderArgs::Diff { name, from, to }) => {
+                self.print_stream(
+                    client
+                        .folder_diff(&name, from.as_deref(), to.as_deref())
+                        .await?,
+                )
+                .await?
+            }
+            Some(FolderArgs::Set { name, retention }) => {
+                let missing =
+                    || CommandError::local("changing the folder", "use --keep or --keep-within");
+                let folder = client
+                    .set_retention(&name, retention.parse()?.ok_or_else(missing)?)
+                    .await?;
+                eprintln!("{}", describe_versions(&folder));
+                self.print_undo(Removal::Keep, None).await;
+            }
+            Some(FolderArgs::Rm { name }) => {
+                client.remove_folder(&name).await?;
+                self.print_undo(Removal::Site, None).await;
+            }
+        }
+        Ok(ExitReason::Success)
+    }
+
+    /// Returns the IPFS path of a CID, a link, or `NAME@VERSION/PATH`. For a whole folder, also returns its name.
+    pub(super) async fn content_path(
+        &self,
+        text: &str,
+    ) -> Result<(String, Option<PathBuf>), CommandError> {
+        let invalid = match parse_link(text) {
+            Ok(link) => return Ok((link.to_string(), None)),
+            Err(invalid) => invalid,
+        };
+        let (first, below) = text.split_once('/').unwrap_or((text, ""));
+        let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
+        if check_name(name).is_err() || version.is_empty() {
+            return Err(invalid);
+        }
+        let target = match self.client.folder_version(name, version).await {
+            Err(error) if name == first && matches!(error.status(), 404 | 405) => {
+                return Err(invalid.with_hint(
+                    "no folder has this name either; see `ipfs-cluster-ctl folder ls`",
+                ));
+            }
+            found => found?.target,
+        };
+        let names = below.split('/').filter(|name| !matches!(*name, "" | "."));
+        let below = String::from_iter(names.map(|name| format!("/{name}")));
+        Ok((target + &below, below.is_empty().then(|| name.into())))
+    }
+}

@@ -1,0 +1,154 @@
+//! Folders, their versions and their differences as text.
+
+use std::time::Duration;
+
+use ipfs_cluster_protocol::{
+    api::{
+        folder::{ChangeKind, FolderInfo, PathChange, Retention},
+        site::VersionInfo,
+    },
+    id::Cid,
+    units::{format_size, format_span},
+};
+use serde::Serialize;
+
+use crate::{
+    cmd::site::marked_target,
+    output::{
+        Text, format_time,
+        table::{Align, Table, printable},
+        units::counted,
+    },
+};
+
+/// Result of `folder save`.
+#[derive(Serialize)]
+pub(super) struct Saved<'a> {
+    pub(super) name: &'a str,
+    pub(super) version: u64,
+    pub(super) cid: Cid,
+    pub(super) unchanged: bool,
+    pub(super) incomplete: bool,
+    pub(super) read_bytes: u64,
+    pub(super) sent_bytes: u64,
+}
+
+impl Text for Saved<'_> {
+    fn text(&self) -> String {
+        let verb = match self {
+            Self {
+                incomplete: true, ..
+            } => "incomplete",
+            Self {
+                unchanged: true, ..
+            } => "unchanged",
+            _ => "saved",
+        };
+        format!("{verb} {}@{} {}\n", self.name, self.version, self.cid)
+    }
+}
+
+fn describe_retention(retention: Retention) -> String {
+    match (
+        retention.count,
+        retention
+            .seconds
+            .map(|seconds| format_span(Duration::from_secs(seconds.get()))),
+    ) {
+        (None, None) => "all".to_owned(),
+        (Some(count), None) => format!("the newest {count}"),
+        (None, Some(time)) => format!("those of the last {time}"),
+        (Some(count), Some(time)) => format!("the newest {count} and those of the last {time}"),
+    }
+}
+
+pub(super) fn describe_versions(folder: &FolderInfo) -> String {
+    let kept = match folder.newest.incomplete {
+        true => "all until a complete version follows".to_owned(),
+        false => describe_retention(folder.retention),
+    };
+    format!(
+        "{} has {}, and keeps {kept}",
+        printable(&folder.name),
+        counted(folder.versions, "version")
+    )
+}
+
+fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "-".to_owned(), format_size)
+}
+
+fn number(version: &VersionInfo) -> String {
+    let number = format!(
+        "{}{}",
+        version.number,
+        if version.incomplete {
+            " (incomplete)"
+        } else {
+            ""
+        }
+    );
+    marked_target(&number, version.unpinned, version.denied)
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+pub(super) struct FolderTable(pub(super) Vec<FolderInfo>);
+
+impl Text for FolderTable {
+    fn text(&self) -> String {
+        let mut table = Table::new(
+            &[
+                "NAME", "TENANT", "NEWEST", "SAVED", "SIZE", "VERSIONS", "KEEPS",
+            ]
+            .map(|name| (name, Align::Left)),
+        );
+        for folder in &self.0 {
+            table.row([
+                printable(&folder.name),
+                printable(folder.tenant.as_deref().unwrap_or("-")),
+                number(&folder.newest),
+                format_time(folder.newest.deployed_at.whole_seconds()),
+                size(folder.newest.size),
+                folder.versions.to_string(),
+                describe_retention(folder.retention),
+            ]);
+        }
+        table.render()
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+pub(super) struct VersionTable(pub(super) Vec<VersionInfo>);
+
+impl Text for VersionTable {
+    fn text(&self) -> String {
+        let mut table = Table::new(
+            &["VERSION", "SAVED", "SIZE", "ADDED", "CID", "MESSAGE"]
+                .map(|name| (name, Align::Left)),
+        );
+        for version in &self.0 {
+            table.row([
+                number(version),
+                format_time(version.deployed_at.whole_seconds()),
+                size(version.size),
+                size(version.added.or(version.size)),
+                printable(version.target.trim_start_matches("/ipfs/")),
+                printable(&version.message),
+            ]);
+        }
+        table.render()
+    }
+}
+
+impl Text for PathChange {
+    fn text(&self) -> String {
+        let sign = match self.change {
+            ChangeKind::Added => '+',
+            ChangeKind::Removed => '-',
+            _ => 'M',
+        };
+        format!("{sign} {}\n", printable(&self.path))
+    }
+}

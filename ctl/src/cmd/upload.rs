@@ -1,0 +1,65 @@
+//! Shows the progress and the warnings of an upload.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use indicatif::ProgressBar;
+use ipfs_cluster_ctl::client::{
+    Error,
+    upload::{FileProblem, UploadEvent},
+};
+
+use super::status::progress_bar;
+use crate::output::table::printable;
+
+/// Minimum time between two messages about retries. Concurrent requests fail together.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct UploadDisplay {
+    pub(super) bar: ProgressBar,
+    /// Number of the files that have changed, vanished or were unreadable.
+    pub(super) problems: u64,
+    retried_at: Option<Instant>,
+}
+
+impl UploadDisplay {
+    pub(super) fn new(bytes: u64) -> Self {
+        let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
+        bar.set_length(bytes);
+        Self {
+            bar,
+            problems: 0,
+            retried_at: None,
+        }
+    }
+
+    fn warn(&self, text: &str) {
+        self.bar
+            .suspend(|| eprintln!("warning: {}", printable(text)));
+    }
+
+    pub(super) fn problem(&mut self, path: &Path, problem: &FileProblem) {
+        self.problems += 1;
+        self.warn(&format!("{} {problem}", path.display()));
+    }
+
+    pub(super) fn show(&mut self, event: &UploadEvent) -> Result<(), Error> {
+        match event {
+            UploadEvent::Progress(bytes) => self.bar.set_position(*bytes),
+            UploadEvent::Added(line) if !line.warning.is_empty() => self.warn(&line.warning),
+            UploadEvent::Problem(path, problem) => self.problem(path, problem),
+            UploadEvent::Retry(error)
+                if self
+                    .retried_at
+                    .is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) =>
+            {
+                self.retried_at = Some(Instant::now());
+                self.warn(&format!("{error}; trying again"));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

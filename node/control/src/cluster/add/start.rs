@@ -1,0 +1,246 @@
+//! Starts uploads, and selects their peers.
+
+use futures::{FutureExt, future::BoxFuture};
+use ipfs_cluster_protocol::{
+    api::{add::AddParams, folder::VersionOptions},
+    claim::Owner,
+    id::PeerId,
+    pin::{Holders, Pin, PinSpec},
+    rpc::{ClaimRequest, Existing, WriteRequest},
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{ReplicatedUpload, UploadSession, base::Nearby};
+use crate::cluster::{
+    Cluster, ClusterError,
+    health::overview::METRICS_TIMEOUT,
+    pins::{Commit, rules::UploadSize},
+};
+
+/// Usual treatment of an existing pin. The sender cannot know the CID before.
+const UPLOAD: Existing = Existing::RaiseByUpload { relabels: true };
+
+/// Use of the root of an upload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// Pin with this treatment of an existing one.
+    Pin(Existing),
+    /// Temporary claim, which the next version of the website with this host takes over.
+    Site(String),
+    /// Next version of the folder with this key.
+    Folder(String, VersionOptions),
+}
+
+impl Default for Purpose {
+    fn default() -> Self {
+        Self::Pin(UPLOAD)
+    }
+}
+
+impl Purpose {
+    /// Returns the host of the website, or the key of the folder.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        match self {
+            Self::Pin(_) => None,
+            Self::Site(host) | Self::Folder(host, _) => Some(host),
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts an upload, which weakens no existing pin. `bytes` is the expected size, or 0 if it is unknown.
+    pub async fn start_upload(
+        &self,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        self.start_upload_for(Purpose::default(), params, bytes)
+            .await
+    }
+
+    /// Starts an upload for any purpose.
+    #[doc(hidden)]
+    pub fn start_upload_for(
+        &self,
+        purpose: Purpose,
+        params: AddParams,
+        bytes: u64,
+    ) -> BoxFuture<'_, Result<Box<dyn UploadSession>, ClusterError>> {
+        Box::pin(async move {
+            if let Purpose::Pin(existing) = purpose
+                && params.shard
+                && !self.is_limited()
+            {
+                return Ok(Box::new(self.start_sharded_upload(params, existing).await?) as _);
+            }
+            let base = Box::pin(self.find_base(purpose.host(), "")).await?;
+            Ok(Box::new(
+                self.start_upload_near(purpose, params, bytes, Nearby::of(base, bytes))
+                    .await?,
+            ) as _)
+        })
+    }
+
+    /// Starts an upload that also keeps the name and the metadata of an existing pin.
+    pub async fn start_raising_upload(
+        &self,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        self.start_upload_for(
+            Purpose::Pin(Existing::RaiseByUpload { relabels: false }),
+            params,
+            bytes,
+        )
+        .await
+    }
+
+    /// Starts the upload of a deployment. Its root gets a temporary claim without a name, which the
+    /// next version of the website takes over. While a member lacks claims, the operator gets the root.
+    pub async fn start_deployment_upload(
+        &self,
+        host: String,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<Box<dyn UploadSession>, ClusterError> {
+        self.start_upload_for(Purpose::Site(host), params, bytes)
+            .await
+    }
+
+    /// Commits the pin of uploaded content, for a temporary owner or else for the operator.
+    pub(super) async fn pin_upload(
+        &self,
+        owner: Option<Owner>,
+        spec: PinSpec,
+        holders: Option<Vec<PeerId>>,
+    ) -> Result<(Pin, Commit), ClusterError> {
+        let request = match owner {
+            Some(owner) => WriteRequest::Claim(Box::new(ClaimRequest::Upload {
+                owner,
+                spec,
+                holders,
+            })),
+            None => WriteRequest::Pin {
+                spec: Box::new(spec),
+                holders,
+            },
+        };
+        self.committed_pin(self.write(request).await?)
+    }
+
+    /// Selects the peers that will store the content, and starts an upload to them.
+    pub(super) async fn start_replicated_upload(
+        &self,
+        params: AddParams,
+        bytes: u64,
+    ) -> Result<ReplicatedUpload, ClusterError> {
+        self.start_upload_near(Purpose::default(), params, bytes, Nearby::default())
+            .boxed()
+            .await
+    }
+
+    /// Like [`Self::start_replicated_upload`], and prefers peers with a part of the content.
+    pub(super) async fn start_upload_near(
+        &self,
+        purpose: Purpose,
+        mut params: AddParams,
+        bytes: u64,
+        nearby: Nearby,
+    ) -> Result<ReplicatedUpload, ClusterError> {
+        self.check_not_fenced()?;
+        let owner =
+            Box::pin(self.prepare_version(&purpose, &mut params, nearby.base.as_deref())).await?;
+        // The commit checks the bytes that are new.
+        let shared = nearby.base.as_ref().map_or(0, |base| base.pin.spec.size);
+        let quota = self
+            .upload_quota(&params, purpose.host())
+            .await?
+            .map(|(bytes, refusal)| (bytes.saturating_add(shared), refusal));
+        // The CID is still unknown. It only affects the placement if several peers are equally
+        // suitable.
+        let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
+        let mut allocations = match spec.holders() {
+            Holders::Allocated { .. } => {
+                let preferred =
+                    Box::pin(self.usable_peers(&nearby, &spec, owner.is_some())).await?;
+                let selected = Box::pin(self.select_receivers(&spec, &preferred, bytes)).await?;
+                let silent = self.0.silent_peers.current(&self.0.net);
+                self.replace_peers(&spec, selected, &silent, bytes).await
+            }
+            Holders::Everywhere | Holders::NoPeer => Vec::new(),
+        };
+        let local_peer = &self.0.local_peer;
+        let can_hold = allocations.is_empty()
+            || (spec.user_allocations.is_empty() && spec.placement().rules.is_empty())
+            || allocations.contains(local_peer);
+        // A peer that will not hold the content may delete it before others have fetched it.
+        let is_local = params.local && can_hold && !self.is_draining().await?;
+        if is_local && !allocations.is_empty() && !allocations.contains(local_peer) {
+            // This peer replaces the least suitable one.
+            allocations.pop();
+            allocations.insert(0, local_peer.clone());
+        }
+        let mut peers = match (&allocations[..], is_local) {
+            (_, true) => vec![local_peer.clone()],
+            ([], false) => self.available_members().await?,
+            (selected, false) => selected.to_vec(),
+        };
+        // These peers fetch the content when they respond again.
+        let silent = self.0.silent_peers.current(&self.0.net);
+        if peers.iter().any(|peer| !silent.contains(peer)) {
+            peers.retain(|peer| !silent.contains(peer));
+        }
+        let mut upload = ReplicatedUpload {
+            cluster: self.clone(),
+            size: UploadSize::new(&params.options)?.with_quota(quota),
+            params,
+            owner,
+            purpose,
+            base: nearby.base,
+            added: None,
+            allocations,
+            copies: if is_local {
+                1
+            } else {
+                self.awaited_copies(&spec).await
+            },
+            is_partial: false,
+            destinations: Vec::new(),
+            stored: Mutex::default(),
+            failed: Vec::new(),
+        };
+        Box::pin(upload.connect(&spec, peers, bytes)).await?;
+        Ok(upload)
+    }
+
+    /// Selects the peers of an upload. Just after its start, this peer may have to wait for their metrics.
+    async fn select_receivers(
+        &self,
+        spec: &PinSpec,
+        preferred: &[PeerId],
+        bytes: u64,
+    ) -> Result<Vec<PeerId>, ClusterError> {
+        let deadline = Instant::now() + METRICS_TIMEOUT;
+        loop {
+            let is_last = self.has_metrics() || Instant::now() >= deadline;
+            match self.0.leader.select_peers(spec, preferred, bytes).await {
+                Err(_) if !is_last => sleep(METRICS_TIMEOUT / 50).await,
+                selected => return Ok(selected?),
+            }
+        }
+    }
+
+    /// Returns the members with a recent ping and a working store. If no store works, returns the others
+    /// for their errors.
+    pub(super) async fn available_members(&self) -> Result<Vec<PeerId>, ClusterError> {
+        let members = self.members().await?.into_iter().map(|m| m.peer);
+        let expired = self.0.monitor.expired_pings();
+        let live = members.filter(|p| !expired.contains(p));
+        let (working, broken): (Vec<_>, Vec<_>) =
+            live.partition(|p| self.0.monitor.store_fault(p).is_none());
+        Ok(if working.is_empty() { broken } else { working })
+    }
+}

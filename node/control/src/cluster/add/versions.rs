@@ -1,0 +1,123 @@
+//! Turns uploads into versions of folders, and ends the versions that a folder no longer keeps.
+
+use std::time::Duration;
+
+use ipfs_cluster_protocol::{
+    api::{add::AddParams, hint::Reason},
+    claim::{ClaimCommand, Deployment, Owner},
+    id::Cid,
+    placement::RULES_KEY,
+    records::folder::{Folder, VersionOptions, label},
+    rpc::ClaimRequest,
+};
+use tokio::time::{Instant, sleep};
+
+use super::{Purpose, base::Base};
+use crate::cluster::{Cluster, ClusterError, Commit};
+
+/// Time for which a response waits for the end of older versions. Later, the leader ends them.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Cluster {
+    pub(crate) async fn require_folders(&self) -> Result<(), ClusterError> {
+        let text = "the cluster has no folders yet: a peer is unreachable or has an older version";
+        let hint = "start and upgrade all peers: `ipfs-cluster-ctl overview`";
+        self.has_folders()
+            .await?
+            .then_some(())
+            .ok_or_else(|| ClusterError::Invalid(Reason::new(text, hint)))
+    }
+
+    /// Checks and completes the options for a version, and returns the owner of its upload.
+    pub(super) async fn prepare_version(
+        &self,
+        purpose: &Purpose,
+        params: &mut AddParams,
+        base: Option<&Base>,
+    ) -> Result<Option<Owner>, ClusterError> {
+        let (Some(host), options) = (purpose.host(), &mut params.options) else {
+            return Ok(None);
+        };
+        if params.shard || options.expire_at.is_some() {
+            return Err(ClusterError::invalid(
+                "a deployment can have no shards and no expiry",
+            ));
+        }
+        if let Purpose::Folder(..) = purpose {
+            self.require_folders().await?;
+            if params.no_pin {
+                return Err(ClusterError::invalid("a version needs a pin; omit no-pin"));
+            }
+            label(host).clone_into(&mut options.name);
+            // A forgotten flag must not weaken a folder, or take it out of a catalog.
+            if let Some(mut former) = base.and_then(|base| base.claimed.clone()) {
+                if self.is_limited() {
+                    former.metadata.remove(RULES_KEY);
+                } else if (
+                    options.replication_factor_min,
+                    options.replication_factor_max,
+                ) == (0, 0)
+                    && !options.metadata.contains_key(RULES_KEY)
+                {
+                    (
+                        options.replication_factor_min,
+                        options.replication_factor_max,
+                    ) = former.replication.into();
+                }
+                former.metadata.append(&mut options.metadata);
+                options.metadata = former.metadata;
+            }
+        }
+        Ok(self
+            .has_claims()
+            .await?
+            .then(|| Owner::Deployment(host.to_owned())))
+    }
+
+    /// Makes an upload with its copies the newest version of a folder.
+    pub(super) async fn commit_version(
+        &self,
+        key: &str,
+        root: Cid,
+        options: &VersionOptions,
+    ) -> Result<Commit, ClusterError> {
+        let mut version = Deployment::new(key.to_owned(), format!("/ipfs/{root}"));
+        self.2
+            .as_deref()
+            .unwrap_or_default()
+            .clone_into(&mut version.by);
+        (version.needs_pin, version.folder) = (true, Some(options.clone().into()));
+        let index = self
+            .write_claims(ClaimRequest::Command(ClaimCommand::Deploy(version)))
+            .await?
+            .index;
+        self.wait_for_events(index).await;
+        self.expire_versions(key).await;
+        Ok(Commit {
+            index,
+            epoch: self.epoch(),
+        })
+    }
+
+    /// Ends the due versions of a folder as soon as the newest one has its copies.
+    pub(crate) async fn expire_versions(&self, key: &str) {
+        let (leader, deadline) = (&self.0.leader, Instant::now() + EXPIRY_TIMEOUT);
+        let due = || {
+            self.records::<Folder>()
+                .borrow()
+                .get(key)
+                .filter(|folder| leader.has_due_version(folder))
+                .cloned()
+        };
+        while let Some(folder) = due().filter(|_| Instant::now() < deadline) {
+            match leader.expiry_of_versions(&folder).await {
+                Some(command) => {
+                    if self.change_owner(command).await.is_err() {
+                        return;
+                    }
+                }
+                None => sleep(EXPIRY_TIMEOUT / 100).await,
+            }
+        }
+    }
+}

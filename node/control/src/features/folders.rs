@@ -1,0 +1,209 @@
+//! Lists, compares and removes folders and their versions. Uploads create them. Reads need no quorum.
+
+use futures::{StreamExt, TryStreamExt};
+use ipfs_cluster_ipfs::changed_paths::changed_paths;
+use ipfs_cluster_protocol::{
+    api::{
+        error::truncate_for_error,
+        folder::{FolderInfo, PathChange, Retention},
+        hint::Reason,
+        site::{VERSION_PAGE_MAX, VersionInfo},
+        time::Time,
+    },
+    claim::ClaimCommand,
+    records::{
+        folder::{Folder, check_name, folder_key},
+        version::Version,
+    },
+    site::Site,
+    state::{StateRead, StoreError, query},
+    time::Timestamp,
+};
+
+use super::versions;
+use crate::cluster::{Cluster, ClusterError, ItemStream, RequestError};
+
+/// Operations on the folders of the operator or of a tenant.
+#[derive(Debug, Clone, Copy)]
+pub struct Folders<'a>(pub &'a Cluster);
+
+impl Folders<'_> {
+    /// Returns the key for a name.
+    pub fn key(&self, name: &str) -> Result<String, RequestError> {
+        check_name(name).map_err(RequestError::invalid)?;
+        Ok(folder_key(self.0.tenant(), name))
+    }
+
+    async fn find(&self, name: &str) -> Result<Site, RequestError> {
+        let key = self.key(name)?;
+        let unknown = || {
+            Reason::new(
+                format!("folder {name} does not exist"),
+                "list the folders: `ipfs-cluster-ctl folder ls`",
+            )
+        };
+        self.0
+            .read_state(move |state| query::site(state, &key))
+            .await?
+            .ok_or_else(|| RequestError::NotFound(unknown()))
+    }
+
+    /// Describes the folders. The operator also sees those of the tenants.
+    pub async fn list(&self) -> Result<Vec<FolderInfo>, ClusterError> {
+        let cluster = self.0.clone();
+        self.0
+            .read_state(move |state| {
+                let mut listed = Vec::new();
+                for Folder(folder) in query::records(state)? {
+                    if (!cluster.is_limited() || folder.tenant.as_deref() == cluster.tenant())
+                        && let Some(newest) =
+                            query::version(state, &folder.host, folder.history.live)?
+                    {
+                        let newest =
+                            versions::describe(&cluster, state, newest, folder.history.live)?;
+                        listed.push(FolderInfo::new(folder, newest));
+                    }
+                }
+                Ok(listed)
+            })
+            .await
+    }
+
+    pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {
+        Ok(FolderInfo::new(
+            self.find(name).await?,
+            self.version(name, "latest").await?,
+        ))
+    }
+
+    /// Returns up to `limit` versions with numbers below `before`, the newest first.
+    pub async fn history(
+        &self,
+        name: &str,
+        before: u64,
+        limit: usize,
+    ) -> Result<Vec<VersionInfo>, RequestError> {
+        Ok(versions::page(self.0, &self.find(name).await?, before, limit).await?)
+    }
+
+    /// Returns the version with a number, the `latest` one, or the one of a time or of the end of a day.
+    pub async fn version(&self, name: &str, text: &str) -> Result<VersionInfo, RequestError> {
+        let (folder, cluster, shown) = (
+            self.find(name).await?,
+            self.0.clone(),
+            truncate_for_error(text),
+        );
+        let number = text
+            .parse()
+            .ok()
+            .or((text == "latest").then_some(folder.history.live));
+        let time = text
+            .parse::<Time>()
+            .or_else(|_| format!("{text}T23:59:59Z").parse())
+            .ok();
+        if number.is_none() && time.is_none() {
+            return Err(RequestError::invalid(format_args!(
+                "invalid version {shown:?}: use a number, 2026-01-31 or 2026-01-31T12:00:00Z"
+            )));
+        }
+        let found = self.0.read_state(move |state| {
+            let found = match number {
+                Some(number) => query::version(state, &folder.host, number)?,
+                // Lists show whole seconds.
+                None => version_at(
+                    state,
+                    &folder.host,
+                    time.and_then(|time| time.whole_seconds().timestamp())
+                        .unwrap_or_default()
+                        .plus_ms(999),
+                )?,
+            };
+            found
+                .map(|version| versions::describe(&cluster, state, version, folder.history.live))
+                .transpose()
+        });
+        let hint = format!("list the versions: `ipfs-cluster-ctl folder history {name}`");
+        found.await?.ok_or_else(|| {
+            RequestError::NotFound(Reason::new(
+                format!("folder {name} has no version {shown}"),
+                hint,
+            ))
+        })
+    }
+
+    /// Returns the paths that differ. The defaults are the newest version, and the one before `to`.
+    pub async fn diff(
+        &self,
+        name: &str,
+        from: Option<&str>,
+        to: Option<&str>,
+    ) -> Result<ItemStream<PathChange>, RequestError> {
+        let to = self.version(name, to.unwrap_or("latest")).await?;
+        let first = || {
+            RequestError::NotFound(
+                format!("folder {name} has no version before {}", to.number).into(),
+            )
+        };
+        let from = match from {
+            Some(from) => self.version(name, from).await?,
+            None => self
+                .history(name, to.number, 1)
+                .await?
+                .pop()
+                .ok_or_else(first)?,
+        };
+        let source = self.0.content_source(&to.target).await?;
+        let (old, new) = (
+            source.resolve(&from.target).await?,
+            source.resolve(&to.target).await?,
+        );
+        Ok(changed_paths(source, old, new)
+            .map_err(ClusterError::from)
+            .boxed())
+    }
+
+    /// Replaces the retention, and ends the versions that it does not keep.
+    pub async fn retain(
+        &self,
+        name: &str,
+        retention: Retention,
+    ) -> Result<FolderInfo, RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        let key = self.find(name).await?.host;
+        self.0
+            .change_owner(ClaimCommand::Retain(key.clone(), retention))
+            .await?;
+        self.0.expire_versions(&key).await;
+        self.get(name).await
+    }
+
+    /// Removes a folder, and unpins the versions that nothing else needs.
+    pub async fn remove(&self, name: &str) -> Result<(), RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        let host = self.find(name).await?.host;
+        self.0
+            .change_owner(ClaimCommand::RemoveSite { host, unpin: true })
+            .await
+    }
+}
+
+/// Returns the version that was the newest one at a time, if it still exists.
+fn version_at(
+    state: &dyn StateRead,
+    key: &str,
+    time: Timestamp,
+) -> Result<Option<Version>, StoreError> {
+    let mut before = u64::MAX;
+    loop {
+        let page = query::newest_versions(state, key, before, VERSION_PAGE_MAX)?;
+        let Some(oldest) = page.last() else {
+            return Ok(None);
+        };
+        before = oldest.number;
+        if let Some(found) = page.into_iter().find(|version| {
+            version.deployed_at <= time && version.replaced_at.is_none_or(|end| end > time)
+        }) {
+            return Ok(Some(found));
+        }
+    }
+}

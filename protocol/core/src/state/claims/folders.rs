@@ -1,0 +1,158 @@
+//! Retention of the versions of folders.
+//!
+//! No version ends with the command that adds its successor. A later command follows when the successor has its copies.
+
+use crate::{
+    claim::Deployment,
+    command::Rejection,
+    pin::PinSpec,
+    placement::{MAX_SIZE_KEY, RULES_KEY},
+    records::{
+        folder::{MESSAGE_BYTES_MAX, Retention, VersionOptions, split_key},
+        version::Version,
+    },
+    site::Site,
+    state::{apply::CommandError, pin_commands::CommandContext, query, tx::StoreError},
+    time::Timestamp,
+};
+
+/// Maximum number of versions that one command ends.
+const EXPIRED_VERSIONS_MAX: usize = 256;
+
+/// Checks that exactly the deployments to a folder have its options, and that they come from its owner.
+pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
+    match (split_key(&deployment.host), &deployment.folder) {
+        (None, None) => Ok(()),
+        (Some((tenant, _)), Some(options))
+            if tenant == deployment.tenant.as_deref()
+                && options.message.len() <= MESSAGE_BYTES_MAX =>
+        {
+            Ok(())
+        }
+        _ => Err(Rejection::RecordConflict(
+            "invalid version of a folder".to_owned(),
+        )),
+    }
+}
+
+/// Adds the metadata that does not affect the placement, as far as the limits allow. Catalogs select versions by it.
+pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
+    let (mut extended, mut metadata) = (spec.clone(), from.metadata.clone());
+    metadata.retain(|key, _| key != RULES_KEY && key != MAX_SIZE_KEY);
+    extended.metadata.extend(metadata);
+    if extended.check_restored_limits().is_ok() {
+        *spec = extended;
+    }
+}
+
+impl CommandContext<'_> {
+    /// Fails if a version of a backup belongs to an earlier folder of the same name.
+    pub(super) fn check_same_history(
+        &self,
+        folder: &Site,
+        saved: &Version,
+    ) -> Result<(), CommandError> {
+        let is_other =
+            match query::version(self.tx, &folder.host, saved.number)? {
+                Some(current) => current.target != saved.target,
+                None => query::version(self.tx, &folder.host, folder.history.live)?.is_some_and(
+                    |live| live.number < saved.number && live.deployed_at > saved.deployed_at,
+                ),
+            };
+        let text = "the folder has another history here; remove it with \"folder rm\", restore again, and then save again";
+        match is_other && split_key(&folder.host).is_some() {
+            true => Err(Rejection::RecordConflict(text.to_owned()).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Records in the versions of a folder that `newest` takes the place of the live one.
+    pub(super) fn replace_newest(
+        &mut self,
+        folder: &mut Site,
+        newest: &Version,
+        options: &VersionOptions,
+        is_restored: bool,
+    ) -> Result<(), StoreError> {
+        let mut newest = Version {
+            replaced_at: None,
+            is_incomplete: options.is_incomplete || is_restored && newest.is_incomplete,
+            ..newest.clone()
+        };
+        if folder.history.live != newest.number {
+            if let Some(former) = query::version(self.tx, &folder.host, folder.history.live)? {
+                self.write_version(&Version {
+                    replaced_at: Some(self.log_time),
+                    ..former
+                })?;
+            }
+            if newest.message.is_empty() {
+                newest.message.clone_from(&options.message);
+            }
+        }
+        folder.history.retention = options.retention.unwrap_or(folder.history.retention);
+        self.write_version(&newest)
+    }
+
+    /// Returns the oldest version that the count does not keep, and the end of its time.
+    fn next_to_expire(&self, folder: &Site) -> Result<Option<(Version, Timestamp)>, StoreError> {
+        let (history, Retention { count, seconds }) = (&folder.history, folder.history.retention);
+        if count.or(seconds).is_none()
+            || history.count <= count.map_or(1, u64::from)
+            || query::version(self.tx, &folder.host, history.live)?
+                .is_none_or(|live| live.is_incomplete)
+        {
+            return Ok(None);
+        }
+        let oldest = query::oldest_versions(self.tx, &folder.host, 3)?.into_iter();
+        let mut oldest = oldest.filter(|version| version.number != history.live);
+        Ok(oldest.next().map(|version| {
+            // The newest version of a backup has no such time.
+            let replaced_at = version
+                .replaced_at
+                .or_else(|| Some(oldest.next()?.deployed_at))
+                .unwrap_or(folder.updated_at);
+            let end =
+                seconds.map(|seconds| replaced_at.plus_ms(seconds.get().saturating_mul(1000)));
+            (version, end.unwrap_or_default())
+        }))
+    }
+
+    pub(super) fn schedule_expiry(&self, folder: &mut Site) -> Result<(), StoreError> {
+        folder.history.next_expiry = self.next_to_expire(folder)?.map(|(_, end)| end);
+        Ok(())
+    }
+
+    pub(super) fn set_retention(
+        &mut self,
+        key: &str,
+        retention: Retention,
+    ) -> Result<(), CommandError> {
+        let mut folder = self.existing_site(key)?;
+        folder.history.retention = retention;
+        self.schedule_expiry(&mut folder)?;
+        Ok(self.write_site(folder, Some("retention".to_owned()))?)
+    }
+
+    pub(super) fn expire_versions(
+        &mut self,
+        key: &str,
+        newest: &str,
+        now: Timestamp,
+    ) -> Result<(), CommandError> {
+        let mut folder = self.existing_site(key)?;
+        if folder.target != newest || folder.history.next_expiry.is_none() {
+            return Ok(());
+        }
+        for _ in 0..EXPIRED_VERSIONS_MAX {
+            match self.next_to_expire(&folder)? {
+                Some((version, end)) if end <= now.min(self.log_time) => {
+                    self.end_version(&mut folder, version)?
+                }
+                _ => break,
+            }
+        }
+        self.schedule_expiry(&mut folder)?;
+        Ok(self.write_site(folder, None)?)
+    }
+}

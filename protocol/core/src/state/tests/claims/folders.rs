@@ -1,0 +1,199 @@
+//! Retention of folders, and the cost of pins that share blocks.
+
+use std::num::NonZeroU64;
+
+use proptest::{collection::vec, prelude::*};
+
+use super::{
+    TestState, at_level, cid, peer, target,
+    tenants::{act, release, request, set, sized},
+};
+use crate::{
+    claim::{ClaimCommand, Deployment},
+    command::{Command, LEVEL_FOLDERS, Rejection},
+    records::{
+        RecordChange,
+        folder::{Retention, VersionOptions},
+        share::Share,
+    },
+    state::{query, trash},
+    tenant::{Lease, Refusal, TenantAction},
+    time::Timestamp,
+};
+
+const KEY: &str = "a/photos";
+
+fn with_quota(bytes: u64) -> TestState {
+    let mut state = at_level(3, LEVEL_FOLDERS);
+    state.apply_ok(set("a", |tenant| tenant.max_size = Some(bytes)));
+    state
+}
+
+fn of_tenant(command: ClaimCommand) -> Command {
+    act("a", TenantAction::Claim(command))
+}
+
+fn upload(n: u8, size: u64, (base, added): (u8, u64), key: Option<&str>) -> Command {
+    let mut command = request("a", sized(n, size), None, None);
+    if let Command::Tenant(_, TenantAction::Pin { pin, .. }) = &mut command {
+        pin.share = Some(Share::new(cid(n), size, Some((cid(base), added))).into());
+        pin.deploys_to = key.map(str::to_owned);
+    }
+    command
+}
+
+/// Adds a version of 30 bytes that shares 29 with the one before.
+fn save(n: u8, is_incomplete: bool) -> Vec<Command> {
+    let mut version = Deployment::new(KEY.to_owned(), target(n));
+    version.folder = Some(
+        VersionOptions {
+            is_incomplete,
+            ..VersionOptions::default()
+        }
+        .into(),
+    );
+    vec![
+        upload(n, 30, (n - 1, 1), Some(KEY)),
+        of_tenant(ClaimCommand::Deploy(version)),
+    ]
+}
+
+fn retain(count: u64, seconds: u64) -> Command {
+    of_tenant(ClaimCommand::Retain(
+        KEY.to_owned(),
+        Retention {
+            count: NonZeroU64::new(count),
+            seconds: NonZeroU64::new(seconds),
+        },
+    ))
+}
+
+fn expire(newest: u8, now: u64) -> Command {
+    Command::Claim(ClaimCommand::ExpireVersions(
+        KEY.to_owned(),
+        target(newest),
+        Timestamp(now),
+    ))
+}
+
+fn lease(through: u8, bytes: u64) -> Command {
+    Command::Claim(ClaimCommand::Lease(Lease {
+        tenant: "a".to_owned(),
+        peer: peer(through),
+        bytes,
+    }))
+}
+
+fn bytes(state: &TestState) -> u64 {
+    query::tenant_usage(&state.model, "a").unwrap().bytes
+}
+
+/// Applies commands and an expiry, and returns the numbers of the versions.
+fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> Vec<u64> {
+    commands
+        .into_iter()
+        .for_each(|command| _ = state.apply_ok(command));
+    state.apply_ok(expire(newest, state.clock));
+    query::oldest_versions(&state.model, KEY, 100)
+        .unwrap()
+        .iter()
+        .map(|version| version.number)
+        .collect()
+}
+
+pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
+    (0..10, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
+        0..=3 => save(n, other == 0),
+        4 => vec![retain(other.into(), (n - 1).into())],
+        5 | 6 => vec![expire(n, now)],
+        7 => vec![lease(n, other.into())],
+        8 => {
+            vec![RecordChange::new::<Share>(&Share::new(cid(n), 30, Some((cid(other), 2)))).into()]
+        }
+        _ => vec![of_tenant(ClaimCommand::RemoveSite {
+            host: KEY.to_owned(),
+            unpin: true,
+        })],
+    })
+}
+
+#[test]
+fn age_counts_from_the_replacement_and_spares_the_newest_version() {
+    let state = &mut with_quota(40);
+    assert_eq!(
+        versions_after(state, [save(1, false), vec![retain(0, 100)]].concat(), 1),
+        [1]
+    );
+    state.clock += 1_000_000;
+    assert_eq!(
+        versions_after(state, [save(2, false), save(2, false)].concat(), 2),
+        [1, 2]
+    );
+    state.clock += 60_000;
+    assert_eq!(versions_after(state, save(3, false), 3), [1, 2, 3]);
+    assert_eq!(bytes(state), 32);
+    state.clock += 60_000;
+    assert_eq!(versions_after(state, vec![], 3), [2, 3]);
+    state.clock += 1_000_000;
+    assert_eq!(versions_after(state, vec![retain(2, 100)], 3), [2, 3]);
+    assert_eq!(versions_after(state, vec![retain(0, 100)], 3), [3]);
+    assert_eq!(bytes(state), 30);
+}
+
+#[test]
+fn versions_stay_for_an_incomplete_or_unconfirmed_successor() {
+    let state = &mut with_quota(40);
+    assert_eq!(
+        versions_after(
+            state,
+            [save(1, false), vec![retain(1, 0)], save(2, true)].concat(),
+            2
+        ),
+        [1, 2]
+    );
+    assert_eq!(versions_after(state, save(3, false), 2), [1, 2, 3]);
+    assert_eq!(versions_after(state, vec![], 3), [3]);
+}
+
+#[test]
+fn trash_has_room_for_all_versions_of_a_removed_folder() {
+    let state = &mut with_quota(40);
+    versions_after(state, (1..=3).flat_map(|n| save(n, false)).collect(), 3);
+    state.apply_ok(of_tenant(ClaimCommand::RemoveSite {
+        host: KEY.to_owned(),
+        unpin: true,
+    }));
+    let size = trash::size(&state.model, Some("a")).unwrap();
+    assert_eq!((size.rows, size.bytes), (3, 32));
+}
+
+#[test]
+fn leases_of_all_peers_count_for_the_quota() {
+    let mut state = with_quota(40);
+    state.apply_ok(lease(1, 25));
+    for command in [lease(2, 25), upload(1, 30, (0, 1), None)] {
+        assert!(matches!(
+            state.rejected(command),
+            Rejection::Tenant(Refusal::Quota(_))
+        ));
+    }
+    state.apply_ok(act("a", TenantAction::Remove { purge: false }));
+    assert_eq!(query::leases(&state.model).unwrap(), []);
+}
+
+proptest! {
+    /// The bits of a number are the blocks of a pin.
+    #[test]
+    fn tenant_pays_at_least_for_its_distinct_blocks(pins in vec(1..64_u8, 6), steps in vec((0..6_usize, 0..9_usize), 1..30)) {
+        let (mut state, size) = (with_quota(1000), |bits: u8| u64::from(bits.count_ones()));
+        for (pin, base) in steps {
+            let pin = pins[pin];
+            state.run(match pins.get(base) {
+                Some(base) => upload(pin, size(pin), (*base, size(pin & !base)), None),
+                None => release("a", pin),
+            });
+            let held = pins.iter().filter(|pin| query::pin_by_cid(&state.model, &cid(**pin)).unwrap().is_some());
+            prop_assert!(bytes(&state) >= size(held.fold(0, |all, pin| all | pin)));
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Versions of folders, and what they cost.
+
+mod steps;
+
+use std::{collections::BTreeSet, fs, os::unix::fs::symlink};
+
+use ipfs_cluster_tests::{
+    Follower, Peer, Setup, blocks,
+    corrupt::flip_stored_bit,
+    random_bytes,
+    tenants::{User, start_with_login},
+    wait_until,
+};
+use serde_json::Value;
+
+use crate::{
+    run_test,
+    sites::{LIMIT, with_gateways},
+};
+
+fn write(peer: &Peer, path: &str, content: impl AsRef<[u8]>) {
+    let path = peer.dir.join(path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}
+
+/// Writes 2 MB to the directory `data`, and returns them.
+fn write_data(peer: &Peer) -> Vec<u8> {
+    let video = random_bytes(2_000_000);
+    write(peer, "data/films/video", &video);
+    video
+}
+
+/// Saves the directory `data`, with flags that end in a space.
+#[track_caller]
+fn save(user: &User, peer: &Peer, flags: &str) -> Value {
+    let printed = user.ctl(peer, &format!("--enc json folder save {flags}data photos"));
+    serde_json::Deserializer::from_str(&printed)
+        .into_iter()
+        .next()
+        .unwrap()
+        .unwrap()
+}
+
+/// Saves the directory until its files are old enough for the cache.
+async fn save_until_cached(user: &User, peer: &Peer, flags: &str) -> Value {
+    wait_until("a run without reads", LIMIT, || async {
+        let saved = save(user, peer, flags);
+        (saved["read_bytes"] == 0)
+            .then(|| saved.clone())
+            .ok_or(saved)
+    })
+    .await
+}
+
+async fn used_bytes(user: &User, peer: &Peer) -> u64 {
+    user.get(peer, "/folders?consistency=linearizable").await;
+    user.get(peer, "/tenant").await[0]["usage"]["bytes"]
+        .as_u64()
+        .unwrap()
+}
+
+/// Returns the peers with a pin of this name.
+async fn holders(user: &User, peer: &Peer, name: &str) -> BTreeSet<String> {
+    let pins = user
+        .get(
+            peer,
+            &format!("/allocations?name={name}&consistency=linearizable"),
+        )
+        .await;
+    pins.iter()
+        .flat_map(|pin| pin["allocations"].as_array().unwrap())
+        .map(|id| id.as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn nightly_versions_cost_their_changes_and_bring_a_file_back() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(3)).await;
+        let peer = &cluster.peers[0];
+        let (alice, bob) = (
+            operator.tenant(peer, "alice", "--max-size 2.5MB"),
+            operator.tenant(peer, "bob", ""),
+        );
+        let video = write_data(peer);
+        write(peer, "data/log", "monday");
+        let first = save_until_cached(&alice, peer, "--keep 3 -m first ").await;
+        assert_eq!(
+            (&first["version"], &first["unchanged"]),
+            (&1.into(), &true.into())
+        );
+        assert_eq!(
+            first["cid"],
+            operator.ctl(peer, "add -r -Q --only-hash data").trim()
+        );
+
+        write(peer, "data/log", "friday");
+        let second = save(&alice, peer, "");
+        assert!(
+            second["read_bytes"] == 6 && second["sent_bytes"].as_u64() < Some(1000),
+            "{second}"
+        );
+        fs::create_dir(peer.dir.join("data/old")).unwrap();
+        fs::rename(
+            peer.dir.join("data/films/video"),
+            peer.dir.join("data/old/film"),
+        )
+        .unwrap();
+        assert!(save(&alice, peer, "")["sent_bytes"].as_u64() < Some(1000));
+        assert!((2_000_000..2_005_000).contains(&used_bytes(&alice, peer).await));
+        assert_eq!(
+            alice.ctl(peer, "folder diff photos 1"),
+            "- films/video\nM log\n+ old/\n+ old/film\n"
+        );
+        assert_eq!(
+            alice.ctl(peer, "cat photos@1/log photos@2999-01-01/log"),
+            "mondayfriday"
+        );
+        assert!(
+            alice
+                .ctl(peer, "folder history photos")
+                .ends_with("first\n")
+        );
+        bob.refused(peer, "ls photos@1", "does not exist");
+        assert!(!bob.ctl(peer, "folder ls").contains("photos"));
+
+        alice.ctl(peer, "folder set --keep 1 photos");
+        wait_until("one version", LIMIT, || async {
+            let folder = alice.get(peer, "/folders/photos").await.remove(0);
+            (folder["versions"] == 1).then_some(()).ok_or(folder)
+        })
+        .await;
+        alice.ctl(peer, "trash empty --yes");
+        operator.ctl(peer, "ipfs gc");
+        alice.ctl(peer, "get photos");
+        assert!(fs::read(peer.dir.join("photos/old/film")).unwrap() == video);
+        write(peer, "data/more", random_bytes(1_500_000));
+        alice.refused(peer, "folder save data photos", "quota exceeded");
+        alice.ctl(peer, "folder rm photos");
+        assert_eq!(used_bytes(&alice, peer).await, 0);
+    });
+}
+
+#[test]
+fn missing_files_are_named_and_end_no_version() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        fs::create_dir(peer.dir.join("data")).unwrap();
+        user.refused(peer, "folder save data photos", "--allow-empty");
+        write(peer, "data/log", "1");
+        save(&user, peer, "--keep 1 ");
+        write(peer, "data/log", "2");
+        symlink("nowhere", peer.dir.join("data/gone")).unwrap();
+        let (code, printed) = user.run(peer, "folder save --dereference-symlinks data photos");
+        assert!(
+            code == 4
+                && printed.contains("data/gone vanished")
+                && printed.starts_with("incomplete photos@2"),
+            "{printed}"
+        );
+        assert_eq!(user.ctl(peer, "cat photos@1/log photos/log"), "12");
+    });
+}
+
+#[test]
+fn next_run_repairs_the_only_copy() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let video = write_data(peer);
+        let saved = save_until_cached(&user, peer, "").await;
+        let (ipfs, cid) = (blocks::ipfs_dir(&peer.dir), saved["cid"].as_str().unwrap());
+        for (command, offset) in [
+            ("add -r data", 300_000),
+            ("folder save --read-all data photos", 600_000),
+            ("", 900_000),
+        ] {
+            flip_stored_bit(&ipfs, &video[offset..offset + 32]);
+            if command.is_empty() {
+                assert_eq!(user.run(peer, &format!("verify {cid}")).0, 4);
+                assert!(save(&user, peer, "")["sent_bytes"].as_u64() < Some(300_000));
+            } else {
+                user.ctl(peer, command);
+            }
+            user.ctl(peer, &format!("get -o {offset} photos/films/video"));
+            assert!(
+                fs::read(peer.dir.join(offset.to_string())).unwrap() == video,
+                "{command}"
+            );
+        }
+    });
+}
+
+#[test]
+fn versions_and_similar_uploads_stay_together_through_a_drain() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(3)).await;
+        let peer = &cluster.peers[0];
+        for (name, command) in [
+            ("photos", "folder save --replication 1 data photos"),
+            ("survey", "add -r --replication 1 --name survey data"),
+        ] {
+            write_data(peer);
+            for night in 0..5 {
+                write(peer, "data/log", night.to_string());
+                user.ctl(peer, command);
+            }
+            let before = holders(&user, peer, name).await;
+            let holder = before.first().unwrap();
+            user.ctl(peer, &format!("peers drain {holder} --wait"));
+            user.ctl(peer, &format!("peers uncordon {holder}"));
+            assert_eq!(
+                (before.len(), holders(&user, peer, name).await.len()),
+                (1, 1),
+                "{name}"
+            );
+        }
+    });
+}
+
+#[test]
+fn balance_moves_whole_folders() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(2)).await;
+        let (peer, other) = (&cluster.peers[0], crate::id(&cluster, 1));
+        user.ctl(peer, &format!("peers cordon {other}"));
+        for name in ["a", "b"] {
+            write_data(peer);
+            for night in 0..3 {
+                write(peer, "data/log", night.to_string());
+                user.ctl(peer, &format!("folder save --replication 1 data {name}"));
+            }
+        }
+        user.ctl(peer, &format!("peers uncordon {other}"));
+        user.ctl(peer, "peers balance --wait");
+        let (a, b) = (
+            holders(&user, peer, "a").await,
+            holders(&user, peer, "b").await,
+        );
+        assert!(a.len() == 1 && b.len() == 1 && a != b, "{a:?} {b:?}");
+    });
+}
+
+#[test]
+fn export_keeps_versions_and_their_shared_cost() {
+    run_test(async {
+        let ((old, operator), (new, heir)) = (
+            start_with_login(Setup::with_peers(1)).await,
+            start_with_login(Setup::with_peers(1)).await,
+        );
+        let (peer, other) = (&old.peers[0], &new.peers[0]);
+        let alice = operator.tenant(peer, "alice", "--max-size 3MB");
+        write_data(peer);
+        for night in 1..=3 {
+            write(peer, "data/log", night.to_string());
+            save(&alice, peer, &format!("--keep-within 30d -m night{night} "));
+            let exported = operator.ctl(peer, "export copy");
+            assert!(
+                night == 1 || exported.contains("new: 2 blocks"),
+                "{exported}"
+            );
+        }
+        heir.ctl(
+            other,
+            &format!("import --wait {}", peer.dir.join("copy").display()),
+        );
+        for command in ["folder ls", "folder history photos", "cat photos@2/log"] {
+            assert_eq!(alice.ctl(other, command), alice.ctl(peer, command));
+        }
+        assert_eq!(
+            used_bytes(&alice, other).await,
+            used_bytes(&alice, peer).await
+        );
+    });
+}
+
+#[test]
+fn follower_counts_shared_bytes_once() {
+    run_test(async {
+        let (cluster, user) = start_with_login(with_gateways(1)).await;
+        let (peer, mut follower) = (&cluster.peers[0], Follower::default());
+        write_data(peer);
+        let versions = Vec::from_iter((0..8).map(|night| {
+            write(peer, "data/log", night.to_string());
+            save(&user, peer, "")
+        }));
+        user.ctl(
+            peer,
+            &format!(
+                "catalog create all --all --gateway http://127.0.0.1:{}",
+                peer.gateway_port()
+            ),
+        );
+        let catalogs = user.get(peer, "/catalogs").await;
+        follower.start(&[
+            catalogs[0][0]["address"].as_str().unwrap(),
+            "--max-size=10MB",
+        ]);
+        follower
+            .until_pinned(&Vec::from_iter(
+                versions.iter().map(|saved| saved["cid"].as_str().unwrap()),
+            ))
+            .await;
+    });
+}
+
+#[test]
+fn import_keeps_holders_and_metadata_and_mixes_no_histories() {
+    run_test(async {
+        let (old, user) = start_with_login(Setup::with_peers(1)).await;
+        let (new, heir) = start_with_login(Setup::with_peers(3)).await;
+        let (peer, other) = (&old.peers[0], &new.peers[0]);
+        write_data(peer);
+        for night in 1..=3 {
+            write(peer, "data/log", night.to_string());
+            save(
+                &user,
+                peer,
+                "--replication 1 --keep 3 --metadata public=no ",
+            );
+        }
+        assert_eq!(
+            save(&user, peer, "--metadata public=yes ")["unchanged"],
+            true
+        );
+        user.ctl(peer, "export copy");
+        write(other, "data/log", "tonight");
+        save(&heir, other, "");
+        let import = format!("import --wait {}", peer.dir.join("copy").display());
+        let (code, printed) = heir.run(other, &import);
+        assert!(
+            code != 0 && printed.contains("another history"),
+            "{printed}"
+        );
+        heir.ctl(other, "folder rm photos");
+        heir.ctl(other, &import);
+        assert_eq!(holders(&heir, other, "photos").await.len(), 1);
+        let pins = heir.get(other, "/allocations?name=photos").await;
+        let mut public = Vec::from_iter(pins.iter().map(|pin| pin["metadata"]["public"].as_str()));
+        public.sort();
+        assert_eq!(public, ["no", "no", "yes"].map(Some));
+    });
+}

@@ -1,0 +1,178 @@
+//! Uploads that send only the missing blocks.
+
+use std::{fs, os::unix::fs::symlink};
+
+use ipfs_cluster_ctl::client::{
+    Client, Error, ExactEntry, Target,
+    upload::{FileProblem, UploadEvent, UploadGoal, UploadJob},
+};
+use ipfs_cluster_protocol::{
+    api::{add::AddParams, folder::VersionOptions},
+    content::{car::section, options::ImportOptions},
+};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, import_file, random_bytes, tenants::start_with_login,
+};
+use serde_json::{Value, json};
+
+use super::{used_bytes, write, write_data};
+use crate::{cat, run_test};
+
+fn client(peer: &Peer) -> Client {
+    Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap()
+}
+
+fn entry(peer: &Peer, name: &str) -> ExactEntry {
+    let path = peer.dir.join(name);
+    ExactEntry::file(name, path.clone(), &fs::metadata(path).unwrap())
+}
+
+#[test]
+fn output_equals_that_of_one_request() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        write(peer, "data/twin", write_data(peer));
+        write(peer, "data/a/empty", "");
+        write(peer, "data/zeros", vec![0; 1 << 20]);
+        symlink("twin", peer.dir.join("data/link")).unwrap();
+        for flags in [
+            "-r",
+            "-r -w --preserve-mtime",
+            "-r --inline --inline-limit 99 --cid-version 1",
+            "-r -t -s buzhash --max-directory-links 2",
+        ] {
+            let [steps, whole] = ["", " --no-pin"]
+                .map(|more| user.ctl(peer, &format!("--enc json add {flags}{more} data")));
+            assert_eq!(steps, whole, "{flags}");
+        }
+    });
+}
+
+#[test]
+fn tenant_sees_only_its_blocks_and_pays_for_its_lease() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[1].rest_port());
+        let (alice, bob) = (
+            operator.tenant(peer, "alice", "--max-size 3MB"),
+            operator.tenant(peer, "bob", ""),
+        );
+        let (root, blocks) = import_file(&write_data(peer).into(), &ImportOptions::default());
+        bob.ctl(peer, "add --wait data/films/video");
+        let cids = json!(Vec::from_iter(blocks.iter().map(|block| block.cid)));
+        let start = json!({"sample": cids}).to_string();
+        let lease: Value = alice
+            .call(peer.rest_port(), "POST /uploads?name=video", &start)
+            .await
+            .json()
+            .unwrap();
+        assert_eq!(lease["is_new"], true);
+        // The other peer forwards the steps.
+        let [missing, put, finish] = ["missing", "blocks", "finish"]
+            .map(|step| format!("POST /uploads/{}/{step}", lease["id"].as_str().unwrap()));
+        let end = |size| json!({"root": root.cid, "size": size}).to_string();
+        assert_eq!(bob.call(port, &missing, "[]").await.status, 404);
+        for (left, block) in blocks.iter().enumerate().rev() {
+            let positions: Vec<usize> = alice
+                .call(port, &missing, &cids.to_string())
+                .await
+                .json()
+                .unwrap();
+            assert_eq!(positions, Vec::from_iter(0..=left));
+            assert_eq!(
+                alice.call(port, &finish, &end(root.dag_size)).await.status,
+                412
+            );
+            assert_eq!(
+                alice
+                    .try_call(port, &put, &section(&block.cid, &block.data))
+                    .await
+                    .unwrap()
+                    .status,
+                204
+            );
+        }
+        write(peer, "other", random_bytes(1_500_000));
+        alice.refused(peer, "add other", "for unfinished uploads");
+        let resumed: Value = alice
+            .call(port, "POST /uploads?name=video", r#"{"resume":true}"#)
+            .await
+            .json()
+            .unwrap();
+        let finish = format!("POST /uploads/{}/finish", resumed["id"].as_str().unwrap());
+        for (size, status) in [(1, 412), (root.dag_size, 200), (root.dag_size, 200)] {
+            assert_eq!(alice.call(port, &finish, &end(size)).await.status, status);
+        }
+        assert_eq!(used_bytes(&alice, peer).await, root.dag_size);
+    });
+}
+
+#[test]
+fn interrupted_upload_continues_after_a_collection() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, video) = (&cluster.peers[0], random_bytes(60_000_000));
+        let (client, names) = (client(peer), ["data/a", "data/b"]);
+        write(peer, names[0], &video);
+        write(peer, names[1], "b");
+        let job = || {
+            UploadJob::new(
+                names.map(|name| entry(peer, name)).into(),
+                AddParams::default(),
+                UploadGoal::Pin,
+            )
+        };
+        let mut interrupt = |event| match event {
+            UploadEvent::Added(_) => Err(Error::Upload("cut".into())),
+            _ => Ok(()),
+        };
+        client.upload(job(), &mut interrupt).await.unwrap_err();
+        client.gc(false).await.unwrap();
+        let report = client.upload(job(), &mut |_| Ok(())).await.unwrap();
+        // Four offers of 8 MiB can wait in the client.
+        assert!(report.sent_bytes < 40_000_000, "{report:?}");
+        assert!(cat(peer, &format!("{}/a", report.root)).await == video);
+    });
+}
+
+#[test]
+fn files_that_change_or_vanish_during_a_run_are_named() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, names) = (&cluster.peers[0], ["data/a", "data/b", "data/c"]);
+        names.iter().for_each(|name| write(peer, name, "old"));
+        let goal = UploadGoal::Folder("photos".into(), VersionOptions::default());
+        let job = UploadJob::new(
+            names.map(|name| entry(peer, name)).into(),
+            AddParams::default(),
+            goal,
+        );
+        write(peer, "data/a", "longer");
+        fs::remove_file(peer.dir.join("data/b")).unwrap();
+        let (client, mut problems) = (client(peer), Vec::new());
+        let mut collect = |event| {
+            if let UploadEvent::Problem(path, problem) = event {
+                problems.push((path, problem));
+            }
+            Ok(())
+        };
+        client.upload(job, &mut collect).await.unwrap();
+        assert_eq!(
+            problems,
+            [
+                (peer.dir.join("data/a"), FileProblem::Changed),
+                (peer.dir.join("data/b"), FileProblem::Vanished)
+            ]
+        );
+        assert!(
+            client
+                .folder("photos")
+                .await
+                .unwrap()
+                .unwrap()
+                .newest
+                .incomplete
+        );
+    });
+}
