@@ -78,12 +78,12 @@ impl SimDisk {
         })
     }
 
-    /// Flips one bit wherever the files contain this block. A running node does not notice.
-    pub(crate) fn flip_bit(&self, block: &Block) {
+    /// Flips one bit wherever the files contain these bytes. A running node does not notice.
+    pub(crate) fn flip_bit(&self, bytes: &[u8]) {
         let mut store = self.store();
-        let bits = block.data.len() as u64 * 8;
+        let bits = bytes.len() as u64 * 8;
         let bit = usize::try_from(store.rng.in_range(1, bits) - 1).unwrap_or(0);
-        let finder = memmem::Finder::new(&block.data);
+        let finder = memmem::Finder::new(bytes);
         for number in store.block_files() {
             if let Some(inode) = store.inodes.get_mut(&number) {
                 inode.edit(|content| {
@@ -165,7 +165,7 @@ mod tests {
             &[&blocks[..], &blocks].concat(),
             true,
         );
-        disk.flip_bit(&blocks[0]);
+        disk.flip_bit(&blocks[0].data);
         assert!(!disk.has_blocks(&blocks[..1], 1));
         assert!(disk.has_blocks(&blocks[1..], 1));
     }

@@ -132,7 +132,7 @@ impl Run {
             let (root, checked_in) = (pin.spec.cid, None);
             let host = self.sim.host(self.node_of(peer));
             if let (Some(host), Some(block)) = (host, self.fault_rng.pick(&blocks)) {
-                host.disk().flip_bit(block);
+                host.disk().flip_bit(&block.data);
             }
             self.sim
                 .world()

@@ -1,4 +1,4 @@
-//! Settings for the checks of the trash.
+//! Settings for the checks of the trash and of folders. The collections for folders would empty the trash.
 
 use ipfs_cluster_protocol::trash::GRACE_MS;
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,9 @@ impl Scenario {
                 self.workload.records_per_second == 0 && rng.chance_ppm(500_000);
             self.peer_config.trash.full_stores = self.permits_full_stores();
         }
+        if self.permits_folders() {
+            self.peer_config.folder_clients = rng.in_range(0, 2) as u8;
+        }
     }
 
     pub(super) fn check_trash(&self) -> Result<(), String> {
@@ -53,12 +56,21 @@ impl Scenario {
                 "trash.clients excludes followers, claims and first_feature_level".to_owned(),
             );
         }
+        if self.peer_config.folder_clients > 0 && !self.permits_folders() {
+            return Err("folder_clients excludes trash.clients, followers, claims, records and first_feature_level".to_owned());
+        }
         if trash.full_stores && !self.permits_full_stores() {
             return Err(format!(
                 "trash.full_stores excludes bursts, sharded uploads and more than {FULL_STORE_CIDS_MAX} cids"
             ));
         }
         Ok(())
+    }
+
+    fn permits_folders(&self) -> bool {
+        self.permits_trash()
+            && self.peer_config.trash.clients == 0
+            && self.workload.records_per_second == 0
     }
 
     fn permits_trash(&self) -> bool {
