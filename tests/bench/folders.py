@@ -82,7 +82,7 @@ def print_versions(clusters: Sequence[Publisher], programs: Path, against: str |
         seconds, traffic = map(median, zip(*later))
         print(f"| {title} | {first[0]:.1f} | {seconds:.2f} | {traffic:.1f} |")
     content = (FILES + (VERSIONS - 1) * CHANGED_FILES) * FILE_BYTES
-    quota = request(ours.ports[0], "/tenants/archive")["usage"]["bytes"]
+    quota = request(ours.ports[0], "/tenants")[0]["usage"]["bytes"]
     print(f"{VERSIONS} versions beyond their distinct files: disk {stored_bytes(ours) / content - 1:.1%}, quota {quota / content - 1:.1%}", flush=True)
     write_files(folder, FILES)
     print_cut(ours, [*save, "cut"])

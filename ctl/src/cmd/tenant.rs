@@ -307,7 +307,13 @@ fn size_text(tenant: &TenantInfo) -> String {
     let max = tenant
         .max_size
         .map(|max| format!(" of {}", format_size(max)));
-    format_size(tenant.usage.bytes) + &max.unwrap_or_default()
+    let leased = (tenant.usage.leased > 0).then(|| {
+        format!(
+            " ({} in unfinished uploads)",
+            format_size(tenant.usage.leased)
+        )
+    });
+    format_size(tenant.usage.bytes) + &max.unwrap_or_default() + &leased.unwrap_or_default()
 }
 
 fn count_text(used: u64, max: u64) -> String {

@@ -373,9 +373,19 @@ impl CommandContext {
         if has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
+        let mut is_version = false;
+        if let Some(cid) = cid
+            && let Ok(mut rows) = self
+                .client
+                .trash(&Query::parse(&format!("cids={cid}&limit=1")))
+                .await
+            && let Ok(Some(row)) = rows.try_next().await
+        {
+            is_version = matches!(row.claim.owner.kind.as_str(), "site" | "folder");
+        }
         let undo = match reason {
-            Removal::Unpin | Removal::Prune => "undo",
-            _ => "restore only the content",
+            Removal::Unpin | Removal::Prune if !is_version => "undo",
+            _ => "to get the content back as an ordinary pin",
         };
         eprintln!("{undo} within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
     }

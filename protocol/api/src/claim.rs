@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_content::ipns::format_name;
-use ipfs_cluster_core::records::folder::{label, split_key};
 use ipfs_cluster_core::{
     claim::{self, Claim, Owner},
     id::PeerId,
     list::ListId,
     pin::{PinMode, PinSpec, Replication},
+    records::folder::{label, split_key},
     state::query::DescribedClaim,
     tenant::check_name,
 };

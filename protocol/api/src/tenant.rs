@@ -1,9 +1,13 @@
 //! Tenants in the API, and the selection of one tenant from a backup.
 
-use ipfs_cluster_core::records::{folder::Folder, share::Share};
 pub use ipfs_cluster_core::tenant::{TenantSettings, TenantState, Usage};
 use ipfs_cluster_core::{
-    limited_token::LimitedToken, name::Name, site::Site, tenant::Tenant, token::TokenScope,
+    limited_token::LimitedToken,
+    name::Name,
+    records::{folder::Folder, share::Share},
+    site::Site,
+    tenant::Tenant,
+    token::TokenScope,
     version::Version,
 };
 use schemars::JsonSchema;

@@ -43,6 +43,8 @@ pub struct UploadLease {
     pub base: Option<Cid>,
     /// Whether the peers seem to have none of the content, so that queries would only take time.
     pub is_new: bool,
+    /// Whether this is an unfinished upload, whose blocks already count for the quota.
+    pub is_resumed: bool,
 }
 
 /// End of an upload.

@@ -10,12 +10,12 @@
 //! unknown keys and further items of an entry, and reject another version.
 
 use bytes::Bytes;
-use ipfs_cluster_core::records::share::Lineage;
 use ipfs_cluster_core::{
     catalog::CatalogEntry,
     id::{Cid, CidHash, WideCid},
     limits::{CATALOG_GATEWAYS_MAX, CATALOG_PAGE_PINS, CATALOG_PINS_MAX},
     pin::PinMode,
+    records::share::Lineage,
 };
 use sha2::{Digest, Sha256};
 

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     catalog::Catalog,
     command::{
-        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS,
-        LEVEL_TRASH,
+        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FOLDERS, LEVEL_PREVIEWS, LEVEL_SALVAGE,
+        LEVEL_TENANTS, LEVEL_TRASH,
     },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
@@ -24,15 +24,12 @@ use crate::{
     name::NameRecord,
     pin::{Pin, PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY},
+    records::folder::{Retention, VersionOptions},
     request::PinRequestId,
     site::{Preview, Site},
+    tenant::Lease,
     time::Timestamp,
     trash::{Disposal, RowId},
-};
-use crate::{
-    command::LEVEL_FOLDERS,
-    records::folder::{Retention, VersionOptions},
-    tenant::Lease,
 };
 
 /// Time in milliseconds after which the claims of an upload or a deployment end by themselves.

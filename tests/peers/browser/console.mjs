@@ -8,11 +8,12 @@ import * as access from './console/access.mjs'
 import * as catalogs from './console/catalogs.mjs'
 import * as cluster from './console/cluster.mjs'
 import * as content from './console/content.mjs'
+import * as folders from './console/folders.mjs'
 import * as sites from './console/sites.mjs'
 import { url } from './console/steps.mjs'
 import * as trash from './console/trash.mjs'
 
-const tests = { ...access, ...catalogs, ...cluster, ...content, ...sites, ...trash }
+const tests = { ...access, ...catalogs, ...cluster, ...content, ...folders, ...sites, ...trash }
 const [name, , ...parameters] = process.argv.slice(2)
 const browser = await launch()
 const dir = await mkdtemp(join(tmpdir(), 'console-'))

@@ -55,6 +55,10 @@ pub(crate) fn catalogs() {
     run_with_peers("catalogs", "1");
 }
 
+pub(crate) fn folders() {
+    run_with_peers("folders", "1");
+}
+
 pub(crate) fn trash() {
     run_with_peers("trash", "1");
 }

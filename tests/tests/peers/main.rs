@@ -133,6 +133,7 @@ const TESTS: &[(&str, &str, fn())] = &[
     ("console_manages_names_and_rules", BROWSER, console::names),
     ("console_publishes_catalogs", BROWSER, console::catalogs),
     ("console_restores_removed_pins", BROWSER, console::trash),
+    ("console_lists_folders", BROWSER, console::folders),
     ("console_requires_login", BROWSER, console::login),
     ("console_deploys_sites", BROWSER, console::sites),
     (

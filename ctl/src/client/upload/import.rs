@@ -239,13 +239,14 @@ impl<'a, 'e> Import<'a, 'e> {
                 self.skipped_bytes += source.map_or(0, Source::size);
                 root
             }
-            None => match self.read(exact, attributes).await {
-                Ok(root) if exact.source.as_ref().is_some_and(Source::has_changed) => {
-                    self.events.problem(exact, FileProblem::Changed)?;
+            None => match self.read_stable(exact, attributes).await {
+                Ok((root, Some(problem))) => {
+                    self.is_incomplete |= problem == FileProblem::Changing;
+                    self.events.problem(exact, problem)?;
                     key = None;
                     root
                 }
-                Ok(root) => root,
+                Ok((root, None)) => root,
                 Err(error) if self.found.is_none() => {
                     return Err(failed(format_args!("{}: {error}", exact.entry.name)));
                 }
@@ -259,6 +260,23 @@ impl<'a, 'e> Import<'a, 'e> {
             found.insert(key, &root);
         }
         Ok(Some(root))
+    }
+
+    /// Reads a file, and once more if it has changed.
+    async fn read_stable(
+        &mut self,
+        exact: &mut ExactEntry,
+        attributes: Attributes,
+    ) -> io::Result<(DagRoot, Option<FileProblem>)> {
+        let mut problem = None;
+        loop {
+            let root = self.read(exact, attributes).await?;
+            match (exact.source.as_mut().is_some_and(Source::refresh), &problem) {
+                (false, _) => return Ok((root, problem)),
+                (true, None) => problem = Some(FileProblem::Changed),
+                (true, Some(_)) => return Ok((root, Some(FileProblem::Changing))),
+            }
+        }
     }
 
     async fn read(

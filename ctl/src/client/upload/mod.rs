@@ -93,9 +93,12 @@ pub enum UploadEvent {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileProblem {
-    /// The upload has the bytes as they were read.
-    #[error("changed during the upload, and may be stored half changed")]
+    /// The upload has the new content.
+    #[error("changed during the upload, and was read again")]
     Changed,
+    /// The upload has the bytes as they were read.
+    #[error("keeps changing, and may be stored half changed")]
+    Changing,
     /// The file no longer exists.
     #[error("vanished during the upload, and is left out")]
     Vanished,
@@ -134,7 +137,7 @@ pub type OnEvent<'a> = &'a mut (dyn FnMut(UploadEvent) -> Result<(), Error> + Se
 struct Events<'a> {
     receiver: Mutex<OnEvent<'a>>,
     results: AtomicUsize,
-    problems: Mutex<BTreeSet<(PathBuf, bool)>>,
+    problems: Mutex<BTreeSet<(PathBuf, String)>>,
 }
 
 impl<'a> Events<'a> {
@@ -170,7 +173,7 @@ impl<'a> Events<'a> {
             .problems
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert((path.clone(), problem == FileProblem::Changed));
+            .insert((path.clone(), problem.to_string()));
         match is_new {
             true => self.send(UploadEvent::Problem(path.clone(), problem)),
             false => Ok(()),
@@ -375,6 +378,8 @@ impl Client {
                 }
                 // Two runs of one command must not take the upload from each other in turn.
                 404 => resume = false,
+                // The quota may suffice without the outdated blocks of the earlier run.
+                409 if lease.is_resumed => {}
                 500 => {
                     known = known.filter(|_| passes == 1);
                     sleep(PASS_PAUSE * passes).await;

@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{self, Read, Seek, SeekFrom},
+    mem::replace,
     os::unix::fs::MetadataExt,
     path::PathBuf,
     pin::Pin,
@@ -103,8 +104,12 @@ impl Source {
             .is_ok_and(|now| now.as_nanos().cast_signed() > changed + tick)
     }
 
-    pub(super) fn has_changed(&self) -> bool {
-        matches!(self, Self::File(path, stamp) if fs::metadata(path).ok().map(|now| Stamp::of(&now)) != Some(*stamp))
+    /// Takes the present stamp of a file. Returns whether it differs.
+    pub(super) fn refresh(&mut self) -> bool {
+        let Self::File(path, stamp) = self else {
+            return false;
+        };
+        !fs::metadata(path).is_ok_and(|now| replace(stamp, Stamp::of(&now)) == *stamp)
     }
 }
 

@@ -8,14 +8,13 @@ use std::{
 };
 
 use ipfs_cluster_ctl::client::Error;
-use ipfs_cluster_protocol::records::{Record, folder::Folder, share::Share};
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, RestoreOptions, RestoreResult, SavedRecord},
         export,
         input::decode_file,
     },
-    records::version::Version,
+    records::{Record, folder::Folder, share::Share, version::Version},
     site::Site,
     units::format_count,
 };

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 
 use self::{
     save::SaveArgs,
-    text::{FolderTable, VersionTable, describe_versions},
+    text::{FolderTable, VersionTable, describe_versions, warn_if_incomplete},
 };
 use super::{CommandContext, parse_link, site::all_versions};
 use crate::{
@@ -105,6 +105,12 @@ impl CommandContext {
                 )?;
             }
             Some(FolderArgs::Diff { name, from, to }) => {
+                warn_if_incomplete(
+                    &name,
+                    client
+                        .folder_version(&name, to.as_deref().unwrap_or("latest"))
+                        .await?,
+                );
                 self.print_stream(
                     client
                         .folder_diff(&name, from.as_deref(), to.as_deref())
@@ -123,6 +129,7 @@ impl CommandContext {
             }
             Some(FolderArgs::Rm { name }) => {
                 client.remove_folder(&name).await?;
+                eprintln!("removed {name} with all versions");
                 self.print_undo(Removal::Site, None).await;
             }
         }
@@ -140,8 +147,14 @@ impl CommandContext {
         };
         let (first, below) = text.split_once('/').unwrap_or((text, ""));
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
-        if check_name(name).is_err() || version.is_empty() {
+        if check_name(name).is_err() {
             return Err(invalid);
+        }
+        if version.is_empty() {
+            return Err(CommandError::local(
+                "parsing the version",
+                "add a number or a date after \"@\"",
+            ));
         }
         let target = match self.client.folder_version(name, version).await {
             Err(error) if name == first && matches!(error.status(), 404 | 405) => {
@@ -149,7 +162,7 @@ impl CommandContext {
                     "no folder has this name either; see `ipfs-cluster-ctl folder ls`",
                 ));
             }
-            found => found?.target,
+            found => warn_if_incomplete(name, found?).target,
         };
         let names = below.split('/').filter(|name| !matches!(*name, "" | "."));
         let below = String::from_iter(names.map(|name| format!("/{name}")));

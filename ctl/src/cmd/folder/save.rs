@@ -147,6 +147,24 @@ impl SaveArgs {
     }
 }
 
+fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
+    if let (
+        Error::Api { message, hint, .. },
+        Some(FolderInfo {
+            name,
+            versions: 2..,
+            ..
+        }),
+    ) = (&mut error, folder)
+        && message.contains("quota exceeded")
+    {
+        *hint = Some(format!(
+            "old versions end only after the new one is stored; keep fewer with `ipfs-cluster-ctl folder set --keep N {name}`"
+        ));
+    }
+    error
+}
+
 fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()> {
     // The CIDs give access to the files.
     fs::DirBuilder::new()
@@ -192,19 +210,20 @@ impl CommandContext {
         let base = before
             .as_ref()
             .and_then(|folder| target_root(&folder.newest.target));
+        let caches = args.cache_directory();
         let cached = base
             .filter(|_| !args.read_all)
-            .and_then(|base| fs::read(args.cache_directory().ok()?.join(base.to_string())).ok());
+            .and_then(|base| fs::read(caches.as_ref().ok()?.join(base.to_string())).ok());
         job.cache = cached
             .and_then(|bytes| FileCache::from_bytes(&bytes))
             .unwrap_or_default();
         let report = self
             .client
             .upload(job, &mut |event| display.show(&event))
-            .await?;
+            .await
+            .map_err(|error| with_quota_hint(error, before.as_ref()))?;
         display.bar.finish_and_clear();
-        if let Err(error) = args
-            .cache_directory()
+        if let Err(error) = caches
             .and_then(|directory| write_cache(&directory, &report.root.to_string(), &report.cache))
         {
             eprintln!(
@@ -258,6 +277,7 @@ impl CommandContext {
         })?;
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
+            eprintln!("older versions went to the trash");
             self.print_undo(Removal::Keep, None).await;
         }
         Ok(())

@@ -74,6 +74,16 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
     )
 }
 
+pub(super) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
+    if version.incomplete {
+        eprintln!(
+            "warning: {name}@{} is incomplete: files were unreadable or changing; see `ipfs-cluster-ctl folder history {name}`",
+            version.number
+        );
+    }
+    version
+}
+
 fn size(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".to_owned(), format_size)
 }

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use ipfs_cluster_ctl::client::Client;
-use ipfs_cluster_ctl::files::partial_file::with_suffix;
+use ipfs_cluster_ctl::{client::Client, files::partial_file::with_suffix};
 use ipfs_cluster_protocol::{
     api::backup::{RecordBackup, RestoreOptions},
     records::{Record, share::Share},

@@ -10,8 +10,10 @@ use std::{
 
 use clap::{Args, Subcommand};
 
-use ipfs_cluster_ctl::client::upload::{UploadGoal, UploadJob};
-use ipfs_cluster_ctl::client::{Consistency, EntryContent, Error};
+use ipfs_cluster_ctl::client::{
+    Consistency, EntryContent, Error,
+    upload::{UploadGoal, UploadJob},
+};
 use ipfs_cluster_protocol::{
     api::{
         add::AddParams,

@@ -20,7 +20,6 @@ use std::{
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use ipfs_cluster_protocol::content::protobuf::put_varint;
 use ipfs_cluster_protocol::{
     content::{
         Block, DAG_PB, RAW,
@@ -30,6 +29,7 @@ use ipfs_cluster_protocol::{
         },
         hash::{inline_data, verify},
         links::links,
+        protobuf::put_varint,
     },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, CID_BYTES_MAX},

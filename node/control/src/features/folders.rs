@@ -125,7 +125,10 @@ impl Folders<'_> {
         let hint = format!("list the versions: `ipfs-cluster-ctl folder history {name}`");
         found.await?.ok_or_else(|| {
             RequestError::NotFound(Reason::new(
-                format!("folder {name} has no version {shown}"),
+                match number {
+                    Some(_) => format!("folder {name} has no version {shown}"),
+                    None => format!("folder {name} has no version from {shown} or before"),
+                },
                 hint,
             ))
         })

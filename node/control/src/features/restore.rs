@@ -13,18 +13,16 @@ use ipfs_cluster_protocol::{
     claim::{ClaimCommand, Deployment},
     limited_token::LimitedToken,
     name::Name,
-    records::{Kind, Record, version::Version},
-    site::Site,
-    state::StateHeader,
-    tenant,
-    token::AccessToken,
-};
-use ipfs_cluster_protocol::{
     records::{
+        Kind, Record,
         folder::{Folder, check_name, split_key},
         share::Share,
+        version::Version,
     },
-    state::query,
+    site::Site,
+    state::{StateHeader, query},
+    tenant,
+    token::AccessToken,
 };
 
 use super::{

@@ -26,13 +26,18 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyDataStream;
-use ipfs_cluster_control::cluster::{Cluster, ClusterError, Commit, UploadSession, add::Uploaded};
-use ipfs_cluster_control::{cluster::add::Purpose, features::folders::Folders};
+use ipfs_cluster_control::{
+    cluster::{
+        Cluster, ClusterError, Commit, UploadSession,
+        add::{Purpose, Uploaded},
+    },
+    features::folders::Folders,
+};
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::api::folder::read_options;
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams, AddedOutput},
+        folder::read_options,
         input::decode_file,
         json,
         site::parse_host,
@@ -40,8 +45,7 @@ use ipfs_cluster_protocol::{
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
     rpc::Existing,
 };
-use ipfs_cluster_runtime::http::client::with_causes;
-use ipfs_cluster_runtime::scratch::Scratch;
+use ipfs_cluster_runtime::{http::client::with_causes, scratch::Scratch};
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 

@@ -25,8 +25,7 @@ mod put;
 use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
-use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_control::cluster::add::Purpose;
+use ipfs_cluster_control::cluster::{Cluster, add::Purpose};
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::api::query::Query;
 use ipfs_cluster_runtime::{

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Changes, CommandError, Listed, Record, with_kinds};
-use super::{folder::split_key, version::Version};
-use crate::command::LEVEL_FOLDERS;
+use super::{
+    Changes, CommandError, Listed, Record, folder::split_key, version::Version, with_kinds,
+};
 use crate::{
     codec::DecodeError,
-    command::LEVEL_RECORDS,
+    command::{LEVEL_FOLDERS, LEVEL_RECORDS},
     limits::ROW_BYTES_MAX,
     state::{ROW_FORMAT, StateRead, StateTx, StoreError, Table, rows},
     time::Timestamp,

@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::folder::{Retention, split_key};
-use super::{CommandError, Mirror, Record, Rows, version::Version};
-use crate::pin::is_default;
+use super::{
+    CommandError, Mirror, Record, Rows,
+    folder::{Retention, split_key},
+    version::Version,
+};
 use crate::{
     command::{LEVEL_SITES, Rejection},
     id::Cid,
     limits::{HOST_BYTES_MAX, SITE_TARGET_BYTES_MAX, SITES_MAX},
+    pin::is_default,
     time::Timestamp,
 };
 

@@ -8,19 +8,17 @@ use std::{collections::BTreeMap, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandError, Record, Rows};
-use super::{folder::split_key, share::Share};
+use super::{CommandError, Record, Rows, folder::split_key, share::Share};
 use crate::{
     claim::ClaimCommand,
-    command::{IfRev, LEVEL_TENANTS, Rejection},
+    command::{IfRev, LEVEL_FOLDERS, LEVEL_TENANTS, Rejection},
     id::{Cid, PeerId},
     limits::{HOST_BYTES_MAX, TENANT_NAME_BYTES_MAX, TENANT_SITES_MAX, TENANTS_MAX},
     name::NameChange,
-    pin::PinSpec,
+    pin::{PinSpec, is_default},
     request::{PinRequestId, PinRequestKey},
     units::{format_count, format_size},
 };
-use crate::{command::LEVEL_FOLDERS, pin::is_default};
 
 /// Tenant as the state contains it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -77,7 +77,7 @@ export async function login(page, dir, user, password) {
   for (const [scope, expected] of Object.entries(permitted)) {
     await signOut(page)
     await signIn(page, tokens[scope], 'Your content is safe.')
-    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Trash', 'Catalogs', 'Events', 'Denylist'])
+    assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Folders', 'Sites', 'Names', 'Trash', 'Catalogs', 'Events', 'Denylist'])
     const buttons = []
     for (const [address, text] of [[`pin/${cid}`, 'Kept as'], ['site/shop.test', 'Version 1'], ['names', 'No names yet'], ['denylist', 'No rules yet']]) {
       await page.goto(`${url}#/${address}`)
@@ -99,7 +99,7 @@ export async function tenants(page, dir, operator, alice) {
   await signIn(page, alice, 'alice')
   await see(page, 'of 1 MB')
   await check(page, 'overview of a tenant')
-  assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Sites', 'Names', 'Trash', 'Tokens'])
+  assert.deepEqual(await pages(page), ['Overview', 'Pins', 'Folders', 'Sites', 'Names', 'Trash', 'Tokens'])
   const site = await writeFiles(join(dir, 'holiday'), { 'index.html': '<h1>Holiday</h1>' })
   await drop(page, [site])
   await confirm(page, 'Add')

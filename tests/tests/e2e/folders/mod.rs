@@ -160,7 +160,12 @@ fn missing_files_are_named_and_end_no_version() {
                 && printed.starts_with("incomplete photos@2"),
             "{printed}"
         );
-        assert_eq!(user.ctl(peer, "cat photos@1/log photos/log"), "12");
+        assert_eq!(user.ctl(peer, "cat photos@1/log"), "1");
+        assert!(
+            user.run(peer, "get photos")
+                .1
+                .contains("photos@2 is incomplete")
+        );
     });
 }
 

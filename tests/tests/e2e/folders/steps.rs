@@ -176,3 +176,57 @@ fn files_that_change_or_vanish_during_a_run_are_named() {
         );
     });
 }
+
+#[test]
+fn half_changed_file_ends_no_version() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, mut log) = (&cluster.peers[0], String::new());
+        let client = client(peer);
+        write(peer, "data/log", "");
+        let goal = UploadGoal::Folder("logs".into(), VersionOptions::default());
+        let job = UploadJob::new(vec![entry(peer, "data/log")], AddParams::default(), goal);
+        let path = peer.dir.join("data/log");
+        let mut append = |_| {
+            log.push('x');
+            fs::write(&path, &log).unwrap();
+            Ok(())
+        };
+        client.upload(job, &mut append).await.unwrap();
+        assert!(
+            client
+                .folder("logs")
+                .await
+                .unwrap()
+                .unwrap()
+                .newest
+                .incomplete
+        );
+    });
+}
+
+#[test]
+fn outdated_blocks_of_an_interrupted_upload_do_not_block_the_quota() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, names) = (&cluster.peers[0], ["data/a", "data/b"]);
+        let settings = serde_json::from_value(json!({"max_size": 65_000_000})).unwrap();
+        client(peer).set_tenant("alice", &settings).await.unwrap();
+        let client = client(peer).acting_as(Some("alice"));
+        write(peer, names[1], "b");
+        for is_cut in [true, false] {
+            write(peer, names[0], random_bytes(60_000_000));
+            let job = UploadJob::new(
+                names.map(|name| entry(peer, name)).into(),
+                AddParams::default(),
+                UploadGoal::Pin,
+            );
+            let mut interrupt = |event| match event {
+                UploadEvent::Added(_) if is_cut => Err(Error::Upload("cut".into())),
+                _ => Ok(()),
+            };
+            let result = client.upload(job, &mut interrupt).await;
+            assert_eq!(result.is_err(), is_cut, "{result:?}");
+        }
+    });
+}

@@ -11,8 +11,8 @@ use ipfs_cluster_ipfs::{
     Upload,
     copy::{DagPart, read_stored},
 };
-use ipfs_cluster_protocol::codec::encoded_len;
 use ipfs_cluster_protocol::{
+    codec::encoded_len,
     content::Block,
     id::PeerId,
     limits::{BLOCK_BYTES_MAX, FRAME_BYTES_MAX},
@@ -25,8 +25,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::queries::{BlockQuery, BlockReply, LocalUpload};
-use super::receive::{UploadMessage, end_upload};
+use super::{
+    queries::{BlockQuery, BlockReply, LocalUpload},
+    receive::{UploadMessage, end_upload},
+};
 use crate::cluster::Cluster;
 
 /// Timeout for storing one batch on a peer.

@@ -28,7 +28,6 @@ use futures::{
     stream::FuturesOrdered,
 };
 use ipfs_cluster_ipfs::size::measure;
-use ipfs_cluster_protocol::tenant::WantedPin;
 use ipfs_cluster_protocol::{
     api::add::{AddFormat, AddParams, AddedOutput},
     claim::Owner,
@@ -36,6 +35,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     pin::{Pin, PinSpec},
     rpc::{Claimant, Existing, PinIntent},
+    tenant::WantedPin,
 };
 use parking_lot::Mutex;
 

@@ -11,11 +11,11 @@ use ipfs_cluster_ipfs::{
     integrity::BlockState,
     uploaded::{BlockSet, added_bytes},
 };
-use ipfs_cluster_protocol::mutation::{Mutation, is_injected};
 use ipfs_cluster_protocol::{
     api::upload::{LEASED_BLOCKS_MAX, TOO_MANY_BLOCKS, UploadEnd},
     content::{Block, hash::check_supported},
     id::Cid,
+    mutation::{Mutation, is_injected},
     pin::PinPhase,
     state::query,
 };

@@ -15,8 +15,8 @@ use ipfs_cluster_runtime::net::PeerStream;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::destination::UNACKNOWLEDGED_BATCHES;
 use super::{
+    destination::UNACKNOWLEDGED_BATCHES,
     forwarded::Forwarded,
     queries::{BlockQuery, LocalUpload},
 };

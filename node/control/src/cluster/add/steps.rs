@@ -82,6 +82,7 @@ impl Open {
             allocations: self.upload.allocations(),
             base: base.map(|base| base.pin.spec.cid),
             is_new,
+            is_resumed: false,
         }
     }
 
@@ -200,7 +201,10 @@ impl SteppedUpload {
             upload.purpose,
             upload.params.options.expire_at,
         ) = (cluster.clone(), purpose.clone(), expire_at);
-        Some(open.describe(false))
+        Some(UploadLease {
+            is_resumed: true,
+            ..open.describe(false)
+        })
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -38,11 +38,7 @@ impl Cluster {
         let (Some(host), options) = (purpose.host(), &mut params.options) else {
             return Ok(None);
         };
-        if params.shard || options.expire_at.is_some() {
-            return Err(ClusterError::invalid(
-                "a deployment can have no shards and no expiry",
-            ));
-        }
+
         if let Purpose::Folder(..) = purpose {
             self.require_folders().await?;
             if params.no_pin {

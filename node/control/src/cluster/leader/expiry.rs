@@ -11,15 +11,15 @@ use ipfs_cluster_protocol::{
     id::{PinSeq, Rev},
     limits::EXPIRED_PINS_MAX,
     mutation::{Mutation, is_injected},
+    records::folder::Folder,
     rpc::WriteError,
-    site::Site,
+    site::{Site, target_root},
     state::{
         StateHeader, StateRead, query,
         trash::{self, Scan},
     },
     trash::{Disposal, KEPT_MS, ROWS_MAX, ROWS_PER_COMMAND},
 };
-use ipfs_cluster_protocol::{records::folder::Folder, site::target_root};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 

@@ -10,15 +10,14 @@ use ipfs_cluster_protocol::{
     api::hint::Reason,
     command::LEVEL_PLACEMENT,
     id::{LogIndex, PeerId},
-    pin::PinSpec,
+    pin::{Pin, PinSpec},
     placement::{
-        Availability, Candidate, Candidates, FREE_SPACE, Obstacle, PlacementError,
+        Availability, Candidate, Candidates, FREE_SPACE, Families, Obstacle, PlacementError,
         PlacementRequest, Reserved, place,
     },
     rpc::WriteError,
     state::query,
 };
-use ipfs_cluster_protocol::{pin::Pin, placement::Families};
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::time::Instant;

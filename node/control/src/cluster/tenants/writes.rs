@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_protocol::rpc::Claimant;
 use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
     claim::Owner,
@@ -11,7 +10,7 @@ use ipfs_cluster_protocol::{
     pin::{PinMode, PinSpec},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestKey,
-    rpc::{ClaimRequest, Existing, Peers, TenantWrite, WriteRequest, Written},
+    rpc::{ClaimRequest, Claimant, Existing, Peers, TenantWrite, WriteRequest, Written},
     state::query,
     tenant::{Refusal, TenantAction, WantedPin},
 };
@@ -80,6 +79,11 @@ impl Cluster {
         params: &AddParams,
         host: Option<&str>,
     ) -> Result<Option<(u64, Refusal)>, ClusterError> {
+        if host.is_some() && (params.shard || params.options.expire_at.is_some()) {
+            return Err(ClusterError::invalid(
+                "a version of a site or a folder can have no shards and no expiry",
+            ));
+        }
         if !self.is_limited() {
             return Ok(None);
         }

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::placement::Families;
 use crate::{
     id::PeerId,
     pin::{Holders, Pin},
-    placement::{Candidates, PlacementRequest, Reserved},
+    placement::{Candidates, Families, PlacementRequest, Reserved},
 };
 
 /// Difference between the highest and the lowest fill level below which the peers are balanced, as

@@ -6,7 +6,6 @@ use super::{
     change::{ClaimChange, Placement},
     store::{self, ClaimCounts, kind},
 };
-use crate::records::share::Share;
 use crate::{
     catalog::{Catalog, CatalogChange},
     claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
@@ -17,7 +16,7 @@ use crate::{
     limits::{CLAIMED_FACTORS_MAX, HOST_BYTES_MAX},
     name::{Name, NameChange, NameRecord},
     pin::{Holders, PinSpec, PinType},
-    records::RecordChange,
+    records::{RecordChange, share::Share},
     request::{PinRequestId, PinRequestKey},
     site::{Site, SiteTarget},
     state::{

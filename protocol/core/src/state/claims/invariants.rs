@@ -12,7 +12,7 @@ use crate::{
     id::PinSeq,
     list::ListId,
     pin::PinSpec,
-    records::version::Version,
+    records::{share::Share, version::Version},
     request::PinRequestKey,
     site::{Site, target_root},
     state::{
@@ -22,9 +22,8 @@ use crate::{
         rows::{self, LiveRow},
         tx::{StateRead, StoreError, Table},
     },
-    tenant::Usage,
+    tenant::{Lease, Usage},
 };
-use crate::{records::share::Share, tenant::Lease};
 
 /// Checks that each claim has its pin, its owner and its index rows, and each website its versions.
 pub(crate) fn check_claims(

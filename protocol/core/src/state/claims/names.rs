@@ -2,9 +2,7 @@
 //!
 //! Only a name with a key in the cluster has claims. Otherwise a foreign signer could keep any pin.
 
-use super::folders::take_metadata;
-use super::{change::ClaimChange, store};
-use crate::records::folder::split_key;
+use super::{change::ClaimChange, folders::take_metadata, store};
 use crate::{
     catalog::FORMER_ROOT_MS,
     claim::{Claim, Owner},
@@ -14,6 +12,7 @@ use crate::{
     name::Name,
     pin::PinSpec,
     placement::RULES_KEY,
+    records::folder::split_key,
     site::target_root,
     state::{
         pin_commands::CommandContext,

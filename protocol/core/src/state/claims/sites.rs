@@ -7,7 +7,6 @@ use super::{
     folders::{check_folder, take_metadata},
     store,
 };
-use crate::records::folder::{Folder, MESSAGE_BYTES_MAX, label, split_key};
 use crate::{
     claim::{Claim, Deployment, Owner},
     command::Rejection,
@@ -16,6 +15,7 @@ use crate::{
     pin::{PinMode, PinSpec},
     records::{
         Changes, RecordChange,
+        folder::{Folder, MESSAGE_BYTES_MAX, label, split_key},
         version::{Version, version_key},
     },
     site::{History, Site, check_sizes, target_root},

@@ -15,13 +15,12 @@ use crate::{
     list::ListId,
     name::{Name, NameChange, split_label},
     pin::{PinMode, PinSpec, PinType},
-    records::{Changes, CommandError, RecordChange},
+    records::{Changes, CommandError, RecordChange, share::Share},
     request::{PinRequestId, PinRequestKey},
     site::target_root,
     state::{pin_commands::CommandContext, query, tx::StoreError},
-    tenant::{self, Refusal, Tenant, TenantAction, TenantState, Usage, WantedPin},
+    tenant::{self, Lease, Refusal, Tenant, TenantAction, TenantState, Usage, WantedPin},
 };
-use crate::{records::share::Share, tenant::Lease};
 
 /// Number of claims after which a command leaves the rest of a tenant to the next one.
 const REMOVED_CLAIMS_MAX: usize = 1024;

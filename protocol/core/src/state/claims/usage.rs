@@ -7,16 +7,13 @@ use crate::{
     claim::Claim,
     id::PinSeq,
     state::{
+        apply::CommandError,
         pin_commands::CommandContext,
-        query,
+        query, rows,
         rows::{LiveRow, ROW_FORMAT},
         tx::{StoreError, Table},
     },
-    tenant::Usage,
-};
-use crate::{
-    state::{apply::CommandError, rows},
-    tenant::{self, Lease},
+    tenant::{self, Lease, Usage},
 };
 
 impl CommandContext<'_> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{catalogs::catalog_of, page_limit, request, request_ids};
-use crate::records::folder::{label, split_key};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner},
@@ -12,7 +11,10 @@ use crate::{
     limits::PAGE_MAX,
     name::Name,
     pin::PinSpec,
-    records::version::{Version, version_key},
+    records::{
+        folder::{label, split_key},
+        version::{Version, version_key},
+    },
     request::PinRequest,
     site::Preview,
     state::{

@@ -3,14 +3,13 @@
 use crate::{
     deny::{DenyRule, RuleHash},
     name::{Name, NameTable},
-    records::Record,
+    records::{
+        Record,
+        folder::{Folder, split_key},
+    },
     site::Site,
-    state::{StateRead, StoreError, rows},
+    state::{StateRead, StoreError, Table, rows},
     token::AccessToken,
-};
-use crate::{
-    records::folder::{Folder, split_key},
-    state::Table,
 };
 
 /// Returns all records of a kind in the order of their keys.

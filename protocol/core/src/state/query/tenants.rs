@@ -1,12 +1,15 @@
 //! Queries for tenants and their claims.
 
 use super::{PinOrder, claim, page_limit, pin_by_cid};
-use crate::records::share::Share;
 use crate::{
     claim::{Claim, Owner},
     command::Rejection,
     id::{Cid, PinSeq},
     pin::{Pin, PinMode},
+    records::{
+        folder::{label, split_key},
+        share::Share,
+    },
     request::{PinRequestId, PinRequestKey},
     site::Site,
     state::{
@@ -14,11 +17,7 @@ use crate::{
         rows,
         tx::{StateRead, StoreError, Table},
     },
-    tenant::{Tenant, Usage},
-};
-use crate::{
-    records::folder::{label, split_key},
-    tenant::Lease,
+    tenant::{Lease, Tenant, Usage},
 };
 
 /// Maximum number of origins of tenants that a fetch uses.

@@ -23,10 +23,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::overlap::Overlap;
 use super::{
     FailedPin, FollowError, Shared,
     fetch::{Fetch, FetchError, Fetched, Signals, release},
+    overlap::Overlap,
     selection::{Inventory, Owned, Plan, Progress, Rank, budget, node_error, read_page},
     store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
 };

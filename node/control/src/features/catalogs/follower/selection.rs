@@ -17,9 +17,9 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
-use super::overlap::Overlap;
 use super::{
     FollowError, PinCounts, PinState, Shared,
+    overlap::Overlap,
     reader::Version,
     store::{self, Change, NODE, OWNED, OwnedPin, UNSELECTED, Unselected, block_key},
 };
