@@ -268,7 +268,8 @@ fn start_boxed<'a>(
         let store = BlockStore::open(config.directory.clone(), config.storage_max, env).await?;
         let (swarm, event_loop) =
             swarm::start(&key, &config.listen, &config.public, settings, env).await?;
-        let pins = PinStore::open(&config.directory, lock.clone(), env).await?;
+        let pins = PinStore::open(&config.directory, lock.clone(), store.written(), env).await?;
+
         let routing = Routing::new(&config.public, swarm.clone(), env);
         let finder = Finder::new(&config.public, &routing, &swarm, env);
         let search_ahead = SearchAhead::new(finder.clone());
@@ -292,8 +293,7 @@ fn start_boxed<'a>(
         let mut tasks = JoinSet::new();
         tasks.spawn(event_loop.run(Some((bitswap.clone(), transfers.clone()))));
         tasks.spawn(swarm.clone().traverse_nat(env.clone()));
-        let counted = store.clone();
-        tasks.spawn(async move { counted.count_blocks_with_retry().await });
+        tasks.spawn(load_store(store.clone(), pins.clone()));
         let path = config.directory.join("dht-servers");
         let known = dht_servers.clone();
         tasks.spawn(known.run(swarm.clone(), path, membership.clone(), env.clone()));
@@ -332,6 +332,14 @@ fn start_boxed<'a>(
         node.start_upkeep();
         Ok(node)
     })
+}
+
+async fn load_store(store: BlockStore, pins: PinStore) {
+    // Only the pins tell whether the packs are outdated. An upgrade loads them slowly, but checks them anyway.
+    if store.damage().is_resolved() {
+        pins.wait_for_load().await;
+    }
+    store.count_blocks_with_retry().await;
 }
 
 /// Opens the directory of a node.

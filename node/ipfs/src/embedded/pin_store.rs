@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::{codec::Format, id::Cid};
 use ipfs_cluster_runtime::{
     database::RowFile,
     env::{Disk, Env, SerialExecutor},
@@ -41,7 +41,7 @@ use self::{
 };
 use super::{
     DirectoryLock,
-    store::{StoreError, WriteErrors},
+    store::{StoreError, WriteErrors, WrittenBytes},
 };
 
 pub use self::record::PinRecord;
@@ -53,6 +53,10 @@ const CACHE_BYTES: usize = 32 << 20;
 const SCANNED_ROWS: usize = 2048;
 /// Time for which a start waits for the pins. The file of an earlier version may take longer.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Key of the row with the [`WrittenBytes`]. It precedes all CIDs.
+const WRITTEN_KEY: &[u8] = &[];
+const WRITTEN_FORMAT: Format = Format(1);
 
 /// Limits of the recent changes. Tests use smaller ones.
 #[derive(Debug, Clone, Copy)]
@@ -80,6 +84,7 @@ struct PinStoreState {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     limits: Limits,
+    written: WrittenBytes,
     /// Writes the journal.
     journal_executor: SerialExecutor,
     /// Writes the file.
@@ -123,21 +128,24 @@ impl PinStore {
     pub(super) async fn open(
         dir: &Path,
         lock: DirectoryLock,
+        written: WrittenBytes,
         env: &Env,
     ) -> Result<Self, StoreError> {
-        Self::open_with(LIMITS, dir, lock, env).await
+        Self::open_with(LIMITS, dir, lock, written, env).await
     }
 
     async fn open_with(
         limits: Limits,
         dir: &Path,
         lock: DirectoryLock,
+        written: WrittenBytes,
         env: &Env,
     ) -> Result<Self, StoreError> {
         let state = Arc::new(PinStoreState {
             disk: env.disk.clone(),
             dir: dir.to_path_buf(),
             limits,
+            written,
             journal_executor: env.executors.serial_executor("ipfs-pin-journal"),
             file_executor: env.executors.serial_executor("ipfs-pin-file"),
             read_executor: env.executors.serial_executor("ipfs-pin-read"),
@@ -165,6 +173,11 @@ impl PinStore {
             Err(_) => tracing::info!("moving pins to a new file in the background"),
         }
         Ok(store)
+    }
+
+    /// Waits until the pins are available, or have failed to load.
+    pub(super) async fn wait_for_load(&self) {
+        let _ = self.loaded().await;
     }
 
     /// Waits until the pins are available.
@@ -229,7 +242,10 @@ impl PinStore {
         while let Some(after) = position {
             let state = self.0.clone();
             let read = self.0.read_executor.run(move || {
-                let rows = state.files()?.pins.page(after.as_deref(), SCANNED_ROWS);
+                let rows = state
+                    .files()?
+                    .pins
+                    .page(after.as_deref().or(Some(WRITTEN_KEY)), SCANNED_ROWS);
                 let rows = rows.map_err(|e| state.file_error(&e))?;
                 let last = rows.last().map(|(cid, _)| cid.clone());
                 let found = rows.into_iter().filter_map(|(cid, _)| convert(cid));
@@ -350,7 +366,11 @@ impl PinStoreState {
     fn load(self: &Arc<Self>) -> Result<(), StoreError> {
         let pins = RowFile::open(self.disk.clone(), self.file_path(), CACHE_BYTES);
         let pins = pins.map_err(|e| self.file_error(&e))?;
-        let mut journal = Journal::open(self.disk.clone(), self.dir.join("pins"))?;
+        let mut journal = Journal::open(
+            self.disk.clone(),
+            self.dir.join("pins"),
+            self.written.clone(),
+        )?;
         let parts = journal
             .len()
             .div_ceil(self.limits.journal_part_bytes)
@@ -372,7 +392,7 @@ impl PinStoreState {
             changes.clear();
             journal.replace(&[])?;
         }
-        let stored = pins.len().map_err(|e| self.file_error(&e))?;
+        let stored = self.read_totals(&pins)?;
         *self.recent.lock() = RecentChanges::new(changes, stored);
         let journal = Mutex::new(Some(journal));
         let _ = self.files.set(PinFiles { journal, pins });
@@ -383,7 +403,27 @@ impl PinStoreState {
     fn write_file(&self, pins: &RowFile, changes: &Changes) -> Result<(), StoreError> {
         let rows = changes.iter();
         let rows = rows.map(|(cid, pin)| (cid.as_slice(), pin.as_ref().map(PinRecord::encode)));
-        pins.write(rows).map_err(|e| self.file_error(&e))
+        let written = (
+            WRITTEN_KEY,
+            Some(WRITTEN_FORMAT.encode(&self.written.get())),
+        );
+        pins.write(rows.chain([written]))
+            .map_err(|e| self.file_error(&e))
+    }
+
+    /// Adopts the written bytes in the file, and returns the number of its pins.
+    fn read_totals(&self, pins: &RowFile) -> Result<u64, StoreError> {
+        let failed = |e| self.file_error(&e);
+        let rows = pins.len().map_err(failed)?;
+        let Some(row) = pins.get(&[WRITTEN_KEY]).map_err(failed)?.pop().flatten() else {
+            return Ok(rows);
+        };
+        self.written.raise(
+            WRITTEN_FORMAT
+                .decode(&row, row.len())
+                .map_err(|e| self.damaged(e))?,
+        );
+        Ok(rows.saturating_sub(1))
     }
 
     fn files(&self) -> Result<&PinFiles, StoreError> {
@@ -473,7 +513,7 @@ impl PinStoreState {
         };
         let pins = &self.files()?.pins;
         self.write_file(pins, &changes)?;
-        let stored = pins.len().map_err(|e| self.file_error(&e))?;
+        let stored = self.read_totals(pins)?;
         self.recent.lock().end_flush(stored);
         let state = self.clone();
         let shortened = self.journal_executor.run(move || state.shorten_journal());

@@ -600,3 +600,52 @@ async fn full_node_reads_remote_file_but_cannot_pin() {
     );
     assert_eq!(pins(&b).await, []);
 }
+
+#[tokio::test]
+async fn packs_and_manifests_that_are_older_than_the_pins_require_a_check() {
+    // A start moves the journal to the file, which then has the only record.
+    for restarts in 0..2 {
+        let [dir, backup] = dirs();
+        let needed_check = async |new_pins| {
+            let node = node(&dir).await;
+            node.store.wait_until_counted().await.unwrap();
+            let has_damage = node.has_damage();
+            for _ in 0..new_pins {
+                let (kept, removed) = (
+                    add(&node, &random(100)).await,
+                    add(&node, &random(2_000_000)).await,
+                );
+                pin(&node, removed.cid, PinMode::Recursive).await.unwrap();
+                pin(&node, kept.cid, PinMode::Recursive).await.unwrap();
+                node.unpin(removed.cid).await.unwrap();
+                node.repo_gc()
+                    .await
+                    .unwrap()
+                    .try_collect::<Vec<_>>()
+                    .await
+                    .unwrap();
+            }
+            node.set_damage_checked(*node.damage_reports().borrow());
+            stop(node).await;
+            has_damage
+        };
+        let shell = |script| {
+            let mut command = std::process::Command::new("sh");
+            command
+                .args(["-ec", script])
+                .arg(backup.path())
+                .current_dir(&dir);
+            assert!(command.status().unwrap().success());
+        };
+        needed_check(1).await;
+        shell(r#"cp -R packs manifest-* "$0""#);
+        assert!(!needed_check(1).await);
+        for _ in 0..restarts {
+            assert!(!needed_check(0).await);
+            shell("rm pins");
+        }
+        shell(r#"rm -rf packs index; cp -R "$0"/* ."#);
+        assert!(needed_check(0).await);
+        assert!(!needed_check(0).await, "one check suffices");
+    }
+}

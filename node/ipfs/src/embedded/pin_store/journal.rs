@@ -18,11 +18,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{PinRecord, StoreError};
+use crate::embedded::store::{WrittenBytes, WrittenCounts};
 
-/// Format of the changes in a frame.
-const FORMAT: Format = Format(2);
-/// Earlier number of the same format.
-const PREVIOUS_FORMAT: Format = Format(1);
+/// Format of a frame with changes and [`WrittenBytes`]. Formats 1 and 2 have only the changes.
+const FORMAT: Format = Format(3);
 /// Maximum size of the changes of a frame in bytes.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
 /// Size of the parts in which the file is read, in bytes.
@@ -46,10 +45,11 @@ pub(super) struct Journal {
     /// Whether a write failed. The content of the file is then unknown, so the next write replaces
     /// the file.
     broken: bool,
+    written: WrittenBytes,
 }
 
-fn encode_frame(changes: &[PinChange]) -> Vec<u8> {
-    let body = FORMAT.encode(&changes);
+fn encode_frame(changes: &[PinChange], written: WrittenCounts) -> Vec<u8> {
+    let body = FORMAT.encode(&(changes, written));
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&(body.len() as u32).to_le_bytes());
@@ -75,8 +75,12 @@ fn decode_frame(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 impl Journal {
-    /// Opens or creates the file. Removes an incomplete last frame.
-    pub(super) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StoreError> {
+    /// Opens or creates the file. Removes an incomplete last frame, and raises `written`.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        written: WrittenBytes,
+    ) -> Result<Self, StoreError> {
         let failed = |e| StoreError::io(&path, &e);
         let file = disk.open(&path, OpenMode::Create).map_err(failed)?;
         let len = file.len().map_err(failed)?;
@@ -86,6 +90,7 @@ impl Journal {
             file,
             len,
             broken: false,
+            written,
         };
         let valid = journal.read(&mut |_| Ok(()))?;
         if valid < len {
@@ -141,9 +146,15 @@ impl Journal {
     }
 
     fn decode_changes(&self, at: u64, body: &[u8]) -> Result<Vec<PinChange>, StoreError> {
-        let is_previous = body.first() == Some(&PREVIOUS_FORMAT.0);
-        let format = if is_previous { PREVIOUS_FORMAT } else { FORMAT };
-        let changes = format.decode(body, FRAME_BYTES_MAX);
+        let changes = match body.first() {
+            Some(earlier @ (1 | 2)) => Format(*earlier).decode(body, FRAME_BYTES_MAX),
+            _ => FORMAT
+                .decode(body, FRAME_BYTES_MAX)
+                .map(|(changes, written)| {
+                    self.written.raise(written);
+                    changes
+                }),
+        };
         changes.map_err(|e| self.damaged(at, &e.to_string()))
     }
 
@@ -171,11 +182,13 @@ impl Journal {
 
     /// Appends changes in one frame and syncs them.
     pub(super) fn append(&mut self, changes: &[PinChange]) -> Result<(), StoreError> {
-        let frame = encode_frame(changes);
+        let frame = encode_frame(changes, self.written.get());
         let written = self.file.write_at(self.len, &frame);
         let synced = written.and_then(|()| self.file.sync());
         if let Err(e) = synced {
             self.broken = true;
+            // Otherwise a restart would bring a pin that the cluster has given up.
+            let _ = self.file.set_len(self.len).and_then(|()| self.file.sync());
             return Err(StoreError::io(&self.path, &e));
         }
         self.len += frame.len() as u64;
@@ -185,7 +198,9 @@ impl Journal {
     /// Replaces the content of the file.
     pub(super) fn replace(&mut self, changes: &[PinChange]) -> Result<(), StoreError> {
         let frames = changes.chunks(CHANGES_PER_FRAME);
-        let bytes: Vec<u8> = frames.flat_map(encode_frame).collect();
+        let bytes: Vec<u8> = frames
+            .flat_map(|changes| encode_frame(changes, self.written.get()))
+            .collect();
         let replaced = self.disk.write_atomic(&self.path, &bytes);
         let opened = replaced.and_then(|()| self.disk.open(&self.path, OpenMode::ReadWrite));
         // After an error, the open file may have been replaced already.
@@ -214,7 +229,11 @@ mod tests {
     }
 
     fn open(path: &Path) -> Result<(Journal, Vec<PinChange>), StoreError> {
-        let journal = Journal::open(real::env().disk, path.to_path_buf())?;
+        let journal = Journal::open(
+            real::env().disk,
+            path.to_path_buf(),
+            WrittenBytes::default(),
+        )?;
         let mut changes = vec![];
         journal.read(&mut |change| {
             changes.push(change);
@@ -275,5 +294,20 @@ mod tests {
         std::fs::write(&path, &bytes).unwrap();
         let error = open(&path).err().unwrap().to_string();
         assert!(error.contains("invalid frame"), "{error}");
+    }
+
+    #[test]
+    fn change_whose_sync_failed_does_not_return() {
+        use std::sync::atomic::Ordering::SeqCst;
+        let dir = tempfile::tempdir().unwrap();
+        let (env, failing) = ipfs_cluster_tests::stubs::failing_disk::env_with_failing_disk();
+        let path = dir.path().join("pins");
+        let mut journal = Journal::open(env.disk, path.clone(), WrittenBytes::default()).unwrap();
+        // After this, writes arrive but syncs fail.
+        failing.store(true, SeqCst);
+        journal.file.sync().unwrap_err();
+        failing.store(false, SeqCst);
+        journal.append(&[pinned(1, "x")]).unwrap_err();
+        assert_eq!(open(&path).unwrap().1, []);
     }
 }

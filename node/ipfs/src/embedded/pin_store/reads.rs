@@ -5,7 +5,7 @@
 
 use ipfs_cluster_protocol::id::Cid;
 
-use super::{Changes, PinRecord, PinStoreState, StoreError};
+use super::{Changes, PinRecord, PinStoreState, StoreError, WRITTEN_KEY};
 
 /// Page of a list of pins.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,10 @@ impl PinStoreState {
         let after = after.map(|cid| cid.to_bytes());
         // A change moves from this table to the file, so the table must be read first.
         let recent = self.recent.lock().after(after.as_deref(), n);
-        let rows = self.files()?.pins.page(after.as_deref(), n);
+        let rows = self
+            .files()?
+            .pins
+            .page(after.as_deref().or(Some(WRITTEN_KEY)), n);
         let rows = rows.map_err(|e| self.file_error(&e))?;
         // A list with `n` rows may be incomplete after its last one.
         let mut end = rows

@@ -22,7 +22,7 @@ fn pinned(mode: PinMode, name: &str) -> PinRecord {
 
 async fn open(dir: &TempDir, limits: Limits) -> PinStore {
     let (lock, env) = (DirectoryLock(Arc::new(())), real::env());
-    let opened = PinStore::open_with(limits, dir.path(), lock, &env);
+    let opened = PinStore::open_with(limits, dir.path(), lock, WrittenBytes::default(), &env);
     opened.await.unwrap()
 }
 
@@ -145,7 +145,8 @@ async fn journals_of_earlier_versions_are_read() {
 async fn large_earlier_journal_moves_to_file_despite_crash() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pins");
-    let mut journal = Journal::open(real::env().disk, path.clone()).unwrap();
+    let mut journal =
+        Journal::open(real::env().disk, path.clone(), WrittenBytes::default()).unwrap();
     let change = |n, name: &str| PinChange(cid(n), Some(pinned(PinMode::Recursive, name)));
     for name in ["old", "new"] {
         let changes: Vec<_> = (0..2000).map(|n| change(n << 20, name)).collect();
@@ -174,7 +175,12 @@ async fn large_earlier_journal_moves_to_file_despite_crash() {
 async fn measure_large_number_of_pins() {
     const PINS: u32 = 2_000_000;
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = Journal::open(real::env().disk, dir.path().join("pins")).unwrap();
+    let mut journal = Journal::open(
+        real::env().disk,
+        dir.path().join("pins"),
+        WrittenBytes::default(),
+    )
+    .unwrap();
     let change = |n: u32| {
         let scattered = n.wrapping_mul(0x9e37_79b1);
         PinChange(cid(scattered), Some(pinned(PinMode::Recursive, "name")))

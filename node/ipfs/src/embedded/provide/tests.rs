@@ -145,7 +145,7 @@ impl Node {
         membership: Membership,
     ) -> Self {
         let env = real::env();
-        let pins = PinStore::open(dir, DirectoryLock(Arc::new(())), &env);
+        let pins = PinStore::open(dir, DirectoryLock(Arc::new(())), Default::default(), &env);
         let pins = pins.await.unwrap();
         let (path, dht) = (dir.join("announced"), dht.clone());
         let denylist = Denylist::default();

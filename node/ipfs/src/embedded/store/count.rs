@@ -74,6 +74,10 @@ impl Partition {
                 self.executor.run(move || job.packs.upkeep()).await?;
             }
         }
+        let manifest = self.manifest.clone();
+        self.executor
+            .run(move || manifest.compare_with_pins())
+            .await?;
         self.packs.loaded().send_replace(true);
         Ok(())
     }

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -36,6 +36,15 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct Part(u64);
 
 impl Part {
+    /// Stands for all bytes that have left the packs, so that the sum of the packs never falls.
+    const REMOVED: Self = Self(2 << 32);
+    /// Has the highest number of a removed pack in the place of a length.
+    const LAST_REMOVED: Self = Self(3 << 32);
+
+    fn is_pack(self) -> bool {
+        self.0 >> 32 == 0
+    }
+
     pub(super) fn pack(number: u32) -> Self {
         Self(number.into())
     }
@@ -53,6 +62,8 @@ pub(super) struct Manifest {
     state: Mutex<State>,
     /// Whether the state has a file. Readers need not wait for the disk.
     is_saved: AtomicBool,
+    /// See [`WrittenBytes`](super::WrittenBytes).
+    written: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -60,8 +71,17 @@ struct State {
     /// Lengths in the file that the start has not compared yet.
     expected: BTreeMap<Part, u64>,
     lengths: BTreeMap<Part, u64>,
+    /// Bytes of the present, expected and removed packs.
+    written: u64,
     /// File, and the number of its records.
     file: Option<(Arc<dyn DiskFile>, usize)>,
+}
+
+fn pack_bytes(lengths: &BTreeMap<Part, u64>) -> u64 {
+    let packs = lengths
+        .iter()
+        .filter(|(part, _)| part.is_pack() || **part == Part::REMOVED);
+    packs.fold(0, |sum, (_, len)| sum.saturating_add(*len))
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
@@ -97,13 +117,19 @@ fn parse(bytes: &[u8]) -> Option<(BTreeMap<Part, u64>, usize)> {
 }
 
 impl Manifest {
-    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, damage: Arc<Damage>) -> Self {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        damage: Arc<Damage>,
+        written: Arc<AtomicU64>,
+    ) -> Self {
         Self {
             disk,
             path,
             damage,
             state: Mutex::default(),
             is_saved: AtomicBool::new(false),
+            written,
         }
     }
 
@@ -114,16 +140,18 @@ impl Manifest {
             .read(&self.path, FILE_BYTES_MAX)
             .ok()
             .and_then(|bytes| parse(&bytes));
-        let (Some((expected, records)), Ok(file)) =
+        let (Some((mut expected, records)), Ok(file)) =
             (parsed, self.disk.open(&self.path, OpenMode::ReadWrite))
         else {
             // The file may be readable at the next start, and would then lack the changes of this process.
             self.discard();
             return false;
         };
+
         *self.state.lock() = State {
+            written: pack_bytes(&expected),
+            lengths: expected.split_off(&Part::REMOVED),
             expected,
-            lengths: BTreeMap::new(),
             file: Some((file, records)),
         };
         self.is_saved.store(true, Ordering::Relaxed);
@@ -136,31 +164,88 @@ impl Manifest {
 
     /// Records the length that a part has on the disk. Returns whether it has lost bytes.
     pub(super) fn compare(&self, part: Part, len: u64) -> bool {
+        let [removed, last_removed] =
+            [Part::REMOVED, Part::LAST_REMOVED].map(|part| self.get(part));
         let mut state = self.state.lock();
         let expected = state.expected.remove(&part).unwrap_or(0);
         let expected = *state.lengths.entry(part).or_insert(expected);
+        // A crash or a backup has brought back a removed pack, whose bytes must not count twice.
+        let returned = if expected == 0 && part.0 <= last_removed {
+            len.min(removed)
+        } else {
+            0
+        };
+        state.written = state.written.saturating_sub(returned);
         drop(state);
         if len < expected {
             self.report_damage();
         }
         self.set(part, len);
+        if returned > 0 {
+            self.record(Part::REMOVED, removed - returned);
+        }
         len < expected
+    }
+
+    /// Reports damage if the pins were saved after more bytes than the packs account for. No write may precede this.
+    pub(super) fn compare_with_pins(&self) {
+        let (mut state, saved) = (self.state.lock(), self.written.load(Ordering::Relaxed));
+        let missing_bytes = saved.saturating_sub(state.written);
+        state.written += missing_bytes;
+        self.written.fetch_max(state.written, Ordering::Relaxed);
+        drop(state);
+        if missing_bytes > 0 {
+            if self.is_saved() {
+                tracing::warn!(missing_bytes, "packs of IPFS node are older than its pins");
+            }
+            self.report_damage();
+            self.add_removed(missing_bytes);
+        }
     }
 
     /// Reports the parts that the start has not found.
     pub(super) fn finish_comparison(&self) {
-        let missing = std::mem::take(&mut self.state.lock().expected).len();
-        if missing > 0 {
+        let missing = std::mem::take(&mut self.state.lock().expected);
+        if !missing.is_empty() {
             tracing::warn!(
-                missing,
+                missing = missing.len(),
                 "packs or directories of blocks vanished while IPFS node was stopped"
             );
             self.report_damage();
         }
+        self.add_removed(pack_bytes(&missing));
     }
 
     /// Records a length. It survives the end of the process, and after [`Self::sync`] also a loss of power.
     pub(super) fn set(&self, part: Part, len: u64) {
+        if part.is_pack() {
+            let mut state = self.state.lock();
+            let before = state.lengths.get(&part).copied().unwrap_or(0);
+            state.written = state.written.saturating_add(len.saturating_sub(before));
+            self.written.fetch_max(state.written, Ordering::Relaxed);
+            drop(state);
+            if len == 0 && before > 0 {
+                self.record(Part::LAST_REMOVED, part.0.max(self.get(Part::LAST_REMOVED)));
+            }
+            self.add_removed(before.saturating_sub(len));
+        }
+        self.record(part, len);
+    }
+
+    fn get(&self, part: Part) -> u64 {
+        self.state.lock().lengths.get(&part).copied().unwrap_or(0)
+    }
+
+    /// Returns the highest number of a removed pack. New packs need higher ones.
+    pub(super) fn last_removed(&self) -> u32 {
+        self.get(Part::LAST_REMOVED) as u32
+    }
+
+    fn add_removed(&self, bytes: u64) {
+        self.record(Part::REMOVED, self.get(Part::REMOVED).saturating_add(bytes));
+    }
+
+    fn record(&self, part: Part, len: u64) {
         let mut state = self.state.lock();
         let before = match len {
             0 => state.lengths.remove(&part),
@@ -270,6 +355,33 @@ mod tests {
                 length(&file[..at]),
                 [None, None, Some(10), Some(20)][record]
             );
+        }
+    }
+
+    #[test]
+    fn returned_pack_hides_no_lost_bytes() {
+        for (saved_with_pins, is_whole) in [(110, true), (111, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let open = |written: u64| {
+                Manifest::new(
+                    ipfs_cluster_runtime::env::real::env().disk,
+                    dir.path().join("manifest"),
+                    Arc::default(),
+                    Arc::new(written.into()),
+                )
+            };
+            let manifest = open(0);
+            manifest.follow_damage();
+            for (number, len) in [(1, 10), (2, 100), (2, 0)] {
+                manifest.set(Part::pack(number), len);
+            }
+            let manifest = open(saved_with_pins);
+            assert!(manifest.load());
+            manifest.compare(Part::pack(1), 10);
+            manifest.compare(Part::pack(2), 100);
+            manifest.compare_with_pins();
+            manifest.finish_comparison();
+            assert_eq!(manifest.damage.is_resolved(), is_whole);
         }
     }
 }

@@ -22,6 +22,7 @@ mod tests;
 mod verified;
 mod write_errors;
 mod writes;
+mod written;
 
 use std::{
     fmt,
@@ -65,7 +66,12 @@ use self::{
 use super::gc_guard::{GcGuard, cid_key};
 use crate::IpfsError;
 
-pub(super) use self::{damage::Damage, scan::BlockGroup, write_errors::WriteErrors};
+pub(super) use self::{
+    damage::Damage,
+    scan::BlockGroup,
+    write_errors::WriteErrors,
+    written::{WrittenBytes, WrittenCounts},
+};
 
 /// Number of partitions. The value is part of the disk format, see `packs/<partition>`.
 const PARTITIONS: usize = 4;
@@ -106,6 +112,7 @@ struct BlockStoreShared {
     grown: Notify,
     /// Whether all blocks of earlier processes are counted and durable.
     counted: watch::Sender<bool>,
+    written: WrittenBytes,
     damage: Arc<Damage>,
 }
 
@@ -133,11 +140,13 @@ impl BlockStore {
     pub(super) async fn open(root: PathBuf, max: u64, env: &Env) -> Result<Self, StoreError> {
         let files = BlockFiles::new(env.disk.clone(), root);
         let damage = Arc::<Damage>::default();
+        let written = WrittenBytes::default();
         let partitions = (0..PARTITIONS).map(|n| {
             let manifest = Arc::new(Manifest::new(
                 env.disk.clone(),
                 files.manifest(n),
                 damage.clone(),
+                written.0[n].clone(),
             ));
             Arc::new(Partition {
                 executor: env.executors.serial_executor(&format!("ipfs-write-{n}")),
@@ -173,6 +182,7 @@ impl BlockStore {
             write_errors: WriteErrors::default(),
             grown: Notify::new(),
             counted: watch::channel(false).0,
+            written,
             damage,
         }));
         let shared = store.0.clone();
@@ -227,6 +237,10 @@ impl BlockStore {
 
     pub(super) fn gc_guard(&self) -> &GcGuard {
         &self.0.gc_guard
+    }
+
+    pub(super) fn written(&self) -> WrittenBytes {
+        self.0.written.clone()
     }
 
     pub(super) fn damage(&self) -> &Arc<Damage> {

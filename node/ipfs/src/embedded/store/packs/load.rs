@@ -29,8 +29,9 @@ impl Packs {
         // An earlier process may have died before it synced a new file name.
         self.disk.sync_dir(&self.dir).map_err(failed)?;
         let mut numbers = self.numbered_files(&self.dir).map_err(failed)?;
+        let last = numbers.last().copied().unwrap_or(0);
         self.last_number
-            .fetch_max(numbers.last().copied().unwrap_or(0), Ordering::Relaxed);
+            .fetch_max(last.max(self.manifest.last_removed()), Ordering::Relaxed);
         let mut index = self.first_index()?;
         for number in self
             .numbers()

@@ -30,7 +30,12 @@ fn blocks(n: u8, len: usize) -> Vec<KeyedBlock> {
 
 fn load_on(disk: Arc<dyn Disk>, dir: &Path) -> Packs {
     let damage = Arc::<Damage>::default();
-    let manifest = Manifest::new(disk.clone(), dir.join("manifest"), damage.clone());
+    let manifest = Manifest::new(
+        disk.clone(),
+        dir.join("manifest"),
+        damage.clone(),
+        Arc::default(),
+    );
     let packs = Packs::new(
         disk,
         dir.to_path_buf(),
