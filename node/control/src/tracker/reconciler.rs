@@ -303,6 +303,10 @@ impl Reconciler {
                 Some(place) => self.queue.return_to(seq, place),
                 None => self.finish_superseded(seq),
             },
+            // The pin was back when the job read it, and may be gone again.
+            Ok((_, JobResult::Pinned)) if job.unpins => {
+                self.record_result(seq, JobResult::NotNeeded).await
+            }
             Ok((_, result)) => {
                 self.update_ipfs_backoff(&result);
                 if !result.is_ipfs_unreachable() {

@@ -104,3 +104,24 @@ async fn until_calls(peer: &Peer, calls: usize) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn pin_that_returns_briefly_during_its_removal_needs_no_scan() {
+    let mut peer = Peer::start().await;
+    peer.pin(1).await;
+    peer.until_phase(1, PinPhase::Pinned).await;
+    peer.unpin(1).await;
+    // The report gets lost, so the job runs again.
+    peer.gone.recv().await.unwrap();
+    let scans = peer.node.lists();
+    peer.node.set_slow(cid(1), Duration::from_secs(2));
+    // The tracker reads both changes at once.
+    peer.reports_changes = false;
+    peer.pin(1).await;
+    peer.until_phase(1, PinPhase::Pinning).await;
+    peer.reports_changes = true;
+    peer.unpin(1).await;
+    peer.report().await;
+    assert!(!peer.node.holds(cid(1)));
+    assert_eq!(peer.node.lists(), scans);
+}

@@ -59,6 +59,8 @@ pub(super) struct Peer {
     pub(super) workers: usize,
     pub(super) queue_max: usize,
     pub(super) listed_pins_max: usize,
+    /// Whether the tracker learns of commits.
+    pub(super) reports_changes: bool,
     running: Tasks,
     n: u64,
 }
@@ -95,6 +97,7 @@ impl Peer {
             workers: 4,
             queue_max: 1000,
             listed_pins_max: 1000,
+            reports_changes: true,
             running: Tasks::new(),
             n: 0,
         };
@@ -176,7 +179,9 @@ impl Peer {
         let applied = work.await.unwrap();
         let done = matches!(applied.outcomes.as_slice(), [Outcome::Applied { .. }]);
         assert!(done, "{:?}", applied.outcomes);
-        self.state.changes().record(&applied.changes, applied.rev);
+        if self.reports_changes {
+            self.state.changes().record(&applied.changes, applied.rev);
+        }
     }
 
     pub(super) async fn pin(&mut self, n: u32) {
