@@ -90,7 +90,7 @@ pub(crate) struct RowFlags {
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Select pins that were removed for this cause
-    #[arg(long, value_parser = ["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant", "interrupted"])]
+    #[arg(long, value_parser = Removal::NAMES.to_vec())]
     reason: Option<String>,
 }
 

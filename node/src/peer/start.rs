@@ -57,8 +57,6 @@ const QUEUED_SIZE_REPORTS_MAX: usize = 4096;
 const QUEUED_REMOVAL_REPORTS_MAX: usize = 1024;
 /// Time that tasks have to finish when the peer stops.
 const TASKS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// CID for requests before the content is known: the empty raw block.
-const PLACEHOLDER_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
 
 /// Options of a start that are not part of the configuration.
 #[derive(Debug, Clone, Default)]
@@ -499,7 +497,7 @@ fn cluster_settings(config: &Config) -> Result<ClusterSettings, StartError> {
         follower_mode: cluster.follower_mode,
         gateway: Some(config.console.gateway.clone()).filter(|url| !url.is_empty()),
         write_timeout: config.raft.wait_for_leader_timeout,
-        placeholder_cid: PLACEHOLDER_CID
+        placeholder_cid: ipfs_cluster_control::cluster::add::PLACEHOLDER_CID
             .parse()
             .map_err(|e| StartError::Config(format!("{e}")))?,
     })

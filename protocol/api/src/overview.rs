@@ -447,6 +447,8 @@ pub enum ProblemCode {
     PinsUnconfirmed,
     /// The embedded IPFS node of a peer reads its packs after a start.
     StoreLoading,
+    /// The newest version of a folder of the operator lacks files.
+    FolderIncomplete,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -454,7 +456,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -494,6 +496,7 @@ impl ProblemCode {
         Self::WritesInterrupted,
         Self::PinsUnconfirmed,
         Self::StoreLoading,
+        Self::FolderIncomplete,
     ];
 
     /// Returns the name in the API.
@@ -529,6 +532,7 @@ impl ProblemCode {
             Self::WritesInterrupted => "writes_interrupted",
             Self::PinsUnconfirmed => "pins_unconfirmed",
             Self::StoreLoading => "store_loading",
+            Self::FolderIncomplete => "folder_incomplete",
             Self::DhtUnreachable => "dht_unreachable",
             Self::ShardsMissing => "shards_missing",
             Self::DamageRepaired => "damage_repaired",

@@ -257,6 +257,21 @@ fn with_lifetime(at: Timestamp, query: &Query, now: Timestamp) -> Timestamp {
 }
 
 impl PinOptions {
+    /// Fails if the options update another pin to `cid`, and have parts that an update would ignore.
+    #[doc(hidden)]
+    pub fn check_update(&self, cid: &Cid) -> Result<(), &'static str> {
+        let is_plain = || {
+            PlacementOptions::parse(&self.metadata)
+                .is_ok_and(|options| options == PlacementOptions::default())
+        };
+        match self.pin_update.is_none_or(|from| from == *cid) || is_plain() {
+            true => Ok(()),
+            false => Err(
+                "an update keeps the rules and max-size of the old pin; change them first with `pin set`",
+            ),
+        }
+    }
+
     /// Reads the options of a query. `expire-in` counts from `now`.
     pub fn from_query(query: &Query, now: Timestamp) -> Result<Self, PinOptionsError> {
         let (min, max) = replication_factors(query)?;

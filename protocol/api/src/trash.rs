@@ -146,7 +146,7 @@ impl TrashSelection {
         let (spec, at) = (&row.claim.spec, row.remover.at);
         self.since.is_none_or(|since| since <= at)
             && self.until.is_none_or(|until| at <= until)
-            && self.reason.is_none_or(|reason| reason == row.reason)
+            && self.reason.is_none_or(|reason| reason == row.cause())
             && self.conditions.matches_name(&spec.name)
             && self.conditions.matches_metadata(&spec.metadata)
     }

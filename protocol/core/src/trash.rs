@@ -12,6 +12,7 @@ use crate::{
     id::{Cid, MemberNo, Rev},
     name::Name,
     pin::PinType,
+    records::folder::split_key,
     site::Site,
     tenant::TenantAction,
     time::Timestamp,
@@ -44,7 +45,7 @@ pub enum Removal {
     Keep,
     /// The successor of an update got its copies.
     Update,
-    /// A client removed the site or the folder.
+    /// A client removed the site.
     Site,
     /// A client removed the key of the name.
     Key,
@@ -52,9 +53,25 @@ pub enum Removal {
     Tenant,
     /// A new leader lacked the write that made the claim.
     Interrupted,
+    /// A client removed the folder.
+    Folder,
 }
 
 impl Removal {
+    /// Names of all causes in the API.
+    pub const NAMES: &[&str] = &[
+        "unpin",
+        "prune",
+        "expiry",
+        "keep",
+        "update",
+        "site",
+        "folder",
+        "key",
+        "tenant",
+        "interrupted",
+    ];
+
     /// Returns the cause for the claims that a command ends, or `None` if they leave no rows.
     #[must_use]
     pub fn of(command: &Command) -> Option<Self> {
@@ -115,7 +132,7 @@ pub struct TrashRow {
     /// Members that stored the pin.
     #[serde(rename = "h")]
     pub holders: Vec<MemberNo>,
-    /// Cause of the removal.
+    /// Cause of the removal. Clients see [`Self::cause`].
     #[serde(rename = "w")]
     pub reason: Removal,
     /// Sender and time of the removal.
@@ -127,6 +144,21 @@ pub struct TrashRow {
 }
 
 impl TrashRow {
+    /// Returns the cause of the removal. The command for websites also removes folders.
+    #[must_use]
+    pub fn cause(&self) -> Removal {
+        match (self.reason, &self.claim.owner) {
+            (Removal::Site, Owner::Version(key, _)) if split_key(key).is_some() => Removal::Folder,
+            (reason, _) => reason,
+        }
+    }
+
+    /// Returns whether a later pin shared bytes with this one. For a tenant, the sizes in its links are then right.
+    #[must_use]
+    pub fn was_shared(&self) -> bool {
+        self.shared.is_some()
+    }
+
     pub(crate) fn counted_bytes(&self) -> u64 {
         self.claim
             .spec

@@ -204,6 +204,14 @@ fn content_above_max_size_is_not_pinned() {
             &format!("pin add --no-status --max-size 1MB {cid}"),
         );
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        let update = format!(
+            "/pins/{}?pin-update={cid}&max-size=2MB",
+            ipfs_cluster_tests::stubs::cid(1)
+        );
+        let refusal = http::request(peer.rest_port(), "POST", &update)
+            .await
+            .unwrap();
+        assert!(refusal.status == 400 && refusal.text().contains("pin set"));
     });
 }
 

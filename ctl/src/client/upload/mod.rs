@@ -44,7 +44,7 @@ use super::{Client, EntryContent, Error, ExactEntry};
 
 /// Size below which a query would take longer than the content.
 const SMALL_BYTES: u64 = 1 << 20;
-/// Maximum number of passes through the files.
+/// Maximum number of passes through the files, apart from those that read further than all before.
 const PASSES_MAX: u32 = 4;
 const PASS_PAUSE: Duration = Duration::from_secs(1);
 
@@ -325,7 +325,7 @@ impl Client {
         events: &Events<'_>,
     ) -> Result<Option<UploadReport>, Error> {
         let path = format!("/uploads?{}", job.query());
-        let (key, is_folder) = (job.key(), job.is_folder());
+        let (key, is_folder, mut furthest) = (job.key(), job.is_folder(), 0);
         let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
         let (mut passes, mut read_bytes, sent_bytes) = (0, 0, &AtomicU64::new(0));
         loop {
@@ -363,6 +363,10 @@ impl Client {
             };
             let result = run_pass(&mut import, &mut job.entries, &steps).await;
             read_bytes += import.read_bytes;
+            if passes == PASSES_MAX && import.read_bytes > furthest + SMALL_BYTES {
+                passes -= 1;
+            }
+            furthest = furthest.max(import.read_bytes);
             let error = match result {
                 Ok(root) => return Ok(Some(steps.report(root, read_bytes, import.found))),
                 Err(error) => error,

@@ -130,7 +130,7 @@ impl CommandContext {
             Some(FolderArgs::Rm { name }) => {
                 client.remove_folder(&name).await?;
                 eprintln!("removed {name} with all versions");
-                self.print_undo(Removal::Site, None).await;
+                self.print_undo(Removal::Folder, None).await;
             }
         }
         Ok(ExitReason::Success)

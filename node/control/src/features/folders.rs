@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
     },
     claim::ClaimCommand,
     records::{
-        folder::{Folder, check_name, folder_key},
+        folder::{Folder, check_name, folder_key, label},
         version::Version,
     },
     site::Site,
@@ -21,7 +21,10 @@ use ipfs_cluster_protocol::{
 };
 
 use super::versions;
-use crate::cluster::{Cluster, ClusterError, ItemStream, RequestError};
+use crate::{
+    causes::{Finding, Step, list},
+    cluster::{Cluster, ClusterError, ItemStream, RequestError},
+};
 
 /// Operations on the folders of the operator or of a tenant.
 #[derive(Debug, Clone, Copy)]
@@ -67,6 +70,33 @@ impl Folders<'_> {
                 Ok(listed)
             })
             .await
+    }
+
+    /// Names the incomplete folders of the operator. Tenants cannot raise its alerts.
+    pub(super) async fn problem(&self) -> Option<Finding> {
+        let folders = self.0.records::<Folder>().borrow().clone();
+        if folders.is_empty() {
+            return None;
+        }
+        let read = self.0.read_state(move |state| {
+            let mut names = Vec::new();
+            for Folder(folder) in folders.values().filter(|folder| folder.0.tenant.is_none()) {
+                if query::version(state, &folder.host, folder.history.live)?
+                    .is_some_and(|newest| newest.is_incomplete)
+                {
+                    names.push(label(&folder.host).to_owned());
+                }
+            }
+            Ok(names)
+        });
+        let names = read.await.ok().filter(|names| !names.is_empty())?;
+        Some(Finding::new(
+            format!(
+                "the newest version of folder {} is incomplete, so no older one expires",
+                list(&names, "and")
+            ),
+            Step::write("correct or ignore the files that \"folder save\" names, and save again"),
+        ))
     }
 
     pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {

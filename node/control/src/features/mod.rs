@@ -87,6 +87,10 @@ impl Extension for Features {
         }
         let names = Names::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::Names, names);
+        let folders = folders::Folders(cluster).problem().await;
+        cluster
+            .problems()
+            .set(ProblemCode::FolderIncomplete, folders);
         Catalogs::of(cluster).report_problems();
     }
 

@@ -26,6 +26,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyDataStream;
+pub(super) use ipfs_cluster_control::cluster::add::BATCH_BYTES;
 use ipfs_cluster_control::{
     cluster::{
         Cluster, ClusterError, Commit, UploadSession,
@@ -69,8 +70,6 @@ use super::{
     response::{self, Response, with_position},
 };
 
-/// Minimum size in bytes of the blocks that are sent together.
-pub(super) const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum size in bytes of an upload of single blocks.
 const BLOCK_UPLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of results that wait for the client. Many clients read only after the upload.

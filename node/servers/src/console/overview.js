@@ -58,6 +58,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
 /** @type {Record<string, [href: string, label: string]>} Pages on which problems can be examined. */
 const PROBLEM_PAGE = {
   site: ['#/sites', 'Show sites'], site_unpinned: ['#/sites', 'Show sites'], names: ['#/names', 'Show names'], denylist: ['#/denylist', 'Open denylist'],
+  folder_incomplete: ['#/folders', 'Show folders'],
   preview: ['#/sites', 'Show sites'], verification_overdue: ['#/verify', 'Open verification'], catalog_stale: ['#/catalogs', 'Show catalogs'], catalog_too_large: ['#/catalogs', 'Show catalogs'],
 };
 /** @type {Record<string, string>} */

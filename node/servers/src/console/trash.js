@@ -12,11 +12,11 @@ const ROWS = 100, ROWS_MAX = 1000;
 /** @type {Record<string, string>} */
 const REASON = {
   unpin: 'Unpinned', prune: 'Pruned from its list', expiry: 'Expired', keep: 'Old version', update: 'Replaced by an update',
-  site: 'Site or preview removed', key: 'Key deleted', tenant: 'Tenant removed', interrupted: 'Write interrupted',
+  site: 'Site or preview removed', folder: 'Folder removed', key: 'Key deleted', tenant: 'Tenant removed', interrupted: 'Write interrupted',
 };
 /** @type {Record<string, string>} */
 const OWNER = {
-  operator: 'Operator', list: 'List', site: 'Site', name: 'Name', root: 'Sharded upload', upload: 'Upload', deployment: 'Deployment to',
+  operator: 'Operator', list: 'List', site: 'Site', folder: 'Folder', name: 'Name', root: 'Sharded upload', upload: 'Upload', deployment: 'Deployment to',
   backup: 'Backup', request: 'Request', update: 'Update to',
 };
 

@@ -113,7 +113,7 @@ parameters! {
         "meta", Metadata, "Metadata of the pins, as meta-KEY=VALUE.";
         "since", Text, "Earliest removal: a time, a date in UTC, or a duration before now.";
         "until", Text, "Latest removal, in the same forms.";
-        "reason", Choice(&["unpin", "prune", "expiry", "keep", "update", "site", "key", "tenant", "interrupted"]),
+        "reason", Choice(ipfs_cluster_protocol::trash::Removal::NAMES),
             "Cause of the removal.";
     }
     TRASH_LIST {

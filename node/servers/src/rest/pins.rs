@@ -129,6 +129,7 @@ pub(super) async fn pin(request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 async fn pin_cid(request: ApiRequest, cid: Cid, options: PinOptions) -> Result<Response, ApiError> {
+    options.check_update(&cid).map_err(ApiError::bad_request)?;
     let (pin, commit) = match request
         .query
         .bool("keep-rules", false)

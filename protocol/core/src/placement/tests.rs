@@ -405,3 +405,14 @@ fn nearly_full_peer_only_supplies_required_copies() {
     assert_eq!(placed(&view, (1, 3), &[], &[]).unwrap().len(), 2);
     assert_eq!(placed(&view, (3, 3), &[], &[]).unwrap().len(), 3);
 }
+
+#[test]
+fn family_outweighs_free_space_but_not_zones() {
+    let mut view = up(&[(1, "a", 100), (2, "a", 200), (3, "a", 900), (4, "b", 500)]);
+    view.families
+        .insert(&crate::records::share::Share::new(cid(1), 10, None));
+    for holder in peers(&[1, 2]) {
+        view.families.add_holder(&cid(1), &holder);
+    }
+    assert_eq!(placed(&view, (2, 2), &[], &[]), Ok(peers(&[2, 4])));
+}

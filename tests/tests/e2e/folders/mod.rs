@@ -166,6 +166,13 @@ fn missing_files_are_named_and_end_no_version() {
                 .1
                 .contains("photos@2 is incomplete")
         );
+        user.wait_for(peer, "overview", "folder photos is incomplete")
+            .await;
+        user.refused(
+            peer,
+            "folder save --replication 2 data other",
+            "`ipfs-cluster-ctl overview`",
+        );
     });
 }
 
@@ -346,5 +353,88 @@ fn import_keeps_holders_and_metadata_and_mixes_no_histories() {
         let mut public = Vec::from_iter(pins.iter().map(|pin| pin["metadata"]["public"].as_str()));
         public.sort();
         assert_eq!(public, ["no", "no", "yes"].map(Some));
+    });
+}
+
+#[test]
+fn streams_of_one_name_share_peers_and_quota_if_they_share_blocks() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(3)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 12MB --rmin 1 --rmax 1");
+        for (user, query) in [
+            (&operator, "name=dump&replication=1"),
+            (&alice, "name=dump"),
+        ] {
+            let (mut content, mut peers) = (random_bytes(5_000_000), BTreeSet::new());
+            for _ in 0..5 {
+                // The first batch is new, so it goes to other peers at first.
+                content[..1 << 20].copy_from_slice(&random_bytes(1 << 20));
+                let added = user
+                    .try_call(peer.rest_port(), &format!("POST /add?{query}"), &content)
+                    .await
+                    .unwrap();
+                let added = added.items().unwrap().remove(0);
+                let cid = added["cid"].as_str().unwrap();
+                let pin = operator
+                    .get(
+                        peer,
+                        &format!("/allocations/{cid}?consistency=linearizable"),
+                    )
+                    .await;
+                let holder = pin[0]["allocations"][0].as_str().unwrap().to_owned();
+                let stored = (0..3).find(|n| crate::id(&cluster, *n) == holder).unwrap();
+                blocks::verify_dag(&blocks::ipfs_dir(&cluster.peers[stored].dir), cid).unwrap();
+                peers.insert(holder);
+            }
+            assert_eq!(peers.len(), 1, "{query}");
+        }
+        assert!((9_190_000..9_210_000).contains(&used_bytes(&alice, peer).await));
+    });
+}
+
+#[test]
+fn versions_from_the_trash_fit_into_their_former_quota() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 2.5MB");
+        write_data(peer);
+        for night in 0..4 {
+            write(peer, "data/log", night.to_string());
+            save(&alice, peer, "");
+        }
+        let before = used_bytes(&alice, peer).await;
+        assert!(
+            alice
+                .run(peer, "folder rm photos")
+                .1
+                .contains("--reason folder")
+        );
+        alice.ctl(peer, "trash restore --reason folder");
+        assert_eq!(used_bytes(&alice, peer).await, before);
+        assert_eq!(alice.get(peer, "/allocations").await.len(), 4);
+    });
+}
+
+#[test]
+fn overwriting_restore_keeps_the_present_retention() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        write(peer, "data/log", "1");
+        save(&user, peer, "--keep 1 ");
+        user.ctl(peer, "backup pins.ndjson");
+        write(peer, "data/log", "2");
+        save(&user, peer, "--keep 5 ");
+        user.ctl(peer, "restore --overwrite pins.ndjson");
+        let folder = user
+            .get(peer, "/folders/photos?consistency=linearizable")
+            .await
+            .remove(0);
+        assert!(
+            folder["retention"]["count"] == 5 && folder["versions"] == 2,
+            "{folder}"
+        );
     });
 }

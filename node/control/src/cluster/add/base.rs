@@ -147,13 +147,7 @@ impl Cluster {
                 && (holds_base(peer) || !is_version && !self.is_limited())
         });
         peers.sort_by_key(|peer| !holds_base(peer));
-        let count = |peer: &PeerId| {
-            timeout(
-                SAMPLE_TIMEOUT,
-                self.count_present(peer.clone(), root, &start.sample),
-            )
-            .map(Result::unwrap_or_default)
-        };
+        let count = |peer: &PeerId| self.count_present(peer.clone(), root, &start.sample);
         let counts = join_all(peers.iter().take(SAMPLED_PEERS_MAX).map(count)).await;
         let mut found = Vec::from_iter(peers.into_iter().zip(counts));
         found.sort_by_key(|(_, count)| Reverse(*count));
@@ -177,29 +171,81 @@ impl Cluster {
         Ok((nearby, most == 0 && all > 0 && !is_version))
     }
 
+    /// Returns the holders of a base if one has most of a sample from the start of a stream. All other bytes may be new.
+    pub(super) async fn near_base(
+        &self,
+        base: Box<Base>,
+        sample: &[Cid],
+        bytes: u64,
+    ) -> Option<Nearby> {
+        let holders = base
+            .pin
+            .allocations
+            .iter()
+            .filter(|peer| self.is_reachable(peer));
+        let counts = join_all(
+            holders.map(|peer| self.count_present(peer.clone(), Some(base.pin.spec.cid), sample)),
+        )
+        .await;
+        counts
+            .iter()
+            .any(|count| count * 2 > sample.len())
+            .then(|| Nearby {
+                new_bytes: bytes,
+                ..Nearby::of(Some(base), 0)
+            })
+    }
+
     async fn count_present(&self, peer: PeerId, base: Option<Cid>, cids: &[Cid]) -> usize {
-        let Ok(peer) = Destination::open(self, peer).await else {
-            return 0;
+        let begin = BlockQuery::Begin {
+            base,
+            is_limited: self.is_limited(),
         };
-        drop(
-            peer.ask(
-                BlockQuery::Begin {
-                    base,
-                    is_limited: self.is_limited(),
-                },
-                0,
-            )
-            .await,
-        );
-        let Ok(BlockReply::Missing(missing)) =
-            peer.ask(BlockQuery::Missing(cids.to_vec()), 0).await.await
-        else {
-            return 0;
-        };
+        let reply = self.ask_once(peer, vec![begin, BlockQuery::Missing(cids.to_vec())]);
+        match timeout(SAMPLE_TIMEOUT, reply).await {
+            Ok(Some(BlockReply::Missing(missing))) => cids.len().saturating_sub(missing.len()),
+            _ => 0,
+        }
+    }
+
+    /// Sends queries without blocks, and returns the last reply.
+    async fn ask_once(&self, peer: PeerId, queries: Vec<BlockQuery>) -> Option<BlockReply> {
+        let (peer, mut last) = (Destination::open(self, peer).await.ok()?, None);
+        for query in queries {
+            last = Some(peer.ask(query, 0).await);
+        }
+        let reply = last?.await.ok()?;
         if let Ok(copy) = peer.finish().await {
             copy.end(self, true).await;
         }
-        cids.len().saturating_sub(missing.len())
+        Some(reply)
+    }
+
+    /// Lets a former holder compare a removed pin with the newest one of its name, or else with the live version of `host`.
+    pub(crate) async fn share_of_removed(
+        &self,
+        spec: &PinSpec,
+        host: Option<&str>,
+        holders: Vec<PeerId>,
+    ) -> Option<Share> {
+        let base = match self.find_base(None, &spec.name).await.ok()? {
+            Some(base) => base,
+            None => self.find_base(host, "").await.ok()??,
+        };
+        let end = UploadEnd {
+            root: spec.cid,
+            size: spec.size,
+            uses_base: false,
+            incomplete: false,
+        };
+        let query = BlockQuery::Check(end.into(), Some(base.pin.spec.cid));
+        let holder = holders
+            .into_iter()
+            .find(|peer| base.pin.is_held_by(peer) && self.is_reachable(peer))?;
+        let added = least_added(&[self.ask_once(holder, vec![query]).await?])?;
+        let mut share = Share::new(spec.cid, spec.size, Some((base.pin.spec.cid, added)));
+        share.is_checked = false;
+        (added < spec.size).then_some(share)
     }
 
     /// Returns the peers with a part of the content that can take the rest. A version stays on a cordoned peer.
@@ -224,7 +270,7 @@ impl Cluster {
     }
 
     /// Records a share of the operator. After an error, the pin only counts in full.
-    pub(super) async fn record_share(&self, share: &Share) {
+    pub(crate) async fn record_share(&self, share: &Share) {
         if let Err(error) = self
             .write_unlimited(WriteRequest::ChangeRecord(RecordChange::new::<Share>(
                 share,
@@ -240,6 +286,15 @@ impl Cluster {
 impl ReplicatedUpload {
     pub(super) fn base_root(&self) -> Option<Cid> {
         self.base.as_ref().map(|base| base.pin.spec.cid)
+    }
+
+    /// Lets the bytes of the base pass the quota. The commit checks those that are new.
+    pub(super) fn admit_base(&mut self) {
+        self.size.raise_quota(self.base_bytes());
+    }
+
+    pub(super) fn base_bytes(&self) -> u64 {
+        self.base.as_ref().map_or(0, |base| base.pin.spec.size)
     }
 
     /// Queues a query for all peers. The result waits for the replies of those that have not failed.

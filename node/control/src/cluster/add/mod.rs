@@ -11,6 +11,7 @@ mod destination;
 mod forwarded;
 #[doc(hidden)]
 pub mod leases;
+mod named;
 mod queries;
 pub mod receive;
 pub(crate) mod sharded;
@@ -51,6 +52,12 @@ use super::{
     pins::{Commit, rules::UploadSize},
 };
 
+/// CID for requests before the content is known: the empty raw block.
+#[doc(hidden)]
+pub const PLACEHOLDER_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
+/// Size in bytes from which a stream passes its blocks on. Only its last batch is smaller.
+#[doc(hidden)]
+pub const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum number of attempts to replace the unreachable peers at the start of an upload.
 const SELECTIONS_MAX: usize = 3;
 /// Maximum number of roots of an upload that are pinned concurrently.
@@ -136,6 +143,8 @@ struct ReplicatedUpload {
     purpose: Purpose,
     /// Earlier pin with which the content probably shares blocks.
     base: Option<Box<base::Base>>,
+    /// Start of a stream that may still move to the peers of its base.
+    opening: Option<named::Opening>,
     /// Bytes that the base lacks. Set only if the sizes in all links are known to be right.
     added: Option<u64>,
     /// Selected peers. Empty if all members store the content.
@@ -165,6 +174,9 @@ impl UploadSession for ReplicatedUpload {
     /// # Errors
     /// Returns an error if all peers have failed.
     async fn put_blocks(&mut self, blocks: Vec<Block>) -> Result<(), ClusterError> {
+        if let Some(opening) = self.opening.take() {
+            Box::pin(self.follow_name(opening, &blocks)).await?;
+        }
         self.size.add(&blocks)?;
         let (mut broken, mut frames) = (Vec::new(), None);
         for (at, destination) in self.destinations.iter().enumerate() {
@@ -202,8 +214,15 @@ impl UploadSession for ReplicatedUpload {
                 "a version is one file or directory; use wrap-with-directory=true",
             ));
         }
+        // Several roots share nothing with a base, and the quota must refuse all of them or none.
+        if roots.len() > 1 && self.base.is_some() {
+            self.size
+                .check_quota(roots.iter().fold(self.base_bytes(), |sum, root| {
+                    sum.saturating_add(root.bytes)
+                }))?;
+        }
         if roots.len() == 1
-            && self.owner.is_some()
+            && (self.owner.is_some() || self.base.is_some())
             && self.added.is_none()
             && self.params.format == AddFormat::UnixFs
         {

@@ -94,11 +94,15 @@ impl Memory {
             .remembered
             .fetch_add(new, Ordering::Relaxed)
             + new;
-        // Tenants leave one half to the operator.
-        match all <= LEASED_BLOCKS_MAX >> u8::from(arrived.is_limited) {
-            true => Ok(()),
-            false => Err(IpfsError::rejected(TOO_MANY_BLOCKS)),
-        }
+        check_budget(all, arrived.is_limited)
+    }
+}
+
+/// Checks the number of blocks that all uploads remember. Tenants leave one half to the operator.
+fn check_budget(blocks: usize, is_limited: bool) -> Result<(), IpfsError> {
+    match blocks <= LEASED_BLOCKS_MAX >> u8::from(is_limited) {
+        true => Ok(()),
+        false => Err(IpfsError::rejected(TOO_MANY_BLOCKS)),
     }
 }
 
@@ -271,6 +275,25 @@ impl Cluster {
                 _ if Instant::now() >= deadline => return Some(BlockReply::NoBase),
                 _ => sleep(BASE_TIMEOUT / 200).await,
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenants_leave_blocks_to_the_operator() {
+        for (blocks, is_limited) in [(12_000_000, true), (24_000_000, false)] {
+            assert_eq!(check_budget(blocks, is_limited), Ok(()));
+            // Clients send everything in one request after this text.
+            assert!(
+                check_budget(blocks + 1, is_limited)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(TOO_MANY_BLOCKS)
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{ReplicatedUpload, UploadSession, base::Nearby};
+use super::{ReplicatedUpload, UploadSession, base::Nearby, named::Opening};
 use crate::cluster::{
     Cluster, ClusterError,
     health::overview::METRICS_TIMEOUT,
@@ -77,10 +77,11 @@ impl Cluster {
                 return Ok(Box::new(self.start_sharded_upload(params, existing).await?) as _);
             }
             let base = Box::pin(self.find_base(purpose.host(), "")).await?;
-            Ok(Box::new(
-                self.start_upload_near(purpose, params, bytes, Nearby::of(base, bytes))
-                    .await?,
-            ) as _)
+            let opening = Opening::of(&purpose, &params, bytes);
+            let upload = self
+                .start_upload_near(purpose, params, bytes, Nearby::of(base, bytes))
+                .await?;
+            Ok(Box::new(ReplicatedUpload { opening, ..upload }) as _)
         })
     }
 
@@ -153,12 +154,7 @@ impl Cluster {
         self.check_not_fenced()?;
         let owner =
             Box::pin(self.prepare_version(&purpose, &mut params, nearby.base.as_deref())).await?;
-        // The commit checks the bytes that are new.
-        let shared = nearby.base.as_ref().map_or(0, |base| base.pin.spec.size);
-        let quota = self
-            .upload_quota(&params, purpose.host())
-            .await?
-            .map(|(bytes, refusal)| (bytes.saturating_add(shared), refusal));
+        let quota = self.upload_quota(&params, purpose.host()).await?;
         // The CID is still unknown. It only affects the placement if several peers are equally
         // suitable.
         let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
@@ -200,6 +196,7 @@ impl Cluster {
             owner,
             purpose,
             base: nearby.base,
+            opening: None,
             added: None,
             allocations,
             copies: if is_local {
@@ -212,6 +209,7 @@ impl Cluster {
             stored: Mutex::default(),
             failed: Vec::new(),
         };
+        upload.admit_base();
         Box::pin(upload.connect(&spec, peers, bytes)).await?;
         Ok(upload)
     }

@@ -89,7 +89,7 @@ pub(crate) fn name_of(peer: &PeerId, members: &[Member]) -> String {
         .unwrap_or_else(|| peer.to_string())
 }
 
-/// Describes why too few peers can store a pin.
+/// Describes why too few peers can store a pin. An upload has no CID yet.
 pub(crate) fn placement_hint(
     cid: &Cid,
     obstacles: &[(PeerId, Obstacle)],
@@ -108,7 +108,12 @@ pub(crate) fn placement_hint(
         [] => MAKE_ROOM.to_owned(),
         reasons => reasons.join(", "),
     };
-    format!("{cause}; see all peers: `ipfs-cluster-ctl pin explain {cid}`")
+    match cid.to_string().as_str() {
+        crate::cluster::add::PLACEHOLDER_CID => {
+            format!("{cause}; see all peers: `ipfs-cluster-ctl overview`")
+        }
+        cid => format!("{cause}; see all peers: `ipfs-cluster-ctl pin explain {cid}`"),
+    }
 }
 
 /// Returns the next step if the configuration of some peers leaves no space for a pin.

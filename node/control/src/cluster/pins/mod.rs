@@ -24,7 +24,6 @@ use ipfs_cluster_protocol::{
     id::{Cid, Epoch, LogIndex, PinSeq, Rev},
     limits,
     pin::{Pin, PinSpec, Replication},
-    placement::PlacementOptions,
     request::PinRequest,
     rpc::{WriteRequest, Written},
     state::{
@@ -59,13 +58,8 @@ pub enum ReadConsistency {
 impl Cluster {
     /// Pins a CID and returns the committed pin. The IPFS nodes fetch the content later.
     pub async fn pin(&self, cid: Cid, options: PinOptions) -> Result<(Pin, Commit), ClusterError> {
+        options.check_update(&cid).map_err(ClusterError::invalid)?;
         let request = match options.pin_update.filter(|from| *from != cid) {
-            Some(_)
-                if PlacementOptions::parse(&options.metadata)? != PlacementOptions::default() =>
-            {
-                let text = "an update keeps the rules and max-size of the old pin; change them with `pin add`";
-                return Err(ClusterError::invalid(text));
-            }
             Some(from) => WriteRequest::Update {
                 from,
                 to: cid,

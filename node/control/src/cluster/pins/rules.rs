@@ -79,6 +79,12 @@ impl UploadSize {
         Self { quota, ..self }
     }
 
+    pub(crate) fn raise_quota(&mut self, bytes: u64) {
+        if let Some((quota, _)) = &mut self.quota {
+            *quota = quota.saturating_add(bytes);
+        }
+    }
+
     /// Returns the remaining quota in bytes.
     pub(crate) fn quota(&self) -> u64 {
         self.quota.as_ref().map_or(u64::MAX, |(bytes, _)| *bytes)

@@ -131,6 +131,7 @@ impl Members {
     }
 
     fn entry(&self, row: TrashRow) -> TrashEntry {
+        let reason = row.cause();
         let (mut claim, mut holders) = (ClaimInfo::from(&row.claim), self.holders(&row));
         claim.user_allocations = row.claim.spec.user_allocations;
         if row.tenant.is_some() {
@@ -144,7 +145,7 @@ impl Members {
             holders,
             removed_at: row.remover.at.into(),
             removed_by: row.remover.by,
-            reason: row.reason,
+            reason,
         }
     }
 }

@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PinSeq, Rev},
     pin::{Holders, PinPhase, PinSpec},
     placement::RULES_KEY,
+    records::share::Share,
     request::PinRequestKey,
     rpc::{Peers, TenantWrite, WriteRequest},
     state::{
@@ -98,20 +99,45 @@ impl Restore {
             let (mut parts, failed) = (Rows::of_root(&row).unwrap_or_default(), self.report.failed);
             while let Some(mut page) = parts.next(&self.cluster).await? {
                 page.retain(|row| row.part_of().is_some());
-                self.restore_rows(page).await?;
+                self.restore_rows(page, None).await?;
             }
             ready.extend((self.report.failed == failed).then_some(row));
         }
         // The rules of the operator limit the later claims.
         ready.sort_by_key(|row| row.claim.owner != Owner::Operator);
-        self.restore_rows(ready).await
+        let (mut shared, others): (Vec<_>, _) = ready.into_iter().partition(TrashRow::was_shared);
+        self.restore_rows(others, None).await?;
+        // Each version becomes the base of the one before it, so that all fit into their former quota.
+        shared.sort_by_key(|row| (row.claim.owner != Owner::Operator, Reverse(row.id)));
+        for row in shared {
+            let host = match &row.claim.owner {
+                Owner::Version(host, _) => Some(host.as_str()),
+                _ => None,
+            };
+            let share = Box::pin(self.cluster.share_of_removed(
+                &row.claim.spec,
+                host,
+                self.members.holders(&row),
+            ))
+            .await;
+            self.restore_rows(vec![row], share.as_ref()).await?;
+        }
+        Ok(())
     }
 
-    async fn restore_rows(&mut self, rows: Vec<TrashRow>) -> Result<(), ClusterError> {
+    /// Only a single row has a share.
+    async fn restore_rows(
+        &mut self,
+        rows: Vec<TrashRow>,
+        share: Option<&Share>,
+    ) -> Result<(), ClusterError> {
         let results = match self.cluster.tenant() {
-            Some(tenant) => self.pin_for_tenant(tenant, &rows).await,
+            Some(tenant) => self.pin_for_tenant(tenant, &rows, share).await,
             None => self.pin_for_operator(&rows).await?,
         };
+        if let (Some(share), None) = (share, self.cluster.tenant()) {
+            self.cluster.record_share(share).await;
+        }
         let mut restored = Vec::new();
         for (row, result) in rows.into_iter().zip(results) {
             match result {
@@ -212,6 +238,7 @@ impl Restore {
         &self,
         tenant: &str,
         rows: &[TrashRow],
+        share: Option<&Share>,
     ) -> Vec<Result<(), ClusterError>> {
         let pin = |position: usize| async move {
             let (row, cluster) = (&rows[position], &self.cluster);
@@ -248,6 +275,7 @@ impl Restore {
                 };
                 pin.id = cluster.read_state(exists).await?.is_empty().then_some(id);
             }
+            pin.share = share.cloned().map(Box::new);
             let write = TenantWrite::Raise(pin.into(), Peers::Saved(self.members.holders(row)));
             cluster
                 .write_unlimited(WriteRequest::Tenant(tenant.to_owned(), write.into()))

@@ -316,6 +316,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::Preview
         | ProblemCode::CatalogStale
         | ProblemCode::CatalogTooLarge
+        | ProblemCode::FolderIncomplete
         | ProblemCode::ShardsMissing
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";

@@ -168,6 +168,20 @@ fn trash_has_room_for_all_versions_of_a_removed_folder() {
 }
 
 #[test]
+fn successors_of_one_base_add_up_for_followers() {
+    let mut state = with_quota(100);
+    let totals = [(1, 0), (2, 1), (3, 1)].map(|(n, base)| {
+        state.apply_ok(upload(n, 30, (base, 5), None));
+        query::share(&state.model, "", &cid(n))
+            .unwrap()
+            .unwrap()
+            .lineage()
+            .total
+    });
+    assert_eq!(totals, [30, 35, 40]);
+}
+
+#[test]
 fn leases_of_all_peers_count_for_the_quota() {
     let mut state = with_quota(40);
     state.apply_ok(lease(1, 25));
