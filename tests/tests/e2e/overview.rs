@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, random_bytes, random_cid, wait_until};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, http, random_bytes, random_cid, wait_until};
 use serde_json::Value;
 
 use crate::{add, get, run_test};
@@ -48,6 +48,14 @@ fn overview_and_health_name_problems() {
             assert_eq!(health(&cluster.peers[0], path).await, 200, "{path}");
         }
 
+        // A new peer waits some seconds for the first metrics of each member, even of one that has stopped.
+        for peer in &cluster.peers {
+            wait_until("readiness for writes", DETECTION, || async {
+                http::ok(peer.request("GET", "/health/ready?for=write").await)
+            })
+            .await;
+        }
+
         let holder = info["allocations"][0].as_str().unwrap().to_owned();
         let holds = |n: &usize| cluster.peers[*n].addresses().id == holder;
         let stopped = (0..3).find(holds).unwrap();
@@ -60,10 +68,8 @@ fn overview_and_health_name_problems() {
         assert_eq!(overview["status"], "critical", "{overview}");
         assert_eq!(overview["pins"]["unavailable"], 1, "{overview}");
         assert_eq!(health(&cluster.peers[last], "/health/cluster").await, 503);
-        assert_eq!(
-            health(&cluster.peers[last], "/health/ready?for=write").await,
-            200
-        );
+        let ready = cluster.peers[last].request("GET", "/health/ready?for=write");
+        http::ok(ready.await).unwrap();
 
         cluster.peers[other].kill();
         let overview = wait_for_overview(&cluster.peers[last], "lost quorum", |overview| {

@@ -67,7 +67,7 @@ pub const CLOCK_ALERT: &str = "clock";
 pub const CLOCK_OFFSET_MAX_MS: u64 = 10_000;
 /// Maximum TTL of a metric, in milliseconds.
 const METRIC_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
-/// Time after a ping in which the first metrics of other kinds arrive.
+/// Time after the first ping in which the first metrics of other kinds arrive.
 const MISSING_METRIC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of alerts. Further alerts wait until others end.
 const ALERTS_MAX: usize = 1000;
@@ -134,6 +134,8 @@ pub struct Alert {
 struct MemberMetrics {
     /// Time at which the monitor started to listen to the member.
     since: Instant,
+    /// Arrival time of the first ping.
+    first_ping: Option<Instant>,
     latest: BTreeMap<String, ReceivedMetric>,
     reported: report::Reported,
     has_other_history: bool,
@@ -233,6 +235,7 @@ impl Monitor {
             let member = state.members.entry(peer.clone());
             member.or_insert_with(|| MemberMetrics {
                 since: Instant::now(),
+                first_ping: None,
                 latest: BTreeMap::new(),
                 reported: report::Reported::default(),
                 has_other_history: false,
@@ -267,6 +270,7 @@ impl Monitor {
             }
         };
         if is_new_value && metric.name == PING {
+            member.first_ping.get_or_insert_with(Instant::now);
             let store = member.reported.update(&metric.value);
             if metric.peer == self.0.local_peer && *self.0.own_store.borrow() != store {
                 self.0.own_store.send_replace(store);
@@ -369,10 +373,10 @@ impl Monitor {
     #[must_use]
     pub fn has_first_metrics(&self, names: &[String], timeout: Duration) -> bool {
         let state = self.0.state.lock();
-        let is_known = |(peer, member): (&PeerId, &MemberMetrics)| match member.latest.get(PING) {
-            Some(ping) => {
+        let is_known = |(peer, member): (&PeerId, &MemberMetrics)| match member.first_ping {
+            Some(first_ping) => {
                 names.iter().all(|name| member.latest.contains_key(name))
-                    || ping.arrived.elapsed() >= MISSING_METRIC_TIMEOUT
+                    || first_ping.elapsed() >= MISSING_METRIC_TIMEOUT
             }
             None => *peer != self.0.local_peer && member.since.elapsed() >= timeout,
         };

@@ -295,4 +295,6 @@ async fn first_metrics_of_all_members_are_awaited() {
     assert!(!has_all());
     tokio::time::advance(MISSING_METRIC_TIMEOUT).await;
     assert!(has_all(), "peer 3 has no disk metric");
+    monitor.record(ping(3, 2));
+    assert!(has_all(), "later pings do not restart the wait");
 }
