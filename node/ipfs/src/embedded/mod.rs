@@ -269,7 +269,6 @@ fn start_boxed<'a>(
         let (swarm, event_loop) =
             swarm::start(&key, &config.listen, &config.public, settings, env).await?;
         let pins = PinStore::open(&config.directory, lock.clone(), store.written(), env).await?;
-
         let routing = Routing::new(&config.public, swarm.clone(), env);
         let finder = Finder::new(&config.public, &routing, &swarm, env);
         let search_ahead = SearchAhead::new(finder.clone());

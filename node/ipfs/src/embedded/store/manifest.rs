@@ -4,7 +4,7 @@
 //! The first record counts those that were written with it. A later record replaces an earlier one with its key.
 //!
 //! A length rises after the blocks are durable, and falls before they are removed. So the loss of the last records
-//! hides no loss of older blocks.
+//! hides no loss of older blocks. The first record of a pack is durable before a pin relies on the pack.
 //!
 //! **Invariant:** the file is removed before damage changes the store, and returns when all pins are complete.
 
@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use super::Damage;
 
 const RECORD_BYTES: usize = 24;
-/// Key of the first record.
-const HEADER: u64 = u64::MAX;
+/// Key of the first record. Files with the key `u64::MAX` lack [`Part::REMOVED`], and so count as invalid.
+const HEADER: u64 = u64::MAX - 1;
 /// Number of outdated records that a file can have in addition to one for each current record.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 /// Maximum size of a file in bytes, which suffices for 300 TB in a store.
@@ -73,6 +73,8 @@ struct State {
     lengths: BTreeMap<Part, u64>,
     /// Bytes of the present, expected and removed packs.
     written: u64,
+    /// Part of `written` in packs that the file lacked. No pin of this file can have counted them.
+    unlisted: u64,
     /// File, and the number of its records.
     file: Option<(Arc<dyn DiskFile>, usize)>,
 }
@@ -147,11 +149,11 @@ impl Manifest {
             self.discard();
             return false;
         };
-
         *self.state.lock() = State {
             written: pack_bytes(&expected),
             lengths: expected.split_off(&Part::REMOVED),
             expected,
+            unlisted: 0,
             file: Some((file, records)),
         };
         self.is_saved.store(true, Ordering::Relaxed);
@@ -176,11 +178,14 @@ impl Manifest {
             0
         };
         state.written = state.written.saturating_sub(returned);
+        if expected == 0 && part.is_pack() && state.file.is_some() {
+            state.unlisted += len - returned;
+        }
         drop(state);
         if len < expected {
             self.report_damage();
         }
-        self.set(part, len);
+        self.resize(part, len);
         if returned > 0 {
             self.record(Part::REMOVED, removed - returned);
         }
@@ -190,17 +195,23 @@ impl Manifest {
     /// Reports damage if the pins were saved after more bytes than the packs account for. No write may precede this.
     pub(super) fn compare_with_pins(&self) {
         let (mut state, saved) = (self.state.lock(), self.written.load(Ordering::Relaxed));
+        // Newer packs can outlast a restore of older ones, and must not make up for their bytes.
+        let listed = state
+            .written
+            .saturating_sub(std::mem::take(&mut state.unlisted));
         let missing_bytes = saved.saturating_sub(state.written);
         state.written += missing_bytes;
-        self.written.fetch_max(state.written, Ordering::Relaxed);
+        let written = state.written;
         drop(state);
-        if missing_bytes > 0 {
+        if listed < saved {
             if self.is_saved() {
-                tracing::warn!(missing_bytes, "packs of IPFS node are older than its pins");
+                tracing::warn!("packs of IPFS node are older than its pins");
             }
             self.report_damage();
             self.add_removed(missing_bytes);
         }
+        self.sync();
+        self.written.fetch_max(written, Ordering::Relaxed);
     }
 
     /// Reports the parts that the start has not found.
@@ -218,11 +229,20 @@ impl Manifest {
 
     /// Records a length. It survives the end of the process, and after [`Self::sync`] also a loss of power.
     pub(super) fn set(&self, part: Part, len: u64) {
+        let is_new_pack = part.is_pack() && len > 0 && self.get(part) == 0;
+        self.resize(part, len);
+        if is_new_pack {
+            self.sync();
+        }
+        self.written
+            .fetch_max(self.state.lock().written, Ordering::Relaxed);
+    }
+
+    fn resize(&self, part: Part, len: u64) {
         if part.is_pack() {
             let mut state = self.state.lock();
             let before = state.lengths.get(&part).copied().unwrap_or(0);
             state.written = state.written.saturating_add(len.saturating_sub(before));
-            self.written.fetch_max(state.written, Ordering::Relaxed);
             drop(state);
             if len == 0 && before > 0 {
                 self.record(Part::LAST_REMOVED, part.0.max(self.get(Part::LAST_REMOVED)));
@@ -358,30 +378,44 @@ mod tests {
         }
     }
 
+    /// Returns whether a start trusts packs with these lengths, after the manifest has recorded some changes.
+    fn is_whole(changes: &[(u32, u64)], saved_with_pins: u64, found: &[(u32, u64)]) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |written: u64| {
+            Manifest::new(
+                ipfs_cluster_runtime::env::real::env().disk,
+                dir.path().join("manifest"),
+                Arc::default(),
+                Arc::new(written.into()),
+            )
+        };
+        let manifest = open(0);
+        manifest.follow_damage();
+        for (number, len) in changes {
+            manifest.set(Part::pack(*number), *len);
+        }
+        let manifest = open(saved_with_pins);
+        assert!(manifest.load());
+        for (number, len) in found {
+            manifest.compare(Part::pack(*number), *len);
+        }
+        manifest.compare_with_pins();
+        manifest.finish_comparison();
+        manifest.damage.is_resolved()
+    }
+
     #[test]
     fn returned_pack_hides_no_lost_bytes() {
-        for (saved_with_pins, is_whole) in [(110, true), (111, false)] {
-            let dir = tempfile::tempdir().unwrap();
-            let open = |written: u64| {
-                Manifest::new(
-                    ipfs_cluster_runtime::env::real::env().disk,
-                    dir.path().join("manifest"),
-                    Arc::default(),
-                    Arc::new(written.into()),
-                )
-            };
-            let manifest = open(0);
-            manifest.follow_damage();
-            for (number, len) in [(1, 10), (2, 100), (2, 0)] {
-                manifest.set(Part::pack(number), len);
-            }
-            let manifest = open(saved_with_pins);
-            assert!(manifest.load());
-            manifest.compare(Part::pack(1), 10);
-            manifest.compare(Part::pack(2), 100);
-            manifest.compare_with_pins();
-            manifest.finish_comparison();
-            assert_eq!(manifest.damage.is_resolved(), is_whole);
-        }
+        let (changes, found) = ([(1, 10), (2, 100), (2, 0)], [(1, 10), (2, 100)]);
+        assert!(is_whole(&changes, 110, &found));
+        assert!(!is_whole(&changes, 111, &found));
+    }
+
+    #[test]
+    fn newer_pack_hides_no_lost_bytes() {
+        // A pin has extended the first pack to 20 bytes. Only the second pack outlasts the restore.
+        assert!(!is_whole(&[(1, 10)], 20, &[(1, 10), (2, 100)]));
+        // A loss of power takes only the last records of the manifest.
+        assert!(is_whole(&[(1, 10)], 20, &[(1, 20), (2, 100)]));
     }
 }

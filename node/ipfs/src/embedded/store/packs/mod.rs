@@ -439,7 +439,6 @@ impl Packs {
             *slot = Some(open);
             return Ok(());
         }
-        self.manifest.sync();
         self.seal_open(open);
         Ok(())
     }
