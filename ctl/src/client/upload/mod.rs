@@ -181,6 +181,41 @@ impl<'a> Events<'a> {
     }
 }
 
+/// Bounds the passes of an upload.
+struct Attempts {
+    passes: u32,
+    /// Most bytes that one pass has read.
+    furthest: u64,
+    /// Size of the files at the start. A file that keeps growing is no progress.
+    size: u64,
+}
+
+impl Attempts {
+    fn new(size: u64) -> Self {
+        Self {
+            passes: 0,
+            furthest: 0,
+            size,
+        }
+    }
+
+    /// Returns the number of the next pass, from 1.
+    fn begin(&mut self) -> u32 {
+        self.passes += 1;
+        self.passes
+    }
+
+    /// Returns whether another pass may follow one that has read these bytes.
+    fn end(&mut self, read_bytes: u64) -> bool {
+        let reached = read_bytes.min(self.size);
+        if self.passes == PASSES_MAX && reached > self.furthest + SMALL_BYTES {
+            self.passes -= 1;
+        }
+        self.furthest = self.furthest.max(reached);
+        self.passes < PASSES_MAX
+    }
+}
+
 impl UploadJob {
     /// Describes an upload without a cache.
     #[must_use]
@@ -325,11 +360,12 @@ impl Client {
         events: &Events<'_>,
     ) -> Result<Option<UploadReport>, Error> {
         let path = format!("/uploads?{}", job.query());
-        let (key, is_folder, mut furthest) = (job.key(), job.is_folder(), 0);
+        let (key, is_folder) = (job.key(), job.is_folder());
+        let mut attempts = Attempts::new(job.bytes());
         let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
-        let (mut passes, mut read_bytes, sent_bytes) = (0, 0, &AtomicU64::new(0));
+        let (mut read_bytes, sent_bytes) = (0, &AtomicU64::new(0));
         loop {
-            passes += 1;
+            let passes = attempts.begin();
             let mut import = Import::new(&job.params, events)?;
             import.known = known.filter(|_| is_folder);
             import.found = is_folder.then(FileCache::default);
@@ -363,10 +399,7 @@ impl Client {
             };
             let result = run_pass(&mut import, &mut job.entries, &steps).await;
             read_bytes += import.read_bytes;
-            if passes == PASSES_MAX && import.read_bytes > furthest + SMALL_BYTES {
-                passes -= 1;
-            }
-            furthest = furthest.max(import.read_bytes);
+            let may_repeat = attempts.end(import.read_bytes);
             let error = match result {
                 Ok(root) => return Ok(Some(steps.report(root, read_bytes, import.found))),
                 Err(error) => error,
@@ -375,7 +408,7 @@ impl Client {
                 _ if error.to_string().contains(TOO_MANY_BLOCKS) => {
                     return events.retry(&error).map(|()| None);
                 }
-                _ if passes == PASSES_MAX => return Err(error),
+                _ if !may_repeat => return Err(error),
                 412 => {
                     lease.is_new = false;
                     (known, open) = (None, Some(lease));
@@ -419,4 +452,23 @@ async fn run_pass(
         ..line
     }))?;
     Ok(root)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_end_although_a_file_keeps_growing() {
+        let step = 2 * SMALL_BYTES;
+        let passes = |size| {
+            let mut attempts = Attempts::new(size);
+            (1..100).find(|pass| {
+                attempts.begin();
+                !attempts.end(pass * step)
+            })
+        };
+        assert_eq!(passes(step), Some(PASSES_MAX.into()));
+        assert_eq!(passes(20 * step), Some(21), "each pass reads further");
+    }
 }
