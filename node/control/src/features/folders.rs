@@ -73,10 +73,10 @@ impl Folders<'_> {
     }
 
     /// Names the incomplete folders of the operator. Tenants cannot raise its alerts.
-    pub(super) async fn problem(&self) -> Option<Finding> {
+    pub(super) async fn problem(&self) -> Result<Option<Finding>, ClusterError> {
         let folders = self.0.records::<Folder>().borrow().clone();
         if folders.is_empty() {
-            return None;
+            return Ok(None);
         }
         let read = self.0.read_state(move |state| {
             let mut names = Vec::new();
@@ -89,14 +89,18 @@ impl Folders<'_> {
             }
             Ok(names)
         });
-        let names = read.await.ok().filter(|names| !names.is_empty())?;
-        Some(Finding::new(
-            format!(
-                "the newest version of folder {} is incomplete, so no older one expires",
-                list(&names, "and")
-            ),
-            Step::write("correct or ignore the files that \"folder save\" names, and save again"),
-        ))
+        let names = read.await?;
+        Ok((!names.is_empty()).then(|| {
+            Finding::new(
+                format!(
+                    "the newest version of folder {} is incomplete, so no older one expires",
+                    list(&names, "and")
+                ),
+                Step::write(
+                    "correct or ignore the files that \"folder save\" names, and save again",
+                ),
+            )
+        }))
     }
 
     pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {

@@ -87,10 +87,11 @@ impl Extension for Features {
         }
         let names = Names::of(cluster).problem().await;
         cluster.problems().set(ProblemCode::Names, names);
-        let folders = folders::Folders(cluster).problem().await;
-        cluster
-            .problems()
-            .set(ProblemCode::FolderIncomplete, folders);
+        if let Ok(folders) = folders::Folders(cluster).problem().await {
+            cluster
+                .problems()
+                .set(ProblemCode::FolderIncomplete, folders);
+        }
         Catalogs::of(cluster).report_problems();
     }
 

@@ -404,16 +404,22 @@ fn versions_from_the_trash_fit_into_their_former_quota() {
             write(peer, "data/log", night.to_string());
             save(&alice, peer, "");
         }
+        // These pins return between the newest version and the older ones.
+        let mut others = Vec::new();
+        for n in 0..300 {
+            others.push(alice.add(peer, "name=other", &n.to_string()).await);
+        }
         let before = used_bytes(&alice, peer).await;
+        alice.ctl(peer, &format!("pin rm --ns {}", others.join(" ")));
         assert!(
             alice
                 .run(peer, "folder rm photos")
                 .1
                 .contains("--reason folder")
         );
-        alice.ctl(peer, "trash restore --reason folder");
+        alice.ctl(peer, "trash restore --all");
         assert_eq!(used_bytes(&alice, peer).await, before);
-        assert_eq!(alice.get(peer, "/allocations").await.len(), 4);
+        assert_eq!(alice.get(peer, "/allocations").await.len(), 304);
     });
 }
 

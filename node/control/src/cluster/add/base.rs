@@ -29,7 +29,7 @@ const SHARING_BYTES_MIN: u64 = 16 * 1024;
 /// Maximum number of peers that get the sample of an upload.
 const SAMPLED_PEERS_MAX: usize = 16;
 /// Time after which a peer counts as having nothing of the sample.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Previous version of a website or a folder, or the newest pin with the name of an upload.
 #[derive(Debug, Clone)]
@@ -221,16 +221,24 @@ impl Cluster {
         Some(reply)
     }
 
-    /// Lets a former holder compare a removed pin with the newest one of its name, or else with the live version of `host`.
+    /// Lets a former holder compare a removed pin with a later one: the one that has just returned, or else the newest
+    /// one of its name, or else the live version of `host`.
     pub(crate) async fn share_of_removed(
         &self,
         spec: &PinSpec,
+        restored: Option<Cid>,
         host: Option<&str>,
         holders: Vec<PeerId>,
     ) -> Option<Share> {
-        let base = match self.find_base(None, &spec.name).await.ok()? {
-            Some(base) => base,
-            None => self.find_base(host, "").await.ok()??,
+        let read = move |state: &dyn StateRead| {
+            restored.map_or(Ok(None), |cid| query::pin_by_cid(state, &cid))
+        };
+        let base = match self.read_state(read).await.ok()? {
+            Some(pin) => pin,
+            None => match self.find_base(None, &spec.name).await.ok()? {
+                Some(base) => base.pin,
+                None => self.find_base(host, "").await.ok()??.pin,
+            },
         };
         let end = UploadEnd {
             root: spec.cid,
@@ -238,14 +246,12 @@ impl Cluster {
             uses_base: false,
             incomplete: false,
         };
-        let query = BlockQuery::Check(end.into(), Some(base.pin.spec.cid));
+        let query = BlockQuery::Check(end.into(), Some(base.spec.cid));
         let holder = holders
             .into_iter()
-            .find(|peer| base.pin.is_held_by(peer) && self.is_reachable(peer))?;
+            .find(|peer| base.is_held_by(peer) && self.is_reachable(peer))?;
         let added = least_added(&[self.ask_once(holder, vec![query]).await?])?;
-        let mut share = Share::new(spec.cid, spec.size, Some((base.pin.spec.cid, added)));
-        share.is_checked = false;
-        (added < spec.size).then_some(share)
+        (added < spec.size).then(|| Share::new(spec.cid, spec.size, Some((base.spec.cid, added))))
     }
 
     /// Returns the peers with a part of the content that can take the rest. A version stays on a cordoned peer.

@@ -9,8 +9,9 @@ use ipfs_cluster_protocol::{
     },
     content::Block,
 };
+use tokio::time::Instant;
 
-use super::{BATCH_BYTES, Purpose, ReplicatedUpload, UploadSession};
+use super::{BATCH_BYTES, Purpose, ReplicatedUpload, UploadSession, base::SAMPLE_TIMEOUT};
 use crate::cluster::ClusterError;
 
 /// Number of batches after which an upload stays on its peers.
@@ -58,7 +59,8 @@ impl ReplicatedUpload {
                 .iter()
                 .all(|peer| base.pin.is_held_by(peer))
         });
-        let number = opening.batches.len() + 1;
+        let (number, started_at) = (opening.batches.len() + 1, Instant::now());
+        // A holder that is too slow for one sample gets no further one.
         if is_elsewhere
             && number.is_power_of_two()
             && let Some(moved) = self.start_at_base(blocks, opening.bytes).await
@@ -67,7 +69,7 @@ impl ReplicatedUpload {
             for batch in opening.batches {
                 self.put_blocks(batch).await?;
             }
-        } else if is_elsewhere && number < BATCHES_MAX {
+        } else if is_elsewhere && number < BATCHES_MAX && started_at.elapsed() < SAMPLE_TIMEOUT {
             opening.batches.push(blocks.to_vec());
             self.opening = Some(opening);
         }

@@ -36,11 +36,17 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of concurrent writes of a tenant.
 const CONCURRENT_WRITES: usize = 64;
+/// Maximum number of names whose last restored pin is remembered.
+const NAMES_MAX: usize = 100_000;
 
 struct Restore {
     cluster: Cluster,
     members: Members,
     rows: Rows,
+    /// Rows of the current page that return one by one, each with the next later pin of its name. The last one is next.
+    versions: Vec<(TrashRow, Option<Cid>)>,
+    /// CID of the oldest row so far with each name.
+    oldest: BTreeMap<String, Cid>,
     report: TrashReport,
     /// Restored pins, apart from sharded content.
     pins: RoaringTreemap,
@@ -66,6 +72,8 @@ impl Cluster {
             cluster: self.clone(),
             members: Members::of(self).await?,
             rows: Rows::new(self.tenant(), selection),
+            versions: Vec::new(),
+            oldest: BTreeMap::new(),
             report: TrashReport::default(),
             pins: RoaringTreemap::new(),
             unconfirmed: RoaringTreemap::new(),
@@ -74,11 +82,10 @@ impl Cluster {
             progress_at: Instant::now(),
         };
         let reports = stream::try_unfold(restore, |mut restore| async move {
-            match restore.rows.next(&restore.cluster).await? {
-                _ if restore.report.done => return Ok(None),
-                Some(page) => Box::pin(restore.restore_page(page)).await?,
-                None => restore.count_copies().await?,
+            if restore.report.done {
+                return Ok(None);
             }
+            Box::pin(restore.step()).await?;
             Ok(Some((restore.report.clone(), restore)))
         });
         Ok(reports.boxed())
@@ -86,6 +93,16 @@ impl Cluster {
 }
 
 impl Restore {
+    async fn step(&mut self) -> Result<(), ClusterError> {
+        if let Some((row, later)) = self.versions.pop() {
+            return self.restore_version(row, later).await;
+        }
+        match self.rows.next(&self.cluster).await? {
+            Some(page) => self.restore_page(page).await,
+            None => self.count_copies().await,
+        }
+    }
+
     async fn restore_page(&mut self, mut page: Vec<TrashRow>) -> Result<(), ClusterError> {
         page.retain(|row| row.part_of().is_none());
         // A CID stands for its last removal. Earlier rows have other options.
@@ -103,26 +120,46 @@ impl Restore {
             }
             ready.extend((self.report.failed == failed).then_some(row));
         }
-        // The rules of the operator limit the later claims.
-        ready.sort_by_key(|row| row.claim.owner != Owner::Operator);
-        let (mut shared, others): (Vec<_>, _) = ready.into_iter().partition(TrashRow::was_shared);
-        self.restore_rows(others, None).await?;
-        // Each version becomes the base of the one before it, so that all fit into their former quota.
-        shared.sort_by_key(|row| (row.claim.owner != Owner::Operator, Reverse(row.id)));
-        for row in shared {
-            let host = match &row.claim.owner {
-                Owner::Version(host, _) => Some(host.as_str()),
-                _ => None,
-            };
-            let share = Box::pin(self.cluster.share_of_removed(
-                &row.claim.spec,
-                host,
-                self.members.holders(&row),
-            ))
-            .await;
-            self.restore_rows(vec![row], share.as_ref()).await?;
+        if self.oldest.len() > NAMES_MAX {
+            self.oldest.clear();
         }
-        Ok(())
+        let mut others = Vec::new();
+        ready.sort_by_key(|row| Reverse(row.id));
+        for row in ready {
+            let PinSpec { name, cid, .. } = &row.claim.spec;
+            let later = match name.is_empty() {
+                true => None,
+                false => self.oldest.insert(name.clone(), *cid),
+            };
+            match row.was_shared() {
+                true => self.versions.push((row, later)),
+                false => others.push(row),
+            }
+        }
+        // The rules of the operator limit the later claims.
+        others.sort_by_key(|row| row.claim.owner != Owner::Operator);
+        self.versions
+            .sort_by_key(|(row, _)| (row.claim.owner == Owner::Operator, row.id));
+        self.restore_rows(others, None).await
+    }
+
+    /// Each version becomes the base of the one before it, so that all fit into their former quota.
+    async fn restore_version(
+        &mut self,
+        row: TrashRow,
+        later: Option<Cid>,
+    ) -> Result<(), ClusterError> {
+        let host = match &row.claim.owner {
+            Owner::Version(host, _) => Some(host.as_str()),
+            _ => None,
+        };
+        let holders = self.members.holders(&row);
+        let share = Box::pin(
+            self.cluster
+                .share_of_removed(&row.claim.spec, later, host, holders),
+        )
+        .await;
+        self.restore_rows(vec![row], share.as_ref()).await
     }
 
     /// Only a single row has a share.
