@@ -86,3 +86,6 @@ def print_versions(clusters: Sequence[Publisher], programs: Path, against: str |
     print(f"{VERSIONS} versions beyond their distinct files: disk {stored_bytes(ours) / content - 1:.1%}, quota {quota / content - 1:.1%}", flush=True)
     write_files(folder, FILES)
     print_cut(ours, [*save, "cut"])
+    write_files(folder, FILES)
+    seconds, _ = measure(lambda: run(*ctl[:3], "add", "-r", "-Q", "--no-pin", folder))
+    print(f"new files in one request, without a pin: {seconds:.1f} s")

@@ -186,7 +186,7 @@ struct Attempts {
     passes: u32,
     /// Most bytes that one pass has read.
     furthest: u64,
-    /// Size of the files at the start. A file that keeps growing is no progress.
+    /// Size of the files at the start. The growth of a file does not count as progress.
     size: u64,
 }
 

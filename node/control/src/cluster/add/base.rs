@@ -221,8 +221,8 @@ impl Cluster {
         Some(reply)
     }
 
-    /// Lets a former holder compare a removed pin with a later one: the one that has just returned, or else the newest
-    /// one of its name, or else the live version of `host`.
+    /// Lets a former holder compare a removed pin with a later one that has just returned. Without one, it takes
+    /// the newest pin of the name, or else the live version of `host`.
     pub(crate) async fn share_of_removed(
         &self,
         spec: &PinSpec,
