@@ -22,6 +22,13 @@ pub struct DagPbLink {
     pub dag_size: u64,
 }
 
+/// Link as a block has it. UnixFS does not distinguish an absent field from an empty one, but the CID does.
+pub(super) struct LinkFields<'a> {
+    pub(super) cid: Cid,
+    pub(super) name: Option<&'a [u8]>,
+    pub(super) dag_size: Option<u64>,
+}
+
 /// Node of a dag-pb DAG.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DagPbNode {
@@ -52,20 +59,12 @@ impl DagPbNode {
     /// Returns the canonical encoding: first the links with all fields, then the data.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let data_len = self.data.as_ref().map_or(0, Vec::len);
-        let mut out = Vec::with_capacity(self.links.len() * 52 + data_len + 8);
-        let mut inner = Vec::with_capacity(64);
-        for link in &self.links {
-            inner.clear();
-            put_bytes_field(&mut inner, 1, &link.cid.to_bytes());
-            put_bytes_field(&mut inner, 2, &link.name);
-            put_varint_field(&mut inner, 3, link.dag_size);
-            put_bytes_field(&mut out, 2, &inner);
-        }
-        if let Some(data) = &self.data {
-            put_bytes_field(&mut out, 1, data);
-        }
-        out
+        let links = self.links.iter().map(|link| LinkFields {
+            cid: link.cid,
+            name: Some(&link.name),
+            dag_size: Some(link.dag_size),
+        });
+        encode_fields(links, self.data.as_deref())
     }
 
     /// Decodes a node. Old programs write the data before the links.
@@ -79,25 +78,60 @@ impl DagPbNode {
     pub(super) fn decode_parts(
         bytes: &[u8],
     ) -> Result<(Vec<DagPbLink>, Option<&[u8]>), DagPbError> {
-        let (mut links, mut data) = (Vec::new(), None);
-        let mut reader = ProtobufReader(bytes);
-        while let Some((field, value)) = reader.field()? {
-            match (field, value) {
-                (1, Value::Bytes(bytes)) if data.is_none() => data = Some(bytes),
-                (2, Value::Bytes(_)) if links.len() >= BLOCK_LINKS_MAX => {
-                    return Err(DagPbError::TooManyLinks);
-                }
-                (2, Value::Bytes(link)) => links.push(decode_link(link)?),
-                _ => return Err(DagPbError::Field(field)),
-            }
-        }
-        Ok((links, data))
+        decode_fields(bytes, |link| DagPbLink {
+            cid: link.cid,
+            name: link.name.unwrap_or_default().to_vec(),
+            dag_size: link.dag_size.unwrap_or_default(),
+        })
     }
 
     /// Decodes the UnixFS data of the node.
     pub fn unixfs(&self) -> Result<UnixFs, UnixFsError> {
         UnixFs::decode(self.data.as_deref().ok_or(UnixFsError::Missing)?)
     }
+}
+
+pub(super) fn encode_fields<'a>(
+    links: impl ExactSizeIterator<Item = LinkFields<'a>>,
+    data: Option<&[u8]>,
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(links.len() * 52 + data.map_or(0, <[u8]>::len) + 8);
+    let mut inner = Vec::with_capacity(64);
+    for link in links {
+        inner.clear();
+        put_bytes_field(&mut inner, 1, &link.cid.to_bytes());
+        if let Some(name) = link.name {
+            put_bytes_field(&mut inner, 2, name);
+        }
+        if let Some(dag_size) = link.dag_size {
+            put_varint_field(&mut inner, 3, dag_size);
+        }
+        put_bytes_field(&mut out, 2, &inner);
+    }
+    if let Some(data) = data {
+        put_bytes_field(&mut out, 1, data);
+    }
+    out
+}
+
+/// Returns the converted links and the data of a node.
+pub(super) fn decode_fields<L>(
+    bytes: &[u8],
+    convert: impl Fn(LinkFields<'_>) -> L,
+) -> Result<(Vec<L>, Option<&[u8]>), DagPbError> {
+    let (mut links, mut data) = (Vec::new(), None);
+    let mut reader = ProtobufReader(bytes);
+    while let Some((field, value)) = reader.field()? {
+        match (field, value) {
+            (1, Value::Bytes(bytes)) if data.is_none() => data = Some(bytes),
+            (2, Value::Bytes(_)) if links.len() >= BLOCK_LINKS_MAX => {
+                return Err(DagPbError::TooManyLinks);
+            }
+            (2, Value::Bytes(link)) => links.push(convert(decode_link(link)?)),
+            _ => return Err(DagPbError::Field(field)),
+        }
+    }
+    Ok((links, data))
 }
 
 /// Encodes a node without links. Its UnixFS message contains `data`.
@@ -117,7 +151,7 @@ pub(super) fn encode_leaf(message: &UnixFs, data: Option<&[u8]>) -> Vec<u8> {
     out
 }
 
-fn decode_link(bytes: &[u8]) -> Result<DagPbLink, DagPbError> {
+fn decode_link(bytes: &[u8]) -> Result<LinkFields<'_>, DagPbError> {
     let (mut cid, mut name, mut dag_size) = (None, None, None);
     let mut reader = ProtobufReader(bytes);
     while let Some((field, value)) = reader.field()? {
@@ -125,15 +159,15 @@ fn decode_link(bytes: &[u8]) -> Result<DagPbLink, DagPbError> {
             (1, Value::Bytes(bytes)) if cid.is_none() => {
                 cid = Some(Cid::from_bytes(bytes).map_err(|e| DagPbError::Cid(e.reason))?);
             }
-            (2, Value::Bytes(bytes)) if name.is_none() => name = Some(bytes.to_vec()),
+            (2, Value::Bytes(bytes)) if name.is_none() => name = Some(bytes),
             (3, Value::Number(n)) if dag_size.is_none() => dag_size = Some(n),
             _ => return Err(DagPbError::Field(field)),
         }
     }
-    Ok(DagPbLink {
+    Ok(LinkFields {
         cid: cid.ok_or_else(|| DagPbError::Cid("missing".into()))?,
-        name: name.unwrap_or_default(),
-        dag_size: dag_size.unwrap_or_default(),
+        name,
+        dag_size,
     })
 }
 

@@ -6,22 +6,26 @@
 //! `links` finds the links of a dag-cbor block without building its value. It trusts neither
 //! lengths nor depths.
 
+use std::{cmp::Ordering, ops::Range};
+
 use ipfs_cluster_core::id::Cid;
-use serde_json::Value as Json;
 
 use super::{
-    Block, DAG_CBOR, DAG_JSON, DAG_PB, RAW,
-    dag_pb::{DagPbLink, DagPbNode},
+    Block, DAG_CBOR, DAG_JSON, DAG_PB, RAW, dag_json,
+    dag_pb::{self, LinkFields},
     hash::{HashFunction, build_cid},
-    links::{BLOCK_LINKS_MAX, JsonScanner},
+    links::BLOCK_LINKS_MAX,
 };
 
-/// Maximum nesting depth of maps and lists, as in serde_json.
-const IPLD_DEPTH_MAX: usize = 128;
-/// Maximum number of values and keys in a block. As JSON, a value takes up to 70 bytes of memory.
-const IPLD_VALUES_MAX: usize = 256 * 1024;
+/// Maximum nesting depth of maps and lists.
+pub(super) const IPLD_DEPTH_MAX: usize = 128;
+/// Maximum number of values and keys in a block.
+pub(super) const IPLD_VALUES_MAX: usize = 256 * 1024;
 /// Number of values that a link counts as, because it takes more memory.
 const VALUES_PER_LINK: usize = IPLD_VALUES_MAX / BLOCK_LINKS_MAX;
+
+/// Integers that dag-cbor can encode.
+pub(super) const INTEGERS: Range<i128> = -(1 << 64)..1 << 64;
 
 /// Value of the IPLD data model.
 #[derive(Debug, Clone, PartialEq)]
@@ -66,9 +70,10 @@ impl From<CborError> for IpldError {
     }
 }
 
-const TOO_MANY_VALUES: IpldError = IpldError::Shape("the block has too many values");
+pub(super) const TOO_DEEP: &str = "values are nested too deep";
+pub(super) const TOO_MANY_VALUES: IpldError = IpldError::Shape("the block has too many values");
 
-fn malformed(reason: impl ToString) -> IpldError {
+pub(super) fn malformed(reason: impl ToString) -> IpldError {
     IpldError::Malformed(reason.to_string())
 }
 
@@ -76,7 +81,7 @@ fn malformed(reason: impl ToString) -> IpldError {
 pub fn decode(codec: u64, block: &[u8]) -> Result<Ipld, IpldError> {
     match codec {
         RAW => Ok(Ipld::Bytes(block.to_vec())),
-        DAG_PB => Ok(from_dag_pb(DagPbNode::decode(block).map_err(malformed)?)),
+        DAG_PB => from_dag_pb(block),
         DAG_CBOR => {
             let (mut rest, mut values) = (block, IPLD_VALUES_MAX);
             let value = from_dag_cbor(&mut rest, 0, &mut values)?;
@@ -85,25 +90,23 @@ pub fn decode(codec: u64, block: &[u8]) -> Result<Ipld, IpldError> {
                 false => Err(malformed("bytes follow the value")),
             }
         }
-        // Each value has at least one bracket, colon or comma next to it.
-        DAG_JSON if JsonScanner(block).nth(2 * IPLD_VALUES_MAX).is_some() => Err(TOO_MANY_VALUES),
-        DAG_JSON => from_dag_json(serde_json::from_slice(block).map_err(malformed)?),
+        DAG_JSON => dag_json::decode(block),
         other => Err(IpldError::Codec(other)),
     }
 }
 
-/// Encodes a value as a block.
+/// Encodes a value as a block. Fails if the codec cannot keep the value.
 pub fn encode(codec: u64, value: &Ipld) -> Result<Vec<u8>, IpldError> {
     match (codec, value) {
         (RAW, Ipld::Bytes(bytes)) => Ok(bytes.clone()),
         (RAW, _) => Err(IpldError::Shape("only bytes can be encoded as raw")),
-        (DAG_PB, value) => Ok(to_dag_pb(value)?.encode()),
+        (DAG_PB, value) => to_dag_pb(value),
         (DAG_CBOR, value) => {
             let mut out = vec![];
-            to_dag_cbor(value, &mut out);
+            to_dag_cbor(value, &mut out)?;
             Ok(out)
         }
-        (DAG_JSON, value) => Ok(to_dag_json(value).to_string().into_bytes()),
+        (DAG_JSON, value) => dag_json::encode(value),
         (other, _) => Err(IpldError::Codec(other)),
     }
 }
@@ -124,66 +127,108 @@ impl Ipld {
     }
 }
 
-fn text(text: &str) -> String {
-    text.to_owned()
+/// Returns the entries of a map in the order of a codec. Fails if a key is repeated.
+pub(super) fn sorted_entries(
+    entries: &[(String, Ipld)],
+    order: fn(&str, &str) -> Ordering,
+) -> Result<Vec<&(String, Ipld)>, IpldError> {
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_by(|(a, _), (b, _)| order(a, b));
+    match entries.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        Some(pair) => Err(malformed(format_args!(
+            "cannot repeat map key {:?}",
+            pair[0].0
+        ))),
+        None => Ok(entries),
+    }
 }
 
-fn from_dag_pb(node: DagPbNode) -> Ipld {
-    let link = |link: DagPbLink| {
-        let name = String::from_utf8_lossy(&link.name).into_owned();
-        Ipld::Map(vec![
-            (text("Hash"), Ipld::Link(link.cid.into())),
-            (text("Name"), Ipld::Text(name)),
-            (text("Tsize"), Ipld::Integer(link.dag_size.into())),
+fn from_dag_pb(block: &[u8]) -> Result<Ipld, IpldError> {
+    let link = |link: LinkFields<'_>| {
+        let name = link
+            .name
+            .map(|name| Ipld::Text(String::from_utf8_lossy(name).into_owned()));
+        present([
+            ("Hash", Some(Ipld::Link(link.cid.into()))),
+            ("Name", name),
+            (
+                "Tsize",
+                link.dag_size.map(|size| Ipld::Integer(size.into())),
+            ),
         ])
     };
-    let links = node.links.into_iter().map(link).collect();
-    let data = node.data.map(|data| (text("Data"), Ipld::Bytes(data)));
-    let entries = data.into_iter().chain([(text("Links"), Ipld::List(links))]);
+    let (links, data) = dag_pb::decode_fields(block, link).map_err(malformed)?;
+    let data = data.map(|data| Ipld::Bytes(data.to_vec()));
+    Ok(present([
+        ("Data", data),
+        ("Links", Some(Ipld::List(links))),
+    ]))
+}
+
+/// Returns a map with the fields that have a value.
+fn present<const N: usize>(fields: [(&str, Option<Ipld>); N]) -> Ipld {
+    let entries = fields
+        .into_iter()
+        .filter_map(|(key, value)| Some((key.to_owned(), value?)));
     Ipld::Map(entries.collect())
 }
 
-fn to_dag_pb(value: &Ipld) -> Result<DagPbNode, IpldError> {
-    const SHAPE: IpldError = IpldError::Shape(
-        "dag-pb takes {\"Data\": bytes, \"Links\": [{\"Hash\": link, \"Name\": text, \"Tsize\": number}]}",
-    );
-    let Some(Ipld::List(links)) = value.get("Links") else {
-        return Err(SHAPE);
+const NOT_DAG_PB: IpldError = IpldError::Shape(
+    "dag-pb takes {\"Data\": bytes, \"Links\": [{\"Hash\": link, \"Name\": text, \"Tsize\": number}]}",
+);
+
+/// Returns the fields of a map that has no others. Kubo prints an absent field as `null`.
+fn fields<'a, const N: usize>(
+    map: &'a Ipld,
+    names: [&str; N],
+) -> Result<[Option<&'a Ipld>; N], IpldError> {
+    let fields = names.map(|name| map.get(name));
+    match map {
+        Ipld::Map(entries) if entries.len() == fields.iter().flatten().count() => {
+            Ok(fields.map(|field| field.filter(|value| **value != Ipld::Null)))
+        }
+        _ => Err(NOT_DAG_PB),
+    }
+}
+
+fn to_dag_pb(value: &Ipld) -> Result<Vec<u8>, IpldError> {
+    let (data, links) = match fields(value, ["Data", "Links"])? {
+        [None, Some(Ipld::List(links))] => (None, links),
+        [Some(Ipld::Bytes(data)), Some(Ipld::List(links))] => (Some(&data[..]), links),
+        _ => return Err(NOT_DAG_PB),
     };
-    let data = match value.get("Data") {
+    let mut links: Vec<_> = links.iter().map(to_dag_pb_link).collect::<Result<_, _>>()?;
+    // The format requires this order. The parts of a file have no names, and keep theirs.
+    links.sort_by_key(|link| link.name.unwrap_or_default());
+    Ok(dag_pb::encode_fields(links.into_iter(), data))
+}
+
+fn to_dag_pb_link(value: &Ipld) -> Result<LinkFields<'_>, IpldError> {
+    let [Some(Ipld::Link(cid)), name, size] = fields(value, ["Hash", "Name", "Tsize"])? else {
+        return Err(NOT_DAG_PB);
+    };
+    let name = match name {
         None => None,
-        Some(Ipld::Bytes(data)) => Some(data.clone()),
-        Some(_) => return Err(SHAPE),
+        Some(Ipld::Text(name)) => Some(name.as_bytes()),
+        Some(_) => return Err(NOT_DAG_PB),
     };
-    let link = |entry: &Ipld| {
-        let Some(Ipld::Link(cid)) = entry.get("Hash") else {
-            return Err(SHAPE);
-        };
-        let name = match entry.get("Name") {
-            None => vec![],
-            Some(Ipld::Text(name)) => name.clone().into_bytes(),
-            Some(_) => return Err(SHAPE),
-        };
-        let dag_size = match entry.get("Tsize") {
-            None => 0,
-            Some(Ipld::Integer(size)) => u64::try_from(*size).map_err(|_| SHAPE)?,
-            Some(_) => return Err(SHAPE),
-        };
-        Ok(DagPbLink {
-            cid: **cid,
-            name,
-            dag_size,
-        })
+    let dag_size = match size {
+        None => None,
+        Some(Ipld::Integer(size)) => Some(u64::try_from(*size).map_err(|_| NOT_DAG_PB)?),
+        Some(_) => return Err(NOT_DAG_PB),
     };
-    let links = links.iter().map(link).collect::<Result<_, _>>()?;
-    Ok(DagPbNode { links, data })
+    Ok(LinkFields {
+        cid: **cid,
+        name,
+        dag_size,
+    })
 }
 
 /// Reads a value. `values` is the number of values that are still permitted.
 fn from_dag_cbor(rest: &mut &[u8], depth: usize, values: &mut usize) -> Result<Ipld, IpldError> {
     *values = values.checked_sub(1).ok_or(TOO_MANY_VALUES)?;
     if depth > IPLD_DEPTH_MAX {
-        return Err(malformed("values are nested too deep"));
+        return Err(malformed(TOO_DEEP));
     }
     let before = *rest;
     let (major, n) = read_header(rest)?;
@@ -232,14 +277,14 @@ fn utf8(bytes: &[u8]) -> Result<String, IpldError> {
     String::from_utf8(bytes.to_vec()).map_err(malformed)
 }
 
-fn to_dag_cbor(value: &Ipld, out: &mut Vec<u8>) {
+fn to_dag_cbor(value: &Ipld, out: &mut Vec<u8>) -> Result<(), IpldError> {
     match value {
         Ipld::Null => out.push(0xf6),
         Ipld::Bool(set) => out.push(0xf4 + u8::from(*set)),
-        Ipld::Integer(n) if *n < 0 => {
-            put_header(out, 1, u64::try_from(-1 - n).unwrap_or(u64::MAX));
+        Ipld::Integer(n) => {
+            let (major, argument) = if *n < 0 { (1, -1 - n) } else { (0, *n) };
+            put_header(out, major, u64::try_from(argument).map_err(malformed)?);
         }
-        Ipld::Integer(n) => put_header(out, 0, u64::try_from(*n).unwrap_or(u64::MAX)),
         Ipld::Float(number) => {
             out.push(0xfb);
             out.extend(number.to_bits().to_be_bytes());
@@ -254,91 +299,21 @@ fn to_dag_cbor(value: &Ipld, out: &mut Vec<u8>) {
         }
         Ipld::List(items) => {
             put_header(out, 4, items.len() as u64);
-            items.iter().for_each(|item| to_dag_cbor(item, out));
+            items.iter().try_for_each(|item| to_dag_cbor(item, out))?;
         }
         Ipld::Map(entries) => {
             // The canonical order starts with the shortest keys.
-            let mut entries: Vec<&(String, Ipld)> = entries.iter().collect();
-            entries.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+            let entries = sorted_entries(entries, |a, b| (a.len(), a).cmp(&(b.len(), b)))?;
             put_header(out, 5, entries.len() as u64);
             for (key, value) in entries {
                 put_header(out, 3, key.len() as u64);
                 out.extend(key.as_bytes());
-                to_dag_cbor(value, out);
+                to_dag_cbor(value, out)?;
             }
         }
         Ipld::Link(cid) => put_link(out, cid),
     }
-}
-
-fn from_dag_json(json: Json) -> Result<Ipld, IpldError> {
-    Ok(match json {
-        Json::Null => Ipld::Null,
-        Json::Bool(set) => Ipld::Bool(set),
-        Json::Number(number) => match (number.as_u64(), number.as_i64(), number.as_f64()) {
-            (Some(n), ..) => Ipld::Integer(n.into()),
-            (_, Some(n), _) => Ipld::Integer(n.into()),
-            (_, _, Some(n)) => Ipld::Float(n),
-            _ => return Err(malformed("a number is out of range")),
-        },
-        Json::String(text) => Ipld::Text(text),
-        Json::Array(items) => Ipld::List(
-            items
-                .into_iter()
-                .map(from_dag_json)
-                .collect::<Result<_, _>>()?,
-        ),
-        Json::Object(map) => match (map.len(), map.get("/")) {
-            (1, Some(Json::String(cid))) => {
-                let cid: Cid = cid.parse().map_err(malformed)?;
-                Ipld::Link(cid.into())
-            }
-            (1, Some(Json::Object(inner))) => match (inner.len(), inner.get("bytes")) {
-                (1, Some(Json::String(text))) => Ipld::Bytes(from_base64(text)?),
-                _ => return Err(malformed("the key \"/\" is reserved for links and bytes")),
-            },
-            _ => {
-                let entry = |(key, value)| Ok::<_, IpldError>((key, from_dag_json(value)?));
-                Ipld::Map(map.into_iter().map(entry).collect::<Result<_, _>>()?)
-            }
-        },
-    })
-}
-
-fn to_dag_json(value: &Ipld) -> Json {
-    match value {
-        Ipld::Null => Json::Null,
-        Ipld::Bool(set) => Json::Bool(*set),
-        Ipld::Integer(n) => match (u64::try_from(*n), i64::try_from(*n)) {
-            (Ok(n), _) => n.into(),
-            (_, Ok(n)) => n.into(),
-            _ => serde_json::Number::from_f64(*n as f64).map_or(Json::Null, Json::Number),
-        },
-        Ipld::Float(n) => serde_json::Number::from_f64(*n).map_or(Json::Null, Json::Number),
-        Ipld::Text(text) => Json::String(text.clone()),
-        Ipld::Bytes(bytes) => serde_json::json!({ "/": { "bytes": to_base64(bytes) } }),
-        Ipld::List(items) => items.iter().map(to_dag_json).collect(),
-        Ipld::Map(entries) => {
-            // With the feature `preserve_order`, serde_json does not sort the keys.
-            let mut entries: Vec<&(String, Ipld)> = entries.iter().collect();
-            entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-            let entries = entries
-                .into_iter()
-                .map(|(k, v)| (k.clone(), to_dag_json(v)));
-            Json::Object(entries.collect())
-        }
-        Ipld::Link(cid) => serde_json::json!({ "/": cid.to_string() }),
-    }
-}
-
-/// Encodes bytes in base64 without padding.
-fn to_base64(bytes: &[u8]) -> String {
-    multibase::Base::Base64.encode(bytes)
-}
-
-fn from_base64(text: &str) -> Result<Vec<u8>, IpldError> {
-    let text = text.trim_end_matches('=');
-    multibase::Base::Base64.decode(text).map_err(malformed)
+    Ok(())
 }
 
 /// Error of decoding dag-cbor.
@@ -483,8 +458,7 @@ pub(super) fn put_link(out: &mut Vec<u8>, cid: &Cid) {
 pub fn cluster_dag_node(links: &[Cid]) -> Option<Block> {
     let entries = links.iter().enumerate();
     let entries = entries.map(|(n, cid)| (n.to_string(), Ipld::Link((*cid).into())));
-    let mut data = vec![];
-    to_dag_cbor(&Ipld::Map(entries.collect()), &mut data);
+    let data = encode(DAG_CBOR, &Ipld::Map(entries.collect())).ok()?;
     let code = HashFunction::SHA2_256.code();
     let cid = build_cid(1, DAG_CBOR, code, 32, &data)?;
     let data = data.into();
@@ -582,6 +556,32 @@ mod tests {
             "bafybeianui3wnpwp6ojhm5y5jdea333jqv3s4ukf7kubqobpkfsdbagbgq"
         );
         assert_eq!(decode(DAG_PB, &block).unwrap(), value);
+    }
+
+    #[test]
+    fn dag_pb_keeps_absent_fields_and_sorts_links() {
+        let pb = |json: &str| encode(DAG_PB, &decode(DAG_JSON, json.as_bytes()).unwrap());
+        let (named, bare) = (
+            r#"{"Hash":{"/":"bafkqaaa"},"Name":"b"}"#,
+            r#"{"Hash":{"/":"bafkqaaa"}}"#,
+        );
+        let block = pb(&format!(r#"{{"Data":null,"Links":[{named},{bare}]}}"#)).unwrap();
+        // The bytes are those of `ipfs dag put --store-codec dag-pb`.
+        assert_eq!(
+            hex::encode(&block),
+            "12060a040155000012090a0401550000120162"
+        );
+        let json = encode(DAG_JSON, &decode(DAG_PB, &block).unwrap()).unwrap();
+        assert_eq!(
+            json,
+            format!(r#"{{"Links":[{bare},{named}]}}"#).into_bytes()
+        );
+        for unknown in [
+            r#"{"Links":[],"X":1}"#,
+            r#"{"Links":[{"Hash":{"/":"bafkqaaa"},"X":1}]}"#,
+        ] {
+            assert_eq!(pb(unknown), Err(NOT_DAG_PB));
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@
 pub mod car;
 pub mod catalog;
 pub mod chunker;
+mod dag_json;
 pub mod dag_pb;
 pub mod depth;
 pub mod directory;

@@ -4,6 +4,7 @@ use ipfs_cluster_core::id::Cid;
 
 use super::{
     CBOR, DAG_CBOR, DAG_JOSE, DAG_JSON, DAG_PB, GIT_RAW, JSON, RAW,
+    dag_json::{JsonScanner, Token},
     dag_pb::{DagPbError, DagPbNode},
     git,
     hash::inline_data,
@@ -87,13 +88,11 @@ pub fn with_inline_links(mut cids: Vec<Cid>) -> Vec<Cid> {
 
 /// Returns the CID of each object with the form `{"/": "<CID>"}`.
 fn json_links(block: &[u8]) -> Result<Vec<Cid>, LinksError> {
-    // This checks the syntax without recursion, so the scanner below can rely on it.
-    serde_json::from_slice::<serde::de::IgnoredAny>(block)
-        .map_err(|e| LinksError::DagJson(e.to_string()))?;
+    let tokens = JsonScanner::new(block).map_err(|e| LinksError::DagJson(e.to_string()))?;
     let mut out = vec![];
     // Last four tokens before the current one.
     let mut window: [Option<Token<'_>>; 4] = [const { None }; 4];
-    for token in JsonScanner(block) {
+    for token in tokens {
         if let (
             [
                 Some(Token::Mark(b'{')),
@@ -122,49 +121,6 @@ fn json_links(block: &[u8]) -> Result<Vec<Cid>, LinksError> {
 
 fn unescape_string(quoted: &[u8]) -> Result<String, LinksError> {
     serde_json::from_slice(quoted).map_err(|e| LinksError::DagJson(e.to_string()))
-}
-
-/// Token of valid JSON.
-pub(super) enum Token<'a> {
-    /// String with its quotes.
-    Text(&'a [u8]),
-    /// Bracket, colon or comma.
-    Mark(u8),
-    /// Number, `true`, `false` or `null`.
-    Other,
-}
-
-/// Splits valid JSON into tokens.
-pub(super) struct JsonScanner<'a>(pub(super) &'a [u8]);
-
-impl<'a> Iterator for JsonScanner<'a> {
-    type Item = Token<'a>;
-
-    fn next(&mut self) -> Option<Token<'a>> {
-        let start = self.0.iter().position(|b| !b.is_ascii_whitespace())?;
-        let rest = self.0.get(start..)?;
-        let (len, token) = match rest.first()? {
-            b'"' => {
-                let mut escaped = false;
-                let end = rest.iter().skip(1).position(|b| {
-                    let ends = *b == b'"' && !escaped;
-                    escaped = *b == b'\\' && !escaped;
-                    ends
-                })?;
-                (end + 2, Token::Text(rest.get(..end + 2)?))
-            }
-            mark @ (b'{' | b'}' | b'[' | b']' | b':' | b',') => (1, Token::Mark(*mark)),
-            _ => {
-                let ends = |b: &u8| b"{}[]:,\" \t\r\n".contains(b);
-                (
-                    rest.iter().position(ends).unwrap_or(rest.len()),
-                    Token::Other,
-                )
-            }
-        };
-        self.0 = rest.get(len..)?;
-        Some(token)
-    }
 }
 
 #[cfg(test)]
@@ -276,9 +232,9 @@ mod tests {
         #[test]
         fn json_scanner_finds_every_string(texts in proptest::collection::vec(".*", 0..8)) {
             let block = serde_json::to_vec(&texts).unwrap();
-            let found = JsonScanner(&block).filter_map(|t| match t {
+            let found = JsonScanner::new(&block).unwrap().filter_map(|t| match t {
                 Token::Text(t) => Some(unescape_string(t).unwrap()),
-                Token::Mark(_) | Token::Other => None,
+                Token::Mark(_) | Token::Word(_) => None,
             });
             prop_assert_eq!(found.collect::<Vec<_>>(), texts);
         }
