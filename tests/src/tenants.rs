@@ -121,7 +121,7 @@ impl User {
         self.token(peer, &format!("{name}-admin --tenant {name} --scope admin"))
     }
 
-    /// Sends a request such as `GET /pins`. The body of `add` and `dag/import` becomes a file.
+    /// Sends a request such as `GET /pins`. The body of an upload becomes a file.
     pub async fn try_call(
         &self,
         port: u16,
@@ -133,8 +133,14 @@ impl User {
             true => String::new(),
             false => format!("Authorization: Bearer {}\r\n", self.0),
         };
-        match ["/add", "/api/v0/add", "/api/v0/dag/import"]
-            .contains(&path.split('?').next().unwrap())
+        match [
+            "/add",
+            "/api/v0/add",
+            "/api/v0/block/put",
+            "/api/v0/dag/import",
+            "/api/v0/dag/put",
+        ]
+        .contains(&path.split('?').next().unwrap())
         {
             true => http::upload_with(port, path, &login, body).await,
             false => http::send(port, method, path, &login, body).await,

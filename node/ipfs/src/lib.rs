@@ -241,6 +241,17 @@ impl NodePinRequest {
 /// Streamed response of the node. The stream ends after an error.
 pub type IpfsStream<T> = BoxStream<'static, Result<T, IpfsError>>;
 
+/// Data of a node that the cluster does not replicate.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct OwnData {
+    /// Root of the mutable files, unless there are none.
+    pub files: Option<Cid>,
+    /// Labels of the keys, with their IPNS names.
+    pub keys: Vec<(String, String)>,
+}
+
 /// IPFS node that stores the content of the cluster. Each call has its own timeout.
 #[async_trait]
 pub trait IpfsNode: Send + Sync + fmt::Debug {
@@ -335,6 +346,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// caller then checks all pins with [`Self::missing_content`].
     fn damage_reports(&self) -> watch::Receiver<u64> {
         watch::channel(0).1
+    }
+
+    /// Returns the data that the node keeps apart from its pins.
+    #[doc(hidden)]
+    async fn own_data(&self) -> Result<OwnData, IpfsError> {
+        Ok(OwnData::default())
     }
 
     /// Returns whether the node knows of damage that it has not repaired yet.

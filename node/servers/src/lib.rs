@@ -27,6 +27,7 @@ mod frames;
 mod gateway;
 mod guard;
 mod https;
+mod ipfs_commands;
 mod ipfs_rpc;
 mod login;
 mod middleware;
@@ -74,10 +75,10 @@ pub use self::{
 use self::{
     error::{ApiError, ErrorFormat},
     filters::{Matched, always, by_path, recovered},
+    ipfs_commands::COMMANDS_PATH,
     middleware::ServerConfig,
     response::Response,
     service::{ApiService, Route},
-    users::COMMANDS_PATH,
 };
 
 /// Configuration of the REST API or the Pinning Service API.

@@ -17,9 +17,10 @@ use ipfs_cluster_runtime::{
 use super::{
     error::{ApiError, ErrorFormat},
     guard::{Cors, KnownHosts},
+    ipfs_commands::{COMMANDS_PATH, request_scope},
     refusal_log::RefusalLog,
     response::Response,
-    users::{COMMANDS_PATH, PUBLISH_PATH, Unauthorized, Users, request_scope},
+    users::{PUBLISH_PATH, Unauthorized, Users},
 };
 use crate::{
     tenants,

@@ -19,8 +19,8 @@ use tracing::{Instrument, Span};
 use warp::filters::BoxedFilter;
 
 use super::{
-    frames, ipfs_rpc::discard_upload, login::Login, response::Response, service::clean_write_path,
-    users::COMMANDS_PATH,
+    frames, ipfs_commands::COMMANDS_PATH, ipfs_rpc::discard_upload, login::Login,
+    response::Response, service::clean_write_path,
 };
 
 /// Maximum length of a path in a span.

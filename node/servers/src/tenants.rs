@@ -13,20 +13,9 @@ use ipfs_cluster_protocol::{
 
 use crate::{
     error::ApiError,
-    users::{Caller, Unauthorized, check_scope, command_name, split_scheme},
+    ipfs_commands,
+    users::{Caller, Unauthorized, check_scope, split_scheme},
 };
-
-/// Commands of the IPFS API that the cluster executes for tenants.
-const CLUSTER_COMMANDS: &[&str] = &[
-    "add",
-    "dag/import",
-    "pin/add",
-    "pin/ls",
-    "pin/rm",
-    "pin/update",
-];
-/// Commands that the embedded node executes for tenants, with the blocks of the members.
-pub(crate) const NODE_COMMANDS: &[&str] = &["cat", "dag/export", "dag/get", "get", "ls", "version"];
 
 /// Returns the token of the cluster in a request. Go's `ipfs-cluster-ctl` can only send it as a password.
 fn cluster_token(headers: &HeaderMap) -> Option<Vec<u8>> {
@@ -118,8 +107,7 @@ pub(crate) fn closed(caller: &Caller, endpoint: std::fmt::Arguments<'_>) -> ApiE
 
 /// Checks that a caller may send a path of the IPFS API to the proxy.
 pub(crate) fn check_command(caller: &Caller, path: &str) -> Result<(), ApiError> {
-    let command = command_name(path);
-    let is_open = CLUSTER_COMMANDS.contains(&command) || NODE_COMMANDS.contains(&command);
+    let is_open = ipfs_commands::by_path(path).is_some_and(|row| row.tenants);
     match !caller.is_limited() || is_open && caller.limits.site.is_none() {
         true => Ok(()),
         false => Err(closed(caller, format_args!("{path}"))),

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use ipfs_cluster_consensus::tokens::TokenList;
 use ipfs_cluster_control::cluster::Limits;
 use ipfs_cluster_protocol::{
-    api::{hint::Reason, query::Query, time::Time, token::TOKEN_PREFIX},
+    api::{hint::Reason, time::Time, token::TOKEN_PREFIX},
     token::{AccessToken, TokenScope},
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -130,93 +130,10 @@ pub(crate) fn check_scope(
     Err(forbidden(Reason::new(message, hint)))
 }
 
-/// Start of the paths of the IPFS API.
-pub(crate) const COMMANDS_PATH: &str = "/api/v0/";
 /// Path of the command whose scope the proxy determines from the options and the node.
 pub(crate) const PUBLISH_PATH: &str = "/api/v0/name/publish";
 /// Maximum TTL that the scope `pin` permits. No later publication reaches the caches of clients.
 pub(crate) const PIN_SCOPE_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// Commands of the IPFS API that change nothing.
-const READ_COMMANDS: &[&str] = &[
-    "block/get",
-    "block/stat",
-    "cat",
-    "dag/export",
-    "dag/get",
-    "dag/resolve",
-    "dag/stat",
-    "files/stat",
-    "get",
-    "id",
-    "ls",
-    "name/resolve",
-    "pin/ls",
-    "pin/verify",
-    "refs",
-    "refs/local",
-    "repo/stat",
-    "repo/version",
-    "resolve",
-    "routing/findprovs",
-    "stats/bw",
-    "stats/repo",
-    "swarm/peers",
-    "version",
-];
-/// Commands of the IPFS API that add and pin content, or unpin it.
-const PIN_COMMANDS: &[&str] = &[
-    "add",
-    "block/put",
-    "dag/import",
-    "dag/put",
-    "pin/add",
-    "pin/rm",
-    "pin/update",
-];
-
-/// Returns the command in a path of the IPFS API.
-pub(crate) fn command_name(path: &str) -> &str {
-    // Further paths of Kubo include its debug information.
-    let command = path.strip_prefix(COMMANDS_PATH).unwrap_or_default();
-    // Pin commands accept an argument in the path.
-    match command.rsplit_once('/') {
-        Some((pins @ ("pin/add" | "pin/ls" | "pin/rm"), argument))
-            if argument
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b == b'%') =>
-        {
-            pins
-        }
-        _ => command,
-    }
-}
-
-/// Returns the scope that a path of the IPFS API requires.
-pub(crate) fn command_scope(path: &str) -> TokenScope {
-    let command = command_name(path);
-    if READ_COMMANDS.contains(&command) {
-        TokenScope::Read
-    } else if PIN_COMMANDS.contains(&command) {
-        TokenScope::Pin
-    } else {
-        TokenScope::Admin
-    }
-}
-
-/// Returns the scope that a request to the IPFS API requires. Only administrators may learn the CIDs of
-/// the mutable files of Kubo.
-pub(crate) fn request_scope(uri: &http::Uri) -> TokenScope {
-    if uri.path().strip_prefix(COMMANDS_PATH) != Some("files/stat") {
-        return command_scope(uri.path());
-    }
-    let query = Query::parse(uri.query().unwrap_or_default());
-    let is_content = |path: &str| path.starts_with("/ipfs/") && !path.contains("/..");
-    match is_content(query.get("arg")) && query.get_all("arg").all(is_content) {
-        true => TokenScope::Read,
-        false => TokenScope::Admin,
-    }
-}
 
 /// Users and their passwords. Without users, an API requires no login. Cheap to clone.
 #[derive(Clone, Default)]
@@ -543,26 +460,6 @@ mod tests {
         assert_eq!(expired.hint.as_deref(), Some(hint));
         assert_eq!(with_token("ict_b", 1).unwrap_err().hint, None);
         assert_eq!(with_token(ISSUED, 1).unwrap().scope, TokenScope::Admin);
-    }
-
-    #[test]
-    fn each_command_requires_a_scope() {
-        for (path, scope) in [
-            ("/api/v0/cat", TokenScope::Read),
-            ("/api/v0/pin/add", TokenScope::Pin),
-            ("/api/v0/pin/rm/Qm%2Fa", TokenScope::Pin),
-            ("/api/v0/pin/ls/../../config", TokenScope::Admin),
-            ("/api/v0/config/show", TokenScope::Admin),
-            ("/api/v0/repo/gc", TokenScope::Admin),
-            ("/api/v0/files/stat?arg=/ipfs/Qm/a", TokenScope::Read),
-            ("/api/v0/files/stat?arg=/", TokenScope::Admin),
-            ("/api/v0/files/stat?arg=/ipfs/..", TokenScope::Admin),
-            ("/api/v0/files/stat", TokenScope::Admin),
-            ("/debug/vars", TokenScope::Admin),
-            ("/cat", TokenScope::Admin),
-        ] {
-            assert_eq!(request_scope(&path.parse().unwrap()), scope, "{path}");
-        }
     }
 
     #[test]

@@ -89,6 +89,8 @@ impl Peer {
         let variables = [
             ("CLUSTER_LISTENMULTIADDRESS", any_port),
             ("CLUSTER_MDNSINTERVAL", "0s"),
+            // Many tests pin content that no node has.
+            ("CLUSTER_IPFSAPI_PINADDWAITS", "false"),
             ("CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS", any_port),
             ("CLUSTER_PINSVCAPI_HTTPLISTENMULTIADDRESS", any_port),
             ("CLUSTER_IPFSPROXY_LISTENMULTIADDRESS", any_port),

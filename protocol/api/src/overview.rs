@@ -449,6 +449,8 @@ pub enum ProblemCode {
     StoreLoading,
     /// The newest version of a folder of the operator lacks files.
     FolderIncomplete,
+    /// Only the Kubo node of one peer has some mutable files or keys.
+    NotReplicated,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -456,7 +458,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -497,6 +499,7 @@ impl ProblemCode {
         Self::PinsUnconfirmed,
         Self::StoreLoading,
         Self::FolderIncomplete,
+        Self::NotReplicated,
     ];
 
     /// Returns the name in the API.
@@ -533,6 +536,7 @@ impl ProblemCode {
             Self::PinsUnconfirmed => "pins_unconfirmed",
             Self::StoreLoading => "store_loading",
             Self::FolderIncomplete => "folder_incomplete",
+            Self::NotReplicated => "not_replicated",
             Self::DhtUnreachable => "dht_unreachable",
             Self::ShardsMissing => "shards_missing",
             Self::DamageRepaired => "damage_repaired",

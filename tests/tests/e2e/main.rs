@@ -37,6 +37,7 @@ mod hostile_peers;
 mod hostile_providers;
 mod https;
 mod import;
+mod ipfs_api;
 mod kept_content;
 mod leader_crash;
 mod lists;

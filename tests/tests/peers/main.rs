@@ -119,6 +119,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         followers::measure_migrated_pins,
     ),
+    (
+        "tenant_reads_own_pins_from_kubo",
+        KUBO,
+        tenants::reads_from_kubo,
+    ),
+    (
+        "files_and_keys_of_kubo_are_reported",
+        KUBO,
+        tenants::files_and_keys_of_kubo_are_reported,
+    ),
     ("tenant_uses_go_ctl", tenants::GO_CTL, tenants::go_ctl),
     ("tenant_signs_in_to_console", BROWSER, tenants::console),
     ("console_manages_pins", BROWSER, console::pins),

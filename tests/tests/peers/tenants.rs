@@ -120,3 +120,58 @@ pub(crate) fn console() {
         );
     });
 }
+
+pub(crate) fn reads_from_kubo() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let (cluster, operator) =
+            start_with_login(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        let (own, foreign) = (
+            alice.add(peer, "", "hers").await,
+            operator.add(peer, "", "his").await,
+        );
+        let post = async |command: String| {
+            alice
+                .call(peer.proxy_port(), &format!("POST /api/v0/{command}"), "")
+                .await
+        };
+        assert_eq!(post(format!("cat?arg={own}")).await.text(), "hers");
+        assert_eq!(post("id".to_owned()).await.status, 200);
+        for arguments in [format!("arg={foreign}"), format!("arg={own}&arg={foreign}")] {
+            assert_eq!(post(format!("cat?{arguments}")).await.status, 403);
+        }
+    });
+}
+
+pub(crate) fn files_and_keys_of_kubo_are_reported() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let (cluster, operator) =
+            start_with_login(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        for command in ["key/gen?arg=blog", "files/mkdir?arg=/docs"] {
+            let response = operator
+                .call(peer.proxy_port(), &format!("POST /api/v0/{command}"), "")
+                .await;
+            assert_eq!(response.status, 200, "{}", response.text());
+        }
+        operator
+            .wait_for(
+                peer,
+                "overview",
+                "would lose its mutable files and the keys blog",
+            )
+            .await;
+        operator.ctl(
+            peer,
+            &format!("pin add {}", kubo.run(&["files", "stat", "--hash", "/"])),
+        );
+        operator
+            .wait_for(peer, "overview", "would lose the keys blog")
+            .await;
+    });
+}

@@ -33,7 +33,10 @@ mod write;
 use std::{
     collections::BTreeMap,
     ops::Deref,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -51,7 +54,7 @@ use ipfs_cluster_protocol::{
     units::format_count,
 };
 use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net, scratch::Scratch};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 #[doc(hidden)]
 pub use self::pins::bulk::BulkChange;
@@ -135,6 +138,9 @@ struct Inner {
     pin_count: AtomicU64,
     /// Creation time of the latest request ID in milliseconds.
     last_request_ms: AtomicU64,
+    pin_add_waits: AtomicBool,
+    /// Notified when a client may have changed the mutable files or the keys of Kubo.
+    unreplicated_changed: Notify,
     upload_counters: add::receive::UploadCounters,
     silent_peers: add::silent_peers::SilentPeers,
     leases: add::leases::Leases,
@@ -167,6 +173,8 @@ impl Cluster {
                 balance: balance::BalanceState::default(),
                 pin_count: AtomicU64::new(0),
                 last_request_ms: AtomicU64::new(0),
+                pin_add_waits: AtomicBool::new(false),
+                unreplicated_changed: Notify::new(),
                 upload_counters: add::receive::UploadCounters::default(),
                 silent_peers: add::silent_peers::SilentPeers::default(),
                 leases: add::leases::Leases::default(),

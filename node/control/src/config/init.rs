@@ -169,6 +169,8 @@ fn new_document(options: &InitOptions, host: Option<String>) -> Document {
         // The default is false, so that existing gateways do not reveal more after an upgrade.
         let key = "ipfs_connector.embedded.Gateway.ExposeRoutingAPI";
         document.set(key, true.into());
+        // Existing clients of Go IPFS Cluster expect an early response.
+        document.set("api.ipfs.pin_add_waits", true.into());
     }
     if let Some(listen) = &options.listen {
         let embedded = "ipfs_connector.embedded.swarm_listen_multiaddress";

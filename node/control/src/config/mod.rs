@@ -44,8 +44,8 @@ pub use self::{
     identity::Identity,
     sections::{
         Allocator, Api, ApiServer, Cluster, ConnectionManager, Console, DiskInformer, DiskMetric,
-        EmbeddedIpfs, KuboConnector, Metrics, Monitor, Notifications, PinQueueInformer, Proxy,
-        Raft, Repair, TagsInformer, Tls, TraceExport, Tracker,
+        EmbeddedIpfs, IpfsApi, KuboConnector, Metrics, Monitor, Notifications, PinQueueInformer,
+        Proxy, Raft, Repair, TagsInformer, Tls, TraceExport, Tracker,
     },
     values::{ListSource, PreSharedKey, Secret, SecretBytes},
 };
@@ -74,6 +74,8 @@ pub struct Config {
     pub pinning: Option<ApiServer>,
     /// IPFS proxy, unless disabled.
     pub proxy: Option<Proxy>,
+    /// Section `api.ipfs`.
+    pub ipfs_api: IpfsApi,
     /// Section `tls`.
     pub tls: Tls,
     /// IPFS node of the peer.
@@ -338,6 +340,7 @@ impl Reader<'_> {
             rest,
             pinning,
             proxy: self.proxy()?,
+            ipfs_api: self.section("api.ipfs")?,
             tls: self.tls()?,
             ipfs: self.ipfs(warnings)?,
             tracker: self.section("pin_tracker.stateless")?,

@@ -298,6 +298,15 @@ section! {
 }
 
 section! {
+    /// Commands of the IPFS API, on the IPFS proxy and on the REST API.
+    @non_exhaustive
+    pub struct IpfsApi {
+        /// Whether `pin add` responds only after the content is stored, as in Kubo. `init --ipfs embedded` writes `true`.
+        pin_add_waits: bool = false,
+    }
+}
+
+section! {
     /// Kubo node that stores the pins of the peer.
     pub struct KuboConnector {
         /// RPC address of the Kubo node.
@@ -608,6 +617,7 @@ pub(super) const SECTIONS: &[SectionInfo] = &[
     always::<ConnectionManager>("cluster.connection_manager", "CLUSTER_CONNECTIONMANAGER"),
     always::<Raft>("consensus.raft", "CLUSTER_RAFT"),
     always::<Api>("api", "CLUSTER_API"),
+    always::<IpfsApi>("api.ipfs", "CLUSTER_IPFSAPI"),
     optional::<Proxy>("api.ipfsproxy", "CLUSTER_IPFSPROXY"),
     optional::<ApiServer>(PINNING_SERVICE, "CLUSTER_PINSVCAPI"),
     optional::<ApiServer>("api.restapi", "CLUSTER_RESTAPI"),

@@ -12,13 +12,15 @@ use tokio::time::Instant;
 
 use super::{Kubo, PinLsResponse, mode_name, parse_pin_line, rpc::Command};
 use crate::{
-    BlockSource, IpfsError, IpfsNode, IpfsStream, NodePinRequest,
+    BlockSource, IpfsError, IpfsNode, IpfsStream, NodePinRequest, OwnData,
     integrity::{BlockState, StoredBlocks},
 };
 
 /// Number of connections from which a node counts as a part of the public network. A private network
 /// can have the default configuration, because the RPC does not show its `swarm.key`.
 const PUBLIC_PEERS_MIN: usize = 16;
+/// Label of the key that is the identity of the node.
+const OWN_KEY: &str = "self";
 
 /// Use of the public network by a Kubo node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +65,8 @@ struct KeyListResponse {
 struct KeyEntry {
     #[serde(rename = "Name")]
     name: String,
+    #[serde(rename = "Id", default)]
+    id: String,
 }
 
 impl Kubo {
@@ -106,10 +110,28 @@ impl Kubo {
 
     /// Returns the names of the keys for IPNS, without the key of the node itself.
     pub async fn key_names(&self) -> Result<Vec<String>, IpfsError> {
+        let names = self.keys().await?.into_iter().map(|(name, _)| name);
+        Ok(names.filter(|name| name != OWN_KEY).collect())
+    }
+
+    async fn keys(&self) -> Result<Vec<(String, String)>, IpfsError> {
         let command = Command::new("key/list");
         let list: KeyListResponse = self.rpc.post_json(command, self.timeouts.request).await?;
-        let names = list.keys.into_iter().flatten().map(|key| key.name);
-        Ok(names.filter(|name| name != "self").collect())
+        Ok(list
+            .keys
+            .into_iter()
+            .flatten()
+            .map(|key| (key.name, key.id))
+            .collect())
+    }
+
+    /// The key of the node itself counts only while the node publishes a name with it.
+    pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
+        let (files, mut keys) = (self.mutable_root().await?, self.keys().await?);
+        if self.own_name().await?.is_none() {
+            keys.retain(|(name, _)| name != OWN_KEY);
+        }
+        Ok(OwnData { files, keys })
     }
 
     /// Returns the path that the node publishes with its own key, unless it is the initial one.

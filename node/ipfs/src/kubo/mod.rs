@@ -519,6 +519,10 @@ impl IpfsNode for Kubo {
         Arc::new(self.clone())
     }
 
+    async fn own_data(&self) -> Result<crate::OwnData, IpfsError> {
+        self.files_and_keys().await
+    }
+
     fn denylist(&self) -> &Denylist {
         &self.denylist
     }

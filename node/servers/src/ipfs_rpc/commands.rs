@@ -1,9 +1,9 @@
-//! Commands of the embedded IPFS node, with the arguments and options of Kubo 0.22 to 0.44.
+//! Arguments, options and handlers of the commands that the embedded IPFS node has, as in Kubo 0.22 to 0.44.
 
 use futures::{FutureExt, future::ready};
 
 use super::{
-    add, content, dag, files, network, pins, repo,
+    Run, add, content, dag, files, network, pins, repo,
     request::{Arguments, Command, CommandOption, client, enabled, flag, number, refused, text},
 };
 
@@ -23,7 +23,7 @@ pub(super) const fn one(names: &'static [&'static str; 1]) -> Arguments {
 }
 
 #[rustfmt::skip]
-const ADD: &[CommandOption] = &[
+const ADD_OPTIONS: &[CommandOption] = &[
     text("chunker", "s"),
     number("cid-version", ""),
     client("dereference-args", ""),
@@ -64,7 +64,7 @@ const ADD: &[CommandOption] = &[
 ];
 
 #[rustfmt::skip]
-const PIN_ADD: &[CommandOption] = &[
+const PIN_ADD_OPTIONS: &[CommandOption] = &[
     client("fast-provide-dag", ""),
     client("fast-provide-root", ""),
     refused("fast-provide-wait", "", ANNOUNCED_LATER),
@@ -75,7 +75,7 @@ const PIN_ADD: &[CommandOption] = &[
     text("type", ""),
 ];
 
-const REFS: &[CommandOption] = &[
+const REFS_OPTIONS: &[CommandOption] = &[
     flag("edges", "e"),
     text("format", ""),
     number("max-depth", ""),
@@ -83,314 +83,304 @@ const REFS: &[CommandOption] = &[
     flag("unique", "u"),
 ];
 
-/// Commands of the proxy and the RPC, sorted by name.
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        name: "add",
-        arguments: Arguments::Files,
-        options: ADD,
-        run: |node, r| add::add(node, r).boxed(),
+pub(crate) const ADD: Command = Command {
+    arguments: Arguments::Files,
+    options: ADD_OPTIONS,
+    run: Run::Node(|node, r| add::add(node, r).boxed()),
+};
+
+pub(crate) const BLOCK_GET: Command = Command {
+    arguments: one(&["cid"]),
+    options: &[],
+    run: Run::Content(|source, r| content::block_get(source, r).boxed()),
+};
+
+pub(crate) const BLOCK_PUT: Command = Command {
+    arguments: Arguments::Files,
+    options: &[
+        // The embedded node rejects larger blocks.
+        flag("allow-big-block", ""),
+        // Older clients in JavaScript send the CID that they expect. Kubo ignores it.
+        client("cid", ""),
+        text("cid-codec", ""),
+        text("format", "f"),
+        number("mhlen", ""),
+        text("mhtype", ""),
+        flag("pin", ""),
+    ],
+    run: Run::Node(|node, r| dag::block_put(node, r).boxed()),
+};
+
+pub(crate) const BLOCK_RM: Command = Command {
+    arguments: Arguments::Several("cid"),
+    options: &[flag("force", "f"), flag("quiet", "q")],
+    run: Run::Node(|node, r| repo::block_rm(node, r).boxed()),
+};
+
+pub(crate) const BLOCK_STAT: Command = Command {
+    arguments: one(&["cid"]),
+    options: &[],
+    run: Run::Content(|source, r| content::block_stat(source, r).boxed()),
+};
+
+pub(crate) const CAT: Command = Command {
+    arguments: Arguments::Several("ipfs-path"),
+    options: &[
+        number("length", "l"),
+        number("offset", "o"),
+        client("progress", "p"),
+    ],
+    run: Run::Content(|source, r| content::cat(source, r).boxed()),
+};
+
+pub(crate) const DAG_EXPORT: Command = Command {
+    arguments: one(&["root"]),
+    options: &[
+        refused(
+            "local-only",
+            "",
+            "use --offline, which rejects missing blocks",
+        ),
+        client("progress", "p"),
+    ],
+    run: Run::Content(|source, r| content::dag_export(source, r).boxed()),
+};
+
+pub(crate) const DAG_GET: Command = Command {
+    arguments: one(&["ref"]),
+    options: &[text("output-codec", "")],
+    run: Run::Content(|source, r| dag::get(source, r).boxed()),
+};
+
+pub(crate) const DAG_IMPORT: Command = Command {
+    arguments: Arguments::Files,
+    options: &[
+        client("allow-big-block", ""),
+        client("fast-provide-dag", ""),
+        client("fast-provide-root", ""),
+        refused("fast-provide-wait", "", ANNOUNCED_LATER),
+        flag("local-only", ""),
+        flag("pin-roots", ""),
+        client("silent", ""),
+        flag("stats", ""),
+    ],
+    run: Run::Node(|node, r| add::dag_import(node, r).boxed()),
+};
+
+pub(crate) const DAG_PUT: Command = Command {
+    arguments: Arguments::Files,
+    options: &[
+        flag("allow-big-block", ""),
+        // Clients for Kubo before 0.10 always send these three options. Kubo ignores them.
+        client("cid", ""),
+        client("format", ""),
+        client("input-enc", ""),
+        text("hash", ""),
+        text("input-codec", ""),
+        flag("pin", ""),
+        text("store-codec", ""),
+    ],
+    run: Run::Node(|node, r| dag::put(node, r).boxed()),
+};
+
+pub(crate) const DAG_RESOLVE: Command = Command {
+    arguments: one(&["ref"]),
+    options: &[],
+    run: Run::Content(|source, r| dag::resolve(source, r).boxed()),
+};
+
+pub(crate) const DAG_STAT: Command = Command {
+    arguments: Arguments::Several("root"),
+    options: &[client("progress", "p")],
+    run: Run::Content(|source, r| dag::stat(source, r).boxed()),
+};
+
+pub(crate) const FILES_STAT: Command = Command {
+    arguments: one(&["path"]),
+    options: &[
+        client("flush", "f"),
+        client("format", ""),
+        client("hash", ""),
+        client("size", ""),
+        refused("with-local", "", "run \"ipfs --offline dag stat\""),
+    ],
+    run: Run::Content(|source, r| files::stat(source, r).boxed()),
+};
+
+pub(crate) const GET: Command = Command {
+    arguments: one(&["ipfs-path"]),
+    options: &[
+        client("archive", "a"),
+        refused("compress", "C", "compress the files after the download"),
+        client("compression-level", "l"),
+        client("output", "o"),
+        client("progress", "p"),
+    ],
+    run: Run::Content(|source, r| content::get(source, r).boxed()),
+};
+
+pub(crate) const ID: Command = Command {
+    arguments: Arguments::Fixed {
+        names: &["peerid"],
+        required: 0,
+        in_body: false,
     },
-    Command {
-        name: "block/get",
-        arguments: one(&["cid"]),
-        options: &[],
-        run: |node, r| content::block_get(node, r).boxed(),
+    options: &[client("format", "f"), text("peerid-base", "")],
+    run: Run::Node(|node, r| network::id(node, r).boxed()),
+};
+
+pub(crate) const LS: Command = Command {
+    arguments: Arguments::Several("ipfs-path"),
+    options: &[
+        client("headers", "v"),
+        client("long", "l"),
+        enabled("resolve-type", ""),
+        enabled("size", ""),
+        flag("stream", "s"),
+    ],
+    run: Run::Content(|source, r| content::ls(source, r).boxed()),
+};
+
+pub(crate) const PIN_ADD: Command = Command {
+    arguments: Arguments::Several("ipfs-path"),
+    options: PIN_ADD_OPTIONS,
+    run: Run::Node(|node, r| pins::add(node, r).boxed()),
+};
+
+pub(crate) const PIN_LS: Command = Command {
+    arguments: Arguments::Any,
+    options: &[
+        text("name", "n"),
+        flag("names", ""),
+        client("quiet", "q"),
+        flag("stream", "s"),
+        text("type", "t"),
+    ],
+    run: Run::Node(|node, r| pins::ls(node, r).boxed()),
+};
+
+pub(crate) const PIN_RM: Command = Command {
+    arguments: Arguments::Several("ipfs-path"),
+    options: &[enabled("recursive", "r")],
+    run: Run::Node(|node, r| pins::rm(node, r).boxed()),
+};
+
+pub(crate) const PIN_UPDATE: Command = Command {
+    arguments: Arguments::Fixed {
+        names: &["from-path", "to-path"],
+        required: 2,
+        in_body: false,
     },
-    Command {
-        name: "block/put",
-        arguments: Arguments::Files,
-        options: &[
-            // The embedded node rejects larger blocks.
-            flag("allow-big-block", ""),
-            // Older clients in JavaScript send the CID that they expect. Kubo ignores it.
-            client("cid", ""),
-            text("cid-codec", ""),
-            text("format", "f"),
-            number("mhlen", ""),
-            text("mhtype", ""),
-            flag("pin", ""),
-        ],
-        run: |node, r| dag::block_put(node, r).boxed(),
-    },
-    Command {
-        name: "block/rm",
-        arguments: Arguments::Several("cid"),
-        options: &[flag("force", "f"), flag("quiet", "q")],
-        run: |node, r| repo::block_rm(node, r).boxed(),
-    },
-    Command {
-        name: "block/stat",
-        arguments: one(&["cid"]),
-        options: &[],
-        run: |node, r| content::block_stat(node, r).boxed(),
-    },
-    Command {
-        name: "cat",
-        arguments: Arguments::Several("ipfs-path"),
-        options: &[
-            number("length", "l"),
-            number("offset", "o"),
-            client("progress", "p"),
-        ],
-        run: |node, r| content::cat(node, r).boxed(),
-    },
-    Command {
-        name: "dag/export",
-        arguments: one(&["root"]),
-        options: &[
-            refused(
-                "local-only",
-                "",
-                "use --offline, which rejects missing blocks",
-            ),
-            client("progress", "p"),
-        ],
-        run: |node, r| content::dag_export(node, r).boxed(),
-    },
-    Command {
-        name: "dag/get",
-        arguments: one(&["ref"]),
-        options: &[text("output-codec", "")],
-        run: |node, r| dag::get(node, r).boxed(),
-    },
-    Command {
-        name: "dag/import",
-        arguments: Arguments::Files,
-        options: &[
-            client("allow-big-block", ""),
-            client("fast-provide-dag", ""),
-            client("fast-provide-root", ""),
-            refused("fast-provide-wait", "", ANNOUNCED_LATER),
-            flag("local-only", ""),
-            flag("pin-roots", ""),
-            client("silent", ""),
-            flag("stats", ""),
-        ],
-        run: |node, r| add::dag_import(node, r).boxed(),
-    },
-    Command {
-        name: "dag/put",
-        arguments: Arguments::Files,
-        options: &[
-            flag("allow-big-block", ""),
-            // Clients for Kubo before 0.10 always send these three options. Kubo ignores them.
-            client("cid", ""),
-            client("format", ""),
-            client("input-enc", ""),
-            text("hash", ""),
-            text("input-codec", ""),
-            flag("pin", ""),
-            text("store-codec", ""),
-        ],
-        run: |node, r| dag::put(node, r).boxed(),
-    },
-    Command {
-        name: "dag/resolve",
-        arguments: one(&["ref"]),
-        options: &[],
-        run: |node, r| dag::resolve(node, r).boxed(),
-    },
-    Command {
-        name: "dag/stat",
-        arguments: Arguments::Several("root"),
-        options: &[client("progress", "p")],
-        run: |node, r| dag::stat(node, r).boxed(),
-    },
-    Command {
-        name: "files/stat",
-        arguments: one(&["path"]),
-        options: &[
-            client("flush", "f"),
-            client("format", ""),
-            client("hash", ""),
-            client("size", ""),
-            refused("with-local", "", "run \"ipfs --offline dag stat\""),
-        ],
-        run: |node, r| files::stat(node, r).boxed(),
-    },
-    Command {
-        name: "get",
-        arguments: one(&["ipfs-path"]),
-        options: &[
-            client("archive", "a"),
-            refused("compress", "C", "compress the files after the download"),
-            client("compression-level", "l"),
-            client("output", "o"),
-            client("progress", "p"),
-        ],
-        run: |node, r| content::get(node, r).boxed(),
-    },
-    Command {
-        name: "id",
-        arguments: Arguments::Fixed {
-            names: &["peerid"],
-            required: 0,
-            in_body: false,
-        },
-        options: &[client("format", "f"), text("peerid-base", "")],
-        run: |node, r| network::id(node, r).boxed(),
-    },
-    Command {
-        name: "ls",
-        arguments: Arguments::Several("ipfs-path"),
-        options: &[
-            client("headers", "v"),
-            client("long", "l"),
-            enabled("resolve-type", ""),
-            enabled("size", ""),
-            flag("stream", "s"),
-        ],
-        run: |node, r| content::ls(node, r).boxed(),
-    },
-    Command {
-        name: "pin/add",
-        arguments: Arguments::Several("ipfs-path"),
-        options: PIN_ADD,
-        run: |node, r| pins::add(node, r).boxed(),
-    },
-    Command {
-        name: "pin/ls",
-        arguments: Arguments::Any,
-        options: &[
-            text("name", "n"),
-            flag("names", ""),
-            client("quiet", "q"),
-            flag("stream", "s"),
-            text("type", "t"),
-        ],
-        run: |node, r| pins::ls(node, r).boxed(),
-    },
-    Command {
-        name: "pin/rm",
-        arguments: Arguments::Several("ipfs-path"),
-        options: &[enabled("recursive", "r")],
-        run: |node, r| pins::rm(node, r).boxed(),
-    },
-    Command {
-        name: "pin/update",
-        arguments: Arguments::Fixed {
-            names: &["from-path", "to-path"],
-            required: 2,
-            in_body: false,
-        },
-        options: &[
-            client("fast-provide-dag", ""),
-            client("fast-provide-root", ""),
-            refused("fast-provide-wait", "", ANNOUNCED_LATER),
-            enabled("unpin", ""),
-        ],
-        run: |node, r| pins::update(node, r).boxed(),
-    },
-    Command {
-        name: "pin/verify",
-        arguments: Arguments::None,
-        options: &[flag("quiet", "q"), flag("verbose", "")],
-        run: |node, r| ready(pins::verify(&node, &r)).boxed(),
-    },
-    Command {
-        name: "refs",
-        arguments: Arguments::Several("ipfs-path"),
-        options: REFS,
-        run: |node, r| content::refs(node, r).boxed(),
-    },
-    Command {
-        name: "refs/local",
-        arguments: Arguments::None,
-        // Kubo also sends the defaults of `refs`.
-        options: REFS,
-        run: |node, r| content::refs_local(node, r).boxed(),
-    },
-    Command {
-        name: "repo/gc",
-        arguments: Arguments::None,
-        options: &[
-            client("quiet", "q"),
-            client("silent", ""),
-            flag("stream-errors", ""),
-        ],
-        run: |node, r| repo::gc(node, r).boxed(),
-    },
-    Command {
-        name: "repo/stat",
-        arguments: Arguments::None,
-        options: &[client("human", "H"), flag("size-only", "s")],
-        run: |node, r| repo::stat(node, r).boxed(),
-    },
-    Command {
-        name: "repo/verify",
-        arguments: Arguments::None,
-        options: &[
-            flag("drop", ""),
-            refused(
-                "heal",
-                "",
-                "the node replaces corrupt blocks of pins by itself",
-            ),
-            client("heal-timeout", ""),
-        ],
-        run: |node, r| repo::verify(node, r).boxed(),
-    },
-    Command {
-        name: "repo/version",
-        arguments: Arguments::None,
-        options: &[client("quiet", "q")],
-        run: |_, _| ready(repo::version()).boxed(),
-    },
-    Command {
-        name: "resolve",
-        arguments: one(&["name"]),
-        options: &[
-            client("dht-record-count", "dhtrc"),
-            client("dht-timeout", "dhtt"),
-            client("recursive", "r"),
-        ],
-        run: |node, r| content::resolve(node, r).boxed(),
-    },
-    Command {
-        name: "stats/bw",
-        arguments: Arguments::None,
-        options: &[
-            text("interval", "i"),
-            refused("peer", "p", ONLY_TOTALS),
-            flag("poll", ""),
-            refused("proto", "t", ONLY_TOTALS),
-        ],
-        run: |node, r| network::bandwidth(node, r).boxed(),
-    },
-    Command {
-        name: "stats/repo",
-        arguments: Arguments::None,
-        options: &[client("human", "H"), flag("size-only", "s")],
-        run: |node, r| repo::stat(node, r).boxed(),
-    },
-    Command {
-        name: "swarm/connect",
-        arguments: Arguments::Several("address"),
-        options: &[],
-        run: |node, r| network::swarm_connect(node, r).boxed(),
-    },
-    Command {
-        name: "swarm/peers",
-        arguments: Arguments::None,
-        options: &[
-            flag("direction", ""),
-            flag("identify", ""),
-            flag("latency", ""),
-            flag("streams", ""),
-            flag("verbose", "v"),
-        ],
-        run: |node, r| ready(network::swarm_peers(&node, &r)).boxed(),
-    },
-    Command {
-        name: "version",
-        arguments: Arguments::None,
-        options: &[
-            client("all", ""),
-            client("commit", ""),
-            client("number", "n"),
-            client("repo", ""),
-        ],
-        run: |node, r| network::version(node, r).boxed(),
-    },
-];
+    options: &[
+        client("fast-provide-dag", ""),
+        client("fast-provide-root", ""),
+        refused("fast-provide-wait", "", ANNOUNCED_LATER),
+        enabled("unpin", ""),
+    ],
+    run: Run::Node(|node, r| pins::update(node, r).boxed()),
+};
+
+pub(crate) const PIN_VERIFY: Command = Command {
+    arguments: Arguments::None,
+    options: &[flag("quiet", "q"), flag("verbose", "")],
+    run: Run::Node(|node, r| ready(pins::verify(&node, &r)).boxed()),
+};
+
+pub(crate) const REFS: Command = Command {
+    arguments: Arguments::Several("ipfs-path"),
+    options: REFS_OPTIONS,
+    run: Run::Content(|source, r| content::refs(source, r).boxed()),
+};
+
+pub(crate) const REFS_LOCAL: Command = Command {
+    arguments: Arguments::None,
+    // Kubo also sends the defaults of `refs`.
+    options: REFS_OPTIONS,
+    run: Run::Node(|node, r| content::refs_local(node, r).boxed()),
+};
+
+pub(crate) const REPO_GC: Command = Command {
+    arguments: Arguments::None,
+    options: &[
+        client("quiet", "q"),
+        client("silent", ""),
+        flag("stream-errors", ""),
+    ],
+    run: Run::Node(|node, r| repo::gc(node, r).boxed()),
+};
+
+pub(crate) const REPO_STAT: Command = Command {
+    arguments: Arguments::None,
+    options: &[client("human", "H"), flag("size-only", "s")],
+    run: Run::Node(|node, r| repo::stat(node, r).boxed()),
+};
+
+pub(crate) const REPO_VERIFY: Command = Command {
+    arguments: Arguments::None,
+    options: &[
+        flag("drop", ""),
+        refused(
+            "heal",
+            "",
+            "the node replaces corrupt blocks of pins by itself",
+        ),
+        client("heal-timeout", ""),
+    ],
+    run: Run::Node(|node, r| repo::verify(node, r).boxed()),
+};
+
+pub(crate) const REPO_VERSION: Command = Command {
+    arguments: Arguments::None,
+    options: &[client("quiet", "q")],
+    run: Run::Node(|_, _| ready(repo::version()).boxed()),
+};
+
+pub(crate) const RESOLVE: Command = Command {
+    arguments: one(&["name"]),
+    options: &[
+        client("dht-record-count", "dhtrc"),
+        client("dht-timeout", "dhtt"),
+        client("recursive", "r"),
+    ],
+    run: Run::Content(|source, r| content::resolve(source, r).boxed()),
+};
+
+pub(crate) const STATS_BW: Command = Command {
+    arguments: Arguments::None,
+    options: &[
+        text("interval", "i"),
+        refused("peer", "p", ONLY_TOTALS),
+        flag("poll", ""),
+        refused("proto", "t", ONLY_TOTALS),
+    ],
+    run: Run::Node(|node, r| network::bandwidth(node, r).boxed()),
+};
+
+pub(crate) const SWARM_CONNECT: Command = Command {
+    arguments: Arguments::Several("address"),
+    options: &[],
+    run: Run::Node(|node, r| network::swarm_connect(node, r).boxed()),
+};
+
+pub(crate) const SWARM_PEERS: Command = Command {
+    arguments: Arguments::None,
+    options: &[
+        flag("direction", ""),
+        flag("identify", ""),
+        flag("latency", ""),
+        flag("streams", ""),
+        flag("verbose", "v"),
+    ],
+    run: Run::Node(|node, r| ready(network::swarm_peers(&node, &r)).boxed()),
+};
+
+pub(crate) const VERSION: Command = Command {
+    arguments: Arguments::None,
+    options: &[
+        client("all", ""),
+        client("commit", ""),
+        client("number", "n"),
+        client("repo", ""),
+    ],
+    run: Run::Node(|node, r| network::version(node, r).boxed()),
+};

@@ -28,6 +28,7 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 
 use super::{
+    Content,
     files::{GO_DIRECTORY, go_permissions},
     parse_path,
     request::{CidEncoder, IpfsRequest},
@@ -166,9 +167,9 @@ impl Lister {
     }
 }
 
-pub(super) async fn ls(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn ls(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     let lister = Lister {
-        source: request.block_source(&node),
+        source: content.blocks,
         memory: LinkMemory::default(),
         encoder: request.cid_encoder()?,
         resolves_entries: request.flag("resolve-type") || request.flag("size"),
@@ -201,7 +202,7 @@ pub(super) async fn ls(node: Arc<Embedded>, request: IpfsRequest) -> Result<Resp
 }
 
 /// Returns the content of all files, one after the other. `offset` and `length` refer to the whole.
-pub(super) async fn cat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn cat(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     let number = |name: &str| match request.number(name).map(u64::try_from) {
         None => Ok(None),
         Some(Ok(number)) => Ok(Some(number)),
@@ -211,7 +212,7 @@ pub(super) async fn cat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
     };
     let mut offset = number("offset")?.unwrap_or(0);
     let mut remaining = number("length")?;
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let (mut files, mut length) = (Vec::new(), 0);
     for argument in &request.arguments {
         if remaining == Some(0) {
@@ -252,13 +253,13 @@ pub(super) async fn cat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
     Ok(response)
 }
 
-pub(super) async fn get(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
-    let source = request.block_source(&node);
+pub(super) async fn get(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
+    let source = content.blocks;
     let archive = export::tar_stream(&source, &request.path()?).await?;
     Ok(file("application/x-tar", archive))
 }
 
-pub(super) async fn refs(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn refs(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     let format = match (request.text("format"), request.flag("edges")) {
         ("" | "<dst>", true) => "<src> -> <dst>",
         ("", false) => "<dst>",
@@ -270,7 +271,7 @@ pub(super) async fn refs(node: Arc<Embedded>, request: IpfsRequest) -> Result<Re
         }
     };
     let (format, encoder) = (format.to_owned(), request.cid_encoder()?);
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let mut roots = Vec::new();
     for argument in &request.arguments {
         roots.push(source.resolve(&parse_path(argument)?).await?);
@@ -314,11 +315,8 @@ struct ResolveOutput {
     path: String,
 }
 
-pub(super) async fn resolve(
-    node: Arc<Embedded>,
-    request: IpfsRequest,
-) -> Result<Response, ApiError> {
-    let last = super::dag::follow(&node, &request, |resolver| resolver).await?;
+pub(super) async fn resolve(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
+    let last = super::dag::follow(&content, &request, |resolver| resolver).await?;
     let encoder = match request.text("cid-base") {
         "" => CidEncoder::of_path(request.argument(0)),
         _ => request.cid_encoder()?,
@@ -329,10 +327,10 @@ pub(super) async fn resolve(
 }
 
 pub(super) async fn block_get(
-    node: Arc<Embedded>,
+    content: Content,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let cid = source.resolve(&request.path()?).await?;
     let block = source.get(&cid).await?;
     let content_type = HeaderValue::from_static("application/octet-stream");
@@ -341,20 +339,20 @@ pub(super) async fn block_get(
 }
 
 pub(super) async fn block_stat(
-    node: Arc<Embedded>,
+    content: Content,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let key = source.resolve(&request.path()?).await?;
     let size = source.get(&key).await?.len();
     ok(&BlockStatOutput { key, size })
 }
 
 pub(super) async fn dag_export(
-    node: Arc<Embedded>,
+    content: Content,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let root = source.resolve(&request.path()?).await?;
     let blocks = export::dag_blocks(&source, root, true);
     let sections = blocks.map_ok(|block| Bytes::from(car::section(&block.cid, &block.data)));

@@ -10,6 +10,7 @@ use ipfs_cluster_protocol::{
     api::json,
     content::{
         Block, CBOR, DAG_CBOR, DAG_JOSE, DAG_JSON, DAG_PB, GIT_RAW, RAW,
+        dag_pb::DagPbNode,
         hash::{self, HashFunction},
         ipld::{self, Ipld},
         path::ContentPath,
@@ -21,7 +22,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use super::{CidLink, content, parse_path, request::IpfsRequest};
+use super::{CidLink, Content, content::file, parse_path, request::IpfsRequest};
 use crate::{
     add::UploadParts,
     error::ApiError,
@@ -77,34 +78,33 @@ fn hash_function(name: &str) -> Result<HashFunction, ApiError> {
 
 /// Returns the last block of the path in a request, with the names of a value within that block.
 pub(super) async fn follow(
-    node: &Embedded,
+    content: &Content,
     request: &IpfsRequest,
     configure: fn(PathResolver) -> PathResolver,
 ) -> Result<ContentPath, ApiError> {
     let path = ContentPath::parse(&request.path()?).map_err(IpfsError::from)?;
     let resolver = configure(PathResolver::new(path));
-    let source = request.block_source(node);
-    Ok(node.denylist().follow(&*source, resolver).await?)
+    Ok(content.denylist.follow(&*content.blocks, resolver).await?)
 }
 
-pub(super) async fn get(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn get(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     let codec = codec(request.text("output-codec"), DAG_JSON)?;
-    let ContentPath { root, segments } = follow(&node, &request, PathResolver::with_fields).await?;
-    let block = request.block_source(&node).get(&root).await?;
+    let ContentPath { root, segments } =
+        follow(&content, &request, PathResolver::with_fields).await?;
+    let block = content.blocks.get(&root).await?;
     let whole = ipld::decode(root.0.codec(), &block).map_err(ApiError::internal)?;
     let value = segments
         .iter()
         .try_fold(&whole, |value, name| value.get(name));
     let bytes = ipld::encode(codec, value.unwrap_or(&Ipld::Null)).map_err(ApiError::internal)?;
-    let content = stream::iter([Ok(Bytes::from(bytes))]).boxed();
-    Ok(content::file("text/plain", content))
+    Ok(file(
+        "text/plain",
+        stream::iter([Ok(Bytes::from(bytes))]).boxed(),
+    ))
 }
 
-pub(super) async fn resolve(
-    node: Arc<Embedded>,
-    request: IpfsRequest,
-) -> Result<Response, ApiError> {
-    let last = follow(&node, &request, PathResolver::with_fields).await?;
+pub(super) async fn resolve(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
+    let last = follow(&content, &request, PathResolver::with_fields).await?;
     let cid = CidLink { cid: last.root };
     let rest: String = last.segments.iter().flat_map(|name| ["/", name]).collect();
     response::ok(&serde_json::json!({"Cid": cid, "RemPath": rest}))
@@ -116,8 +116,19 @@ struct DagPutOutput {
     cid: CidLink,
 }
 
-/// Converts each part of the upload from `input-codec` to `store-codec` and stores the result.
+/// Blocks of an upload, each with its line of the response.
+pub(crate) struct EncodedParts {
+    pub(crate) blocks: Vec<Block>,
+    pub(crate) lines: Vec<Bytes>,
+}
+
 pub(super) async fn put(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+    let is_pinned = request.flag("pin");
+    store(&node, encode_nodes(request).await?, is_pinned).await
+}
+
+/// Converts each part of the upload from `input-codec` to `store-codec`.
+pub(crate) async fn encode_nodes(request: IpfsRequest) -> Result<EncodedParts, ApiError> {
     let input = codec(request.text("input-codec"), DAG_JSON)?;
     let store = codec(request.text("store-codec"), DAG_CBOR)?;
     let function = hash_function(request.text("hash"))?;
@@ -125,7 +136,7 @@ pub(super) async fn put(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
     let output = |block: &Block| DagPutOutput {
         cid: CidLink { cid: block.cid },
     };
-    store_parts(&node, request, encode, output).await
+    encode_parts(request, encode, output).await
 }
 
 fn encode_block(
@@ -138,6 +149,16 @@ fn encode_block(
         (DAG_JOSE, DAG_JOSE) => (DAG_CBOR, DAG_CBOR),
         codecs => codecs,
     };
+    let has_binary_name = |node: DagPbNode| {
+        node.links
+            .iter()
+            .any(|link| str::from_utf8(&link.name).is_err())
+    };
+    if input == DAG_PB && DagPbNode::decode(data).is_ok_and(has_binary_name) {
+        return Err(ApiError::internal(
+            "the name of a link is not UTF-8; store the node with \"ipfs block put --cid-codec dag-pb\"",
+        ));
+    }
     let value = ipld::decode(from, data).map_err(ApiError::internal)?;
     let data = ipld::encode(to, &value).map_err(ApiError::internal)?;
     if data.len() > BLOCK_BYTES_MAX {
@@ -160,11 +181,16 @@ struct BlockPutOutput {
     size: usize,
 }
 
-/// Stores each part of the upload as a block.
 pub(super) async fn block_put(
     node: Arc<Embedded>,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
+    let is_pinned = request.flag("pin");
+    store(&node, encode_blocks(request).await?, is_pinned).await
+}
+
+/// Takes each part of the upload as a block.
+pub(crate) async fn encode_blocks(request: IpfsRequest) -> Result<EncodedParts, ApiError> {
     let (version, codec) = cid_version_and_codec(&request)?;
     let function = hash_function(request.text("mhtype"))?;
     // -1 selects the length of the hash function.
@@ -188,7 +214,7 @@ pub(super) async fn block_put(
         key: block.cid,
         size: block.data.len(),
     };
-    store_parts(&node, request, encode, output).await
+    encode_parts(request, encode, output).await
 }
 
 /// Reads `cid-codec`, or the older option `format`.
@@ -207,21 +233,28 @@ fn cid_version_and_codec(request: &IpfsRequest) -> Result<(u64, u64), ApiError> 
     }
 }
 
-/// Stores each part of an upload as a block, and pins the blocks if the client requests it.
-async fn store_parts<T: Serialize>(
-    node: &Embedded,
+async fn encode_parts<T: Serialize>(
     request: IpfsRequest,
     encode: impl Fn(Bytes) -> Result<Block, ApiError>,
     output: impl Fn(&Block) -> T,
-) -> Result<Response, ApiError> {
-    let is_pinned = request.flag("pin");
+) -> Result<EncodedParts, ApiError> {
     let parts = UploadParts::open(&request.headers, request.body);
     let parts = parts.map_err(ApiError::internal)?.read_blocks().await?;
-    let blocks: Result<Vec<Block>, ApiError> = parts.into_iter().map(encode).collect();
-    let (blocks, mut lines) = (blocks?, Vec::new());
-    for block in &blocks {
-        lines.extend(json::to_line(&output(block)).map_err(ApiError::internal)?);
-    }
+    let blocks: Vec<Block> = parts.into_iter().map(encode).collect::<Result<_, _>>()?;
+    let lines = blocks
+        .iter()
+        .map(|block| json::to_line(&output(block)).map(Bytes::from));
+    let lines = lines
+        .collect::<Result<_, _>>()
+        .map_err(ApiError::internal)?;
+    Ok(EncodedParts { blocks, lines })
+}
+
+async fn store(
+    node: &Embedded,
+    EncodedParts { blocks, lines }: EncodedParts,
+    is_pinned: bool,
+) -> Result<Response, ApiError> {
     let cids: Vec<Cid> = blocks.iter().map(|block| block.cid).collect();
     match is_pinned {
         true => node.block_put(blocks).await?,
@@ -233,7 +266,7 @@ async fn store_parts<T: Serialize>(
             node.pin(pin, Box::new(|_| ())).await?;
         }
     }
-    let mut response = response::typed(StatusCode::OK, JSON, full_body(lines));
+    let mut response = response::typed(StatusCode::OK, JSON, full_body(lines.concat()));
     let headers = response.headers_mut();
     headers.insert("x-chunked-output", HeaderValue::from_static("1"));
     Ok(response)
@@ -258,8 +291,8 @@ struct DagStat {
 }
 
 /// Returns the sizes of DAGs. The totals contain shared blocks once.
-pub(super) async fn stat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
-    let source = request.block_source(&node);
+pub(super) async fn stat(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
+    let source = content.blocks;
     let mut seen = BTreeSet::new();
     let mut total = DagStatOutput {
         unique_blocks: 0,

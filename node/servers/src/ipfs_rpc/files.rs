@@ -1,9 +1,7 @@
 //! Command `files/stat`, for immutable paths.
 
-use std::sync::Arc;
-
 use http::StatusCode;
-use ipfs_cluster_ipfs::{IpfsError, embedded::Embedded};
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::json::is_zero,
     content::{
@@ -14,7 +12,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use super::request::IpfsRequest;
+use super::{Content, request::IpfsRequest};
 use crate::{
     error::ApiError,
     response::{Response, ok},
@@ -61,11 +59,11 @@ fn go_mode(kind: &EntryKind, mode: Option<u32>) -> Option<u32> {
     }
 }
 
-pub(super) async fn stat(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
+pub(super) async fn stat(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     if !request.argument(0).starts_with("/ipfs/") {
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, NO_MUTABLE_FILES));
     }
-    let source = request.block_source(&node);
+    let source = content.blocks;
     let cid = source.resolve(&request.path()?).await?;
     let block = source.get(&cid).await?;
     let links = match cid.0.codec() {

@@ -1,17 +1,17 @@
 //! RPC of the embedded IPFS node, for clients of Kubo (`ipfs --api`).
 //!
 //! Pins belong to the node, not to the cluster. To add a command, add a row to
-//! [`COMMANDS`](commands::COMMANDS). The IPFS proxy calls [`respond`] for all requests that the
+//! [`ROWS`]. The IPFS proxy calls [`respond`] for all requests that the
 //! cluster does not handle, and parses its own requests with the same table.
 //!
 //! Without a login, the RPC must only be reachable from this machine.
 
 mod add;
-mod commands;
+pub(crate) mod commands;
 mod content;
 mod dag;
 mod files;
-mod names;
+pub(crate) mod names;
 mod network;
 mod pins;
 mod refusal;
@@ -25,7 +25,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use ipfs_cluster_control::cluster::Cluster;
-use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded};
+use ipfs_cluster_ipfs::{BlockSource, IpfsNode, denylist::Denylist, embedded::Embedded};
 use ipfs_cluster_protocol::id::Cid;
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
@@ -44,11 +44,11 @@ use warp::{
     reject::{self, Reject},
 };
 
-use self::commands::COMMANDS;
 pub(super) use self::{
     add::upload,
+    dag::{EncodedParts, encode_blocks, encode_nodes},
     names::DEFAULT_KEY,
-    pins::{PinEntry, PinFilter, PinOutput, PinSelection},
+    pins::{PinEntry, PinFilter, PinOutput, PinSelection, respond_after_pinning},
     refusal::{discard_upload, read_to_end},
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
@@ -57,18 +57,34 @@ use super::{
     error::ApiError,
     filters::{Matched, RequestBody, always, by_path, recovered, request},
     guard::{self, ForeignPage},
+    ipfs_commands::{COMMANDS_PATH, ROWS},
     login::Access,
     middleware::ServerConfig,
     request::path_argument,
     response::{self, Response, STREAM_ERROR},
     service::redirect_to_clean_path,
-    users::COMMANDS_PATH,
 };
 
-type Handler = fn(Arc<Embedded>, IpfsRequest) -> BoxFuture<'static, Result<Response, ApiError>>;
+type Handler<T> = fn(T, IpfsRequest) -> BoxFuture<'static, Result<Response, ApiError>>;
 
-/// Command of a request, or the response to a request without one.
-pub(super) type FoundCommand = Result<Matched<&'static Command>, Response>;
+/// Executor of a command.
+enum Run {
+    /// The command needs the embedded node.
+    Node(Handler<Arc<Embedded>>),
+    /// The command only reads blocks, and so works with any node.
+    Content(Handler<Content>),
+    /// The command needs the cluster, see [`names`].
+    Names,
+}
+
+/// Blocks that a client may read.
+struct Content {
+    blocks: Arc<dyn BlockSource>,
+    denylist: Denylist,
+}
+
+/// Name and syntax of the command of a request, or the response to a request without one.
+pub(super) type FoundCommand = Result<Matched<(&'static str, &'static Command)>, Response>;
 
 /// Serves the RPC.
 pub async fn serve_ipfs_rpc(
@@ -90,7 +106,7 @@ pub async fn serve_ipfs_rpc(
                 let mut response = match (checked, redirect_to_clean_path(request.uri())) {
                     (Err(rejected), _) => rejected.response(),
                     (Ok(()), Some(redirect)) => redirect,
-                    (Ok(()), None) => respond(node, None, command, request).await,
+                    (Ok(()), None) => respond(Some(node), None, command, request).await,
                 };
                 response.headers_mut().extend(cors_headers);
                 response
@@ -117,15 +133,12 @@ impl Reject for UnknownCommand {}
 pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
     let unknown = |path: FullPath| {
         let name = path.as_str().trim_start_matches(COMMANDS_PATH).to_owned();
-        ready(Err::<&'static Command, _>(reject::custom(UnknownCommand(
-            name,
-        ))))
+        ready(Err(reject::custom(UnknownCommand(name))))
     };
     let unknown = ("{path}", warp::path::full().and_then(unknown).boxed());
-    let commands = COMMANDS
+    let commands = ROWS
         .iter()
-        .chain(names::COMMANDS)
-        .map(|command| (command.name, always(command)));
+        .filter_map(|row| Some((row.name, always((row.name, row.node?)))));
     let commands = by_path(commands.chain([unknown]).collect());
     let command = warp::path!("api" / "v0" / ..).and(commands);
     recovered(command.boxed(), |rejection| {
@@ -134,19 +147,14 @@ pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
     })
 }
 
-/// Returns a command by its path below `/api/v0/`.
-pub(super) fn command_by_name(name: &str) -> Option<&'static Command> {
-    COMMANDS.iter().find(|command| command.name == name)
-}
-
-/// Executes a command. Names require the cluster.
+/// Executes a command. Names require the cluster. Without an embedded node, only content is available.
 pub(super) async fn respond(
-    node: Arc<Embedded>,
+    node: Option<Arc<Embedded>>,
     cluster: Option<&Cluster>,
     command: FoundCommand,
     request: Request<RequestBody>,
 ) -> Response {
-    let command = match command {
+    let (name, command) = match command {
         Ok(command) => command.endpoint,
         Err(rejected) => return rejected,
     };
@@ -156,27 +164,28 @@ pub(super) async fn respond(
     let (head, body) = request.into_parts();
     let response = async {
         let query = parse_query(head.uri.query().unwrap_or_default())?;
-        let request = IpfsRequest::parse(command, &query, &[], head.headers, body).await?;
+        let request = IpfsRequest::parse(name, command, &query, &[], head.headers, body).await?;
         command.require_arguments(&request.arguments)?;
         let timeout = request.timeout()?;
-        respond_within(timeout, Box::pin(run(node, cluster, command, request))).await
+        respond_within(
+            timeout,
+            Box::pin(run(node, cluster, name, command, request)),
+        )
+        .await
     };
     response.await.unwrap_or_else(|error| error.kubo())
 }
 
 async fn run(
-    node: Arc<Embedded>,
+    node: Option<Arc<Embedded>>,
     cluster: Option<&Cluster>,
+    name: &str,
     command: &Command,
     mut request: IpfsRequest,
 ) -> Result<Response, ApiError> {
     if let Some(cluster) = cluster {
-        request.is_limited = cluster.is_limited();
-        if names::COMMANDS
-            .iter()
-            .any(|of_names| of_names.name == command.name)
-        {
-            return names::run(cluster, command, request).await;
+        if matches!(command.run, Run::Names) {
+            return names::run(cluster, name, request).await;
         }
         for argument in &mut request.arguments {
             *argument = cluster
@@ -185,7 +194,36 @@ async fn run(
                 .await?;
         }
     }
-    (command.run)(node, request).await
+    let tenant = cluster.filter(|cluster| cluster.is_limited());
+    match (&command.run, node, tenant) {
+        (Run::Content(run), _, Some(cluster)) => {
+            run(Content::of_tenant(cluster, &request).await?, request).await
+        }
+        (Run::Content(run), Some(node), None) => {
+            let (blocks, denylist) = (request.block_source(&node), node.denylist().clone());
+            run(Content { blocks, denylist }, request).await
+        }
+        (Run::Node(run), Some(node), None) => run(node, request).await,
+        (Run::Names, ..) => {
+            let text = "keys and names belong to the cluster; use the address of the IPFS proxy";
+            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text))
+        }
+        (Run::Node(_), _, Some(cluster)) => {
+            network::describe_to_tenant(cluster, name, &request).await
+        }
+        (_, None, None) => Err(ApiError::internal("the command needs the embedded node")),
+    }
+}
+
+impl Content {
+    async fn of_tenant(cluster: &Cluster, request: &IpfsRequest) -> Result<Self, ApiError> {
+        let blocks = cluster.content_source(&request.path()?).await?;
+        for argument in request.arguments.iter().skip(1) {
+            cluster.content_source(&parse_path(argument)?).await?;
+        }
+        let denylist = cluster.ipfs().denylist().clone();
+        Ok(Self { blocks, denylist })
+    }
 }
 
 /// Returns the response to requests of foreign pages, to preflights, and to requests without POST.
@@ -239,8 +277,7 @@ impl IpfsRequest {
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
         match self.flag("offline") {
             true => node.local_blocks(),
-            false if self.is_limited => node.cluster_blocks(),
-            false => ipfs_cluster_ipfs::IpfsNode::client_source(node),
+            false => node.client_source(),
         }
     }
 
@@ -260,23 +297,4 @@ fn parse_path(argument: &str) -> Result<String, ApiError> {
 pub(super) struct CidLink {
     #[serde(rename = "/")]
     pub(super) cid: Cid,
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn documentation_lists_exactly_the_served_commands() {
-        let manual = include_str!("../../../../docs/api.md");
-        let (_, table) = manual.split_once("| topic | served commands |").unwrap();
-        let (table, _) = table.split_once("\n\n").unwrap();
-        let listed = table.split('`').skip(1).step_by(2);
-        let listed: BTreeSet<_> = listed.map(|name| name.replace(' ', "/")).collect();
-        let served = COMMANDS.iter().chain(names::COMMANDS);
-        let served: BTreeSet<_> = served.map(|command| command.name.to_owned()).collect();
-        assert_eq!(listed, served);
-    }
 }

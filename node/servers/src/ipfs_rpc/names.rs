@@ -1,17 +1,12 @@
 //! Commands `key/…` and `name/…`. The cluster executes them, so only the IPFS proxy offers them.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, ready},
-};
 use http::{HeaderValue, StatusCode};
 use ipfs_cluster_control::{
     cluster::{Cluster, RequestError},
     names::{Resolver, SearchScope},
 };
-use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::{
     api::name::{NameInfo, PublishRequest, parse_name},
     content::ipns,
@@ -19,8 +14,10 @@ use ipfs_cluster_protocol::{
 };
 use multibase::Base;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::{
+    Run,
     content::with_stream_header,
     parse_path,
     request::{
@@ -34,24 +31,21 @@ use crate::{
     response::{self, Response, full_body, kubo_ok},
 };
 
-/// Label of the key for requests without one. The first `name publish` creates the key.
+/// Label of the key for requests without one. The first `key list` or `name publish` creates the key.
 pub(crate) const DEFAULT_KEY: &str = "self";
+/// Time for which a list waits for the creation of the default key.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Format of keys in `key export`.
 const KEY_FORMAT: &str = "libp2p-protobuf-cleartext";
 
 const BASE: CommandOption = text("ipns-base", "");
 const LIST: &[CommandOption] = &[BASE, client("l", "")];
 
-const fn command(
-    name: &'static str,
-    arguments: Arguments,
-    options: &'static [CommandOption],
-) -> Command {
+const fn command(arguments: Arguments, options: &'static [CommandOption]) -> Command {
     Command {
-        name,
         arguments,
         options,
-        run: without_cluster,
+        run: Run::Names,
     }
 }
 
@@ -64,53 +58,55 @@ const fn required(names: &'static [&'static str]) -> Arguments {
     }
 }
 
-/// Commands with the options of Kubo.
+pub(crate) const KEY_EXPORT: Command = command(
+    required(&["name"]),
+    &[text("format", "f"), client("output", "o")],
+);
+pub(crate) const KEY_GEN: Command = command(
+    required(&["name"]),
+    &[BASE, client("size", "s"), text("type", "t")],
+);
+// The content of the file shows its format.
+pub(crate) const KEY_IMPORT: Command = command(
+    required(&["name"]),
+    &[
+        BASE,
+        client("allow-any-key-type", ""),
+        client("format", "f"),
+    ],
+);
+pub(crate) const KEY_LIST: Command = command(Arguments::None, LIST);
+pub(crate) const KEY_RENAME: Command =
+    command(required(&["name", "newName"]), &[BASE, flag("force", "f")]);
+pub(crate) const KEY_RM: Command = command(Arguments::Several("name"), LIST);
+pub(crate) const NAME_GET: Command = command(required(&["name"]), &[]);
+// The peers repeat a failed attempt to reach the DHT, and all records have both signatures.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Command] = &[
-    command("key/export", required(&["name"]), &[text("format", "f"), client("output", "o")]),
-    command("key/gen", required(&["name"]), &[BASE, client("size", "s"), text("type", "t")]),
-    // The content of the file shows its format.
-    command("key/import", required(&["name"]), &[
-        BASE, client("allow-any-key-type", ""), client("format", "f"),
-    ]),
-    command("key/list", Arguments::None, LIST),
-    command("key/ls", Arguments::None, LIST),
-    command("key/rename", required(&["name", "newName"]), &[BASE, flag("force", "f")]),
-    command("key/rm", Arguments::Several("name"), LIST),
-    command("name/get", required(&["name"]), &[]),
-    // The peers repeat a failed attempt to reach the DHT, and all records have both signatures.
-    command("name/publish", super::commands::one(&["ipfs-path"]), &[
-        BASE, client("allow-delegated", ""), client("allow-offline", ""), text("key", "k"),
-        text("lifetime", "t"), client("quieter", "Q"), enabled("resolve", ""),
-        number("sequence", ""), text("ttl", ""), client("v1compat", ""),
-    ]),
-    command("name/put", required(&["name"]), &[
-        client("allow-delegated", ""), client("allow-offline", ""), client("quiet", "q"),
-    ]),
-    command("name/resolve", Arguments::Fixed { names: &["name"], required: 0, in_body: false }, &[
-        client("dht-record-count", "dhtrc"), client("dht-timeout", "dhtt"), flag("nocache", "n"),
-        enabled("recursive", "r"), client("stream", "s"),
-    ]),
-];
+pub(crate) const NAME_PUBLISH: Command = command(super::commands::one(&["ipfs-path"]), &[
+    BASE, client("allow-delegated", ""), client("allow-offline", ""), text("key", "k"),
+    text("lifetime", "t"), client("quieter", "Q"), enabled("resolve", ""),
+    number("sequence", ""), text("ttl", ""), client("v1compat", ""),
+]);
+#[rustfmt::skip]
+pub(crate) const NAME_PUT: Command = command(required(&["name"]), &[
+    client("allow-delegated", ""), client("allow-offline", ""), client("quiet", "q"),
+]);
+#[rustfmt::skip]
+pub(crate) const NAME_RESOLVE: Command = command(Arguments::Fixed { names: &["name"], required: 0, in_body: false }, &[
+    client("dht-record-count", "dhtrc"), client("dht-timeout", "dhtt"), flag("nocache", "n"),
+    enabled("recursive", "r"), client("stream", "s"),
+]);
 
-fn without_cluster(
-    _: Arc<Embedded>,
-    _: IpfsRequest,
-) -> BoxFuture<'static, Result<Response, ApiError>> {
-    let text = "keys and names belong to the cluster; use the address of the IPFS proxy";
-    ready(Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text))).boxed()
-}
-
-/// Executes a command of [`COMMANDS`].
+/// Executes a command with [`Run::Names`].
 pub(super) async fn run(
     cluster: &Cluster,
-    command: &Command,
+    command: &str,
     mut request: IpfsRequest,
 ) -> Result<Response, ApiError> {
     let (names, base) = (cluster.names(), NameBase::of(&request)?);
     let argument = request.argument(0).to_owned();
     protect_default_key(command, &request.arguments)?;
-    let output = match command.name {
+    let output = match command {
         "key/export" if !["", KEY_FORMAT].contains(&request.text("format")) => {
             return Err(ApiError::bad_request(format!(
                 "unsupported format; use {KEY_FORMAT}"
@@ -134,6 +130,8 @@ pub(super) async fn run(
             base.key(&names.add_key(&argument, Some(&key)).await?)
         }
         "key/list" | "key/ls" => {
+            // Without a quorum, the existing keys are still of use.
+            let _ = timeout(CREATION_TIMEOUT, names.ensure_key(DEFAULT_KEY)).await;
             let keys = names.list().into_iter().filter(|name| name.key.is_some());
             json!({"Keys": keys.map(|key| base.key(&key)).collect::<Vec<_>>()})
         }
@@ -172,8 +170,8 @@ pub(super) async fn run(
 }
 
 /// Refuses changes of the key `self`, like Kubo.
-fn protect_default_key(command: &Command, labels: &[String]) -> Result<(), ApiError> {
-    let action = match (command.name, labels.iter().position(|l| l == DEFAULT_KEY)) {
+fn protect_default_key(command: &str, labels: &[String]) -> Result<(), ApiError> {
+    let action = match (command, labels.iter().position(|l| l == DEFAULT_KEY)) {
         ("key/gen", Some(_)) => "create",
         ("key/import", Some(_)) => "import",
         ("key/rename", Some(0)) => "rename",

@@ -4,6 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{StreamExt, stream};
+use http::StatusCode;
+use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     embedded::{ConnectedPeer, Embedded, FORMAT, USER_AGENT},
@@ -34,13 +36,19 @@ struct VersionOutput {
     system: String,
 }
 
+impl VersionOutput {
+    async fn of(node: &dyn IpfsNode) -> Result<Self, IpfsError> {
+        Ok(Self {
+            version: node.version().await?,
+            commit: "",
+            repo: FORMAT,
+            system: format!("{}/{}", std::env::consts::ARCH, std::env::consts::OS),
+        })
+    }
+}
+
 pub(super) async fn version(node: Arc<Embedded>, _: IpfsRequest) -> Result<Response, ApiError> {
-    ok(&VersionOutput {
-        version: node.version().await?,
-        commit: "",
-        repo: FORMAT,
-        system: format!("{}/{}", std::env::consts::ARCH, std::env::consts::OS),
-    })
+    ok(&VersionOutput::of(&*node).await?)
 }
 
 /// Identity of a node. Without information, the strings are empty and the lists are `null`, as in
@@ -57,6 +65,17 @@ struct IdOutput {
 }
 
 impl IdOutput {
+    async fn own(node: &dyn IpfsNode, protocols: Vec<String>) -> Result<Self, IpfsError> {
+        let own = node.id().await?;
+        Ok(Self {
+            id: own.id.to_string(),
+            public_key: public_key(&own.id),
+            addresses: Some(own.addresses),
+            agent_version: USER_AGENT.to_owned(),
+            protocols: Some(protocols),
+        })
+    }
+
     fn new(connected: &ConnectedPeer) -> Self {
         let peer = &connected.peer;
         let identity = connected.identity.as_ref();
@@ -107,13 +126,30 @@ pub(super) async fn id(node: Arc<Embedded>, request: IpfsRequest) -> Result<Resp
         })?;
         return ok(&IdOutput::new(&connected));
     }
-    ok(&IdOutput {
-        id: own.id.to_string(),
-        public_key: public_key(&own.id),
-        addresses: Some(own.addresses),
-        agent_version: USER_AGENT.to_owned(),
-        protocols: Some(node.protocols()),
-    })
+    ok(&IdOutput::own(&*node, node.protocols()).await?)
+}
+
+/// Responds to `id` and `version` of a tenant, with any node. The connections of the node stay private.
+pub(super) async fn describe_to_tenant(
+    cluster: &Cluster,
+    command: &str,
+    request: &IpfsRequest,
+) -> Result<Response, ApiError> {
+    match command {
+        "version" => ok(&VersionOutput::of(&**cluster.ipfs()).await?),
+        "id" if request.arguments.is_empty() => {
+            ok(&IdOutput::own(&**cluster.ipfs(), Vec::new()).await?)
+        }
+        "id" => Err(ApiError::bad_request(
+            "a tenant can ask only for the node itself; omit the peer ID",
+        )),
+        _ => Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            format!(
+                "tenants cannot call {command} without a pin, because a quota counts only pins"
+            ),
+        )),
+    }
 }
 
 #[derive(Serialize)]

@@ -20,7 +20,7 @@ use ipfs_cluster_protocol::{api::json::is_zero, id::Cid, limits::DAG_SEEN_MAX, p
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
     parse_path,
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
-    response::{Response, kubo_lines, kubo_ok},
+    response::{Response, chunked_output, encode_lines, kubo_lines, kubo_ok},
 };
 
 /// Maximum number of pins in an object, which is complete before the response starts. Longer lists
@@ -49,6 +49,8 @@ pub(crate) struct PinOutput {
     progress: u64,
     #[serde(skip_serializing_if = "is_zero")]
     bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl PinOutput {
@@ -57,6 +59,7 @@ impl PinOutput {
             pins: pins.iter().map(|cid| encoder.encode(cid)).collect(),
             progress: 0,
             bytes: 0,
+            warning: None,
         }
     }
 
@@ -65,6 +68,7 @@ impl PinOutput {
             pins: Vec::new(),
             progress: progress.blocks,
             bytes: progress.bytes,
+            warning: None,
         }
     }
 }
@@ -79,59 +83,39 @@ async fn resolve_arguments(node: &Embedded, request: &IpfsRequest) -> Result<Vec
     Ok(cids)
 }
 
-/// Pin operations in progress.
-struct PinProgressStream {
-    work: BoxFuture<'static, Result<(), IpfsError>>,
-    progress: Arc<Mutex<PinProgress>>,
-    ticks: Interval,
-    pins: Vec<Cid>,
-}
-
-impl PinProgressStream {
-    /// Starts to pin. An offline node only uses its own blocks.
-    fn new(node: Arc<Embedded>, pins: Vec<NodePinRequest>, is_offline: bool) -> Self {
-        let progress = Arc::new(Mutex::new(PinProgress::default()));
-        let latest = progress.clone();
-        let cids = pins.iter().map(|pin| pin.cid).collect();
-        let work = async move {
-            for pin in pins {
-                let cid = pin.cid;
-                if !is_offline {
-                    let latest = latest.clone();
-                    let on_progress = move |progress| *latest.lock() = progress;
-                    node.pin(pin, Box::new(on_progress)).await?;
-                } else if !node.pin_local(pin).await? {
-                    return Err(IpfsError::Rejected(format!(
-                        "pin: block was not found locally (offline): {cid} is incomplete"
-                    )));
-                }
-            }
-            Ok(())
-        };
-        let mut ticks = interval(PROGRESS_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self {
-            work: Box::pin(work),
-            progress,
-            ticks,
-            pins: cids,
-        }
+/// Responds when pins are complete, with the warning of the work. With the option `progress`, the response reports on them until then.
+pub(crate) async fn respond_after_pinning(
+    request: &IpfsRequest,
+    pins: &[Cid],
+    work: impl FnOnce(Arc<Mutex<PinProgress>>) -> BoxFuture<'static, Result<Option<String>, ApiError>>,
+) -> Result<Response, ApiError> {
+    let (done, progress) = (
+        PinOutput::done(pins, request.cid_encoder()?),
+        Arc::default(),
+    );
+    let work = work(Arc::clone(&progress));
+    if !request.flag("progress") {
+        let warning = work.await?;
+        return kubo_ok(&PinOutput { warning, ..done });
     }
-
-    /// Returns the next line, and whether it is the last one.
-    async fn next_line(&mut self, encoder: CidEncoder) -> (Result<PinOutput, IpfsError>, bool) {
+    let mut ticks = interval(PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let lines = stream::unfold(Some((work, ticks, progress, done)), |state| async move {
+        let (mut work, mut ticks, progress, done) = state?;
         tokio::select! {
             biased;
-            done = &mut self.work => {
-                (done.map(|()| PinOutput::done(&self.pins, encoder)), true)
+            result = &mut work => Some((result.map(|warning| PinOutput { warning, ..done }), None)),
+            _ = ticks.tick() => {
+                let line = PinOutput::progress(*progress.lock());
+                Some((Ok(line), Some((work, ticks, progress, done))))
             }
-            _ = self.ticks.tick() => (Ok(PinOutput::progress(*self.progress.lock())), false),
         }
-    }
+    });
+    Ok(chunked_output(encode_lines(lines.boxed())))
 }
 
 pub(super) async fn add(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
-    let (name, encoder) = (request.text("name"), request.cid_encoder()?);
+    let name = request.text("name");
     if name.len() > PIN_NAME_BYTES_MAX {
         let (len, max) = (name.len(), PIN_NAME_BYTES_MAX);
         let text = format!("pin name is {len} bytes (max {max} bytes)");
@@ -141,19 +125,26 @@ pub(super) async fn add(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
         true => PinMode::Direct,
         false => PinMode::Recursive,
     };
-    let cids = resolve_arguments(&node, &request).await?.into_iter();
-    let pins = cids.map(|cid| NodePinRequest::new(cid, mode, name));
-    let pinning = PinProgressStream::new(node, pins.collect(), request.flag("offline"));
-    if !request.flag("progress") {
-        pinning.work.await?;
-        return kubo_ok(&PinOutput::done(&pinning.pins, encoder));
-    }
-    let lines = stream::unfold(Some(pinning), move |pinning| async move {
-        let mut pinning = pinning?;
-        let (line, is_last) = pinning.next_line(encoder).await;
-        Some((line, Some(pinning).filter(|_| !is_last)))
-    });
-    Ok(kubo_lines(lines.boxed()))
+    let (cids, is_offline) = (
+        resolve_arguments(&node, &request).await?,
+        request.flag("offline"),
+    );
+    let pins = Vec::from_iter(cids.iter().map(|cid| NodePinRequest::new(*cid, mode, name)));
+    let work = |latest: Arc<Mutex<PinProgress>>| async move {
+        for pin in pins {
+            let (cid, latest) = (pin.cid, latest.clone());
+            if !is_offline {
+                node.pin(pin, Box::new(move |progress| *latest.lock() = progress))
+                    .await?;
+            } else if !node.pin_local(pin).await? {
+                let text =
+                    format!("pin: block was not found locally (offline): {cid} is incomplete");
+                return Err(IpfsError::Rejected(text).into());
+            }
+        }
+        Ok(None)
+    };
+    respond_after_pinning(&request, &cids, |latest| Box::pin(work(latest))).await
 }
 
 pub(super) async fn rm(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 };
 use multibase::Base;
 
-use super::Handler;
+use super::Run;
 use crate::{add::UploadParts, error::ApiError, filters::RequestBody};
 
 /// Maximum number of arguments.
@@ -20,13 +20,11 @@ const ARGUMENTS_MAX: usize = 64 * 1024;
 /// Maximum size of the arguments in a body in bytes.
 const ARGUMENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Command of Kubo.
+/// Syntax and handler of a command.
 pub(crate) struct Command {
-    /// Path below `/api/v0/`.
-    pub(super) name: &'static str,
     pub(super) arguments: Arguments,
     pub(super) options: &'static [CommandOption],
-    pub(super) run: Handler,
+    pub(super) run: Run,
 }
 
 /// Arguments of a command.
@@ -209,7 +207,12 @@ fn parse_number(text: &str) -> Option<i64> {
 impl Command {
     /// Parses the query of a request. Options with these further names or prefixes are kept as they
     /// are.
-    fn parse_query(&self, query: &Query, further: &[&str]) -> Result<ParsedQuery, ApiError> {
+    fn parse_query(
+        &self,
+        command: &str,
+        query: &Query,
+        further: &[&str],
+    ) -> Result<ParsedQuery, ApiError> {
         let (mut arguments, mut options) = (Vec::new(), Query::default());
         for (key, value) in query.pairs() {
             let find = |options: &'static [CommandOption]| {
@@ -231,7 +234,7 @@ impl Command {
                 // Newer clients send the defaults of options that this table lacks.
                 None if !value.is_empty() && parse_flag(value) == Some(false) => continue,
                 None => {
-                    let command = self.name.replace('/', " ");
+                    let command = command.replace('/', " ");
                     return Err(ApiError::bad_request(format_args!(
                         "option {key:?} of \"ipfs {command}\" is unknown or not supported; remove it"
                     )));
@@ -317,14 +320,13 @@ pub(crate) struct IpfsRequest {
     pub(crate) options: Query,
     pub(crate) headers: HeaderMap,
     pub(crate) body: RequestBody,
-    /// Whether the client may read only the blocks of the members.
-    pub(crate) is_limited: bool,
 }
 
 impl IpfsRequest {
     /// Parses a request, including the arguments in the body. `further` contains the names or
     /// prefixes of options that only the cluster has. The number of arguments can be too small.
     pub(crate) async fn parse(
+        name: &str,
         command: &Command,
         query: &Query,
         further: &[&str],
@@ -334,7 +336,7 @@ impl IpfsRequest {
         let ParsedQuery {
             mut arguments,
             options,
-        } = command.parse_query(query, further)?;
+        } = command.parse_query(name, query, further)?;
         let content_type = headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok());
         let is_form = content_type.is_some_and(|t| t.starts_with("multipart/form-data"));
@@ -353,7 +355,6 @@ impl IpfsRequest {
             options,
             headers,
             body,
-            is_limited: false,
         };
         request.check_encoding()?;
         Ok(request)
@@ -493,11 +494,11 @@ pub(super) fn base_by_name(name: &str) -> Option<Base> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ipfs_rpc::command_by_name;
+    use crate::ipfs_commands::by_name;
 
-    fn parse(command: &str, query: &str) -> Result<ParsedQuery, String> {
-        let command = command_by_name(command).unwrap();
-        let parsed = command.parse_query(&Query::parse(query), &["meta-"]);
+    fn parse(name: &str, query: &str) -> Result<ParsedQuery, String> {
+        let command = by_name(name).unwrap().node.unwrap();
+        let parsed = command.parse_query(name, &Query::parse(query), &["meta-"]);
         let parsed = parsed.and_then(|parsed| {
             command.limit_arguments(&parsed.arguments)?;
             command.require_arguments(&parsed.arguments)?;

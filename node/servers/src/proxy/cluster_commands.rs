@@ -3,17 +3,18 @@
 //! `pin/add`, `pin/rm`, `pin/ls` and `pin/update` act on the pins of the cluster. `repo/stat` and
 //! `repo/gc` cover the IPFS nodes of all peers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::ready, stream};
 use ipfs_cluster_control::cluster::{Cluster, ClusterError, ItemStream};
-use ipfs_cluster_ipfs::embedded::Embedded;
+use ipfs_cluster_ipfs::{PinProgress, embedded::Embedded};
 use ipfs_cluster_protocol::{
     api::{link::ContentLink, pin::PinOptions, status::PinTypeFilter},
     id::Cid,
     pin::PinMode,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::pin_check::check_links;
@@ -22,7 +23,7 @@ use crate::{
     error::ApiError,
     ipfs_rpc::{
         CidLink, GcOutput, IpfsRequest, PinEntry, PinFilter, PinOutput, PinSelection,
-        RepoStatOutput,
+        RepoStatOutput, respond_after_pinning,
     },
     request::{PathError, parse_ipfs_path},
     response::{JSON, Response, encode_lines, kubo_ok, streamed},
@@ -107,7 +108,20 @@ pub(super) async fn add(
     let pins = pins.map(|content| add_one(cluster, node, content, options.clone()).boxed());
     let pins = stream::iter(pins).buffered(CONCURRENT_PINS);
     let pins: Vec<Cid> = pins.try_collect().await?;
-    kubo_ok(&PinOutput::done(&pins, encoder))
+    if !cluster.pin_add_waits() {
+        return kubo_ok(&PinOutput::done(&pins, encoder));
+    }
+    let (cluster, cids) = (cluster.clone(), pins.clone());
+    let work = |progress: Arc<Mutex<PinProgress>>| async move {
+        let mut warning = None;
+        for cid in cids {
+            let before = progress.lock().blocks;
+            let report = |blocks: u64| progress.lock().blocks = before.saturating_add(blocks);
+            warning = cluster.wait_until_stored(cid, &report).await?.or(warning);
+        }
+        Ok(warning)
+    };
+    respond_after_pinning(request, &pins, |progress| Box::pin(work(progress))).await
 }
 
 /// Unpins the arguments one after the other, and stops at the first error like Kubo.

@@ -19,8 +19,12 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{
-    add::UploadParts, error::ApiError, filters::RequestBody, ipfs_rpc::parse_query,
-    response::empty_body, users::COMMANDS_PATH,
+    add::UploadParts,
+    error::ApiError,
+    filters::RequestBody,
+    ipfs_commands::{COMMANDS_PATH, Denial, by_name},
+    ipfs_rpc::parse_query,
+    response::empty_body,
 };
 
 /// Maximum size of the arguments in a body in bytes.
@@ -30,60 +34,23 @@ const STAT_BYTES_MAX: usize = 64 * 1024;
 /// Maximum time until Kubo returns the root of its mutable files.
 const STAT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Meaning of the arguments of a command.
-#[derive(Clone, Copy)]
-enum Arguments {
-    /// CIDs and paths.
-    Content,
-    /// CIDs and paths, but for the name of a link in the second place.
-    Patch,
-    /// IPNS names, with or without `/ipns/`.
-    Names,
-    /// Path of a mutable file.
-    File,
-    /// Path below `/ipfs/` or of a mutable file, then a destination.
-    Copy,
-    /// Path below `/ipfs/`. Operators need the CID of a mutable file even if it is denied.
-    Stat,
-}
-
-/// Commands that read, fetch or announce content, also those of older versions of Kubo. Commands that
-/// remove content must accept denied paths.
-const COMMANDS: &[(Arguments, &str)] = &[
-    (
-        Arguments::Content,
-        "block/get block/stat cat dag/export dag/get dag/resolve dag/stat dht/findprovs \
-         dht/provide file/ls get ls name/publish object/data object/diff object/get object/links \
-         object/stat pin/add pin/remote/add pin/update provide/once refs resolve \
-         routing/findprovs routing/provide tar/cat",
-    ),
-    (
-        Arguments::Patch,
-        "object/patch/add-link object/patch/rm-link",
-    ),
-    (Arguments::Names, "name/get name/resolve routing/get"),
-    (Arguments::File, "files/ls files/read"),
-    (Arguments::Copy, "files/cp"),
-    (Arguments::Stat, "files/stat"),
-];
-
 /// Returns the meaning of the arguments for the path of a URL, and the argument in that path.
-fn find_command(path: &str) -> Option<(Arguments, Option<&str>)> {
-    let find = |name: &str| {
-        let mut rows = COMMANDS.iter();
-        let row = rows.find(|(_, names)| names.split(' ').any(|known| known == name));
-        row.map(|(arguments, _)| *arguments)
-    };
+fn find_command(path: &str) -> (Denial, Option<&str>) {
     let Some(command) = path.strip_prefix(COMMANDS_PATH) else {
         // The API of Kubo can include a gateway.
-        let is_content = path.starts_with("/ipfs/") || path.starts_with("/ipns/");
-        return is_content.then_some((Arguments::Content, Some(path)));
+        return match path.starts_with("/ipfs/") || path.starts_with("/ipns/") {
+            true => (Denial::Content, Some(path)),
+            false => (Denial::Unchecked, None),
+        };
     };
-    if let Some(arguments) = find(command) {
-        return Some((arguments, None));
-    }
-    let (name, last) = command.rsplit_once('/')?;
-    Some((find(name).filter(|_| command != "refs/local")?, Some(last)))
+    let find = |name, argument| Some((by_name(name)?.denial, argument));
+    let with_argument = || {
+        let (name, last) = command.rsplit_once('/')?;
+        find(name, Some(last))
+    };
+    find(command, None)
+        .or_else(with_argument)
+        .unwrap_or((Denial::Unchecked, None))
 }
 
 fn unchecked(cause: impl std::fmt::Display) -> ApiError {
@@ -103,9 +70,10 @@ pub(super) async fn check(
     }
     let path = unescape(request.uri().path());
     let path = path.ok_or_else(|| unchecked("the URL is not UTF-8, or has an invalid escape"))?;
-    let Some((meaning, in_path)) = find_command(&path) else {
+    let (meaning, in_path) = find_command(&path);
+    if meaning == Denial::Unchecked {
         return Ok(request);
-    };
+    }
     let (mut head, body) = request.into_parts();
     let query = parse_query(head.uri.query().unwrap_or_default()).map_err(unchecked)?;
     let form = read_form(&head, body).await?;
@@ -120,24 +88,24 @@ pub(super) async fn check(
 async fn check_paths(
     cluster: &Cluster,
     client: &HttpClient,
-    meaning: Arguments,
+    meaning: Denial,
     mut paths: Vec<&str>,
 ) -> Result<(), ApiError> {
     let first = clean_path(paths.first().unwrap_or(&""));
     match meaning {
-        Arguments::Patch if paths.len() > 1 => drop(paths.remove(1)),
-        Arguments::Content | Arguments::Patch => {}
-        Arguments::Names => {
+        Denial::Patch if paths.len() > 1 => drop(paths.remove(1)),
+        Denial::Content | Denial::Patch => {}
+        Denial::Names => {
             let name = first.strip_prefix("/ipns").filter(|n| n.starts_with('/'));
             let name = format!("/ipns{}", name.unwrap_or(&first));
             return Ok(check_arguments(cluster, &[&name]).await?);
         }
-        Arguments::Copy | Arguments::Stat if first.starts_with("/ipfs/") => paths = vec![&first],
+        Denial::Copy | Denial::Stat if first.starts_with("/ipfs/") => paths = vec![&first],
         // Newer versions of Kubo also copy from links.
-        Arguments::Copy if paths.first().is_some_and(|p| !p.starts_with('/')) => paths.truncate(1),
-        Arguments::Stat => return Ok(()),
+        Denial::Copy if paths.first().is_some_and(|p| !p.starts_with('/')) => paths.truncate(1),
+        Denial::Stat | Denial::Unchecked => return Ok(()),
         // Clients expect the words of Kubo for a missing file.
-        Arguments::File | Arguments::Copy => {
+        Denial::File | Denial::Copy => {
             let root = timeout(STAT_TIMEOUT, files_root(client)).await;
             let root = root.ok().flatten();
             let root = root.ok_or_else(|| unchecked("failed to read the mutable files of Kubo"))?;

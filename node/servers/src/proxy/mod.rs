@@ -1,7 +1,7 @@
 //! IPFS proxy: the API of the IPFS node, in which the cluster handles pins and uploads.
 //!
 //! ```text
-//! request ─▶ cluster_command ─ pin/*, add, dag/import, repo/*, … ─▶ run_command ─▶ Cluster
+//! request ─▶ ClusterRow::of ── pin/*, add, dag/import, repo/*, … ─▶ run_command ─▶ Cluster
 //!                 └─────────── all other requests ────────▶ forward ─▶ Kubo over HTTP
 //!                                                                      or the embedded node
 //! ```
@@ -22,12 +22,12 @@ mod pin_check;
 mod publication;
 mod put;
 
-use std::{future::ready, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::{Cluster, add::Purpose};
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::api::query::Query;
+use ipfs_cluster_protocol::api::query::{Query, unescape};
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::{
@@ -37,22 +37,22 @@ use ipfs_cluster_runtime::{
     },
     metrics::Metrics,
 };
-use warp::{Filter, filters::BoxedFilter, reject};
+use warp::{Filter, filters::BoxedFilter};
 
 use self::node::{Headers, NodeHeaders, forward_to_kubo};
 use super::{
     add::{self, UploadTarget},
     error::ApiError,
-    filters::{self, Matched, RequestBody, always, by_path, request},
+    filters::{Matched, RequestBody, request},
     guard::{self, Cors, ForeignPage, KnownHosts},
-    ipfs_rpc::{self, FoundCommand, IpfsRequest},
-    login::Access,
+    ipfs_commands::{self, COMMANDS_PATH, ClusterCommand, Effect, Row, by_name},
+    ipfs_rpc::{self, Command, FoundCommand, IpfsRequest},
+    login::{Access, Login},
     middleware::ServerConfig,
-    response::{self, Response},
+    response::Response,
     service::redirect_to_clean_path,
     users::{Caller, PUBLISH_PATH},
 };
-use crate::{login::Login, tenants, users::command_name};
 
 /// Value of the header `Server` in responses of the cluster.
 const SERVER: HeaderValue = HeaderValue::from_static("ipfs-cluster/ipfsproxy/1.1.6");
@@ -124,12 +124,11 @@ pub(super) fn filter(
         node_headers: NodeHeaders::new(config),
         node: config.node.clone(),
     });
-    let cluster_command = cluster_command().map(Some).or(always(None)).unify();
-    let filter = request().and(cluster_command).and(ipfs_rpc::command());
+    let filter = request().and(ipfs_rpc::command());
     let filter = filter.and(warp::ext::optional::<Caller>());
-    let filter = filter.then(move |request, cluster_command, node_command, caller| {
+    let filter = filter.then(move |request, node_command, caller| {
         let service = service.clone();
-        service.respond(request, cluster_command, node_command, caller)
+        service.respond(request, node_command, caller)
     });
     filter.boxed()
 }
@@ -169,85 +168,49 @@ const ADD_OPTIONS: &[&str] = &[
     "unixfs-mode",
 ];
 
-/// Command that the cluster executes instead of the IPFS node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClusterCommand {
-    PinAdd,
-    PinRm,
-    PinLs,
-    PinUpdate,
-    Add,
-    RepoStat,
-    RepoGc,
-    /// `block/put` with `pin=true`.
-    BlockPut,
-    /// `dag/put` with `pin=true`.
-    DagPut,
-    /// `dag/import`, unless the client disables the pins of the roots.
-    DagImport,
+/// Row of a command that the cluster executes.
+#[derive(Clone, Copy)]
+struct ClusterRow {
+    row: &'static Row,
+    syntax: &'static Command,
+    operation: ClusterCommand,
 }
 
-/// Commands for the cluster, with their paths below `/api/v0/`.
-const COMMANDS: &[(&str, ClusterCommand)] = &[
-    ("add", ClusterCommand::Add),
-    ("block/put", ClusterCommand::BlockPut),
-    ("dag/import", ClusterCommand::DagImport),
-    ("dag/put", ClusterCommand::DagPut),
-    ("pin/add", ClusterCommand::PinAdd),
-    ("pin/add/{arg}", ClusterCommand::PinAdd),
-    ("pin/ls", ClusterCommand::PinLs),
-    ("pin/ls/{arg}", ClusterCommand::PinLs),
-    ("pin/rm", ClusterCommand::PinRm),
-    ("pin/rm/{arg}", ClusterCommand::PinRm),
-    ("pin/update", ClusterCommand::PinUpdate),
-    ("repo/gc", ClusterCommand::RepoGc),
-    ("repo/stat", ClusterCommand::RepoStat),
-    ("stats/repo", ClusterCommand::RepoStat),
-];
-
-/// Finds the command of a request for the cluster.
-fn cluster_command() -> BoxedFilter<(Matched<ClusterCommand>,)> {
-    let rows = COMMANDS.iter().map(|(path, command)| {
-        let accept = |method, query: Option<String>| {
-            let query = Query::parse(&query.unwrap_or_default());
-            let is_accepted = [Method::POST, Method::GET, Method::PUT].contains(&method)
-                && command.concerns_cluster(&query);
-            let accepted = is_accepted.then_some(*command);
-            ready(accepted.ok_or_else(reject::not_found))
-        };
-        let accepted = warp::method().and(filters::query()).and_then(accept);
-        (*path, accepted.boxed())
-    });
-    let command = warp::path!("api" / "v0" / ..).and(by_path(rows.collect()));
-    command.boxed()
-}
-
-impl ClusterCommand {
-    fn concerns_cluster(self, query: &Query) -> bool {
-        match self {
-            Self::BlockPut | Self::DagPut => {
-                let mut values = query.get_all("pin");
-                values.next().and_then(ipfs_rpc::parse_flag) == Some(true)
+impl ClusterRow {
+    /// Finds the command of a request for the cluster, with the argument in its path.
+    fn of<B>(request: &Request<B>) -> Option<(Self, Option<String>)> {
+        let (path, query) = (request.uri().path(), request.uri().query());
+        let name = path.strip_prefix(COMMANDS_PATH)?;
+        let (row, argument) = match by_name(name) {
+            Some(row) => (row, None),
+            None => {
+                let (name, argument) =
+                    name.rsplit_once('/').filter(|(_, last)| !last.is_empty())?;
+                let row = by_name(name).filter(|row| {
+                    row.cluster
+                        .is_some_and(ClusterCommand::takes_argument_in_path)
+                })?;
+                (row, Some(unescape(argument)?))
             }
-            Self::DagImport => add::pins_roots(query).unwrap_or(true),
+        };
+        let (syntax, operation) = row.node.zip(row.cluster)?;
+        let query = Query::parse(query.unwrap_or_default());
+        let concerns_cluster = match operation {
+            ClusterCommand::BlockPut | ClusterCommand::DagPut => {
+                query.get_all("pin").next().and_then(ipfs_rpc::parse_flag) == Some(true)
+            }
+            ClusterCommand::DagImport => add::pins_roots(&query).unwrap_or(true),
             _ => true,
-        }
-    }
-
-    fn is_write(self) -> bool {
-        !matches!(self, Self::PinLs | Self::RepoStat)
-    }
-
-    /// Returns the path below `/api/v0/`.
-    fn name(self) -> &'static str {
-        let row = COMMANDS.iter().find(|(_, command)| *command == self);
-        row.map_or("", |(path, _)| path)
-    }
-
-    /// Returns the command with its arguments and options.
-    fn node_command(self) -> Result<&'static ipfs_rpc::Command, ApiError> {
-        let command = ipfs_rpc::command_by_name(self.name());
-        command.ok_or_else(|| ApiError::internal("unknown command"))
+        };
+        let is_accepted = [Method::POST, Method::GET, Method::PUT].contains(request.method());
+        (is_accepted && concerns_cluster).then_some((
+            Self {
+                row,
+                syntax,
+                operation,
+            },
+            argument,
+        ))
     }
 
     async fn parse(
@@ -256,23 +219,21 @@ impl ClusterCommand {
         headers: HeaderMap,
         body: RequestBody,
     ) -> Result<IpfsRequest, ApiError> {
-        let command = self.node_command()?;
-        let options = self.cluster_options();
-        let request = IpfsRequest::parse(command, query, &options, headers, body).await?;
+        let options = match self.operation {
+            ClusterCommand::Add => [PIN_OPTIONS, ADD_OPTIONS].concat(),
+            ClusterCommand::DagImport | ClusterCommand::PinAdd => PIN_OPTIONS.to_vec(),
+            _ => Vec::new(),
+        };
+        let request =
+            IpfsRequest::parse(self.row.name, self.syntax, query, &options, headers, body).await?;
         // For these commands, clients of Go IPFS Cluster expect the error of an invalid path.
-        if !matches!(self, Self::PinAdd | Self::PinRm) {
-            command.require_arguments(&request.arguments)?;
+        if !matches!(
+            self.operation,
+            ClusterCommand::PinAdd | ClusterCommand::PinRm
+        ) {
+            self.syntax.require_arguments(&request.arguments)?;
         }
         Ok(request)
-    }
-
-    /// Returns the names of the options that only the cluster has.
-    fn cluster_options(self) -> Vec<&'static str> {
-        match self {
-            Self::Add => [PIN_OPTIONS, ADD_OPTIONS].concat(),
-            Self::DagImport | Self::PinAdd => PIN_OPTIONS.to_vec(),
-            _ => Vec::new(),
-        }
     }
 }
 
@@ -293,7 +254,6 @@ impl ProxyService {
     async fn respond(
         self: Arc<Self>,
         request: Request<RequestBody>,
-        cluster_command: Option<Matched<ClusterCommand>>,
         node_command: FoundCommand,
         caller: Option<Caller>,
     ) -> Response {
@@ -318,19 +278,21 @@ impl ProxyService {
         let user = caller.as_ref().and_then(|caller| caller.name.clone());
         let mut response = match (
             self.check_publisher(caller, request.uri()),
-            cluster_command,
+            ClusterRow::of(&request),
             limited,
         ) {
             (Err(refusal), ..) => refusal.kubo(),
-            (Ok(()), Some(command), limited) => {
+            (Ok(()), Some((command, argument)), limited) => {
                 let cluster = self
                     .cluster
                     .limited(&limited.map(|caller| caller.limits).unwrap_or_default())
                     .used_by(user.as_deref());
-                self.run_command(&cluster, command, request).await
+                self.run_command(&cluster, command, argument, request).await
             }
             (Ok(()), None, Some(caller)) => {
-                self.read_for_tenant(&caller, node_command, request).await
+                // Kubo never gets the request of a tenant.
+                let cluster = self.cluster.limited(&caller.limits);
+                ipfs_rpc::respond(None, Some(&cluster), node_command, request).await
             }
             (Ok(()), None, None) => self.forward(node_command, request).await,
         };
@@ -349,45 +311,15 @@ impl ProxyService {
         caller.check_access(PUBLISH_PATH, required)
     }
 
-    /// Executes a command of a tenant that does not concern pins. Kubo never gets such a request.
-    async fn read_for_tenant(
-        &self,
-        caller: &Caller,
-        command: FoundCommand,
-        request: Request<RequestBody>,
-    ) -> Response {
-        let name = command_name(request.uri().path());
-        match &self.node {
-            ProxyTarget::Embedded(node) if tenants::NODE_COMMANDS.contains(&name) => {
-                let cluster = self.cluster.limited(&caller.limits);
-                ipfs_rpc::respond(node.clone(), Some(&cluster), command, request).await
-            }
-            ProxyTarget::Http(_) if name == "version" => {
-                match self.cluster.ipfs().version().await {
-                    Ok(version) => response::kubo_json(
-                        StatusCode::OK,
-                        &serde_json::json!({"Version": version}),
-                    ),
-                    Err(error) => ApiError::from(error).kubo(),
-                }
-            }
-            _ => tenants::closed(
-                caller,
-                format_args!("{name} in this form, or on a peer with Kubo"),
-            )
-            .kubo(),
-        }
-    }
-
     async fn run_command(
         &self,
         cluster: &Cluster,
-        command: Matched<ClusterCommand>,
+        command: ClusterRow,
+        argument: Option<String>,
         request: Request<RequestBody>,
     ) -> Response {
-        let (command, argument) = (command.endpoint, command.parameters.into_iter().next());
         let node_headers = self.node_headers.get(&request).await;
-        if command.is_write() && is_foreign_write(&request, &node_headers) {
+        if command.row.effect != Effect::Nothing && is_foreign_write(&request, &node_headers) {
             return ForeignPage::Origin.response();
         }
         let response = self
@@ -405,7 +337,7 @@ impl ProxyService {
     async fn run_in_cluster(
         &self,
         cluster: &Cluster,
-        command: ClusterCommand,
+        command: ClusterRow,
         argument: Option<String>,
         request: Request<RequestBody>,
     ) -> Result<Response, ApiError> {
@@ -421,7 +353,7 @@ impl ProxyService {
             ProxyTarget::Http(_) => None,
         };
         let response = Box::pin(async {
-            match command {
+            match command.operation {
                 ClusterCommand::RepoStat => {
                     cluster_commands::repo_stat(cluster, node, &request).await
                 }
@@ -444,34 +376,43 @@ impl ProxyService {
                     let (options, headers) = (&request.options, &request.headers);
                     add::dag_import(target, options, headers, request.body).await
                 }
+                ClusterCommand::BlockPut if node.is_some() || cluster.is_limited() => {
+                    put::pin_encoded(cluster, ipfs_rpc::encode_blocks(request).await?).await
+                }
+                ClusterCommand::DagPut if node.is_some() || cluster.is_limited() => {
+                    put::pin_encoded(cluster, ipfs_rpc::encode_nodes(request).await?).await
+                }
                 ClusterCommand::BlockPut | ClusterCommand::DagPut => {
-                    self.put(command, request).await
+                    self.put_with_kubo(cluster, command, request).await
                 }
             }
         });
         ipfs_rpc::respond_within(timeout, response).await
     }
 
-    /// Stores blocks on the node without a pin, then uploads and pins them in the cluster.
-    async fn put(
+    /// Lets Kubo encode and store blocks, because it has more codecs. Then uploads and pins them in the cluster.
+    async fn put_with_kubo(
         &self,
-        command: ClusterCommand,
+        cluster: &Cluster,
+        command: ClusterRow,
         request: IpfsRequest,
     ) -> Result<Response, ApiError> {
         let node_command = Matched {
-            endpoint: command.node_command()?,
+            endpoint: (command.row.name, command.syntax),
             parameters: Vec::new(),
         };
         let mut options = request.options;
         options.set("pin", "false");
-        let uri = format!("/api/v0/{}?{options}", command.name());
+        let uri = format!("{COMMANDS_PATH}{}?{options}", command.row.name);
         let mut forwarded = Request::new(request.body);
         *forwarded.method_mut() = Method::POST;
         *forwarded.uri_mut() = uri.parse().map_err(ApiError::internal)?;
         *forwarded.headers_mut() = request.headers;
         let response = self.forward(Ok(node_command), forwarded).await;
         match response.status() {
-            StatusCode::OK => put::pin_outputs(&self.cluster, command, response.into_body()).await,
+            StatusCode::OK => {
+                put::pin_outputs(cluster, command.operation, response.into_body()).await
+            }
             _ => Ok(response),
         }
     }
@@ -481,11 +422,18 @@ impl ProxyService {
         match &self.node {
             ProxyTarget::Http(client) => match denials::check(&self.cluster, client, request).await
             {
-                Ok(request) => forward_to_kubo(client, request).await,
+                Ok(request) => {
+                    let effect = ipfs_commands::by_path(request.uri().path()).map(|row| row.effect);
+                    let response = forward_to_kubo(client, request).await;
+                    if matches!(effect, Some(Effect::Files | Effect::Keys)) {
+                        self.cluster.request_check_of_unreplicated();
+                    }
+                    response
+                }
                 Err(refusal) => refusal.kubo(),
             },
             ProxyTarget::Embedded(node) => {
-                ipfs_rpc::respond(node.clone(), Some(&self.cluster), command, request).await
+                ipfs_rpc::respond(Some(node.clone()), Some(&self.cluster), command, request).await
             }
         }
     }
@@ -493,17 +441,13 @@ impl ProxyService {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
 
     #[test]
     fn only_cluster_commands_are_intercepted() {
         let find = |method: &str, uri: &str| {
-            let request = warp::test::request().method(method).path(uri);
-            let found = request.filter(&cluster_command()).now_or_never().unwrap();
-            let found = found.ok()?;
-            Some((found.endpoint, found.parameters.into_iter().next()))
+            let request = Request::builder().method(method).uri(uri).body(()).unwrap();
+            ClusterRow::of(&request).map(|(found, argument)| (found.operation, argument))
         };
         let post = |path: &str| find("POST", path);
         let with = |call, argument: &str| Some((call, Some(argument.to_owned())));

@@ -5,8 +5,8 @@ use ipfs_cluster_protocol::token::TokenScope;
 
 use crate::{
     guard::{self, Cors},
+    ipfs_commands::request_scope,
     response::Response,
-    users::request_scope,
 };
 
 /// Page of another site that may call a command.

@@ -1,73 +1,97 @@
 //! Commands `block/put` and `dag/put` with `pin=true`.
 //!
-//! The IPFS node of this peer encodes and stores the blocks. [`pin_outputs`] then uploads them to the
-//! selected peers, like the blocks of any other upload.
+//! This peer or its Kubo node encodes the blocks. They then go to the selected peers, like the blocks of any other upload.
 
 use std::{fmt, mem::take, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{
+    Stream, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use http_body::Body;
 use http_body_util::BodyExt;
-use ipfs_cluster_control::cluster::{Cluster, UploadRoot, add::Uploaded};
+use ipfs_cluster_control::cluster::{Cluster, UploadRoot};
 use ipfs_cluster_protocol::{
     api::{add::AddParams, error::parse_cid, json},
-    content::Block,
+    content::{Block, links::links},
     id::Cid,
     limits::JSON_BODY_BYTES_MAX,
 };
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::ClusterCommand;
 use crate::{
     add::{BATCH_BYTES, MissingBlocks, ROOTS_MAX},
     error::ApiError,
+    ipfs_commands::ClusterCommand,
+    ipfs_rpc::EncodedParts,
     response::{self, JSON, Response, STREAM_ERROR, streamed, with_position},
 };
 
 /// Timeout for reading a block that the node has just stored.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Uploads and pins the blocks in the response of the node, then returns the lines of the node.
+/// Uploads and pins the blocks that this peer has encoded.
+pub(super) async fn pin_encoded(
+    cluster: &Cluster,
+    parts: EncodedParts,
+) -> Result<Response, ApiError> {
+    pin(
+        cluster,
+        stream::iter(parts.blocks).map(Ok).boxed(),
+        parts.lines,
+    )
+    .await
+}
+
+/// Uploads and pins the blocks in the response of Kubo.
 pub(super) async fn pin_outputs(
     cluster: &Cluster,
     command: ClusterCommand,
     body: response::Body,
 ) -> Result<Response, ApiError> {
     let lines = response_lines(body).take(ROOTS_MAX + 1).try_collect();
-    let mut lines: Vec<Bytes> = lines.await.map_err(ApiError::internal)?;
+    let lines: Vec<Bytes> = lines.await.map_err(ApiError::internal)?;
+    let cids = lines.iter().map(|line| output_cid(command, line));
+    let cids: Vec<Cid> = cids.collect::<Result<_, _>>().map_err(ApiError::internal)?;
+    let source = &cluster.ipfs().block_source();
+    let blocks = stream::iter(cids).then(|cid| async move {
+        let read = timeout(READ_TIMEOUT, source.get(&cid)).await;
+        let lost = |_| {
+            ApiError::internal(format_args!(
+                "the IPFS node has lost block {cid}; send the block again"
+            ))
+        };
+        let data = read.map_err(lost)??;
+        Ok(Block { cid, data })
+    });
+    pin(cluster, blocks.boxed(), lines).await
+}
+
+/// Sends blocks to the selected peers, pins each one, and then responds with their lines.
+async fn pin(
+    cluster: &Cluster,
+    mut blocks: BoxStream<'_, Result<Block, ApiError>>,
+    mut lines: Vec<Bytes>,
+) -> Result<Response, ApiError> {
     if lines.len() > ROOTS_MAX {
         return Err(ApiError::internal(format_args!(
             "more than {ROOTS_MAX} blocks with their own pins; send fewer at once"
         )));
     }
-    let cids = lines.iter().map(|line| output_cid(command, line));
-    let cids: Result<Vec<Cid>, String> = cids.collect();
-    let uploaded = upload(cluster, cids.map_err(ApiError::internal)?).await?;
-    if let Some((single_copy, last)) = uploaded.single_copy.zip(lines.last_mut()) {
-        *last = with_warning(last, single_copy.to_string()).map_err(ApiError::internal)?;
-    }
-    let response = streamed(JSON, stream::iter(lines).map(Ok).boxed());
-    Ok(with_position(response, uploaded.commit))
-}
-
-/// Sends blocks of the IPFS node to the selected peers, and pins each block.
-async fn upload(cluster: &Cluster, cids: Vec<Cid>) -> Result<Uploaded, ApiError> {
     let mut session = cluster.start_upload(AddParams::default(), 0).await?;
-    let source = cluster.ipfs().block_source();
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let (mut batch, mut bytes, mut roots) = (Vec::new(), 0, Vec::new());
     let mut missing = MissingBlocks::default();
-    for &cid in &cids {
-        let data = timeout(READ_TIMEOUT, source.get(&cid))
-            .await
-            .map_err(|_| {
-                ApiError::internal(format_args!(
-                    "the IPFS node has lost block {cid}; send the block again"
-                ))
-            })??;
-        bytes += data.len();
-        batch.push(Block { cid, data });
+    while let Some(block) = blocks.try_next().await? {
+        // The size of a DAG with links is unknown, because they can lead to earlier blocks.
+        let is_leaf = links(&block.cid, &block.data).is_ok_and(|links| links.is_empty());
+        roots.push(UploadRoot {
+            cid: block.cid,
+            bytes: if is_leaf { block.data.len() as u64 } else { 0 },
+        });
+        bytes += block.data.len();
+        batch.push(block);
         if bytes >= BATCH_BYTES {
             missing.add_blocks(&batch);
             session.put_blocks(take(&mut batch)).await?;
@@ -81,9 +105,12 @@ async fn upload(cluster: &Cluster, cids: Vec<Cid>) -> Result<Uploaded, ApiError>
     if missing.may_lack_blocks() {
         session.set_partial();
     }
-    // The size of a DAG is unknown, because a block can link to earlier ones.
-    let roots = cids.into_iter().map(|cid| UploadRoot { cid, bytes: 0 });
-    Ok(session.complete(roots.collect()).await?)
+    let uploaded = session.complete(roots).await?;
+    if let Some((single_copy, last)) = uploaded.single_copy.zip(lines.last_mut()) {
+        *last = with_warning(last, single_copy.to_string()).map_err(ApiError::internal)?;
+    }
+    let response = streamed(JSON, stream::iter(lines).map(Ok).boxed());
+    Ok(with_position(response, uploaded.commit))
 }
 
 fn with_warning(line: &[u8], warning: String) -> serde_json::Result<Bytes> {

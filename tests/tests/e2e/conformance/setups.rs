@@ -38,6 +38,7 @@ fn tags(number: usize, config: &mut Value) {
 
 fn plain(peers: usize) -> Setup {
     Setup::with_peers(peers)
+        .with_env("CLUSTER_IPFSAPI_PINADDWAITS", "false")
         .edit_config(tags)
         // Pins of unavailable content must fail during the test.
         .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "5s")

@@ -1,7 +1,7 @@
 //! Calls each route and each command with each kind of token.
 //!
 //! The routes come from the OpenAPI document, and the commands from the manual, which another test compares with
-//! the code. So a new one joins by itself, and has to refuse tenants until [`OPEN`] names it.
+//! the code. So a new one joins by itself, and has to refuse tenants until [`OPEN`] or [`OPEN_COMMANDS`] names it.
 
 use std::{collections::BTreeMap, fs};
 
@@ -15,15 +15,17 @@ use serde_json::{Value, json};
 use super::write_site;
 use crate::run_test;
 
-/// Operations of the REST API and commands that tenants may call.
+/// Operations of the REST API that tenants may call.
 const OPEN: &str = "add allocation allocations contentList contentRead contentStat copies keyAdd keyExport keyRemove \
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
     folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
     uploadBlocks uploadFinish uploadMissing uploadStart \
-    pinSet syncedPins trash trashEmpty trashInfo trashRestore \
-    cat dag/export dag/get dag/import get ls pin/add pin/ls pin/rm pin/update";
+    pinSet syncedPins trash trashEmpty trashInfo trashRestore";
+/// Commands of the IPFS API that tenants may call.
+const OPEN_COMMANDS: &str = "add block/get block/put block/stat cat dag/export dag/get dag/import dag/put dag/resolve \
+    files/stat get id ls pin/add pin/ls pin/rm pin/update resolve version";
 /// Operations that the token for one site may call.
 const OPEN_TO_SITES: &str = "add allocation copies previewRemove previewSet site siteHistory siteRollback siteSet version \
     uploadBlocks uploadFinish uploadMissing uploadStart";
@@ -217,12 +219,16 @@ async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
         false,
     );
     for command in commands() {
-        let writes = is_in("add dag/import pin/add pin/rm pin/update", &command);
-        let is_open = is_in(OPEN, command.trim_end_matches("/{hash}"));
-        let arguments = if command == "pin/update" {
-            "?arg={hash}&arg=bafkqaaa"
-        } else {
-            ""
+        let writes = is_in(
+            "add block/put dag/import dag/put pin/add pin/rm pin/update",
+            &command,
+        );
+        let is_open = is_in(OPEN_COMMANDS, command.trim_end_matches("/{hash}"));
+        let arguments = match command.as_str() {
+            "pin/update" => "?arg={hash}&arg=bafkqaaa",
+            "files/stat" => "?arg=/ipfs/{hash}",
+            "block/put" | "dag/put" => "?pin=true",
+            _ => "",
         };
         for port in [peer.rest_port(), peer.proxy_port(), peer.ipfs_rpc_port()] {
             add(

@@ -1,4 +1,4 @@
-//! Waits for the copies of an upload after its pin is committed.
+//! Waits for the copies of an upload or of `ipfs pin add` after the pin is committed.
 //!
 //! A peer that confirms the end of the upload has a copy. Any other selected peer has one as soon as
 //! its IPFS node has pinned the content, which may require a fetch from the first peer.
@@ -6,20 +6,30 @@
 use std::{
     collections::BTreeSet,
     fmt,
+    num::NonZeroU32,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+};
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
-    api::tally::Tally,
+    api::{
+        copies::{CopiesGoal, CopiesState, PinCopies},
+        tally::Tally,
+    },
     id::{Cid, PeerId},
     pin::{Holders, Pin, PinPhase, PinSpec},
     placement::Obstacle,
     rpc::{PinAttempts, RpcRequest, RpcResponse},
+    state::query,
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, ClusterError};
 
@@ -34,6 +44,11 @@ const APPLY_TIME: Duration = Duration::from_secs(1);
 /// First and last interval between two queries of a peer.
 const QUERY_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(250));
+
+/// Time in which the holders try again before an earlier failure of a pin counts.
+const RETRY_TIME: Duration = Duration::from_secs(15);
+/// Interval between two reports about the progress of a pin.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Uploaded content that only one peer has stored. Displays as the warning for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +93,68 @@ impl Cluster {
         }
         (Tally::new(spec.holders(), members, []).maximum() as usize).clamp(1, AWAITED_COPIES_MAX)
     }
+
+    /// Returns whether the IPFS API acknowledges a pin only after [`Self::wait_until_stored`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pin_add_waits(&self) -> bool {
+        self.0.pin_add_waits.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn set_pin_add_waits(&self, waits: bool) {
+        self.0.pin_add_waits.store(waits, Ordering::Relaxed);
+    }
+
+    /// Waits until a pin is as durable as an acknowledged upload, and reports the number of fetched blocks meanwhile.
+    /// Returns a warning if only one peer has stored the content.
+    ///
+    /// # Errors
+    /// Fails if the pin ends, or if each holder has tried in vain.
+    #[doc(hidden)]
+    pub fn wait_until_stored<'a>(
+        &'a self,
+        cid: Cid,
+        on_progress: &'a (dyn Fn(u64) + Sync),
+    ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
+        Box::pin(async move {
+            let (check, started_at) = (CopyCheck::new(self), Instant::now());
+            let not_stored = |text| ClusterError::Ipfs(IpfsError::Rejected(text));
+            let first = CopiesGoal::Count(NonZeroU32::MIN);
+            loop {
+                let next_report = Instant::now() + PROGRESS_INTERVAL;
+                let found = self.wait_for_copies(cid, first, next_report).await?;
+                let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+                let Some(pin) = pin.await?.filter(|_| found.state != CopiesState::NotPinned) else {
+                    return Err(not_stored(format!(
+                        "{cid} was unpinned before it was stored"
+                    )));
+                };
+                match found.state {
+                    // The parts of sharded content are uploads.
+                    CopiesState::Enough if pin.spec.holders() == Holders::NoPeer => {
+                        return Ok(None);
+                    }
+                    CopiesState::Enough => {
+                        let found = check.wait_for_further_copy(&pin).await?;
+                        if found.copies > 0 {
+                            return Ok((found.copies < found.required).then(|| {
+                                format!("only one peer has stored {cid}; keep the source until `ipfs-cluster-ctl verify {cid}` finds a second copy")
+                            }));
+                        }
+                    }
+                    CopiesState::Missing if started_at.elapsed() >= RETRY_TIME => {
+                        return Err(not_stored(format!(
+                            "no peer has stored {cid}: {}; the peers keep trying until you run `ipfs pin rm {cid}`",
+                            found.error
+                        )));
+                    }
+                    _ => on_progress(check.fetched_blocks(&pin).await?),
+                }
+                sleep_until(next_report).await;
+            }
+        })
+    }
 }
 
 /// Check of the pins of one upload.
@@ -109,10 +186,7 @@ impl<'a> CopyCheck<'a> {
         if holders.len() >= copies {
             return Ok(None);
         }
-        let mut others = match pin.spec.holders() {
-            Holders::Everywhere => self.cluster.available_members().await?,
-            _ => pin.allocations.clone(),
-        };
+        let mut others = self.selected_peers(pin).await?;
         others.retain(|peer| !holders.contains(peer));
         let has_copy = AtomicBool::new(!holders.is_empty());
         let mut pending = FuturesUnordered::new();
@@ -137,6 +211,38 @@ impl<'a> CopyCheck<'a> {
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
         let pin = Some(cid);
         Ok(Some(SingleCopy { peer, pin }))
+    }
+
+    async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
+        match pin.spec.holders() {
+            Holders::Everywhere => self.cluster.available_members().await,
+            _ => Ok(pin.allocations.clone()),
+        }
+    }
+
+    /// Waits as an upload does, and then counts the copies. A holder may reply for an earlier mode of the pin.
+    async fn wait_for_further_copy(&self, pin: &Pin) -> Result<PinCopies, ClusterError> {
+        let copies = self.cluster.awaited_copies(&pin.spec).await;
+        let patience = match self.wait(pin, &[], copies).await {
+            Ok(None) => STALL_TIMEOUT,
+            _ => Duration::ZERO,
+        };
+        let goal = CopiesGoal::Count(NonZeroU32::new(copies as u32).unwrap_or(NonZeroU32::MIN));
+        self.cluster
+            .wait_for_copies(pin.spec.cid, goal, Instant::now() + patience)
+            .await
+    }
+
+    /// Returns the number of blocks on the fastest holder.
+    async fn fetched_blocks(&self, pin: &Pin) -> Result<u64, ClusterError> {
+        let peers = self.selected_peers(pin).await?;
+        let attempts = join_all(peers.iter().map(|peer| self.attempts(pin, peer))).await;
+        Ok(attempts
+            .into_iter()
+            .flatten()
+            .map(|attempts| attempts.blocks)
+            .max()
+            .unwrap_or(0))
     }
 
     /// Returns the peer after it has pinned the content. If another peer has a copy, the first error

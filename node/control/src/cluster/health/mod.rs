@@ -13,6 +13,7 @@ pub(super) mod replicas;
 mod shards;
 pub(super) mod stalls;
 mod unconfirmed;
+mod unreplicated;
 
 use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};
 

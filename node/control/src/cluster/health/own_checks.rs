@@ -65,6 +65,7 @@ impl Cluster {
                 self.check_writes(interval),
                 self.check_progress(),
                 self.check_shards(),
+                Box::pin(self.check_unreplicated()),
                 self.salvage_dropped_pins(),
                 Box::pin(self.hand_over_trash()),
             );
