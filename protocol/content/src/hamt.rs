@@ -49,6 +49,11 @@ impl NameHash {
         }
     }
 
+    /// Continues below levels that have used some bits.
+    pub(super) fn skipping(self, used_bits: u32) -> Self {
+        Self { used_bits, ..self }
+    }
+
     /// Returns the place in the next node, or `None` if too few bits remain.
     pub(super) fn next(&mut self, fanout: usize) -> Option<usize> {
         let bits = fanout.ilog2();
@@ -93,6 +98,39 @@ impl HashPrefix {
 fn prefix_len(fanout: usize) -> usize {
     let highest = fanout.saturating_sub(1).max(1);
     (highest.ilog2() / 4 + 1) as usize
+}
+
+/// Returns the name of the link to an entry. A node below has an empty name.
+pub(super) fn link_name(fanout: usize, place: usize, name: &[u8]) -> Vec<u8> {
+    let width = prefix_len(fanout);
+    [format!("{place:0width$X}").as_bytes(), name].concat()
+}
+
+/// Returns a node with links in the order of their places.
+pub(super) fn encode_node(
+    fanout: usize,
+    links: Vec<(usize, DagPbLink)>,
+    attributes: Attributes,
+) -> DagPbNode {
+    let (places, links): (Vec<_>, _) = links.into_iter().unzip();
+    // The bitmap is a big-endian number whose lowest bit is the first place.
+    let mut bitmap = vec![0u8; places.last().map_or(0, |last| last / 8 + 1)];
+    for place in places {
+        bitmap[place / 8] |= 1 << (place % 8);
+    }
+    bitmap.reverse();
+    let mut fs = UnixFs::new(UnixFsType::HamtShard);
+    fs.data = Some(bitmap);
+    fs.hash_type = Some(MURMUR3);
+    fs.fanout = Some(fanout as u64);
+    fs.attributes = attributes;
+    let data = Some(fs.encode());
+    DagPbNode { links, data }
+}
+
+pub(super) fn invalid_place(cid: &Cid) -> PathError {
+    let reason = "the place of a link is invalid or taken";
+    PathError::InvalidHamtNode { cid: *cid, reason }
 }
 
 /// Returns the position of a name in a trie.
@@ -146,14 +184,10 @@ impl TrieWriter {
         };
         self.levels
             .resize_with(self.levels.len().max(shared + 1), Vec::new);
-        let (bits, width) = (self.fanout.ilog2() as usize, prefix_len(self.fanout));
+        let bits = self.fanout.ilog2() as usize;
         for level in (shared..self.levels.len()).rev() {
             let place = (hash >> (64 - bits * (level + 1))) as usize & (self.fanout - 1);
-            let name = [
-                format!("{place:0width$X}").into_bytes(),
-                std::mem::take(&mut name),
-            ]
-            .concat();
+            let name = link_name(self.fanout, place, &std::mem::take(&mut name));
             self.levels[level].push((
                 place,
                 DagPbLink {
@@ -174,24 +208,10 @@ impl TrieWriter {
         options: &CidOptions,
         out: &mut Vec<Block>,
     ) -> DagRoot {
-        let (places, links): (Vec<_>, _) = self.levels.pop().into_iter().flatten().unzip();
-        // The bitmap is a big-endian number whose lowest bit is the first place.
-        let mut bitmap = vec![0u8; places.last().map_or(0, |last| last / 8 + 1)];
-        for place in places {
-            bitmap[place / 8] |= 1 << (place % 8);
-        }
-        bitmap.reverse();
-        let mut fs = UnixFs::new(UnixFsType::HamtShard);
-        fs.data = Some(bitmap);
-        fs.hash_type = Some(MURMUR3);
-        fs.fanout = Some(self.fanout as u64);
-        fs.attributes = attributes;
+        let links = self.levels.pop().unwrap_or_default();
         push_node(
             options,
-            &DagPbNode {
-                links,
-                data: Some(fs.encode()),
-            },
+            &encode_node(self.fanout, links, attributes),
             0,
             out,
         )
@@ -246,13 +266,10 @@ impl HamtNode {
         let (mut entries, mut nodes) = (vec![], vec![]);
         let mut taken = vec![false; self.fanout];
         for mut link in links {
-            let name = self.entry_name(cid, &link)?;
-            let digits = &link.name[..link.name.len() - name.len()];
-            let place = std::str::from_utf8(digits).ok();
-            let place = place.and_then(|digits| usize::from_str_radix(digits, 16).ok());
-            let place = place.filter(|n| taken.get(*n) == Some(&false));
-            let place = place.ok_or(invalid("the place of a link is invalid or taken"))?;
-            taken[place] = true;
+            let (place, name) = self.split_name(cid, &link)?;
+            if std::mem::replace(&mut taken[place], true) {
+                return Err(invalid_place(cid));
+            }
             let below = prefix.child(place, self.fanout);
             let below = below.ok_or(PathError::TooDeep(*cid))?;
             if name.is_empty() {
@@ -265,6 +282,19 @@ impl HamtNode {
             }
         }
         Ok((entries, nodes))
+    }
+
+    /// Returns the place of a link, and [`Self::entry_name`].
+    pub(super) fn split_name<'a>(
+        &self,
+        cid: &Cid,
+        link: &'a DagPbLink,
+    ) -> Result<(usize, &'a [u8]), PathError> {
+        let name = self.entry_name(cid, link)?;
+        let digits = std::str::from_utf8(&link.name[..link.name.len() - name.len()]).ok();
+        let place = digits.and_then(|digits| usize::from_str_radix(digits, 16).ok());
+        let place = place.filter(|place| *place < self.fanout);
+        Ok((place.ok_or_else(|| invalid_place(cid))?, name))
     }
 
     /// Returns the entry name of a link, or an empty name if the link points to another node.
@@ -288,10 +318,9 @@ impl HamtNode {
         place: usize,
         name: &[u8],
     ) -> Option<&'a DagPbLink> {
-        let width = prefix_len(self.fanout);
-        let prefix = format!("{place:0width$X}");
+        let prefix = link_name(self.fanout, place, &[]);
         links.iter().find(|link| {
-            let rest = link.name.strip_prefix(prefix.as_bytes());
+            let rest = link.name.strip_prefix(&prefix[..]);
             rest.is_some_and(|rest| rest.is_empty() || rest == name)
         })
     }

@@ -6,6 +6,7 @@
 //! - Reading: [`links`] returns the children of any block, [`read`] the bytes of a file, and
 //!   [`list`] the entries of a directory. [`path`] finds names in directories, and [`resolver`]
 //!   follows whole paths.
+//! - Changes of directories: `edit`.
 //! - Archives: [`car`]. Records of names: [`ipns`]. Lists of pins for followers: [`catalog`].
 //!
 //! **Invariant:** blocks come from untrusted peers. No function here panics on any bytes, recurses
@@ -18,6 +19,8 @@ mod dag_json;
 pub mod dag_pb;
 pub mod depth;
 pub mod directory;
+#[doc(hidden)]
+pub mod edit;
 pub mod file;
 mod git;
 mod hamt;
