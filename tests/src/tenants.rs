@@ -139,6 +139,7 @@ impl User {
             "/api/v0/block/put",
             "/api/v0/dag/import",
             "/api/v0/dag/put",
+            "/api/v0/files/write",
         ]
         .contains(&path.split('?').next().unwrap())
         {

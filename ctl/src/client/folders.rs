@@ -2,7 +2,7 @@
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
-    folder::{FolderInfo, PathChange, Retention, write_retention},
+    folder::{FolderInfo, PathChange, PlacedFiles, Retention, write_retention},
     query::{Query, escape_component},
     site::VersionInfo,
 };
@@ -36,6 +36,17 @@ impl Client {
             }),
             response => response,
         }
+    }
+
+    /// Makes a directory the root of the mutable files. Without `replaces`, existing files stay, and it lands among them.
+    #[doc(hidden)]
+    pub async fn place_files(&self, content: &str, replaces: bool) -> Result<PlacedFiles, Error> {
+        let action = if replaces { "restore" } else { "import" };
+        let path = format!("/files/{action}?arg={}", escape_component(content));
+        self.send(Method::POST, &path, empty_body())
+            .await?
+            .json()
+            .await
     }
 
     /// Returns the folders. The operator also gets those of the tenants.

@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
     site::target_root,
     tenant::TenantAction,
     time::Timestamp,
+    tree::TreeCommand,
 };
 use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
 use openraft::EntryPayload;
@@ -49,6 +50,10 @@ fn pin_of(command: &Command) -> Option<PinSpec> {
         | Command::Tenant(_, TenantAction::Claim(ClaimCommand::Deploy(site))) => Some(PinSpec {
             name: site.host.clone(),
             ..PinSpec::new(target_root(&site.target)?, Replication::Everywhere)
+        }),
+        Command::Claim(ClaimCommand::Tree(key, TreeCommand::SetRoot(new))) => Some(PinSpec {
+            name: key.clone(),
+            ..PinSpec::new(new.root, Replication::Everywhere)
         }),
         Command::Claim(ClaimCommand::Add { claims, .. })
             if claims.iter().all(|claim| claim.owner.is_temporary()) =>

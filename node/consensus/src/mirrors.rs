@@ -103,7 +103,7 @@ impl Mirrors {
         store: &StateStore,
         mut rows: Vec<ChangedRow>,
     ) -> Result<(), ReadError> {
-        if !rows.is_empty() && !is_injected(Mutation::RecordsNotSynced) {
+        if rows.iter().any(|row| row.needs_sync) && !is_injected(Mutation::RecordsNotSynced) {
             store.sync().await?;
         }
         for (table, mirror) in self.0.iter() {

@@ -34,7 +34,7 @@ pub(crate) enum Effect {
     Node,
     /// Keys and names. The cluster replicates them, but Kubo keeps its own on one machine.
     Keys,
-    /// Mutable files of Kubo, on one machine.
+    /// Mutable files. The cluster replicates them, but a Kubo node that already has some keeps its own.
     Files,
 }
 
@@ -73,6 +73,23 @@ pub(crate) enum ClusterCommand {
     DagPut,
     /// `dag/import`, unless the client disables the pins of the roots.
     DagImport,
+    Files(FilesCommand),
+}
+
+/// Command below `files/`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FilesCommand {
+    Chcid,
+    Cp,
+    Flush,
+    Ls,
+    Mkdir,
+    Mv,
+    Read,
+    Rm,
+    /// Unless the path starts with `/ipfs/`.
+    Stat,
+    Write,
 }
 
 impl ClusterCommand {
@@ -102,12 +119,17 @@ const fn row(
     }
 }
 
+const fn files(command: FilesCommand) -> Option<ClusterCommand> {
+    Some(ClusterCommand::Files(command))
+}
+
 /// Commands of Kubo 0.22 to 0.44, sorted by name.
 #[rustfmt::skip]
 pub(crate) static ROWS: &[Row] = {
     use ClusterCommand::{Add, BlockPut, DagImport, DagPut, PinAdd, PinLs, PinRm, PinUpdate, RepoGc, RepoStat};
     use Denial::{Content, Copy, File, Names, Patch, Stat, Unchecked};
     use Effect::{Cluster, Files, Keys, Node, Nothing};
+    use FilesCommand as F;
     use TokenScope::{Admin, Pin, Read};
     &[
         //  name                     scope  tenant effect   denial     node                        cluster
@@ -126,18 +148,18 @@ pub(crate) static ROWS: &[Row] = {
         row("dht/findprovs",         Admin, false, Nothing, Content,   None,                       None),
         row("dht/provide",           Admin, false, Node,    Content,   None,                       None),
         row("file/ls",               Admin, false, Nothing, Content,   None,                       None),
-        row("files/chcid",           Admin, false, Files,   Unchecked, None,                       None),
+        row("files/chcid",           Pin,   true,  Files,   Unchecked, Some(&node::FILES_CHCID),   files(F::Chcid)),
         row("files/chmod",           Admin, false, Files,   Unchecked, None,                       None),
-        row("files/cp",              Admin, false, Files,   Copy,      None,                       None),
-        row("files/flush",           Admin, false, Files,   Unchecked, None,                       None),
-        row("files/ls",              Admin, false, Nothing, File,      None,                       None),
-        row("files/mkdir",           Admin, false, Files,   Unchecked, None,                       None),
-        row("files/mv",              Admin, false, Files,   Unchecked, None,                       None),
-        row("files/read",            Admin, false, Nothing, File,      None,                       None),
-        row("files/rm",              Admin, false, Files,   Unchecked, None,                       None),
-        row("files/stat",            Read,  true,  Nothing, Stat,      Some(&node::FILES_STAT),    None),
+        row("files/cp",              Pin,   true,  Files,   Copy,      Some(&node::FILES_CP),      files(F::Cp)),
+        row("files/flush",           Read,  true,  Nothing, Unchecked, Some(&node::FILES_FLUSH),   files(F::Flush)),
+        row("files/ls",              Read,  true,  Nothing, File,      Some(&node::FILES_LS),      files(F::Ls)),
+        row("files/mkdir",           Pin,   true,  Files,   Unchecked, Some(&node::FILES_MKDIR),   files(F::Mkdir)),
+        row("files/mv",              Pin,   true,  Files,   Unchecked, Some(&node::FILES_MV),      files(F::Mv)),
+        row("files/read",            Read,  true,  Nothing, File,      Some(&node::FILES_READ),    files(F::Read)),
+        row("files/rm",              Pin,   true,  Files,   Unchecked, Some(&node::FILES_RM),      files(F::Rm)),
+        row("files/stat",            Read,  true,  Nothing, Stat,      Some(&node::FILES_STAT),    files(F::Stat)),
         row("files/touch",           Admin, false, Files,   Unchecked, None,                       None),
-        row("files/write",           Admin, false, Files,   Unchecked, None,                       None),
+        row("files/write",           Pin,   true,  Files,   Unchecked, Some(&node::FILES_WRITE),   files(F::Write)),
         row("get",                   Read,  true,  Nothing, Content,   Some(&node::GET),           None),
         row("id",                    Read,  true,  Nothing, Unchecked, Some(&node::ID),            None),
         row("key/export",            Admin, false, Nothing, Unchecked, Some(&names::KEY_EXPORT),   None),
@@ -205,16 +227,23 @@ pub(crate) fn by_path(path: &str) -> Option<&'static Row> {
     })
 }
 
-/// Returns the scope that a request requires. Only administrators may learn the CIDs of the mutable files of Kubo.
+/// Returns the scope that a request requires.
 pub(crate) fn request_scope(uri: &http::Uri) -> TokenScope {
-    let names_only_content = || {
-        let query = Query::parse(uri.query().unwrap_or_default());
-        let is_content = |path: &str| path.starts_with("/ipfs/") && !path.contains("/..");
-        is_content(query.get("arg")) && query.get_all("arg").all(is_content)
-    };
-    match by_path(uri.path()) {
-        Some(row) if row.denial != Denial::Stat || names_only_content() => row.scope,
-        _ => TokenScope::Admin,
+    by_path(uri.path()).map_or(TokenScope::Admin, |row| row.scope)
+}
+
+/// Returns whether a request reads or changes mutable files.
+pub(crate) fn uses_files(uri: &http::Uri) -> bool {
+    let query = || Query::parse(uri.query().unwrap_or_default());
+    match by_path(uri.path()).map(|row| (row.cluster, row.effect)) {
+        Some((Some(ClusterCommand::Files(FilesCommand::Stat)), _)) => {
+            let is_content = |path: &str| path.starts_with("/ipfs/") && !path.contains("/..");
+            let query = query();
+            !(is_content(query.get("arg")) && query.get_all("arg").all(is_content))
+        }
+        Some((Some(ClusterCommand::Add), _)) => query().get_all("to-files").next().is_some(),
+        Some((Some(ClusterCommand::Files(_)), _) | (_, Effect::Files)) => true,
+        _ => false,
     }
 }
 
@@ -243,7 +272,11 @@ mod tests {
             );
             // A tenant changes nothing that is outside its quota.
             assert!(
-                !row.tenants || matches!(row.effect, Effect::Nothing | Effect::Cluster),
+                !row.tenants
+                    || matches!(
+                        row.effect,
+                        Effect::Nothing | Effect::Cluster | Effect::Files
+                    ),
                 "{name}"
             );
         }
@@ -258,14 +291,28 @@ mod tests {
             ("/api/v0/pin/ls/../../config", TokenScope::Admin),
             ("/api/v0/config/show", TokenScope::Admin),
             ("/api/v0/repo/gc", TokenScope::Admin),
-            ("/api/v0/files/stat?arg=/ipfs/Qm/a", TokenScope::Read),
-            ("/api/v0/files/stat?arg=/", TokenScope::Admin),
-            ("/api/v0/files/stat?arg=/ipfs/..", TokenScope::Admin),
-            ("/api/v0/files/stat", TokenScope::Admin),
+            ("/api/v0/files/stat?arg=/", TokenScope::Read),
+            ("/api/v0/files/rm?arg=/a", TokenScope::Pin),
             ("/debug/vars", TokenScope::Admin),
             ("/cat", TokenScope::Admin),
         ] {
             assert_eq!(request_scope(&path.parse().unwrap()), scope, "{path}");
+        }
+    }
+
+    #[test]
+    fn only_a_plain_path_of_content_leaves_the_files_alone() {
+        for (request, expected) in [
+            ("files/stat?arg=/ipfs/Qm/a", false),
+            ("files/stat?arg=/", true),
+            ("files/stat?arg=/ipfs/..", true),
+            ("files/stat", true),
+            ("files/touch?arg=/a", true),
+            ("add?to-files", true),
+            ("add", false),
+        ] {
+            let uri = format!("{COMMANDS_PATH}{request}").parse().unwrap();
+            assert_eq!(uses_files(&uri), expected, "{request}");
         }
     }
 

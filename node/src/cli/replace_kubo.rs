@@ -27,7 +27,10 @@ use ipfs_cluster_ipfs::{
     embedded::{self, Embedded, EmbeddedConfig},
     kubo::{Kubo, KuboTimeouts},
 };
-use ipfs_cluster_node::{PeerError, directory, peer::DataDisk};
+use ipfs_cluster_node::{
+    PeerError, directory,
+    peer::{DataDisk, KuboFiles},
+};
 use ipfs_cluster_protocol::api::input::printable;
 use serde_json::Value;
 
@@ -164,6 +167,8 @@ impl CommandContext {
         if network.is_some_and(|network| !network.announces) {
             values.push(("Provide.Enabled", false.into()));
         }
+        let files = kubo.mutable_root().await.map_err(kubo_failed)?;
+        KuboFiles::open(dir, &self.env).await.save(files).await;
         store.accept(disk).map_err(failed)?;
         switch::write(dir, disk, &values).map_err(failed)?;
         store.end_copy(disk).map_err(failed)?;
@@ -176,6 +181,11 @@ impl CommandContext {
                 "Routing.Type is none, because Kubo showed no use of the public network. Set \
                  autoclient to join that network."
             ),
+        }
+        if files.is_some() {
+            println!(
+                "After its start, the peer adds the mutable files of Kubo to those of the cluster."
+            );
         }
         println!("Stop Kubo, whose port the embedded node needs. Then start the peer.");
         println!("{}", verdict(incomplete, keys)?);

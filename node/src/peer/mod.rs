@@ -7,6 +7,7 @@
 
 mod data_disk;
 mod join;
+mod kubo_files;
 mod running;
 mod servers;
 mod start;
@@ -18,6 +19,8 @@ use ipfs_cluster_protocol::id::ClusterId;
 use ipfs_cluster_runtime::net::{DialError, NetError};
 use ipfs_cluster_servers::ListenError;
 
+#[doc(hidden)]
+pub use self::kubo_files::KuboFiles;
 pub(crate) use self::start::start_and_report;
 pub use self::{
     data_disk::DataDisk,

@@ -365,6 +365,13 @@ impl Components {
         let (leader, interval) = (self.leader.clone(), self.config.cluster.state_sync_interval);
         workers.spawn("feature level", feature_level::run(leader.clone()));
         workers.spawn("updates", updates::run(leader.clone()));
+        let (cluster, files) = (
+            self.cluster.clone(),
+            super::KuboFiles::open(&self.config.dir, &self.env).await,
+        );
+        workers.spawn("mutable files", async move {
+            tokio::join!(biased; cluster.clone().run_trees(), files.import(&cluster));
+        });
         workers.spawn("shard claims", shards::run(leader.clone()));
         workers.spawn("expiry", expiry::run(leader, interval));
         workers.spawn("tenants", self.cluster.clone().run_tenants());

@@ -119,8 +119,12 @@ async fn refusals_have_a_reason_and_no_status_404() {
     let peer = Peer::start().await;
     assert_eq!(peer.proxy.command("key/gen?arg=blog").await.status, 200);
     for (command, status, reason) in [
-        ("files/mkdir?arg=/a", 501, "no mutable files"),
-        ("files/stat?arg=/a", 501, "no mutable files"),
+        (
+            "files/touch?arg=/a",
+            501,
+            "do not support \"ipfs files touch\"",
+        ),
+        ("files/stat?arg=/a", 500, "file does not exist"),
         ("config/show", 501, "does not support \"ipfs config show\""),
         ("key/rm?arg=absent", 500, "no key named absent was found"),
         (
@@ -178,7 +182,7 @@ async fn refused_upload_is_read_to_its_end() {
         (closed.rest.port(), "401"),
     ] {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let head = "POST /api/v0/add?to-files=/a HTTP/1.1\r\nHost: a\r\nContent-Length: 2000000\r\n\
+        let head = "POST /api/v0/add?nocopy=true HTTP/1.1\r\nHost: a\r\nContent-Length: 2000000\r\n\
                     Content-Type: multipart/form-data; boundary=B\r\n\r\n";
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut status = [0; 12];

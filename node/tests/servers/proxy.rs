@@ -487,7 +487,7 @@ async fn add_options_have_same_effect_as_in_kubo() {
     };
     let hashed = add("n=true").await.lines();
     assert_eq!((hashed.len(), peer.pins().await.len()), (2, 0));
-    for refused in ["to-files=/x", "nocopy=true", "fast-provide-wait=true"] {
+    for refused in ["nocopy=true", "fast-provide-wait=true"] {
         let refused = add(refused).await;
         assert_eq!(refused.status, 400);
         assert!(

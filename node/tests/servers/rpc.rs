@@ -63,7 +63,7 @@ async fn added_files_are_pinned_locally_not_in_cluster() {
         rejected.json()["Message"],
         format!("path '{other}' is not pinned")
     );
-    assert_eq!(peer.rpc_upload("add?to-files=/x", files).await.status, 400);
+    assert_eq!(peer.rpc_upload("add?to-files=/x", files).await.status, 501);
     assert!(peer.pins().await.is_empty());
 }
 

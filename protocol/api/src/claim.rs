@@ -54,6 +54,7 @@ impl From<&Owner> for OwnerInfo {
             Owner::Upload(number) => ("upload", number.to_string(), None),
             Owner::Deployment(host) => ("deployment", host.clone(), None),
             Owner::List(name, _) => ("list", name.clone(), None),
+            Owner::Files(key, _) => ("folder", label(key).to_owned(), None),
             Owner::Backup => ("backup", String::new(), None),
             Owner::Request(id) => ("request", id.to_string(), None),
             Owner::Update(cid) | Owner::TenantUpdate(_, cid) => ("update", cid.to_string(), None),

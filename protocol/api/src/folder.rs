@@ -153,3 +153,19 @@ pub fn write_retention(retention: Retention, query: &mut Query) {
         query.push("keep-within", format!("{seconds}s"));
     }
 }
+
+/// Directory that has entered the mutable files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct PlacedFiles {
+    /// Its path in `ipfs files`.
+    pub path: String,
+}
+
+impl PlacedFiles {
+    #[must_use]
+    pub fn new(path: String) -> Self {
+        Self { path }
+    }
+}

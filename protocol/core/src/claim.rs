@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     catalog::Catalog,
     command::{
-        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FOLDERS, LEVEL_PREVIEWS, LEVEL_SALVAGE,
-        LEVEL_TENANTS, LEVEL_TRASH,
+        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FILES, LEVEL_FOLDERS, LEVEL_PREVIEWS,
+        LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH,
     },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
@@ -30,6 +30,7 @@ use crate::{
     tenant::Lease,
     time::Timestamp,
     trash::{Disposal, RowId},
+    tree::TreeCommand,
 };
 
 /// Time in milliseconds after which the claims of an upload or a deployment end by themselves.
@@ -77,6 +78,10 @@ pub enum Owner {
     #[serde(rename = "l")]
     #[doc(hidden)]
     List(String, u64),
+    /// Tree with this key, on its next root or on a former one that a holder still needs. Later roots have higher numbers.
+    #[serde(rename = "f")]
+    #[doc(hidden)]
+    Files(String, u64),
 }
 
 impl Owner {
@@ -145,7 +150,7 @@ impl Claim {
     pub(crate) fn shared_spec(&self) -> PinSpec {
         let mut spec = self.spec.clone();
         if self.tenant().is_some() {
-            if !matches!(self.owner, Owner::Version(..)) {
+            if !matches!(self.owner, Owner::Version(..)) && !self.is_for_tree() {
                 spec.name.clear();
             }
             spec.metadata.retain(|key, _| key == RULES_KEY);
@@ -407,6 +412,9 @@ pub enum ClaimCommand {
     /// Sets the bytes of the unfinished uploads of a tenant through a peer. More bytes must fit into the quota.
     #[doc(hidden)]
     Lease(Lease),
+    /// Changes the tree with this key.
+    #[doc(hidden)]
+    Tree(String, TreeCommand),
 }
 
 impl ClaimCommand {
@@ -415,6 +423,7 @@ impl ClaimCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
+            Self::Tree(..) => LEVEL_FILES,
             Self::Deploy(Deployment {
                 folder: Some(_), ..
             })

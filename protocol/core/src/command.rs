@@ -66,11 +66,14 @@ pub const LEVEL_SALVAGE: u32 = 17;
 /// Feature level from which folders have versions, uploads send what is missing, and versions share their cost.
 #[doc(hidden)]
 pub const LEVEL_FOLDERS: u32 = 18;
+/// Feature level from which the operator and each tenant have a tree of mutable files.
+#[doc(hidden)]
+pub const LEVEL_FILES: u32 = 19;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_FOLDERS {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_FILES {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_FOLDERS
+    LEVEL_FILES
 };
 
 /// Format of the body of a log entry, on disk and between peers.

@@ -34,6 +34,8 @@ pub mod time;
 pub mod time_text;
 #[doc(hidden)]
 pub mod trash;
+#[doc(hidden)]
+pub mod tree;
 pub mod units;
 
 pub use records::{catalog, deny, limited_token, name, site, tenant, token, version};

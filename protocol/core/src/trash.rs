@@ -16,6 +16,7 @@ use crate::{
     site::Site,
     tenant::TenantAction,
     time::Timestamp,
+    tree::TreeCommand,
 };
 
 /// Time for which a row stays, in milliseconds.
@@ -93,7 +94,9 @@ impl Removal {
                     ClaimCommand::Prune(..) => Self::Prune,
                     ClaimCommand::EndPreview { if_ended: true, .. } => Self::Expiry,
                     ClaimCommand::RemoveSite { .. } | ClaimCommand::EndPreview { .. } => Self::Site,
-                    ClaimCommand::Deploy(_) | ClaimCommand::ExpireVersions(..) => Self::Keep,
+                    ClaimCommand::Deploy(_)
+                    | ClaimCommand::ExpireVersions(..)
+                    | ClaimCommand::Tree(_, TreeCommand::SetRoot(_)) => Self::Keep,
                     ClaimCommand::Salvage(_) => Self::Interrupted,
                     ClaimCommand::FinishUpdate { .. } => Self::Update,
                     _ => return None,

@@ -1,4 +1,4 @@
-//! Settings for the checks of the trash and of folders. The collections for folders would empty the trash.
+//! Settings for the checks of the trash, of folders and of mutable files. The collections for the latter two would empty the trash.
 
 use ipfs_cluster_protocol::trash::GRACE_MS;
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,7 @@ impl Scenario {
         }
         if self.permits_folders() {
             self.peer_config.folder_clients = rng.in_range(0, 2) as u8;
+            self.peer_config.file_clients = *rng.pick(&[0, 0, 1, 2]).unwrap_or(&0);
         }
     }
 
@@ -56,8 +57,14 @@ impl Scenario {
                 "trash.clients excludes followers, claims and first_feature_level".to_owned(),
             );
         }
-        if self.peer_config.folder_clients > 0 && !self.permits_folders() {
-            return Err("folder_clients excludes trash.clients, followers, claims, records and first_feature_level".to_owned());
+        if self
+            .peer_config
+            .folder_clients
+            .max(self.peer_config.file_clients)
+            > 0
+            && !self.permits_folders()
+        {
+            return Err("folder_clients and file_clients exclude trash.clients, followers, claims, records and first_feature_level".to_owned());
         }
         if trash.full_stores && !self.permits_full_stores() {
             return Err(format!(

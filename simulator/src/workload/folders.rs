@@ -22,6 +22,7 @@ use ipfs_cluster_protocol::{
         tenant::TenantSettings, verify::VerifySelection,
     },
     id::Cid,
+    tree::TREE_NAME,
 };
 use tokio::time::{sleep, timeout};
 
@@ -46,7 +47,7 @@ const RACE_MS_MAX: u64 = 150;
 
 /// Returns whether a pin with this name can be a version, or its upload.
 pub(super) fn is_version_name(name: &str) -> bool {
-    name.is_empty() || name.starts_with("folder")
+    name.is_empty() || name.starts_with("folder") || name == TREE_NAME
 }
 
 /// Folder whose client has not finished.

@@ -24,6 +24,7 @@ mod edits;
 mod events;
 mod explain;
 mod export;
+mod files;
 mod folders;
 mod followers;
 mod formation;

@@ -64,6 +64,11 @@ pub(crate) fn kubo_pins() {
         let (code, out, err) = peer.ctl(&import);
         assert!(code == 4 && out.contains("lacks: blog\n"), "{out}{err}");
         assert_eq!(pin(peer, &root).await["name"], "mutable files of Kubo");
+        assert!(
+            err.contains("files of Kubo are at / in `ipfs files`"),
+            "{err}"
+        );
+        assert!(peer.ctl(&["ls", "ipfs-files"]).1.contains("notes"));
 
         run(&["key", "export", "-o", path, "blog"]);
         assert_eq!(peer.ctl(&["key", "import", "blog", path]).0, 0);

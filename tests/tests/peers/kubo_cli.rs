@@ -101,6 +101,39 @@ const COMMANDS: &[CommandLine] = &[
     ("pin ls -t recursive --names", ""),
 ];
 
+/// Commands that only the proxy has.
+#[rustfmt::skip]
+const FILES: &[CommandLine] = &[
+    ("files ls -l", ""),
+    ("files mkdir /x/y", ""),
+    ("files mkdir -p /x/y", ""),
+    ("files write -e /x/f", "hello"),
+    ("files write -o 3 /x/f", "p!"),
+    ("files read /x/f", ""),
+    ("files read -o 9 /x/f", ""),
+    ("files rm /x/f", ""),
+    ("files write -e -p --cid-version 1 /x/z/raw", "leaf"),
+    ("files write -e /x/z/inherited", "leaf"),
+    ("files cp /ipfs/{d} /x/y/", ""),
+    ("files cp /ipfs/{a} /x/y", ""),
+    ("files cp -p /x/y /w/copy", ""),
+    ("files cp --force /ipfs/{b} /w/copy/{d}/a", ""),
+    ("files mv /w/copy /x/z", ""),
+    ("add --to-files /x/ a big", ""),
+    ("add --to-files /none/ a", ""),
+    ("files chcid --hash sha2-512 /x", ""),
+    ("files rm /w /none", ""),
+    ("files rm -r /w", ""),
+    ("files rm --force /none", ""),
+    ("files ls -l /x", ""),
+    ("files ls -l /x/a", ""),
+    ("files stat /", ""),
+    ("files stat --with-local /x", ""),
+    ("files stat --with-local /ipfs/{d}", ""),
+    ("files stat --hash --size /", ""),
+    ("files flush /x/z", ""),
+];
+
 /// Commands with another output on each node.
 const SUCCESSFUL: &[&str] = &[
     "get {d} -o copy",
@@ -177,7 +210,7 @@ impl Ipfs<'_> {
     /// Returns the commands with another result than on Kubo.
     async fn compare(&self, port: u16, expected: &[(Option<i32>, String)]) -> Vec<String> {
         let mut differences = Vec::new();
-        for (command, expected) in COMMANDS.iter().zip(expected) {
+        for (command, expected) in COMMANDS.iter().chain(FILES).zip(expected) {
             let ours = self.run(port, *command);
             if ours != *expected {
                 differences.push(format!("{command:?}\nKubo: {expected:?}\nours: {ours:?}"));
@@ -225,6 +258,7 @@ pub(crate) fn compare_output() {
     );
     let expected: Vec<_> = COMMANDS
         .iter()
+        .chain(FILES)
         .map(|command| ipfs.run(port, *command))
         .collect();
     run_test(async {
@@ -232,11 +266,11 @@ pub(crate) fn compare_output() {
         for is_proxy in [false, true] {
             let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_rpc()).await;
             let peer = &cluster.peers[0];
-            let port = match is_proxy {
-                true => peer.proxy_port(),
-                false => peer.ipfs_rpc_port(),
+            let (port, expected) = match is_proxy {
+                true => (peer.proxy_port(), &expected[..]),
+                false => (peer.ipfs_rpc_port(), &expected[..COMMANDS.len()]),
             };
-            let found = ipfs.compare(port, &expected).await.into_iter();
+            let found = ipfs.compare(port, expected).await.into_iter();
             let name = if is_proxy { "proxy" } else { "RPC" };
             differences.extend(found.map(|difference| format!("{name}: {difference}")));
         }

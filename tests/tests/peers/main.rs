@@ -11,6 +11,7 @@ mod announcements;
 mod clients;
 mod console;
 mod export;
+mod files;
 mod followers;
 mod foreign;
 mod generators;
@@ -128,6 +129,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         "files_and_keys_of_kubo_are_reported",
         KUBO,
         tenants::files_and_keys_of_kubo_are_reported,
+    ),
+    (
+        "linked_upload_survives_collection_of_kubo",
+        KUBO,
+        files::linked_upload_survives_collection,
     ),
     ("tenant_uses_go_ctl", tenants::GO_CTL, tenants::go_ctl),
     ("tenant_signs_in_to_console", BROWSER, tenants::console),

@@ -131,6 +131,7 @@ pub(crate) fn content_outlives_kubo() {
             assert_content(peer, cid, bytes);
         }
         assert_content(peer, &format!("{root}/notes"), &mutable.1);
+        peer.wait_for_ctl(&["ls", "ipfs-files"], "notes").await;
         let pins = node_pins(peer).await;
         assert_eq!(pins[&foreign.0]["Name"], "photos");
         assert_eq!(pins[&root]["Name"], "mutable files of Kubo");

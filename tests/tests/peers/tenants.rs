@@ -153,6 +153,7 @@ pub(crate) fn files_and_keys_of_kubo_are_reported() {
         let (cluster, operator) =
             start_with_login(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
         let peer = &cluster.peers[0];
+        kubo.run(&["files", "mkdir", "/old"]);
         for command in ["key/gen?arg=blog", "files/mkdir?arg=/docs"] {
             let response = operator
                 .call(peer.proxy_port(), &format!("POST /api/v0/{command}"), "")
@@ -168,7 +169,10 @@ pub(crate) fn files_and_keys_of_kubo_are_reported() {
             .await;
         operator.ctl(
             peer,
-            &format!("pin add {}", kubo.run(&["files", "stat", "--hash", "/"])),
+            &format!(
+                "files import {}",
+                kubo.run(&["files", "stat", "--hash", "/"])
+            ),
         );
         operator
             .wait_for(peer, "overview", "would lose the keys blog")

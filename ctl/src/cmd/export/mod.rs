@@ -110,8 +110,21 @@ impl CommandContext {
             return self.check_export(&args.dir).await;
         }
         self.check_tenant().await?;
-        let selection = self.select_for_export(&args).await;
-        let exported = async { self.as_operator().write_export(&args, selection?).await }.await;
+        let run = async || {
+            let selection = self.select_for_export(&args).await?;
+            self.as_operator().write_export(&args, selection).await
+        };
+        let mut exported = Box::pin(run()).await;
+        // The second run is short, because the archives have nearly all blocks.
+        if exported
+            .as_ref()
+            .is_ok_and(|report| report.incomplete.has_former_root)
+        {
+            eprintln!(
+                "note: a collection has taken a former root of `ipfs files`; exporting again"
+            );
+            exported = Box::pin(run()).await;
+        }
         let report = exported.map_err(|error| match error {
             CommandError::Request(error) if error.is_unsupported() => {
                 CommandError::local("exporting", "the peer is too old for an export")

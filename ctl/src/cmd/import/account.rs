@@ -71,6 +71,8 @@ pub(super) struct Account {
     /// Whether the command takes only some pins of its source.
     pub(super) is_selection: bool,
     pub(super) gaps: Vec<Gap>,
+    /// Roots of the mutable files of Kubo nodes.
+    pub(super) trees: Vec<String>,
     /// Names of the sources without entries.
     pub(super) empty_sources: Vec<String>,
 }

@@ -140,6 +140,7 @@ async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut 
         .await;
     let root = service.optional("mutable files", root, intake.account);
     if let Some(root) = root.filter(|root| root.blocks > 0) {
+        intake.account.trees.push(root.hash.clone());
         let pin = KuboPin {
             cid: root.hash,
             name: Some(FILES_NAME.to_owned()),

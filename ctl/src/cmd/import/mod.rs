@@ -29,7 +29,7 @@ use std::{
 };
 
 use ipfs_cluster_ctl::client::BulkMode;
-use ipfs_cluster_protocol::api::time::Time;
+use ipfs_cluster_protocol::api::{input::printable, status::TrackerStatus, time::Time};
 
 use self::{
     account::{Account, LeftOut},
@@ -198,7 +198,34 @@ impl CommandContext {
             }
             copies = Box::pin(checked) => copies?,
         };
+        self.import_trees(&mut account).await;
         self.print_import(&ImportReport::new(account, Some(copies), args.wait))
+    }
+
+    /// Links the roots of the mutable files that have their copies. Their pins keep the content in any case.
+    async fn import_trees(&self, account: &mut Account) {
+        for root in std::mem::take(&mut account.trees) {
+            let Ok(cid) = root.parse() else { continue };
+            let is_stored = self.client.status(cid, false).await.is_ok_and(|info| {
+                let mut peers = info.peer_map.values();
+                peers.any(|peer| peer.status == TrackerStatus::Pinned)
+            });
+            let problem = match is_stored {
+                false => "no peer has their content yet".to_owned(),
+                true => match self.client.place_files(&root, false).await {
+                    Ok(placed) => {
+                        eprintln!(
+                            "the mutable files of Kubo are at {} in `ipfs files`",
+                            printable(&placed.path)
+                        );
+                        continue;
+                    }
+                    Err(error) => printable(&error.to_string()),
+                },
+            };
+            eprintln!("note: `ipfs files` does not show the files of Kubo: {problem}");
+            eprintln!("next: run `ipfs-cluster-ctl files import {cid}`");
+        }
     }
 
     /// Adds a gap if services have gained pins during the wait for the copies.

@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
     },
     content::{car::block_key, depth::PinDepth},
     id::Cid,
+    tree::TREE_NAME,
 };
 use serde::Serialize;
 
@@ -73,6 +74,9 @@ pub struct IncompletePins {
     /// Number of those that the cluster no longer has.
     #[serde(skip)]
     pub unpinned: u64,
+    /// Whether one of these was a root of the mutable files.
+    #[serde(skip)]
+    pub has_former_root: bool,
 }
 
 impl IncompletePins {
@@ -336,6 +340,7 @@ impl Export {
             if is_pinned == Some(false) {
                 incomplete.add(&pin, &"it was unpinned during the export");
                 incomplete.unpinned += 1;
+                incomplete.has_former_root |= pin.name == TREE_NAME;
             } else {
                 incomplete.add(&pin, &lack);
             }

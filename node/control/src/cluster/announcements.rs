@@ -199,6 +199,16 @@ impl Members for MemberView {
         own
     }
 
+    async fn published(&self, cids: Vec<Cid>) -> Vec<Cid> {
+        let pins = self
+            .state
+            .read(move |state| query::pins_by_cid(state, &cids));
+        let pins = pins.await.unwrap_or_default().into_iter().flatten();
+        pins.filter(|pin| !pin.is_only_in_trees())
+            .map(|pin| pin.spec.cid)
+            .collect()
+    }
+
     async fn dht_servers(&self) -> Vec<String> {
         let pings = self.monitor.current_metrics(PING).into_iter();
         let mut peers: Vec<PeerId> = pings.map(|ping| ping.metric.peer).collect();

@@ -14,6 +14,8 @@ mod announcements;
 #[doc(hidden)]
 pub mod collection;
 pub(crate) mod extension;
+#[doc(hidden)]
+pub mod files;
 pub mod forward;
 pub(crate) mod health;
 pub mod leader;
@@ -144,6 +146,7 @@ struct Inner {
     upload_counters: add::receive::UploadCounters,
     silent_peers: add::silent_peers::SilentPeers,
     leases: add::leases::Leases,
+    edits: files::Queues,
     replicas: ReplicaIndex,
     replica_counter: replicas::ReplicaCounter,
     observer: overview::Observer,
@@ -178,6 +181,7 @@ impl Cluster {
                 upload_counters: add::receive::UploadCounters::default(),
                 silent_peers: add::silent_peers::SilentPeers::default(),
                 leases: add::leases::Leases::default(),
+                edits: files::Queues::default(),
                 replica_counter: replicas::ReplicaCounter::new(&parts, replicas.clone()),
                 replicas,
                 observer: overview::Observer::default(),

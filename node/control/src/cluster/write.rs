@@ -206,14 +206,14 @@ impl Cluster {
         fenced.map_or(Ok(()), |e| Err(ClusterError::Fenced(e.to_string())))
     }
 
-    async fn wait_for_leader(&self, deadline: Instant) -> Option<PeerId> {
+    pub(super) async fn wait_for_leader(&self, deadline: Instant) -> Option<PeerId> {
         let mut leader = self.0.consensus.leader();
         let elected = tokio::time::timeout_at(deadline, leader.wait_for(Option::is_some));
         elected.await.ok()?.ok()?.clone()
     }
 
     /// Waits until a peer other than `leader` leads.
-    async fn wait_for_other_leader(&self, leader: &PeerId) {
+    pub(super) async fn wait_for_other_leader(&self, leader: &PeerId) {
         let mut current = self.0.consensus.leader();
         let other = current.wait_for(|current| current.as_ref().is_some_and(|l| l != leader));
         if other.await.is_err() {

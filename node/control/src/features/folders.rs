@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
     site::Site,
     state::{StateRead, StoreError, query},
     time::Timestamp,
+    tree::is_tree,
 };
 
 use super::versions;
@@ -238,7 +239,9 @@ fn version_at(
         };
         before = oldest.number;
         if let Some(found) = page.into_iter().find(|version| {
-            version.deployed_at <= time && version.replaced_at.is_none_or(|end| end > time)
+            // The version of a tree has the time of its last edit, and the next one that of a later edit.
+            version.deployed_at <= time
+                && (is_tree(key) || version.replaced_at.is_none_or(|end| end > time))
         }) {
             return Ok(Some(found));
         }

@@ -23,6 +23,7 @@ use ipfs_cluster_protocol::{
     state::{StateHeader, query},
     tenant,
     token::AccessToken,
+    tree::is_tree,
 };
 
 use super::{
@@ -141,12 +142,16 @@ async fn restore_one(
     }
     if let Some(Version {
         host,
+        number,
         target,
         tenant,
         ..
     }) = record.decode()
     {
         check_site(&host, &target)?;
+        if is_tree(&host) && is_overtaken(cluster, request, (&host, number, &target)).await? {
+            return Ok(false);
+        }
         // The preview to which the version belongs has not returned.
         if split_key(&host).is_none()
             && host.split('.').nth(1) == Some("preview")
@@ -184,6 +189,24 @@ async fn restore_one(
     cluster
         .restore_record(kind, bytes, overwrite, dry_run)
         .await
+}
+
+/// Returns whether edits in the same cluster have changed a version of a tree since its backup.
+async fn is_overtaken(
+    cluster: &Cluster,
+    request: &RestoreRequest,
+    (key, number, target): (&str, u64, &str),
+) -> Result<bool, RequestError> {
+    let key = key.to_owned();
+    let read = cluster.read_state(move |state| {
+        Ok((
+            StateHeader::load(state)?.cluster,
+            query::version(state, &key, number)?,
+        ))
+    });
+    let (id, present) = read.await?;
+    Ok(id.is_some_and(|id| id.to_string() == request.cluster)
+        && present.is_some_and(|present| present.target != target))
 }
 
 /// Checks a saved host and its target. Hosts become the names of files and of certificates.

@@ -160,6 +160,7 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     };
     let is_moving = wanted
         .pin
+        .as_ref()
         .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
     // A pin by difference trusts the blocks and the sizes of the old version. That suffices
     // neither for the release of a copy nor for the size that a tenant pays.
@@ -172,6 +173,13 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     {
         spec.pin_update = None;
     }
+    let _turn = match is_moving {
+        true => None,
+        false => match Box::pin(context.prepare_root(&job, &mut wanted)).await {
+            Ok(turn) => turn,
+            Err(result) => return result,
+        },
+    };
     let (Some(of_tenants), Desired::Hold { spec, .. }) = (&wanted.of_tenants, &mut wanted.desired)
     else {
         return reconcile(&context, job, &wanted.desired, (is_moving, as_of)).await;

@@ -30,6 +30,7 @@ mod scan;
 mod tenant_pins;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod workers;
 
 use std::{
@@ -226,6 +227,7 @@ struct JobContext {
     parts: Arc<TrackerParts>,
     owned_pins: OwnedPins,
     workers: Workers,
+    trees: trees::TreeTurns,
     gateways: Arc<OriginGateways>,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
@@ -238,6 +240,7 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
     match OwnedPins::open(&env, path.clone(), parts.cluster).await {
         Ok(owned_pins) => {
             let context = JobContext {
+                trees: trees::TreeTurns::default(),
                 workers: Workers::new(parts.config.concurrent_pins),
                 gateways: Arc::new(OriginGateways::new(env.connect.clone())),
                 parts: Arc::new(parts),

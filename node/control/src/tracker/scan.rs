@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
     reconcile::Desired,
     state::{StateRead, StoreError, query},
+    tree::TREE_NAME,
 };
 use rand::Rng;
 use roaring::RoaringTreemap;
@@ -231,8 +232,21 @@ pub(super) struct DesiredPin {
     pub(super) desired: Desired,
     /// Result of [`tenant_pins::unmeasured`].
     pub(super) unmeasured: Option<Vec<String>>,
-    /// Whether an update has taken the place of the operator.
+    /// Whether an update has taken the place of the operator, or only trees keep the pin. Its successor relies on the copy.
     pub(super) is_replaced: bool,
+}
+
+fn is_root_of_tree(
+    state: &dyn StateRead,
+    seq: PinSeq,
+    desired: &Desired,
+) -> Result<bool, StoreError> {
+    Ok(
+        matches!(desired, Desired::Hold { spec, .. } if spec.name == TREE_NAME)
+            && query::stored(state, seq)?
+                .and_then(|pin| pin.live())
+                .is_some_and(|pin| pin.is_only_in_trees()),
+    )
 }
 
 fn is_replaced(state: &dyn StateRead, seq: PinSeq) -> Result<bool, StoreError> {
@@ -258,9 +272,10 @@ pub(super) fn desired_pins(
         };
         Ok(DesiredPin {
             seq,
+            is_replaced: has_updates && is_replaced(state, seq)?
+                || is_root_of_tree(state, seq, &desired)?,
             desired,
             unmeasured,
-            is_replaced: has_updates && is_replaced(state, seq)?,
         })
     };
     seqs.iter().map(read).collect()

@@ -22,6 +22,12 @@ pub trait Members: Send + Sync + fmt::Debug {
     /// fewer other members, the result loses no pin.
     async fn own_announcements(&self, cids: Vec<Cid>, others: Arc<BTreeSet<PeerId>>) -> Vec<Cid>;
 
+    /// Returns those of these pins that more than a tree of mutable files keeps.
+    #[doc(hidden)]
+    async fn published(&self, cids: Vec<Cid>) -> Vec<Cid> {
+        cids
+    }
+
     /// Returns DHT servers that other members know, as multiaddrs with `/p2p/`.
     async fn dht_servers(&self) -> Vec<String>;
 

@@ -232,7 +232,7 @@ async fn start_import(
     bytes: u64,
 ) -> Result<Box<dyn ImportSession>, ApiError> {
     Ok(match target {
-        UploadTarget::Cluster(cluster, _) => {
+        UploadTarget::Cluster(cluster, _) | UploadTarget::Linked(cluster, ..) => {
             let options = PinOptions::from_query(query, cluster.now());
             let options = options.map_err(ApiError::internal)?;
             Box::new(ClusterImport {

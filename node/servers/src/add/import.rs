@@ -15,12 +15,14 @@ use ipfs_cluster_protocol::{
         options::{ImportOptions, OptionsError},
         unixfs::Attributes,
     },
+    id::Cid,
     limits::BLOCK_BYTES_MAX,
 };
 use ipfs_cluster_runtime::scratch::Scratch;
 
 use super::{
-    BATCH_BYTES, OutputSink, PENDING_OUTPUTS_MAX, STALL_TIMEOUT, UploadApi, UploadTarget,
+    BATCH_BYTES, Destination, OutputSink, PENDING_OUTPUTS_MAX, STALL_TIMEOUT, UploadApi,
+    UploadTarget,
     multipart::{MultipartError, PartHeaders},
     start_upload,
     tree::UploadTree,
@@ -54,6 +56,10 @@ pub(crate) enum AddError {
     Verify(#[from] VerifyError),
     #[error("cannot wrap a CAR file upload")]
     CarWrap,
+    #[error("to-files takes no CAR archive; import it, and use \"ipfs files cp\"")]
+    CarLinked,
+    #[error(transparent)]
+    Link(ApiError),
     #[error("expected CAR file is not of type file")]
     CarKind,
     #[error("only CAR files with a single root are supported for shards and deployments")]
@@ -123,6 +129,7 @@ impl From<AddError> for ApiError {
     fn from(error: AddError) -> Self {
         match error {
             AddError::Cluster(error) => Self::Cluster(error),
+            AddError::Link(error) => error,
             other => Self::internal(other),
         }
     }
@@ -161,6 +168,8 @@ pub(super) struct UploadImport {
     top_name: Vec<u8>,
     /// Pinned files and directories.
     roots: Vec<UploadRoot>,
+    /// Path in the mutable files, and the roots with their names.
+    linked: Option<(Destination, Vec<(String, Cid)>)>,
 }
 
 impl UploadImport {
@@ -176,6 +185,10 @@ impl UploadImport {
             return Err(AddError::NoCopy);
         }
         let import_options = params.import_options()?;
+        let linked = match &target {
+            Some(UploadTarget::Linked(.., destination)) => Some((destination.clone(), Vec::new())),
+            _ => None,
+        };
         let session = start_upload(target, &params, bytes).await?;
         Ok(Self {
             params,
@@ -192,6 +205,7 @@ impl UploadImport {
             reported: 0,
             top_name: Vec::new(),
             roots: Vec::new(),
+            linked,
         })
     }
 
@@ -297,7 +311,7 @@ impl UploadImport {
                 .await?
                 .insert(&name, root)?;
         } else {
-            self.add_root(root)?;
+            self.add_root(&String::from_utf8_lossy(&name), root)?;
         }
         let name = String::from_utf8_lossy(&name).into_owned();
         self.report(outputs, name, root).await
@@ -315,15 +329,24 @@ impl UploadImport {
         }
         self.session.end_of_blocks().await?;
         report_shards(&mut *self.session, outputs).await?;
-        Ok(self.session.complete(self.roots).await?)
+        let uploaded = self.session.complete(self.roots).await?;
+        if let Some((destination, roots)) = self.linked {
+            Box::pin(destination.link(roots))
+                .await
+                .map_err(AddError::Link)?;
+        }
+        Ok(uploaded)
     }
 
-    fn add_root(&mut self, root: DagRoot) -> Result<(), AddError> {
+    fn add_root(&mut self, name: &str, root: DagRoot) -> Result<(), AddError> {
         if self.params.shard && !self.roots.is_empty() {
             return Err(AddError::ShardedRoots);
         }
         if self.roots.len() == ROOTS_MAX {
             return Err(AddError::TooManyRoots);
+        }
+        if let Some((_, roots)) = &mut self.linked {
+            roots.push((name.to_owned(), root.cid));
         }
         self.roots.push(UploadRoot {
             cid: root.cid,
@@ -361,7 +384,7 @@ impl UploadImport {
                     false => !directory.path.contains('/'),
                 };
                 if is_root {
-                    self.add_root(directory.root)?;
+                    self.add_root(&directory.path, directory.root)?;
                 }
                 if directory.path == last_path {
                     last = Some(directory);

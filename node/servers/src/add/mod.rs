@@ -13,6 +13,7 @@
 mod car;
 mod car_upload;
 mod dag_import;
+mod destination;
 mod import;
 mod missing;
 mod multipart;
@@ -52,6 +53,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 pub(super) use self::{
     dag_import::{dag_import, pins_roots},
+    destination::Destination,
     import::ROOTS_MAX,
     missing::MissingBlocks,
 };
@@ -86,6 +88,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
     Cluster(Cluster, Purpose),
+    /// The same peers. The roots then enter the mutable files.
+    Linked(Cluster, Purpose, Destination),
     /// Only the embedded IPFS node.
     Node(Arc<Embedded>),
 }
@@ -93,14 +97,14 @@ pub(super) enum UploadTarget {
 impl UploadTarget {
     fn scratch(&self) -> Scratch {
         match self {
-            Self::Cluster(cluster, _) => cluster.scratch(),
+            Self::Cluster(cluster, _) | Self::Linked(cluster, ..) => cluster.scratch(),
             Self::Node(node) => node.scratch(),
         }
     }
 
     pub(super) fn cluster(&self) -> Option<&Cluster> {
         match self {
-            Self::Cluster(cluster, _) => Some(cluster),
+            Self::Cluster(cluster, _) | Self::Linked(cluster, ..) => Some(cluster),
             Self::Node(_) => None,
         }
     }
@@ -113,7 +117,9 @@ async fn start_upload(
     bytes: u64,
 ) -> Result<Box<dyn UploadSession>, ClusterError> {
     match target {
-        Some(UploadTarget::Cluster(cluster, purpose)) => {
+        Some(
+            UploadTarget::Cluster(cluster, purpose) | UploadTarget::Linked(cluster, purpose, _),
+        ) => {
             cluster
                 .start_upload_for(purpose, params.clone(), bytes)
                 .await
@@ -265,9 +271,9 @@ pub(super) async fn upload(
     }
     // A streamed response could report the refusal only in its trailer.
     let checked = match &target {
-        Some(UploadTarget::Cluster(cluster, purpose)) => {
-            cluster.check_upload(&params, purpose.host()).await
-        }
+        Some(
+            UploadTarget::Cluster(cluster, purpose) | UploadTarget::Linked(cluster, purpose, _),
+        ) => cluster.check_upload(&params, purpose.host()).await,
         _ => Ok(()),
     };
     if let Err(refusal) = checked {
@@ -334,6 +340,9 @@ async fn import(
     api: UploadApi,
 ) -> Result<Option<Commit>, AddError> {
     let imported = match params.format {
+        AddFormat::Car if matches!(target, Some(UploadTarget::Linked(..))) => {
+            Err(AddError::CarLinked)
+        }
         AddFormat::Car => car_upload::import(target, &params, parts, outputs).await,
         AddFormat::UnixFs => import_files(target, scratch, params, parts, outputs, api).await,
     };
@@ -401,6 +410,22 @@ impl UploadParts {
         let is_part = event != MultipartEvent::End;
         self.peeked = Some(event);
         Ok(is_part)
+    }
+
+    pub(super) fn expected_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the next data of the first part, or `None` at its end.
+    pub(super) async fn next_of_first_part(&mut self) -> Result<Option<Bytes>, AddError> {
+        loop {
+            match self.next().await? {
+                MultipartEvent::Part(_) => {}
+                MultipartEvent::Data(data) => return Ok(Some(data)),
+                MultipartEvent::PartEnd => return Ok(None),
+                MultipartEvent::End => return Err(AddError::NoParts),
+            }
+        }
     }
 
     /// Reads all parts as blocks.

@@ -1,6 +1,6 @@
 //! Commands `add` and `dag/import`.
 
-use ipfs_cluster_control::cluster::Cluster;
+use ipfs_cluster_control::cluster::{Cluster, files::Files};
 use ipfs_cluster_protocol::time::Timestamp;
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::api::add::{AddLayout, AddParams};
 use ipfs_cluster_runtime::env::wall_clock;
 
-use super::request::IpfsRequest;
+use super::{files::only_in_proxy, request::IpfsRequest};
 use crate::{
-    add::{self, UploadApi, UploadTarget},
+    add::{self, Destination, UploadApi, UploadTarget},
     error::ApiError,
     response::Response,
 };
@@ -29,7 +29,32 @@ pub(crate) async fn upload(
         encoder: request.cid_encoder()?,
         omits_empty_directories: !request.flag("empty-dirs"),
     };
-    let params = add_params(&request, now)?;
+    let mut params = add_params(&request, now)?;
+    let destination = request.options.get_all("to-files").next();
+    let other = ["only-hash", "wrap-with-directory"]
+        .into_iter()
+        .find(|name| request.flag(name));
+    if let Some(other) = destination.and(other) {
+        let text = format!("{other} and to-files options are not compatible");
+        return Err(ApiError::internal(text));
+    }
+    let target = match (target, destination) {
+        (UploadTarget::Cluster(cluster, mut purpose), destination) => {
+            // Programs link such an upload next. No quota would count blocks without a pin.
+            if params.no_pin && (destination.is_some() || cluster.tenant().is_some()) {
+                (purpose, params.no_pin) = (Files(&cluster).purpose(), false);
+            }
+            match destination {
+                Some(path) => {
+                    let destination = Destination::open(&cluster, path).await?;
+                    UploadTarget::Linked(cluster, purpose, destination)
+                }
+                None => UploadTarget::Cluster(cluster, purpose),
+            }
+        }
+        (_, Some(_)) => return Err(only_in_proxy()),
+        (target, None) => target,
+    };
     add::upload(
         target,
         request.flag("only-hash"),

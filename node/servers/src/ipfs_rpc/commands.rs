@@ -8,8 +8,6 @@ use super::{
 };
 
 const ANNOUNCED_LATER: &str = "IPFS nodes announce pins in the background";
-const NO_MFS: &str =
-    "there are no mutable files (MFS); run \"ipfs files cp\" on an IPFS node with the CID";
 const ONLY_TOTALS: &str = "the node counts only its total traffic";
 const NO_FILESTORE: &str = "the content must be stored in blocks";
 
@@ -19,6 +17,15 @@ pub(super) const fn one(names: &'static [&'static str; 1]) -> Arguments {
         names,
         required: 1,
         in_body: true,
+    }
+}
+
+/// Arguments in the URL.
+const fn fixed(names: &'static [&'static str], required: usize) -> Arguments {
+    Arguments::Fixed {
+        names,
+        required,
+        in_body: false,
     }
 }
 
@@ -58,7 +65,7 @@ const ADD_OPTIONS: &[CommandOption] = &[
     client("recursive", "r"),
     client("silent", ""),
     client("stdin-name", ""),
-    refused("to-files", "", NO_MFS),
+    text("to-files", ""),
     flag("trickle", "t"),
     flag("wrap-with-directory", "w"),
 ];
@@ -195,14 +202,87 @@ pub(crate) const DAG_STAT: Command = Command {
     run: Run::Content(|source, r| dag::stat(source, r).boxed()),
 };
 
+/// Each change is durable before its response.
+const FLUSH: CommandOption = flag("flush", "f");
+/// The JavaScript client sends this beside `count`.
+const LENGTH: CommandOption = client("length", "");
+const PARENTS: CommandOption = flag("parents", "p");
+const CID_VERSION: CommandOption = number("cid-version", "cid-ver");
+const HASH: CommandOption = text("hash", "");
+
+pub(crate) const FILES_CHCID: Command = Command {
+    arguments: fixed(&["path"], 0),
+    options: &[CID_VERSION, HASH, FLUSH],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_CP: Command = Command {
+    arguments: fixed(&["source", "dest"], 2),
+    options: &[FLUSH, flag("force", ""), PARENTS],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_FLUSH: Command = Command {
+    arguments: fixed(&["path"], 0),
+    options: &[FLUSH],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_LS: Command = Command {
+    arguments: fixed(&["path"], 0),
+    options: &[FLUSH, flag("long", "l"), client("U", "")],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_MKDIR: Command = Command {
+    arguments: fixed(&["path"], 1),
+    options: &[CID_VERSION, HASH, FLUSH, PARENTS],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_MV: Command = Command {
+    arguments: fixed(&["source", "dest"], 2),
+    options: &[FLUSH, client("recursive", "")],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_READ: Command = Command {
+    arguments: fixed(&["path"], 1),
+    options: &[number("count", "n"), FLUSH, LENGTH, number("offset", "o")],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_RM: Command = Command {
+    arguments: Arguments::Several("path"),
+    options: &[FLUSH, flag("force", ""), flag("recursive", "r")],
+    run: Run::Files,
+};
+
+pub(crate) const FILES_WRITE: Command = Command {
+    arguments: fixed(&["path"], 1),
+    options: &[
+        CID_VERSION,
+        HASH,
+        number("count", "n"),
+        flag("create", "e"),
+        FLUSH,
+        LENGTH,
+        number("offset", "o"),
+        PARENTS,
+        flag("raw-leaves", ""),
+        flag("truncate", "t"),
+    ],
+    run: Run::Files,
+};
+
 pub(crate) const FILES_STAT: Command = Command {
     arguments: one(&["path"]),
     options: &[
         client("flush", "f"),
         client("format", ""),
-        client("hash", ""),
-        client("size", ""),
-        refused("with-local", "", "run \"ipfs --offline dag stat\""),
+        flag("hash", ""),
+        flag("size", ""),
+        flag("with-local", ""),
     ],
     run: Run::Content(|source, r| files::stat(source, r).boxed()),
 };
@@ -220,11 +300,7 @@ pub(crate) const GET: Command = Command {
 };
 
 pub(crate) const ID: Command = Command {
-    arguments: Arguments::Fixed {
-        names: &["peerid"],
-        required: 0,
-        in_body: false,
-    },
+    arguments: fixed(&["peerid"], 0),
     options: &[client("format", "f"), text("peerid-base", "")],
     run: Run::Node(|node, r| network::id(node, r).boxed()),
 };
@@ -266,11 +342,7 @@ pub(crate) const PIN_RM: Command = Command {
 };
 
 pub(crate) const PIN_UPDATE: Command = Command {
-    arguments: Arguments::Fixed {
-        names: &["from-path", "to-path"],
-        required: 2,
-        in_body: false,
-    },
+    arguments: fixed(&["from-path", "to-path"], 2),
     options: &[
         client("fast-provide-dag", ""),
         client("fast-provide-root", ""),

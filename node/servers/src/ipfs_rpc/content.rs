@@ -362,7 +362,7 @@ pub(super) async fn dag_export(
 }
 
 /// Streams the content of a file.
-pub(super) fn file(content_type: &'static str, content: IpfsStream<Bytes>) -> Response {
+pub(crate) fn file(content_type: &'static str, content: IpfsStream<Bytes>) -> Response {
     with_stream_header(response::file(content_type, content))
 }
 

@@ -1,7 +1,7 @@
-//! Command `files/stat`, for immutable paths.
+//! Command `files/stat`. The proxy finds the paths of mutable files.
 
 use http::StatusCode;
-use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_ipfs::{IpfsError, PinProgress, size::measure};
 use ipfs_cluster_protocol::{
     api::json::is_zero,
     content::{
@@ -9,6 +9,8 @@ use ipfs_cluster_protocol::{
         dag_pb::DagPbNode,
         list::{EntryKind, entry_info},
     },
+    id::Cid,
+    pin::PinMode,
 };
 use serde::Serialize;
 
@@ -18,9 +20,11 @@ use crate::{
     response::{Response, ok},
 };
 
-/// Reason for refusing the other commands below `files/`.
-pub(super) const NO_MUTABLE_FILES: &str = "the embedded IPFS node has no mutable files (MFS); use \
-    \"ipfs add\", and paths that start with /ipfs/";
+/// Returns the refusal of mutable files by the RPC of the node.
+pub(super) fn only_in_proxy() -> ApiError {
+    let text = "mutable files belong to the cluster; use the address of the IPFS proxy";
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, text)
+}
 
 /// Bits of the type in `os.FileMode` of Go, which Kubo reports.
 pub(super) const GO_DIRECTORY: u32 = 1 << 31;
@@ -42,6 +46,16 @@ struct StatOutput {
     /// Octal number.
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<String>,
+    #[serde(flatten)]
+    locality: Option<Locality>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Locality {
+    with_locality: bool,
+    local: bool,
+    size_local: u64,
 }
 
 /// Converts the permissions of POSIX to those of `os.FileMode`, which has other bits for setuid,
@@ -61,17 +75,38 @@ fn go_mode(kind: &EntryKind, mode: Option<u32>) -> Option<u32> {
 
 pub(super) async fn stat(content: Content, request: IpfsRequest) -> Result<Response, ApiError> {
     if !request.argument(0).starts_with("/ipfs/") {
-        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, NO_MUTABLE_FILES));
+        return Err(only_in_proxy());
     }
     let source = content.blocks;
     let cid = source.resolve(&request.path()?).await?;
-    let block = source.get(&cid).await?;
+    let (block, mut found, mut partial) = (source.get(&cid).await?, 0, None);
+    if request.flag("with-local") {
+        let count = |done: PinProgress| found = done.bytes;
+        match measure(&*source, cid, PinMode::Recursive, u64::MAX, count).await {
+            Err(IpfsError::NotFound(_)) => partial = Some(found),
+            walked => drop(walked?),
+        }
+    }
+    stat_response(cid, &block, partial, &request)
+}
+
+/// Describes a file or a directory by its first block. `partial` is the size of the stored part of incomplete content.
+pub(crate) fn stat_response(
+    cid: Cid,
+    block: &[u8],
+    partial: Option<u64>,
+    request: &IpfsRequest,
+) -> Result<Response, ApiError> {
+    if request.flag("hash") && request.flag("size") {
+        let text = "format was set by multiple options. Only one format option is allowed";
+        return Err(ApiError::bad_request(text));
+    }
     let links = match cid.0.codec() {
-        DAG_PB => DagPbNode::decode(&block).map_err(ApiError::internal)?.links,
+        DAG_PB => DagPbNode::decode(block).map_err(ApiError::internal)?.links,
         RAW => Vec::new(),
         _ => return Err(ApiError::internal("not unixfs node (proto or raw)")),
     };
-    let info = entry_info(&cid, &block).map_err(IpfsError::from)?;
+    let info = entry_info(&cid, block).map_err(IpfsError::from)?;
     let (r#type, size) = match &info.kind {
         EntryKind::File => ("file", info.size),
         EntryKind::Directory => ("directory", 0),
@@ -81,10 +116,16 @@ pub(super) async fn stat(content: Content, request: IpfsRequest) -> Result<Respo
         links.iter().map(|link| link.dag_size),
         info.attributes.mtime,
     );
+    let cumulative_size = sizes.fold(block.len() as u64, u64::saturating_add);
     ok(&StatOutput {
         hash: request.cid_encoder()?.encode(&cid),
         size,
-        cumulative_size: sizes.fold(block.len() as u64, u64::saturating_add),
+        cumulative_size,
+        locality: request.flag("with-local").then_some(Locality {
+            with_locality: true,
+            local: partial.is_none(),
+            size_local: partial.unwrap_or(cumulative_size),
+        }),
         blocks: links.len(),
         r#type,
         mtime: mtime.map(|at| at.seconds).filter(|seconds| *seconds != 0),

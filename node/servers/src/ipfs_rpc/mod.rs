@@ -46,10 +46,12 @@ use warp::{
 
 pub(super) use self::{
     add::upload,
+    content::file as file_response,
     dag::{EncodedParts, encode_blocks, encode_nodes},
+    files::stat_response,
     names::DEFAULT_KEY,
     pins::{PinEntry, PinFilter, PinOutput, PinSelection, respond_after_pinning},
-    refusal::{discard_upload, read_to_end},
+    refusal::{discard_upload, read_to_end, unsupported_command},
     repo::{GcOutput, RepoStatOutput},
     request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
 };
@@ -75,6 +77,8 @@ enum Run {
     Content(Handler<Content>),
     /// The command needs the cluster, see [`names`].
     Names,
+    /// Only the proxy executes the command.
+    Files,
 }
 
 /// Blocks that a client may read.
@@ -143,7 +147,7 @@ pub(super) fn command() -> BoxedFilter<(FoundCommand,)> {
     let command = warp::path!("api" / "v0" / ..).and(commands);
     recovered(command.boxed(), |rejection| {
         let unknown = rejection.find::<UnknownCommand>();
-        refusal::unsupported_command(unknown.map_or("", |command| &command.0))
+        unsupported_command(unknown.map_or("", |command| &command.0))
     })
 }
 
@@ -204,6 +208,7 @@ async fn run(
             run(Content { blocks, denylist }, request).await
         }
         (Run::Node(run), Some(node), None) => run(node, request).await,
+        (Run::Files, ..) => Err(files::only_in_proxy()),
         (Run::Names, ..) => {
             let text = "keys and names belong to the cluster; use the address of the IPFS proxy";
             Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, text))
@@ -275,7 +280,7 @@ pub(super) async fn respond_within(
 impl IpfsRequest {
     /// Returns the blocks of the node and, unless the client disables it, of the network.
     fn block_source(&self, node: &Embedded) -> Arc<dyn BlockSource> {
-        match self.flag("offline") {
+        match self.flag("offline") || self.flag("with-local") {
             true => node.local_blocks(),
             false => node.client_source(),
         }

@@ -12,7 +12,6 @@ use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use tokio::{runtime::Handle, time::timeout};
 
-use super::files::NO_MUTABLE_FILES;
 use crate::{
     error::ApiError,
     filters::RequestBody,
@@ -32,13 +31,16 @@ const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// `ipfs` prints "Command not found" instead of the text of a response with status 404. Only a
 /// command that Kubo does not have either gets this status.
-pub(super) fn unsupported_command(path: &str) -> Response {
+pub(crate) fn unsupported_command(path: &str) -> Response {
     let first = path.split('/').next().unwrap_or_default();
     if !KUBO_COMMANDS.split(' ').any(|known| known == first) {
         return response::text(StatusCode::NOT_FOUND, "404 page not found\n");
     }
     let text = match first {
-        "files" => NO_MUTABLE_FILES.to_owned(),
+        "files" => format!(
+            "the mutable files of the cluster do not support \"ipfs {}\"",
+            path.replace('/', " ")
+        ),
         _ => format!(
             "the embedded IPFS node does not support \"ipfs {}\"; run the command on a Kubo node",
             path.replace('/', " ")

@@ -552,7 +552,7 @@ mod tests {
         }
         let refused = parse("add", "nocopy=false").unwrap();
         assert_eq!(refused.options.get("nocopy"), "");
-        assert!(parse("add", "to-files=/x").is_err());
+        assert!(parse("add", "nocopy=true").is_err());
         // The JavaScript client adds such parameters, and newer clients send defaults.
         parse("pin/add", "arg=x&stream=true&new=false").unwrap();
     }

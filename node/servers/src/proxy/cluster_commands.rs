@@ -155,8 +155,10 @@ pub(super) async fn ls(cluster: &Cluster, request: &IpfsRequest) -> Result<Respo
     }
     let types = PinTypeFilter::parse("pin").unwrap_or(PinTypeFilter::ALL);
     let pins = cluster.allocations(types).try_filter_map(move |pin| {
-        let spec = &pin.spec;
-        ready(Ok(selection.select(&spec.cid, spec.mode, &spec.name)))
+        let spec = Some(&pin.spec).filter(|_| !pin.is_only_in_trees());
+        ready(Ok(spec.and_then(|spec| {
+            selection.select(&spec.cid, spec.mode, &spec.name)
+        })))
     });
     let mut pins = pins.boxed();
     // An error before the first pin is an error response.

@@ -3,20 +3,16 @@
 //! Kubo takes arguments from the last name of the URL, from the query and from a form in the body.
 //! While rules exist, the proxy checks all of them, and refuses a path that it cannot follow.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use http::{HeaderValue, Request, header, request::Parts};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use ipfs_cluster_control::{
     cluster::{Cluster, ClusterError},
     denylists::rules::{check_arguments, check_forwarded},
 };
 use ipfs_cluster_ipfs::{IpfsError, denylist::clean_path};
-use ipfs_cluster_protocol::{api::query::unescape, id::Cid};
+use ipfs_cluster_protocol::api::query::unescape;
 use ipfs_cluster_runtime::http::client::HttpClient;
-use serde::Deserialize;
-use tokio::time::timeout;
 
 use crate::{
     add::UploadParts,
@@ -24,15 +20,10 @@ use crate::{
     filters::RequestBody,
     ipfs_commands::{COMMANDS_PATH, Denial, by_name},
     ipfs_rpc::parse_query,
-    response::empty_body,
 };
 
 /// Maximum size of the arguments in a body in bytes.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum size of the response to `files/stat` in bytes.
-const STAT_BYTES_MAX: usize = 64 * 1024;
-/// Maximum time until Kubo returns the root of its mutable files.
-const STAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the meaning of the arguments for the path of a URL, and the argument in that path.
 fn find_command(path: &str) -> (Denial, Option<&str>) {
@@ -106,8 +97,7 @@ async fn check_paths(
         Denial::Stat | Denial::Unchecked => return Ok(()),
         // Clients expect the words of Kubo for a missing file.
         Denial::File | Denial::Copy => {
-            let root = timeout(STAT_TIMEOUT, files_root(client)).await;
-            let root = root.ok().flatten();
+            let root = super::files::files_root(client).await.map(|(root, _)| root);
             let root = root.ok_or_else(|| unchecked("failed to read the mutable files of Kubo"))?;
             return Ok(check_arguments(cluster, &[&format!("/ipfs/{root}{first}")]).await?);
         }
@@ -118,20 +108,6 @@ async fn check_paths(
         Err(denied @ ClusterError::Ipfs(IpfsError::Denied { .. })) => Err(denied.into()),
         Err(error) => Err(unchecked(error)),
     }
-}
-
-/// Returns the CID of the directory with the mutable files.
-async fn files_root(client: &HttpClient) -> Option<Cid> {
-    #[derive(Deserialize)]
-    struct Stat {
-        #[serde(rename = "Hash")]
-        cid: String,
-    }
-    let request = Request::post("/api/v0/files/stat?arg=/").body(empty_body());
-    let response = client.request(request.ok()?, STAT_TIMEOUT).await.ok()?;
-    let body = Limited::new(response.into_body(), STAT_BYTES_MAX);
-    let body = body.collect().await.ok()?.to_bytes();
-    serde_json::from_slice::<Stat>(&body).ok()?.cid.parse().ok()
 }
 
 /// Returns the text of a form, which has one argument in each line.

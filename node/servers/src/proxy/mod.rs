@@ -1,7 +1,7 @@
 //! IPFS proxy: the API of the IPFS node, in which the cluster handles pins and uploads.
 //!
 //! ```text
-//! request ─▶ ClusterRow::of ── pin/*, add, dag/import, repo/*, … ─▶ run_command ─▶ Cluster
+//! request ─▶ ClusterRow::of ── pin/*, add, files/*, repo/*, … ────▶ run_command ─▶ Cluster
 //!                 └─────────── all other requests ────────▶ forward ─▶ Kubo over HTTP
 //!                                                                      or the embedded node
 //! ```
@@ -16,6 +16,7 @@
 
 mod cluster_commands;
 mod denials;
+mod files;
 mod node;
 mod pages;
 mod pin_check;
@@ -27,7 +28,10 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::{Cluster, add::Purpose};
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::api::query::{Query, unescape};
+use ipfs_cluster_protocol::{
+    api::query::{Query, unescape},
+    token::TokenScope,
+};
 use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::{
@@ -39,13 +43,14 @@ use ipfs_cluster_runtime::{
 };
 use warp::{Filter, filters::BoxedFilter};
 
+pub(crate) use self::files::within;
 use self::node::{Headers, NodeHeaders, forward_to_kubo};
 use super::{
     add::{self, UploadTarget},
     error::ApiError,
     filters::{Matched, RequestBody, request},
     guard::{self, Cors, ForeignPage, KnownHosts},
-    ipfs_commands::{self, COMMANDS_PATH, ClusterCommand, Effect, Row, by_name},
+    ipfs_commands::{self, COMMANDS_PATH, ClusterCommand, Effect, Row, by_name, uses_files},
     ipfs_rpc::{self, Command, FoundCommand, IpfsRequest},
     login::{Access, Login},
     middleware::ServerConfig,
@@ -200,6 +205,9 @@ impl ClusterRow {
                 query.get_all("pin").next().and_then(ipfs_rpc::parse_flag) == Some(true)
             }
             ClusterCommand::DagImport => add::pins_roots(&query).unwrap_or(true),
+            ClusterCommand::Files(_) => {
+                request.method() == Method::POST && uses_files(request.uri())
+            }
             _ => true,
         };
         let is_accepted = [Method::POST, Method::GET, Method::PUT].contains(request.method());
@@ -274,32 +282,80 @@ impl ProxyService {
             }
             pages::remove_browser_headers(request.headers_mut());
         }
-        let limited = caller.clone().filter(Caller::is_limited);
-        let user = caller.as_ref().and_then(|caller| caller.name.clone());
-        let mut response = match (
-            self.check_publisher(caller, request.uri()),
-            ClusterRow::of(&request),
-            limited,
-        ) {
-            (Err(refusal), ..) => refusal.kubo(),
-            (Ok(()), Some((command, argument)), limited) => {
-                let cluster = self
-                    .cluster
-                    .limited(&limited.map(|caller| caller.limits).unwrap_or_default())
-                    .used_by(user.as_deref());
-                self.run_command(&cluster, command, argument, request).await
-            }
-            (Ok(()), None, Some(caller)) => {
-                // Kubo never gets the request of a tenant.
-                let cluster = self.cluster.limited(&caller.limits);
-                ipfs_rpc::respond(None, Some(&cluster), node_command, request).await
-            }
-            (Ok(()), None, None) => self.forward(node_command, request).await,
-        };
+        let mut response = Box::pin(self.dispatch(request, node_command, caller)).await;
         if let Some(page) = page {
             page.allow(response.headers_mut());
         }
         response
+    }
+
+    async fn dispatch(
+        &self,
+        request: Request<RequestBody>,
+        node_command: FoundCommand,
+        caller: Option<Caller>,
+    ) -> Response {
+        let limited = caller.clone().filter(Caller::is_limited);
+        if let Err(refusal) = self.check_publisher(caller.clone(), request.uri()) {
+            return refusal.kubo();
+        }
+        let uses_files = uses_files(request.uri());
+        if let ProxyTarget::Http(client) = &self.node
+            && uses_files
+            && limited.is_none()
+            && files::keeps_own_files(&self.cluster, client).await
+        {
+            let forwarded = self.forward_files(request, node_command, caller).await;
+            return forwarded.unwrap_or_else(|error| error.kubo());
+        }
+        let user = caller.as_ref().and_then(|caller| caller.name.as_deref());
+        match (ClusterRow::of(&request), limited) {
+            (Some((command, argument)), limited) => {
+                let limits = limited.map(|caller| caller.limits).unwrap_or_default();
+                let cluster = self.cluster.limited(&limits).used_by(user);
+                self.run_command(&cluster, command, argument, request).await
+            }
+            (None, Some(caller)) => {
+                // Kubo never gets the request of a tenant.
+                let cluster = self.cluster.limited(&caller.limits);
+                ipfs_rpc::respond(None, Some(&cluster), node_command, request).await
+            }
+            // Kubo would change its own files.
+            (None, None) if uses_files && request.method() == Method::POST => {
+                let name = request.uri().path().trim_start_matches(COMMANDS_PATH);
+                ipfs_rpc::unsupported_command(name)
+            }
+            (None, None) => self.forward(node_command, request).await,
+        }
+    }
+
+    /// Lets an administrator use the mutable files of Kubo.
+    async fn forward_files(
+        &self,
+        request: Request<RequestBody>,
+        node_command: FoundCommand,
+        caller: Option<Caller>,
+    ) -> Result<Response, ApiError> {
+        let uri = request.uri().clone();
+        caller.map_or(Ok(()), |caller| {
+            caller.check_access(uri.path(), TokenScope::Admin)
+        })?;
+        let name = uri.path().trim_start_matches(COMMANDS_PATH);
+        if name == "add" {
+            return Err(ApiError::bad_request(
+                "option \"to-files\" is not supported while the Kubo node keeps the mutable files; use \"ipfs files cp\", or \
+                 move them into the cluster as `ipfs-cluster-ctl overview` describes",
+            ));
+        }
+        let response = self.forward(node_command, request).await;
+        let query = Query::parse(uri.query().unwrap_or_default());
+        if name == "files/cp"
+            && response.status() == StatusCode::OK
+            && query.get("arg").starts_with("/ipfs/")
+        {
+            files::complete_copy(&self.cluster, query.get("arg")).await?;
+        }
+        Ok(response)
     }
 
     /// Checks the scope of a request for `name/publish`. Without a login, there is no caller.
@@ -359,6 +415,7 @@ impl ProxyService {
                 }
                 ClusterCommand::RepoGc => cluster_commands::repo_gc(cluster, &request).await,
                 ClusterCommand::PinAdd => cluster_commands::add(cluster, node, &request).await,
+                ClusterCommand::Files(command) => files::run(cluster, command, request).await,
                 ClusterCommand::PinRm => cluster_commands::rm(cluster, &request).await,
                 ClusterCommand::PinLs => cluster_commands::ls(cluster, &request).await,
                 ClusterCommand::PinUpdate => {

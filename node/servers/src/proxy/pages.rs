@@ -5,7 +5,7 @@ use ipfs_cluster_protocol::token::TokenScope;
 
 use crate::{
     guard::{self, Cors},
-    ipfs_commands::request_scope,
+    ipfs_commands::{request_scope, uses_files},
     response::Response,
 };
 
@@ -18,13 +18,14 @@ pub(super) struct PermittedPage<'a> {
 impl<'a> PermittedPage<'a> {
     /// Returns the page that sent a request, if the settings permit the page.
     ///
-    /// The origin `*` does not permit the commands of administrators. They would give all websites the
-    /// keys and the configuration of a Kubo node.
+    /// The origin `*` does not permit the commands of administrators and of mutable files. They would give all websites the
+    /// keys, the files and the configuration of a Kubo node.
     pub(super) fn of<B>(cors: &'a Cors, request: &Request<B>) -> Option<Self> {
         let origin = request.headers().get(header::ORIGIN)?.clone();
         cors.allowed_origin(&origin, Method::POST.as_str())?;
         let is_listed = cors.origins.iter().any(|listed| origin == listed);
-        let is_permitted = is_listed || request_scope(request.uri()) != TokenScope::Admin;
+        let is_permitted = is_listed
+            || request_scope(request.uri()) != TokenScope::Admin && !uses_files(request.uri());
         (is_permitted && guard::is_foreign(request.headers())).then_some(Self { cors, origin })
     }
 

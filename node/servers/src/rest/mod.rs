@@ -10,6 +10,7 @@ mod catalogs;
 mod content;
 mod denylist;
 mod events;
+mod files;
 mod folders;
 pub(crate) mod health;
 mod lists;
@@ -42,7 +43,7 @@ use ipfs_cluster_protocol::{
         edit::PinChanges,
         event::Event,
         explain::PinExplanation,
-        folder::{FolderInfo, PathChange},
+        folder::{FolderInfo, PathChange, PlacedFiles},
         health::{Alert, Metric, RepairReport},
         maintenance::PeerImpact,
         name::{
@@ -182,6 +183,12 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/folders/{name}/diff" Read, tenants => folders::diff(r).await;
         "folderDiff", "List the paths that differ between two versions", parameters(&[DIFF, READ]),
         lines::<PathChange>(), errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/files/restore" Pin, tenants => files::restore(r).await;
+        "filesRestore", "Make a directory the root of the mutable files", parameters(&[CONTENT]), json::<PlacedFiles>(),
+        errors(&[400, 404, 409, 410, 500, 503]);
+    POST "/files/import" Pin, tenants => files::import(r).await;
+        "filesImport", "Add the mutable files of another node", parameters(&[CONTENT]), json::<PlacedFiles>(),
+        errors(&[400, 404, 409, 410, 500, 503]);
     POST "/uploads" Pin, tenants, sites => uploads::start(r).await;
         "uploadStart", "Start or resume an upload that sends only the missing blocks",
         parameters(&[PIN, DEPLOY, FOLDER, RETENTION]), body::<UploadStart>(), json::<UploadLease>(),

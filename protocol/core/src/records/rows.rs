@@ -70,6 +70,9 @@ pub struct ChangedRow {
     pub value: Vec<u8>,
     /// Whether the record no longer exists.
     pub is_removed: bool,
+    /// Whether readers without a quorum rely on the change, so that it must outlast a crash.
+    #[doc(hidden)]
+    pub needs_sync: bool,
 }
 
 /// Effects of the changes in one log entry.
@@ -116,10 +119,25 @@ impl Changes {
             table,
             value,
             is_removed,
+            needs_sync: true,
         });
         let detail = note.map(|note| format!("{} {} ({note})", R::NOUN, record.describe()));
         self.events
             .extend(detail.map(|detail| (event_type, detail, 1)));
+        Ok(())
+    }
+
+    /// Like [`Self::write`], for a frequent change whose readers need a quorum. The log suffices for these.
+    pub(crate) fn write_without_sync<R: Record>(
+        &mut self,
+        tx: &mut dyn StateTx,
+        record: R,
+    ) -> Result<(), StoreError> {
+        let before = self.rows.len();
+        self.write(tx, record, None)?;
+        for row in &mut self.rows[before..] {
+            row.needs_sync = false;
+        }
         Ok(())
     }
 
@@ -170,6 +188,7 @@ impl Changes {
             table: R::TABLE,
             value: ROW_FORMAT.encode(record),
             is_removed: new.is_none(),
+            needs_sync: true,
         });
         let text = record.describe();
         let event_type = match (old, new) {

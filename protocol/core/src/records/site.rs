@@ -106,6 +106,10 @@ pub struct History {
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub next_expiry: Option<Timestamp>,
+    /// Time of the first edit of the live version of a tree. `None` if the version has another source.
+    #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub opened_at: Option<Timestamp>,
 }
 
 impl History {
@@ -157,7 +161,7 @@ impl Site {
             return;
         }
         let target = std::mem::replace(&mut self.target, version.target.clone());
-        self.updated_at = now;
+        (self.updated_at, history.opened_at) = (now, None);
         if number > 0 && split_key(&self.host).is_none() {
             self.previous = Some(target.clone());
             history.recent.insert(

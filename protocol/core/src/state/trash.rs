@@ -245,7 +245,7 @@ impl CommandContext<'_> {
         pin: &LiveRow,
         owner: &Owner,
     ) -> Result<(), StoreError> {
-        if self.removal().is_none() || owner.is_temporary() {
+        if self.removal().is_none() || owner.is_temporary() || matches!(owner, Owner::Files(..)) {
             return Ok(());
         }
         let (own, requests) = match owner {

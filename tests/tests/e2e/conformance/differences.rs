@@ -108,7 +108,6 @@ const DIFFERENCES: &[Difference] = &[
     ("proxy-plain", "pin-update-notpinned", 500, "pinned already: pin is not part of the pinset", WORDS),
     ("proxy-plain", "add-progress", 200, "{\"Name\":\"hello.txt\",\"Bytes\":12}\n{\"Name\":\"hello.txt\",\"Hash\":", "the progress names its file, as in Kubo"),
     ("proxy-plain", "add-w", 200, "{\"Name\":\"\",\"Hash\":\"QmPxrrERb7K1aEoih6b3u2ZBN51KWV2zwGHqNsQWikjJDJ\"", SHORT),
-    ("proxy-plain", "add-to-files", 400, "option \\\"to-files\\\" is not supported", "Go ignores the option"),
     ("proxy-plain", "pin-ls-path", 200, "\"Type\":\"recursive\"", "paths are accepted, as in Kubo"),
 ];
 

@@ -48,7 +48,9 @@ pub(super) struct Nearby {
     /// Peers with a part of the content, the best first.
     pub(super) peers: Vec<PeerId>,
     /// Estimate of the bytes that these peers lack.
-    new_bytes: u64,
+    pub(super) new_bytes: u64,
+    /// Whether a full peer stays, because the new version only removes or moves content.
+    pub(super) fits_anywhere: bool,
 }
 
 impl Nearby {
@@ -61,6 +63,7 @@ impl Nearby {
             base,
             peers,
             new_bytes: bytes.saturating_sub(size),
+            fits_anywhere: false,
         }
     }
 }
@@ -240,6 +243,17 @@ impl Cluster {
                 None => self.find_base(host, "").await.ok()??.pin,
             },
         };
+        let added = self.measure_added(spec, &base, holders).await?;
+        (added < spec.size).then(|| Share::new(spec.cid, spec.size, Some((base.spec.cid, added))))
+    }
+
+    /// Asks one of the holders of a DAG for the bytes that a base lacks.
+    pub(in crate::cluster) async fn measure_added(
+        &self,
+        spec: &PinSpec,
+        base: &Pin,
+        holders: Vec<PeerId>,
+    ) -> Option<u64> {
         let end = UploadEnd {
             root: spec.cid,
             size: spec.size,
@@ -250,8 +264,7 @@ impl Cluster {
         let holder = holders
             .into_iter()
             .find(|peer| base.is_held_by(peer) && self.is_reachable(peer))?;
-        let added = least_added(&[self.ask_once(holder, vec![query]).await?])?;
-        (added < spec.size).then(|| Share::new(spec.cid, spec.size, Some((base.spec.cid, added))))
+        least_added(&[self.ask_once(holder, vec![query]).await?])
     }
 
     /// Returns the peers with a part of the content that can take the rest. A version stays on a cordoned peer.
@@ -268,6 +281,7 @@ impl Cluster {
                 match obstacle {
                     None | Some(Obstacle::NoMetrics) => {}
                     Some(Obstacle::Cordoned) if is_version && nearby.base.is_some() => {}
+                    Some(Obstacle::NoFreeSpace) if nearby.fits_anywhere => {}
                     Some(_) => peers.retain(|other| other != peer),
                 }
             }

@@ -29,7 +29,7 @@ use ipfs_cluster_protocol::{
     state::query,
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::{Cluster, ClusterError};
 
@@ -118,6 +118,19 @@ impl Cluster {
         on_progress: &'a (dyn Fn(u64) + Sync),
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
+            let next = format!("the peers keep trying until you run `ipfs pin rm {cid}`");
+            self.wait_for_fetch(cid, on_progress, &next).await
+        })
+    }
+
+    /// Like [`Self::wait_until_stored`], with the next step after a failure.
+    pub(super) fn wait_for_fetch<'a>(
+        &'a self,
+        cid: Cid,
+        on_progress: &'a (dyn Fn(u64) + Sync),
+        next: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
+        Box::pin(async move {
             let (check, started_at) = (CopyCheck::new(self), Instant::now());
             let not_stored = |text| ClusterError::Ipfs(IpfsError::Rejected(text));
             let first = CopiesGoal::Count(NonZeroU32::MIN);
@@ -145,7 +158,7 @@ impl Cluster {
                     }
                     CopiesState::Missing if started_at.elapsed() >= RETRY_TIME => {
                         return Err(not_stored(format!(
-                            "no peer has stored {cid}: {}; the peers keep trying until you run `ipfs pin rm {cid}`",
+                            "no peer has stored {cid}: {}; {next}",
                             found.error
                         )));
                     }
@@ -162,12 +175,20 @@ pub(super) struct CopyCheck<'a> {
     cluster: &'a Cluster,
     /// Peers that failed to pin. Later pins wait for them only if there is no other copy.
     failed: Mutex<BTreeSet<PeerId>>,
+    /// Peers that do not count.
+    pub(super) ignored: BTreeSet<PeerId>,
+    /// Maximum time for a further copy, even if it makes progress.
+    pub(super) patience: Option<Duration>,
 }
 
 impl<'a> CopyCheck<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
-        let failed = Mutex::default();
-        Self { cluster, failed }
+        Self {
+            cluster,
+            failed: Mutex::default(),
+            ignored: BTreeSet::new(),
+            patience: None,
+        }
     }
 
     /// Waits until this number of selected peers have the content of a pin, or until the others make
@@ -181,24 +202,9 @@ impl<'a> CopyCheck<'a> {
         intact: &[PeerId],
         copies: usize,
     ) -> Result<Option<SingleCopy>, ClusterError> {
-        let mut holders = intact.to_vec();
-        holders.retain(|peer| is_selected(pin, peer));
+        let mut holders = self.holders(pin, intact, copies, &|_| true).await?;
         if holders.len() >= copies {
             return Ok(None);
-        }
-        let mut others = self.selected_peers(pin).await?;
-        others.retain(|peer| !holders.contains(peer));
-        let has_copy = AtomicBool::new(!holders.is_empty());
-        let mut pending = FuturesUnordered::new();
-        for peer in others {
-            pending.push(self.wait_for_peer(pin, peer, &has_copy));
-        }
-        while let Some(holder) = pending.next().await {
-            holders.extend(holder);
-            has_copy.store(!holders.is_empty(), Ordering::Relaxed);
-            if holders.len() >= copies {
-                return Ok(None);
-            }
         }
         let cid = pin.spec.cid;
         let Some(peer) = holders.pop() else {
@@ -211,6 +217,47 @@ impl<'a> CopyCheck<'a> {
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
         let pin = Some(cid);
         Ok(Some(SingleCopy { peer, pin }))
+    }
+
+    /// Returns the peers with a copy after [`Self::wait`]. For a peer that is not awaited, it waits only until there is one.
+    pub(super) async fn holders(
+        &self,
+        pin: &Pin,
+        intact: &[PeerId],
+        copies: usize,
+        is_awaited: &(dyn Fn(&PeerId) -> bool + Sync),
+    ) -> Result<Vec<PeerId>, ClusterError> {
+        let mut holders = intact.to_vec();
+        holders.retain(|peer| is_selected(pin, peer));
+        if holders.len() >= copies {
+            return Ok(holders);
+        }
+        let mut others = self.selected_peers(pin).await?;
+        others.retain(|peer| !holders.contains(peer) && !self.ignored.contains(peer));
+        let has_copy = &AtomicBool::new(!holders.is_empty());
+        let mut awaited = others.iter().filter(|peer| is_awaited(peer)).count();
+        let mut pending = FuturesUnordered::new();
+        for peer in others {
+            pending.push(async move {
+                (
+                    is_awaited(&peer),
+                    self.wait_for_peer(pin, peer, has_copy).await,
+                )
+            });
+        }
+        while holders.len() < copies && (awaited > 0 || holders.is_empty()) {
+            let next = match self.patience.filter(|_| !holders.is_empty()) {
+                Some(patience) => timeout(patience, pending.next()).await.ok().flatten(),
+                None => pending.next().await,
+            };
+            let Some((was_awaited, holder)) = next else {
+                break;
+            };
+            awaited -= usize::from(was_awaited);
+            holders.extend(holder);
+            has_copy.store(!holders.is_empty(), Ordering::Relaxed);
+        }
+        Ok(holders)
     }
 
     async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {

@@ -1,4 +1,4 @@
-//! Passes requests to the peer that leads an upload, so that clients can use a load balancer.
+//! Passes requests to the peer that leads an upload, so that clients can use a load balancer, and edits of files to the leader.
 
 use std::time::Duration;
 
@@ -19,7 +19,10 @@ use super::{
     leases::{LEASE_TIME, Reply, Step},
     receive::UploadMessage,
 };
-use crate::cluster::{Cluster, ClusterError, Limits};
+use crate::cluster::{
+    Cluster, ClusterError, Limits,
+    files::{Outcome, Submission},
+};
 
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,6 +34,7 @@ enum Request {
         query: String,
         key: u32,
     },
+    Edit(Box<Submission>),
 }
 
 /// Request with the limits and the name of its client.
@@ -69,6 +73,7 @@ impl Forwarded {
                         .send_msg(&cluster.run_step(&id, step).await.map_err(for_sender))
                         .await
                 }
+                Request::Edit(edit) => stream.send_msg(&cluster.queue_edit(*edit).await).await,
                 Request::Resume {
                     purpose,
                     query,
@@ -86,11 +91,12 @@ impl Forwarded {
 }
 
 impl Cluster {
+    /// Fails with `Unavailable` if the peer has not got the request.
     async fn ask_leading_peer<T: DeserializeOwned>(
         &self,
         peer: &PeerId,
         request: Request,
-    ) -> Option<T> {
+    ) -> Result<T, WriteError> {
         let Limits { tenant, site } = self.1.as_deref().cloned().unwrap_or_default();
         let by = self.2.as_deref().map(str::to_owned);
         let forwarded = Some(
@@ -102,15 +108,26 @@ impl Cluster {
             }
             .into(),
         );
-        let mut stream = self.0.net.open(peer, Protocol::Blocks).await.ok()?;
+        let stream = self.0.net.open(peer, Protocol::Blocks).await;
+        let mut stream = stream.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+        let lost = |e| WriteError::Unknown(format!("peer {peer} does not respond: {e}"));
         stream
             .send_msg(&UploadMessage {
                 forwarded,
                 ..UploadMessage::default()
             })
             .await
-            .ok()?;
-        stream.recv_msg_timeout(LEASE_TIME).await.ok()
+            .map_err(lost)?;
+        stream.recv_msg_timeout(LEASE_TIME).await.map_err(lost)
+    }
+
+    pub(in crate::cluster) async fn forward_edit(
+        &self,
+        leader: &PeerId,
+        edit: Submission,
+    ) -> Outcome {
+        self.ask_leading_peer(leader, Request::Edit(edit.into()))
+            .await?
     }
 
     pub(super) async fn forward_step(
@@ -119,15 +136,15 @@ impl Cluster {
         id: &str,
         step: Step,
     ) -> Result<Reply, ClusterError> {
-        let reply: Option<Result<Reply, WriteError>> = self
+        let reply: Result<Result<Reply, WriteError>, _> = self
             .ask_leading_peer(peer, Request::Step(id.to_owned(), step))
             .await;
-        let lost = || {
+        let lost = |_| {
             WriteError::Unknown(format!(
                 "peer {peer}, which leads the upload, does not respond"
             ))
         };
-        Ok(reply.ok_or_else(lost)??)
+        Ok(reply.map_err(lost)??)
     }
 
     /// Resumes an upload of a tenant that another peer leads. The operator finds its blocks without the lease.
@@ -144,7 +161,7 @@ impl Cluster {
                     query: params.to_query().to_string(),
                     key,
                 };
-                if let Ok(Some(resumed @ Some(_))) =
+                if let Ok(Ok(resumed @ Some(_))) =
                     timeout(RESUME_TIMEOUT, self.ask_leading_peer(&lease.peer, request)).await
                 {
                     return Ok(resumed);

@@ -18,6 +18,7 @@ pub(crate) mod sharded;
 pub(super) mod silent_peers;
 mod start;
 mod steps;
+mod trees;
 mod versions;
 
 use std::mem::take;
@@ -43,6 +44,7 @@ use parking_lot::Mutex;
 pub use self::copies::SingleCopy;
 #[doc(hidden)]
 pub use self::start::Purpose;
+pub(super) use self::trees::Copies;
 use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},
@@ -327,7 +329,11 @@ impl ReplicatedUpload {
             // Beyond the quota, the walk has stopped early.
             self.size.check_quota(spec.size)?;
         }
-        if self.owner.is_some() {
+        if self
+            .owner
+            .as_ref()
+            .is_some_and(|owner| owner.tree().is_none())
+        {
             spec.name.clear();
         }
         let cluster = &self.cluster;

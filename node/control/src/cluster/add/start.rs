@@ -31,6 +31,8 @@ pub enum Purpose {
     Site(String),
     /// Next version of the folder with this key.
     Folder(String, VersionOptions),
+    /// Temporary claim, until an edit links the root in the tree with this key.
+    Files(String),
 }
 
 impl Default for Purpose {
@@ -45,7 +47,7 @@ impl Purpose {
     pub fn host(&self) -> Option<&str> {
         match self {
             Self::Pin(_) => None,
-            Self::Site(host) | Self::Folder(host, _) => Some(host),
+            Self::Site(host) | Self::Folder(host, _) | Self::Files(host) => Some(host),
         }
     }
 }
@@ -149,22 +151,38 @@ impl Cluster {
         purpose: Purpose,
         mut params: AddParams,
         bytes: u64,
-        nearby: Nearby,
+        mut nearby: Nearby,
     ) -> Result<ReplicatedUpload, ClusterError> {
         self.check_not_fenced()?;
         let owner =
             Box::pin(self.prepare_version(&purpose, &mut params, nearby.base.as_deref())).await?;
         let quota = self.upload_quota(&params, purpose.host()).await?;
+        let is_version = !matches!(purpose, Purpose::Files(_));
+        if !is_version {
+            nearby.new_bytes = bytes;
+        }
+        let mut upload =
+            Box::pin(self.open_upload((purpose, owner), params, bytes, nearby)).await?;
+        upload.size = upload.size.with_quota(quota);
+        upload.base = upload.base.filter(|_| is_version);
+        upload.admit_base();
+        Ok(upload)
+    }
+
+    /// Selects the peers for checked parameters, and connects to them.
+    pub(super) async fn open_upload(
+        &self,
+        (purpose, owner): (Purpose, Option<Owner>),
+        params: AddParams,
+        bytes: u64,
+        nearby: Nearby,
+    ) -> Result<ReplicatedUpload, ClusterError> {
         // The CID is still unknown. It only affects the placement if several peers are equally
         // suitable.
         let spec = self.pin_spec(self.0.settings.placeholder_cid, &params.options)?;
         let mut allocations = match spec.holders() {
             Holders::Allocated { .. } => {
-                let preferred =
-                    Box::pin(self.usable_peers(&nearby, &spec, owner.is_some())).await?;
-                let selected = Box::pin(self.select_receivers(&spec, &preferred, bytes)).await?;
-                let silent = self.0.silent_peers.current(&self.0.net);
-                self.replace_peers(&spec, selected, &silent, bytes).await
+                Box::pin(self.select_near(&spec, &nearby, owner.is_some(), bytes)).await?
             }
             Holders::Everywhere | Holders::NoPeer => Vec::new(),
         };
@@ -191,7 +209,7 @@ impl Cluster {
         }
         let mut upload = ReplicatedUpload {
             cluster: self.clone(),
-            size: UploadSize::new(&params.options)?.with_quota(quota),
+            size: UploadSize::new(&params.options)?,
             params,
             owner,
             purpose,
@@ -209,9 +227,22 @@ impl Cluster {
             stored: Mutex::default(),
             failed: Vec::new(),
         };
-        upload.admit_base();
         Box::pin(upload.connect(&spec, peers, bytes)).await?;
         Ok(upload)
+    }
+
+    /// Selects peers that respond, and prefers those with a part of the content.
+    pub(super) async fn select_near(
+        &self,
+        spec: &PinSpec,
+        nearby: &Nearby,
+        is_version: bool,
+        bytes: u64,
+    ) -> Result<Vec<PeerId>, ClusterError> {
+        let preferred = Box::pin(self.usable_peers(nearby, spec, is_version)).await?;
+        let selected = Box::pin(self.select_receivers(spec, &preferred, bytes)).await?;
+        let silent = self.0.silent_peers.current(&self.0.net);
+        Ok(self.replace_peers(spec, selected, &silent, bytes).await)
     }
 
     /// Selects the peers of an upload. Just after its start, this peer may have to wait for their metrics.

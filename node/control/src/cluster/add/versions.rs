@@ -9,11 +9,12 @@ use ipfs_cluster_protocol::{
     placement::RULES_KEY,
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
+    tree::{TREE_NAME, is_tree},
 };
 use tokio::time::{Instant, sleep};
 
 use super::{Purpose, base::Base};
-use crate::cluster::{Cluster, ClusterError, Commit};
+use crate::cluster::{Cluster, ClusterError, Commit, files::Files};
 
 /// Time for which a response waits for the end of older versions. Later, the leader ends them.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +40,17 @@ impl Cluster {
             return Ok(None);
         };
 
-        if let Purpose::Folder(..) = purpose {
+        match purpose {
+            Purpose::Files(_) => Box::pin(Files(self).require()).await?,
+            // A tree relies on the sizes in its links, and on a directory as its root.
+            Purpose::Folder(key, _) if is_tree(key) => {
+                let text = format!("the folder {TREE_NAME} is the tree of `ipfs files`");
+                let hint = "use another name, or `add` the directory and run `files restore CID`";
+                return Err(ClusterError::Invalid(Reason::new(text, hint)));
+            }
+            _ => {}
+        }
+        if let Purpose::Folder(..) | Purpose::Files(_) = purpose {
             self.require_folders().await?;
             if params.no_pin {
                 return Err(ClusterError::invalid("a version needs a pin; omit no-pin"));

@@ -62,8 +62,7 @@ impl Cluster {
             }
             None => None,
         };
-        let has_files =
-            files.is_some() && pin.is_none_or(|pin| pin.spec.mode != PinMode::Recursive);
+        let files = files.filter(|_| pin.is_none_or(|pin| pin.spec.mode != PinMode::Recursive));
         let names = self.records::<Name>().borrow().clone();
         let is_imported = |id: &str| {
             parse_name(id).is_ok_and(|id| names.get(&id).is_some_and(|name| name.key.is_some()))
@@ -71,15 +70,17 @@ impl Cluster {
         keys.retain(|(_, id)| !is_imported(id));
         let keys = Vec::from_iter(keys.into_iter().map(|(label, _)| label));
         let (mut lost, mut steps) = (Vec::new(), Vec::new());
-        if has_files {
+        if let Some(root) = files {
             lost.push("its mutable files".to_owned());
-            steps.push("pin their root after each change: ipfs-cluster-ctl pin add $(ipfs files stat --hash /)");
+            steps.push(format!("move them into the cluster: `ipfs-cluster-ctl files import {root}`, and remove them on the node itself with `ipfs files rm`"));
         }
         if !keys.is_empty() {
             lost.push(format!("the keys {}", list(&keys, "and")));
-            steps.push("copy each key with `ipfs key export` and `ipfs-cluster-ctl key import`");
+            steps.push(
+                "copy each key with `ipfs key export` and `ipfs-cluster-ctl key import`".to_owned(),
+            );
         }
-        let severity = if has_files {
+        let severity = if files.is_some() {
             Severity::Warning
         } else {
             Severity::Info

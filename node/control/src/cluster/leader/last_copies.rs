@@ -11,6 +11,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
+    claim::Owner,
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
     pin::{Holders, Pin, PinPhase},
@@ -22,6 +23,7 @@ use ipfs_cluster_protocol::{
         query::{self, StoredPin},
     },
     status::PhaseSet,
+    tree::is_tree,
 };
 use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -153,6 +155,12 @@ impl LastCopyCheck {
     fn may_store(&self, open: &OpenPin) -> bool {
         let OpenPin { pin, .. } = open;
         let (is_new, had_content) = (pin.seq >= self.first_new, open.had_content);
+        // A busy tree always has new roots. They take effect only after a peer that stays has pinned them.
+        let is_root = |owner: &Owner| matches!(owner, Owner::Version(key, _) | Owner::Files(key, _) if is_tree(key));
+        let mut owners = pin.claims.iter().flat_map(|claims| &claims.owners);
+        if is_new && self.member.is_draining() && pin.is_only_in_trees() && owners.all(is_root) {
+            return false;
+        }
         if !self.is_down {
             let is_absent = open.has_failed && self.absent.contains(pin.seq);
             return !is_absent && (had_content || !is_new);

@@ -276,7 +276,7 @@ impl Leader {
 
     /// Returns an error if the disk of this peer is full. The remaining space is for the commands that
     /// free it.
-    fn check_disk(&self) -> Result<(), WriteError> {
+    pub(super) fn check_disk(&self) -> Result<(), WriteError> {
         if !self.0.consensus.data_dir().is_full() {
             return Ok(());
         }

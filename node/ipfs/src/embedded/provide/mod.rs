@@ -18,6 +18,7 @@ use ipfs_cluster_protocol::{
     api::explain::DiscoveryStatus,
     id::{Cid, PeerId},
     rpc::PinAnnouncement,
+    tree::TREE_NAME,
 };
 use ipfs_cluster_runtime::env::{Env, wall_clock};
 use ipfs_cluster_runtime::saved_file::SavedFile;
@@ -318,11 +319,24 @@ impl Shared {
         for keys in keys.chunks(PINS_PER_PAGE) {
             let mut cids: Vec<Cid> = keys.iter().filter_map(Key::cid).collect();
             let mut pins = self.pins.get_all(cids.clone()).await?.into_iter();
+            let mut in_trees = BTreeSet::new();
             cids.retain(|cid| {
                 let pin = pins.next().flatten();
+                in_trees.extend(
+                    pin.as_ref()
+                        .filter(|pin| pin.name == TREE_NAME)
+                        .map(|_| *cid),
+                );
                 share.examined += u64::from(pin.is_some());
                 pin.is_some_and(|pin| self.is_public(cid, &pin))
             });
+            // A root reveals all files. The record keeps its name when a client pins the root, too.
+            if let Some(members) = self.membership.members().filter(|_| !in_trees.is_empty()) {
+                for cid in members.published(Vec::from_iter(in_trees.clone())).await {
+                    in_trees.remove(&cid);
+                }
+            }
+            cids.retain(|cid| !in_trees.contains(cid));
             if let Some(members) = self.membership.members().filter(|_| !others.is_empty()) {
                 cids = members.own_announcements(cids, others.clone()).await;
             }

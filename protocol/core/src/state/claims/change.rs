@@ -90,6 +90,20 @@ impl CommandContext<'_> {
         cid: &Cid,
         change: ClaimChange,
     ) -> Result<(), StoreError> {
+        let is_of_tree = match &change.stored[..] {
+            [] => change.ended.iter().all(|owner| owner.tree().is_some()),
+            stored => stored.iter().all(Claim::is_for_tree),
+        };
+        let earlier_events = self.events.len();
+        self.apply_claim_change(cid, change)?;
+        // Each edit changes two pins, and a root reveals all files.
+        if is_of_tree {
+            self.events.truncate(earlier_events);
+        }
+        Ok(())
+    }
+
+    fn apply_claim_change(&mut self, cid: &Cid, change: ClaimChange) -> Result<(), StoreError> {
         let (seq, old) = match rows::pin_row_of_cid(self.tx, cid)? {
             Some((seq, row)) => (seq, Some(row)),
             None if change.stored.is_empty() => return Ok(()),

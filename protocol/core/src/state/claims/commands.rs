@@ -66,9 +66,7 @@ impl CommandContext<'_> {
             ClaimCommand::Abandon(owner) if owner.is_temporary() => self.end_owner(owner)?,
             ClaimCommand::Abandon(_) => return Err(Rejection::NotPinned.into()),
             ClaimCommand::RefuseDeployment(host, cid) => {
-                if let Some(claim) = self.claim(cid, &Owner::Deployment(host.clone()))? {
-                    self.change_claims(cid, ClaimChange::new([claim.owner], []))?;
-                }
+                self.end_if_claimed(cid, Owner::Deployment(host.clone()))?
             }
             ClaimCommand::RenewUpload(upload) => self.renew_upload(*upload)?,
             ClaimCommand::FinishUpload {
@@ -116,6 +114,7 @@ impl CommandContext<'_> {
                 self.expire_versions(key, newest, *now)?
             }
             ClaimCommand::Lease(lease) => self.set_lease(lease)?,
+            ClaimCommand::Tree(key, command) => self.run_tree_command(key, command)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
             ClaimCommand::RemoveSite { host, unpin } => self.remove_site(host, *unpin)?,
             ClaimCommand::EndPreview { host, if_ended } => self.end_preview(host, *if_ended)?,

@@ -160,6 +160,9 @@ fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, S
         Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_some(),
         Owner::Upload(_) | Owner::Deployment(_) => expires,
         Owner::Tenant(..) => !expires,
+        Owner::Files(key, number) => {
+            !expires && (*number == crate::tree::NEXT_ROOT || query::site(read, key)?.is_some())
+        }
         Owner::TenantUpdate(tenant, to) => {
             !query::tenants::requests_for(read, tenant, PinRequestKey::Cid(*to))?.is_empty()
         }

@@ -18,6 +18,7 @@ mod shares;
 mod sites;
 pub(crate) mod store;
 mod tenants;
+mod trees;
 mod usage;
 
 pub(crate) use self::store::ClaimCounts;

@@ -138,6 +138,27 @@ impl CommandContext<'_> {
         }
     }
 
+    /// Lowers the bytes that a pin adds, if it still has this base.
+    pub(super) fn lower_share(
+        &mut self,
+        payer: &str,
+        cid: &Cid,
+        (base, added): (Cid, u64),
+    ) -> Result<(), StoreError> {
+        let row = query::share(self.tx, payer, cid)?;
+        let row = row.filter(|row| row.base == Some(base) && added < row.added);
+        let Some((row, base)) = row.zip(query::share(self.tx, payer, &base)?) else {
+            return Ok(());
+        };
+        let Lineage { family, total } = base.lineage();
+        let total = total.saturating_add(added);
+        self.write_share(Share {
+            added,
+            lineage: Some(Lineage { family, total }),
+            ..row
+        })
+    }
+
     /// Stores a row, with the saving for the present size of its pin.
     fn write_share(&mut self, mut row: Share) -> Result<(), StoreError> {
         let size = row.base.and(self.paid_size(&row.payer, &row.cid)?);

@@ -51,6 +51,7 @@ pub(crate) mod kind {
     pub(crate) const REQUEST: u8 = 7;
     pub(crate) const TENANT: u8 = 8;
     pub(crate) const LIST: u8 = 9;
+    pub(crate) const FILES: u8 = 10;
     /// Stays the highest number, so that the first owner of a pin shows whether only updates keep it.
     pub(crate) const UPDATE: u8 = 64;
 }
@@ -213,6 +214,7 @@ pub(crate) fn owner_prefix(owner: &Owner) -> Vec<u8> {
         Owner::Upload(number) => (kind::UPLOAD, number.to_be_bytes().to_vec()),
         Owner::Deployment(host) => (kind::DEPLOYMENT, host.as_bytes().to_vec()),
         Owner::List(name, _) => (kind::LIST, name.as_bytes().to_vec()),
+        Owner::Files(key, _) => (kind::FILES, key.as_bytes().to_vec()),
         Owner::Backup => (kind::BACKUP, Vec::new()),
         Owner::Request(id) => (kind::REQUEST, rows::request_key(*id).to_vec()),
         Owner::Update(cid) | Owner::TenantUpdate(_, cid) => (kind::UPDATE, cid.to_bytes()),
@@ -224,7 +226,9 @@ pub(crate) fn owner_prefix(owner: &Owner) -> Vec<u8> {
 
 fn version_bytes(owner: &Owner) -> Vec<u8> {
     match owner {
-        Owner::List(_, number) | Owner::Version(_, number) => number.to_be_bytes().to_vec(),
+        Owner::List(_, number) | Owner::Version(_, number) | Owner::Files(_, number) => {
+            number.to_be_bytes().to_vec()
+        }
         Owner::Tenant(_, id) => rows::request_key(*id).to_vec(),
         Owner::TenantUpdate(name, _) => name.as_bytes().to_vec(),
         _ => Vec::new(),
@@ -379,13 +383,14 @@ pub(crate) fn of_owner(read: &dyn StateRead, owner: &Owner) -> Result<Vec<Claim>
     with_prefix(read, &owned_prefix(owner), usize::MAX)
 }
 
-/// Returns up to `limit` claims of updates, ordered by their new CIDs, after those of `after`.
-pub(crate) fn of_updates(
+/// Returns up to `limit` claims of a kind of owners, ordered by their owners, after those of `after`.
+pub(crate) fn of_kind(
     read: &dyn StateRead,
+    kind: u8,
     after: Option<&Owner>,
     limit: usize,
 ) -> Result<Vec<Claim>, StoreError> {
-    let prefix = [BY_OWNER, kind::UPDATE];
+    let prefix = [BY_OWNER, kind];
     let from = after.map_or_else(|| prefix.to_vec(), |owner| above(&owned_prefix(owner)));
     indexed(read, &from, &above(&prefix), limit)
 }

@@ -138,6 +138,7 @@ fn entry_of(pin: &Pin, claimed: &PinSpec) -> CatalogEntry {
 
 fn is_public(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
     Ok(claim.tenant().is_none()
+        && !claim.is_for_tree()
         && catalog_of(read, claim)?.is_none()
         && preview_of(read, claim)?.is_none())
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{catalogs::catalog_of, page_limit, request, request_ids};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
-    claim::{Claim, Owner},
+    claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
     command::{LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
@@ -104,6 +104,7 @@ pub(super) fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedCl
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm per owner")]
 fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, String), StoreError> {
     let unpin = format!("run \"pin rm {}\"", claim.spec.cid);
     let expiry = claim
@@ -154,6 +155,10 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         Owner::Deployment(host) => (
             format!("the upload of a deployment to {}", label(host)),
             expiry,
+        ),
+        Owner::Files(..) => (
+            "a root of the mutable files that a peer still needs".to_owned(),
+            "wait until each holder has the latest root".to_owned(),
         ),
         Owner::Backup => (
             "restored content of a site, a name or an update".to_owned(),
@@ -234,7 +239,7 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
         Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
         _ if claim.payer.is_some() => false,
         Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
-        Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
+        Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) | Owner::Files(..) => false,
         Owner::Version(host, number) => {
             let site = super::site(read, host)?;
             site.is_none_or(|site| site.history.live != *number)
@@ -431,7 +436,7 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
 ///
 /// Websites and names claim the pin again when they are restored. Until then, one claim of
 /// [`Owner::Backup`] stands for them. It also stands for updates, whose new pins may return later. Each
-/// tenant has its own such claim. Previews and the roots of catalogs do not return, so their claims are saved
+/// tenant has its own such claim. Previews, the roots of catalogs and passing roots of trees do not return, so their claims are saved
 /// as those of uploads.
 pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
@@ -451,6 +456,11 @@ pub(super) fn saved_claims(read: &dyn StateRead, cid: &Cid) -> Result<Vec<Claim>
         } else if let Some(preview) = preview_of(read, &claim)? {
             (claim.owner, claim.spec.expire_at) =
                 (Owner::Deployment(preview.of), Some(preview.until));
+        } else if let Owner::Files(key, _) = &claim.owner {
+            (claim.owner, claim.spec.expire_at) = (
+                Owner::Deployment(key.clone()),
+                Some(claim.since.plus_ms(TEMPORARY_CLAIM_MS)),
+            );
         }
         if claim.owner.is_temporary()
             && let Some(same) = saved.iter_mut().find(|other| other.owner == claim.owner)
@@ -489,7 +499,12 @@ pub fn pending_updates(
     after: Option<Cid>,
     limit: usize,
 ) -> Result<Vec<Cid>, StoreError> {
-    let claims = store::of_updates(read, after.map(Owner::Update).as_ref(), page_limit(limit))?;
+    let claims = store::of_kind(
+        read,
+        kind::UPDATE,
+        after.map(Owner::Update).as_ref(),
+        page_limit(limit),
+    )?;
     let mut targets = Vec::from_iter(claims.iter().filter_map(|claim| match claim.owner {
         Owner::Update(to) | Owner::TenantUpdate(_, to) => Some(to),
         _ => None,

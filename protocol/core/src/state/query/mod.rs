@@ -15,6 +15,7 @@ pub(crate) mod requests;
 pub(crate) mod sets;
 mod shares;
 pub(crate) mod tenants;
+mod trees;
 
 pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
@@ -51,6 +52,7 @@ pub use {
     records::site,
     shares::{families, newest_named, share},
     tenants::leases,
+    trees::{changing_trees, other_roots, paid_for_link, passing_roots, tree_root},
 };
 
 pub use super::sessions::{applied_rev, is_superseded};

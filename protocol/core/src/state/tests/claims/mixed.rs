@@ -169,6 +169,9 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         for command in draw(runner, super::folders::any_commands(state.clock)) {
             state.run(command);
         }
+        for command in draw(runner, super::trees::any_commands(state)) {
+            state.run(command);
+        }
     }
     history.state.log
 }

@@ -12,6 +12,7 @@ mod steps;
 mod tenants;
 mod transfer;
 mod trash;
+mod trees;
 
 use std::collections::BTreeMap;
 

@@ -346,6 +346,7 @@ impl Model {
             | ClaimCommand::Retain(..)
             | ClaimCommand::ExpireVersions(..)
             | ClaimCommand::Lease(_)
+            | ClaimCommand::Tree(..)
             | ClaimCommand::Salvage(_)
             | ClaimCommand::PublishCatalog { .. } => {}
             ClaimCommand::EndAll(cid) => {
@@ -448,6 +449,7 @@ impl Model {
             Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) => false,
             Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
             Owner::List(..) => true,
+            Owner::Files(..) => false,
         };
         self.claims_on(cid).into_keys().filter(ends).collect()
     }

@@ -1,0 +1,154 @@
+//! Orders the edits of each tree on the leader. A tree has one batch in flight, and no edit waits for a timer.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use ipfs_cluster_protocol::{
+    records::folder::split_key, rpc::WriteError, state::query, tree::tree_key,
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{sleep, timeout},
+};
+
+use super::{Outcome, Submission, former::Confirmations};
+use crate::cluster::{Cluster, Limits};
+
+/// Maximum number of edits in a batch.
+const BATCH_EDITS_MAX: usize = 256;
+/// Maximum number of waiting edits of a tree.
+const WAITING_EDITS_MAX: usize = 4 * BATCH_EDITS_MAX;
+/// Maximum time for an edit. Its batch may wait for the copy of a whole tree.
+const EDIT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Interval between two searches for roots that no holder needs.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) submission: Submission,
+    /// Token or user.
+    pub(super) by: String,
+    reply: oneshot::Sender<Outcome>,
+}
+
+/// Edits by the keys of their trees. An empty queue asks for the release of former roots.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Queues {
+    waiting: Mutex<BTreeMap<String, VecDeque<Waiting>>>,
+    changed: Notify,
+}
+
+impl Queues {
+    /// Takes the next batch of each tree that has none in flight.
+    fn take_batches(&self, busy: &BTreeSet<String>) -> Vec<(String, Vec<Waiting>)> {
+        let mut batches = Vec::new();
+        self.waiting.lock().retain(|key, queue| {
+            if !busy.contains(key) {
+                queue.retain(|edit| !edit.reply.is_closed());
+                let batch = queue.drain(..queue.len().min(BATCH_EDITS_MAX));
+                batches.push((key.clone(), batch.collect()));
+            }
+            !queue.is_empty()
+        });
+        batches
+    }
+}
+
+impl Cluster {
+    /// Lets this peer apply an edit, if it leads.
+    pub(in crate::cluster) async fn queue_edit(&self, submission: Submission) -> Outcome {
+        let (queues, (reply, outcome)) = (&self.0.edits, oneshot::channel());
+        {
+            let mut waiting = queues.waiting.lock();
+            let queue = waiting.entry(tree_key(self.tenant())).or_default();
+            if queue.len() >= WAITING_EDITS_MAX {
+                let text = "too many changes of the files are waiting; send fewer at a time";
+                return Err(WriteError::Unavailable(text.to_owned()));
+            }
+            queue.push_back(Waiting {
+                submission,
+                by: self.2.as_deref().unwrap_or_default().to_owned(),
+                reply,
+            });
+        }
+        queues.changed.notify_one();
+        let outcome = timeout(EDIT_TIMEOUT, outcome).await.ok();
+        let unknown = || WriteError::Unknown("the leader has not finished the edit".to_owned());
+        outcome.and_then(Result::ok).ok_or_else(unknown)?
+    }
+
+    /// Applies the edits of all trees while this peer leads. Never returns.
+    #[doc(hidden)]
+    pub fn run_trees(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(biased; self.run_batches(), self.request_releases(), self.measure_roots());
+        })
+    }
+
+    async fn run_batches(&self) {
+        let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut confirmed = BTreeMap::<String, Confirmations>::new();
+        loop {
+            for (key, batch) in self.0.edits.take_batches(&busy) {
+                let known = confirmed.remove(&key).unwrap_or_default();
+                busy.insert(key.clone());
+                running.push(Box::pin(self.run_batch(key, batch, known)));
+            }
+            tokio::select! {
+                biased;
+                Some((key, known)) = running.next() => {
+                    busy.remove(&key);
+                    confirmed.insert(key, known);
+                    confirmed.retain(|_, known| known.is_recent() || !known.leaving.is_empty());
+                }
+                () = self.0.edits.changed.notified() => {}
+            }
+        }
+    }
+
+    async fn run_batch(
+        &self,
+        key: String,
+        batch: Vec<Waiting>,
+        mut known: Confirmations,
+    ) -> (String, Confirmations) {
+        let cluster = self.limited(&Limits {
+            tenant: split_key(&key).and_then(|(tenant, _)| Some(tenant?.to_owned())),
+            site: None,
+        });
+        if batch.is_empty() {
+            if let Err(error) = cluster.release_roots(&key, &known).await {
+                tracing::debug!(%error, "failed to release former roots");
+            }
+            return (key, known);
+        }
+        let outcomes = match cluster.apply_batch(&key, &batch, &mut known).await {
+            Ok(outcomes) => outcomes,
+            Err(error) => vec![Err(error); batch.len()],
+        };
+        for (edit, outcome) in batch.into_iter().zip(outcomes) {
+            let _ = edit.reply.send(outcome);
+        }
+        (key, known)
+    }
+
+    async fn request_releases(&self) {
+        loop {
+            sleep(RELEASE_INTERVAL).await;
+            if self.is_leader() {
+                for key in self
+                    .read_state(query::changing_trees)
+                    .await
+                    .unwrap_or_default()
+                {
+                    self.0.edits.waiting.lock().entry(key).or_default();
+                    self.0.edits.changed.notify_one();
+                }
+            }
+        }
+    }
+}

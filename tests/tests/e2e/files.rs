@@ -1,0 +1,342 @@
+//! Mutable files through the IPFS proxy. `peers/kubo_cli.rs` compares the commands with Kubo.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, http, random_bytes, tenants::start_with_login, util::wait_until,
+};
+use serde_json::Value;
+
+use crate::{get, id, run_test};
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+fn setup(peers: usize, copies: &str) -> Setup {
+    Setup::with_peers(peers)
+        .with_env("CLUSTER_REPLICATIONFACTORMIN", copies)
+        .with_env("CLUSTER_REPLICATIONFACTORMAX", copies)
+}
+
+/// Returns the body, or the error of the connection, the status or the trailer.
+async fn call(port: u16, command: &str, data: &[u8]) -> Result<Vec<u8>, String> {
+    let path = format!("/api/v0/{command}");
+    let response = match command.starts_with("files/write") || command.starts_with("add") {
+        true => http::upload(port, &path, data).await,
+        false => http::request(port, "POST", &path).await,
+    };
+    let response = http::ok(response)?;
+    match response.header("x-stream-error") {
+        Some(error) if !error.is_empty() => Err(error.to_owned()),
+        _ => Ok(response.body),
+    }
+}
+
+async fn write(port: u16, path: &str, data: &[u8]) -> Result<Vec<u8>, String> {
+    let command = format!("files/write?arg={path}&create=true&parents=true&truncate=true");
+    call(port, &command, data).await
+}
+
+async fn read(peer: &Peer, path: &str) -> Result<Vec<u8>, String> {
+    call(peer.proxy_port(), &format!("files/read?arg={path}"), &[]).await
+}
+
+async fn json(peer: &Peer, command: &str) -> Value {
+    serde_json::from_slice(&call(peer.proxy_port(), command, &[]).await.unwrap()).unwrap()
+}
+
+#[track_caller]
+fn ctl(peer: &Peer, arguments: &[&str]) -> String {
+    let (code, output, error) = peer.ctl(arguments);
+    assert_eq!(code, 0, "{arguments:?}: {output}{error}");
+    output
+}
+
+/// Clients that write until they are stopped.
+#[derive(Default)]
+struct Writers {
+    acknowledged: RefCell<Vec<String>>,
+    is_stopped: Cell<bool>,
+}
+
+impl Writers {
+    async fn run(&self, ports: &[u16], clients: usize) {
+        let client = async |client: usize| {
+            let mut pace = tokio::time::interval(Duration::from_millis(200));
+            pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            for n in (0..).take_while(|_| !self.is_stopped.get()) {
+                let (path, port) = (format!("/{client}/{n}"), ports[(client + n) % ports.len()]);
+                if write(port, &path, path.as_bytes()).await.is_ok() {
+                    self.acknowledged.borrow_mut().push(path);
+                }
+                pace.tick().await;
+            }
+        };
+        join_all((0..clients).map(client)).await;
+    }
+
+    async fn wait_for_more(&self) {
+        let goal = self.acknowledged.borrow().len() + 32;
+        wait_until("further writes", LIMIT, || async {
+            let count = self.acknowledged.borrow().len();
+            (count >= goal).then_some(()).ok_or(count)
+        })
+        .await;
+    }
+
+    async fn check(&self, peer: &Peer) {
+        wait_until("a quorum", LIMIT, || {
+            call(peer.proxy_port(), "files/stat?arg=/", &[])
+        })
+        .await;
+        for paths in self.acknowledged.take().chunks(16) {
+            let contents = join_all(paths.iter().map(|path| read(peer, path))).await;
+            for (path, content) in paths.iter().zip(contents) {
+                assert_eq!(content, Ok(path.clone().into_bytes()), "{path}");
+            }
+        }
+    }
+}
+
+#[test]
+fn sixteen_writers_lose_nothing_in_a_crash_a_drain_and_collections() {
+    run_test(async {
+        let mut cluster = Cluster::start(setup(3, "2")).await;
+        let (writers, leader) = (Writers::default(), cluster.leader().await);
+        let ports = Vec::from_iter(cluster.peers.iter().map(Peer::proxy_port));
+        let other = (leader + 1) % 3;
+        let faults = async {
+            writers.wait_for_more().await;
+            cluster.peers[leader].kill();
+            writers.wait_for_more().await;
+            let _ = call(ports[other], "repo/gc", &[]).await;
+            cluster.restart(leader).await;
+            writers.wait_for_more().await;
+            let drained = id(&cluster, other);
+            let peer = &cluster.peers[other];
+            wait_until("the start of the drain", LIMIT, || async {
+                http::ok(
+                    peer.request("POST", &format!("/peers/{drained}/drain"))
+                        .await,
+                )
+            })
+            .await;
+            wait_until("the end of the drain", LIMIT, || async {
+                let pins = peer.request("GET", "/allocations").await.unwrap().text();
+                (!pins.contains(&drained)).then_some(()).ok_or(pins)
+            })
+            .await;
+            call(ports[other], "repo/gc", &[]).await.unwrap();
+            writers.wait_for_more().await;
+            writers.is_stopped.set(true);
+        };
+        tokio::join!(writers.run(&ports, 16), faults);
+        call(ports[other], "repo/gc", &[]).await.unwrap();
+        cluster.peers[other].kill();
+        writers.check(&cluster.peers[leader]).await;
+    });
+}
+
+#[test]
+fn peer_leaves_a_busy_tree_that_all_peers_hold() {
+    run_test(async {
+        let cluster = Cluster::start(setup(3, "-1")).await;
+        let (writers, peer) = (Writers::default(), &cluster.peers[0]);
+        let removal = async {
+            writers.wait_for_more().await;
+            let leaving = id(&cluster, 2);
+            let removed = peer.request("DELETE", &format!("/peers/{leaving}")).await;
+            assert_eq!(removed.unwrap().status, 204);
+            wait_until("the removal", LIMIT, || async {
+                let peers = peer
+                    .request("GET", "/peers")
+                    .await
+                    .unwrap()
+                    .items()
+                    .unwrap();
+                (peers.len() == 2).then_some(()).ok_or(peers.len())
+            })
+            .await;
+            writers.is_stopped.set(true);
+        };
+        let ports = [peer.proxy_port()];
+        tokio::join!(writers.run(&ports, 8), removal);
+        writers.check(peer).await;
+    });
+}
+
+#[test]
+fn concurrent_partial_writes_all_take_effect() {
+    run_test(async {
+        let cluster = Cluster::start(setup(2, "2")).await;
+        let (peers, mut content) = (&cluster.peers, random_bytes(300_000));
+        write(peers[0].proxy_port(), "/f", &content).await.unwrap();
+        let change = async |n: usize| {
+            let command = format!("files/write?arg=/f&offset={}", n * 1000);
+            call(peers[n % 2].proxy_port(), &command, b"change")
+                .await
+                .unwrap()
+        };
+        join_all((0..6).map(change)).await;
+        (0..6).for_each(|n| content[n * 1000..][..6].copy_from_slice(b"change"));
+        assert!(read(&peers[1], "/f").await.unwrap() == content);
+        wait_until("only the pin of the root", LIMIT, || async {
+            let pins = peers[0]
+                .request("GET", "/allocations")
+                .await
+                .unwrap()
+                .items()
+                .unwrap();
+            (pins.len() == 1).then_some(()).ok_or(format!("{pins:?}"))
+        })
+        .await;
+        assert_eq!(
+            json(&peers[0], "pin/ls").await["Keys"],
+            serde_json::json!({})
+        );
+    });
+}
+
+#[test]
+fn versions_and_exports_bring_files_back() {
+    run_test(async {
+        let (old, new) = tokio::join!(Cluster::start(setup(1, "1")), Cluster::start(setup(1, "1")));
+        let (peer, port) = (&old.peers[0], old.peers[0].proxy_port());
+        call(port, "add?pin=false&to-files=/report", b"first")
+            .await
+            .unwrap();
+        let first = json(peer, "files/flush").await["Cid"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let refusal = peer.ctl(&["pin", "rm", &first]);
+        assert!(refusal.0 != 0, "{refusal:?}");
+
+        let empty = peer.dir.join("empty");
+        std::fs::create_dir_all(empty.join("directory")).unwrap();
+        let other = ctl(peer, &["add", "-r", "-Q", empty.to_str().unwrap()]);
+        let saved = peer.ctl(&["folder", "save", "ipfs-files", empty.to_str().unwrap()]);
+        assert!(saved.2.contains("files restore"), "{saved:?}");
+        ctl(peer, &["files", "restore", other.trim()]);
+        call(port, "repo/gc", &[]).await.unwrap();
+        assert!(
+            read(peer, "/report")
+                .await
+                .unwrap_err()
+                .contains("does not exist")
+        );
+        assert_eq!(ctl(peer, &["cat", "ipfs-files@1/report"]), "first");
+        ctl(peer, &["files", "restore", "ipfs-files@1"]);
+        write(port, "/later", b"second").await.unwrap();
+
+        let export = peer.dir.join("export");
+        ctl(peer, &["export", export.to_str().unwrap()]);
+        let peer = &new.peers[0];
+        ctl(peer, &["import", "--wait", export.to_str().unwrap()]);
+        assert_eq!(read(peer, "/report").await.unwrap(), b"first");
+        write(peer.proxy_port(), "/third", b"third").await.unwrap();
+        assert_eq!(read(peer, "/later").await.unwrap(), b"second");
+        assert_eq!(get(peer, "/folders/ipfs-files").await["versions"], 4);
+    });
+}
+
+#[test]
+fn full_peer_still_removes_and_moves() {
+    run_test(async {
+        let setup = setup(1, "1").with_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "3000000");
+        let cluster = Cluster::start(setup).await;
+        let (peer, count) = (&cluster.peers[0], Cell::new(0));
+        wait_until("a full store", LIMIT, || async {
+            let path = format!("/{}", count.replace(count.get() + 1));
+            let written = write(peer.proxy_port(), &path, &random_bytes(100_000)).await;
+            written.err().ok_or(path)
+        })
+        .await;
+        for command in ["files/mv?arg=/0&arg=/moved", "files/rm?arg=/1"] {
+            assert_eq!(call(peer.proxy_port(), command, &[]).await, Ok(Vec::new()));
+        }
+        assert_eq!(read(peer, "/moved").await.unwrap().len(), 100_000);
+    });
+}
+
+#[test]
+fn tenants_have_their_own_trees_within_their_quotas() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[1].proxy_port());
+        let alice = operator.tenant(peer, "alice", "--max-size 1MB");
+        let reader = operator.token(peer, "reader --tenant alice --scope read");
+        let post = async |user: &ipfs_cluster_tests::tenants::User, command: &str, body: &str| {
+            user.call(port, &format!("POST /api/v0/{command}"), body)
+                .await
+        };
+        // The WebUI imports a file this way.
+        let added = post(&alice, "add?pin=false", &"x".repeat(700_000)).await;
+        let cid = added.items().unwrap()[0]["Hash"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let copied = post(&alice, &format!("files/cp?arg=/ipfs/{cid}&arg=/big"), "").await;
+        assert_eq!(copied.status, 200, "{}", copied.text());
+
+        assert_eq!(
+            post(&reader, "files/read?arg=/big&count=2", "")
+                .await
+                .text(),
+            "xx"
+        );
+        assert_eq!(post(&reader, "files/rm?arg=/big", "").await.status, 403);
+        let listed = post(&operator, "files/ls", "")
+            .await
+            .json::<Value>()
+            .unwrap();
+        assert_eq!(listed["Entries"], Value::Null);
+        let twice = post(&alice, "files/cp?arg=/big&arg=/again", "")
+            .await
+            .text();
+        assert!(
+            twice.contains("of 1.0 MB") || twice.contains("of 1 MB"),
+            "{twice}"
+        );
+
+        let root = post(&alice, "files/flush", "")
+            .await
+            .json::<Value>()
+            .unwrap();
+        let command = format!(
+            "files/cp?arg=/ipfs/{}&arg=/all",
+            root["Cid"].as_str().unwrap()
+        );
+        assert_eq!(post(&alice, &command, "").await.text(), twice);
+
+        let leaf = post(&alice, "block/put?pin=true", "more than one byte").await;
+        let leaf = leaf.json::<Value>().unwrap()["Key"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let understated = format!(
+            r#"{{"Data":{{"/":{{"bytes":"CAE"}}}},"Links":[{{"Hash":{{"/":"{leaf}"}},"Name":"f","Tsize":1}}]}}"#
+        );
+        let node = post(&alice, "dag/put?pin=true&store-codec=dag-pb", &understated).await;
+        let node = node.json::<Value>().unwrap()["Cid"]["/"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let refusal = post(&alice, &format!("files/cp?arg=/ipfs/{node}&arg=/d"), "")
+            .await
+            .text();
+        assert!(refusal.contains("wrong size"), "{refusal}");
+
+        operator.ctl(peer, "tenant set alice --max-size 1kB");
+        assert_eq!(post(&alice, "files/rm?arg=/big", "").await.text(), "");
+        assert!(
+            post(&alice, "files/stat?arg=/big", "")
+                .await
+                .text()
+                .contains("does not exist")
+        );
+    });
+}
