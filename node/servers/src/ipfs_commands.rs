@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_plain_path_of_content_leaves_the_files_alone() {
+    fn only_plain_content_path_uses_no_files() {
         for (request, expected) in [
             ("files/stat?arg=/ipfs/Qm/a", false),
             ("files/stat?arg=/", true),

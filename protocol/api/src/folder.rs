@@ -159,7 +159,7 @@ pub fn write_retention(retention: Retention, query: &mut Query) {
 #[non_exhaustive]
 #[doc(hidden)]
 pub struct PlacedFiles {
-    /// Its path in `ipfs files`.
+    /// Path in `ipfs files`.
     pub path: String,
 }
 

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ipfs_cluster_core::id::Cid;
+use ipfs_cluster_core::{id::Cid, limits::PATH_DEPTH_MAX};
 use serde::{Deserialize, Serialize};
 
 pub use self::path::TreePath;
@@ -129,7 +129,7 @@ pub enum Edit {
     Remove {
         path: TreePath,
         recursive: bool,
-        /// Whether a missing entry is no error. Implies `recursive`.
+        /// Whether the entry may be missing. Implies `recursive`.
         force: bool,
     },
     SetCidFormat(TreePath, CidFormat),
@@ -218,6 +218,12 @@ impl Editor {
         let mut editor = Self::new(Entry::of(root.cid, &root.data)?);
         editor.push_block(root);
         Ok(editor)
+    }
+
+    /// Starts without the block of the root, which only [`Edit::Restore`] does not ask for.
+    #[must_use]
+    pub fn unread(cid: Cid) -> Self {
+        Self::new(Entry { cid, size: 0 })
     }
 
     fn new(root: Entry) -> Self {
@@ -458,6 +464,11 @@ impl Editor {
             if self.child(present, name)?.is_some() {
                 return Err(EditError::HasEntry.into());
             }
+        }
+        if names.len() > PATH_DEPTH_MAX {
+            return Err(refused(format!(
+                "paths have at most {PATH_DEPTH_MAX} names"
+            )));
         }
         if names == source.names {
             return Ok(self.root);

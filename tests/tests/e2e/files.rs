@@ -244,6 +244,77 @@ fn versions_and_exports_bring_files_back() {
 }
 
 #[test]
+fn restore_keeps_the_tree_and_a_version_replaces_a_lost_root() {
+    run_test(async {
+        let mut cluster = Cluster::start(setup(3, "1")).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].proxy_port());
+        let backup = peer.dir.join("backup");
+        write(port, "/old", b"old").await.unwrap();
+        ctl(peer, &["backup", backup.to_str().unwrap()]);
+        write(port, "/new", b"new").await.unwrap();
+        let restored = peer.ctl(&["restore", "--overwrite", backup.to_str().unwrap()]);
+        assert!(restored.2.contains("files restore /ipfs/"), "{restored:?}");
+        assert_eq!(read(peer, "/new").await.unwrap(), b"new");
+
+        let root = json(peer, "files/flush").await["Cid"].clone();
+        let pin = get(peer, &format!("/allocations/{}", root.as_str().unwrap())).await;
+        let holder = (0..3)
+            .find(|n| pin["allocations"][0] == id(&cluster, *n))
+            .unwrap();
+        let (other, spare) = ((holder + 1) % 3, peer.dir.join("spare"));
+        std::fs::create_dir_all(&spare).unwrap();
+        std::fs::write(spare.join("file"), "spare").unwrap();
+        let spare = ctl(
+            peer,
+            &[
+                "add",
+                "-r",
+                "-Q",
+                "--rmin",
+                "3",
+                "--rmax",
+                "3",
+                spare.to_str().unwrap(),
+            ],
+        );
+        cluster.peers[holder].kill();
+        let peer = &cluster.peers[other];
+        wait_until("a new root", LIMIT, || async {
+            let path = format!("/files/restore?arg={}", spare.trim());
+            http::ok(peer.request("POST", &path).await)
+        })
+        .await;
+        assert_eq!(read(peer, "/file").await.unwrap(), b"spare");
+    });
+}
+
+#[test]
+fn links_share_their_claim_and_end_it_when_the_client_leaves() {
+    run_test(async {
+        let cluster = Cluster::start(setup(2, "2")).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].proxy_port());
+        let added = call(port, "add?pin=false", b"same").await.unwrap();
+        let cid = serde_json::from_slice::<Value>(&added).unwrap()["Hash"].clone();
+        let copy = async |cid: &str, n: usize| {
+            call(port, &format!("files/cp?arg=/ipfs/{cid}&arg=/{n}"), &[]).await
+        };
+        for copied in join_all((0..16).map(|n| copy(cid.as_str().unwrap(), n))).await {
+            assert_eq!(copied, Ok(Vec::new()));
+        }
+        let missing = "QmRQP7EyNKfCvX4fP1a3JBSTqtB5mF5xUcvAHk9yZtNk1u";
+        let has_pin = async |wanted: bool| {
+            let pins = peer.request("GET", "/allocations").await.unwrap().text();
+            (pins.contains(missing) == wanted).then_some(()).ok_or(pins)
+        };
+        tokio::select! {
+            copied = copy(missing, 16) => panic!("{copied:?}"),
+            () = wait_until("the claim", LIMIT, || has_pin(true)) => {}
+        }
+        wait_until("the end of the claim", LIMIT, || has_pin(false)).await;
+    });
+}
+
+#[test]
 fn full_peer_still_removes_and_moves() {
     run_test(async {
         let setup = setup(1, "1").with_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "3000000");

@@ -244,6 +244,17 @@ async fn restore_live_version(
             "the site now belongs to another owner".to_owned().into(),
         ));
     }
+    // The saved root may lack blocks, because no version has kept it.
+    if request.options.overwrite
+        && is_tree(&site.host)
+        && current
+            .as_ref()
+            .is_some_and(|tree| tree.target != site.target)
+    {
+        let hint = format!("to replace them, run `files restore {}`", site.target);
+        let text = "the mutable files differ from the backup, and stay as they are";
+        return Err(RequestError::Conflict(Reason::new(text, hint)));
+    }
     // An older retention could end versions that the user now keeps.
     if let (Some(options), None) = (&mut deployment.folder, &current) {
         options.retention = Some(site.history.retention);

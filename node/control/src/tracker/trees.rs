@@ -47,7 +47,7 @@ impl TreeTurns {
 }
 
 impl JobContext {
-    /// For the root of a tree, waits for its turn and selects its base. The error is the result of the job.
+    /// Waits for the turn of a root of a tree, and selects its base. The error is the result of the job.
     pub(super) async fn prepare_root(
         &self,
         job: &Job,

@@ -7,7 +7,10 @@ use ipfs_cluster_protocol::{
     id::Cid,
 };
 
-use crate::{error::ApiError, proxy::within};
+use crate::{
+    error::ApiError,
+    proxy::{explain_quota, within},
+};
 
 /// Number of roots that can share a change of the tree.
 const CONCURRENT_LINKS: usize = 32;
@@ -48,7 +51,7 @@ impl Destination {
             let refusal = within(format!("to-files: cannot put node in path \"{path}\""));
             let path = path.to_string().parse()?;
             let linked = Files(&self.cluster).link(cid, |entry| Edit::Link(entry, place(path)));
-            linked.await.map_err(refusal)
+            linked.await.map_err(refusal).map_err(explain_quota)
         };
         if roots.len() > 1 && !self.path.is_directory() {
             return Err(ApiError::internal(format_args!(

@@ -88,7 +88,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum UploadTarget {
     /// Peers that the cluster selects.
     Cluster(Cluster, Purpose),
-    /// The same peers. The roots then enter the mutable files.
+    /// Peers that the cluster selects, and then the mutable files.
     Linked(Cluster, Purpose, Destination),
     /// Only the embedded IPFS node.
     Node(Arc<Embedded>),

@@ -204,7 +204,7 @@ pub(crate) const DAG_STAT: Command = Command {
 
 /// Each change is durable before its response.
 const FLUSH: CommandOption = flag("flush", "f");
-/// The JavaScript client sends this beside `count`.
+/// The JavaScript client sends this in addition to `count`.
 const LENGTH: CommandOption = client("length", "");
 const PARENTS: CommandOption = flag("parents", "p");
 const CID_VERSION: CommandOption = number("cid-version", "cid-ver");

@@ -43,7 +43,7 @@ use ipfs_cluster_runtime::{
 };
 use warp::{Filter, filters::BoxedFilter};
 
-pub(crate) use self::files::within;
+pub(crate) use self::files::{explain_quota, within};
 use self::node::{Headers, NodeHeaders, forward_to_kubo};
 use super::{
     add::{self, UploadTarget},
@@ -415,7 +415,9 @@ impl ProxyService {
                 }
                 ClusterCommand::RepoGc => cluster_commands::repo_gc(cluster, &request).await,
                 ClusterCommand::PinAdd => cluster_commands::add(cluster, node, &request).await,
-                ClusterCommand::Files(command) => files::run(cluster, command, request).await,
+                ClusterCommand::Files(command) => files::run(cluster, command, request)
+                    .await
+                    .map_err(explain_quota),
                 ClusterCommand::PinRm => cluster_commands::rm(cluster, &request).await,
                 ClusterCommand::PinLs => cluster_commands::ls(cluster, &request).await,
                 ClusterCommand::PinUpdate => {

@@ -140,7 +140,7 @@ impl Editor {
         self.change_trie(&mut trie, (name, entry), 0, format)?;
         let changed = self.store_trie(&trie, fs.attributes, format);
         if entry.is_none()
-            && !self.looks_large(&trie, name)
+            && !self.is_clearly_large(&trie, name)
             && let Some(links) = self.few_entries(changed.cid)?
         {
             return self.build(links, fs.attributes, format);
@@ -228,9 +228,9 @@ impl Editor {
         Ok(())
     }
 
-    /// Returns whether the node beside a name shows that the directory is far too large for one block. This saves
+    /// Returns whether the node next to a name shows that the directory is far too large for one block. This saves
     /// thousands of reads. A wrong guess only leaves the directory sharded.
-    fn looks_large(&self, trie: &TrieNode, name: &[u8]) -> bool {
+    fn is_clearly_large(&self, trie: &TrieNode, name: &[u8]) -> bool {
         let place = NameHash::new(name).next(trie.fanout);
         let below = place.and_then(|place| trie.places.get(&place));
         let node = below.filter(|(name, _)| name.is_empty());

@@ -3,7 +3,7 @@ use proptest::prelude::{any, prop_assert_eq, proptest};
 use super::*;
 use crate::{DagRoot, EMPTY_DIRECTORY, directory::DirectoryBuilder, unixfs::Attributes};
 
-/// Tree whose editor starts anew for each edit, and so has only the blocks that it asks for.
+/// Tree whose editor restarts for each edit, and so has only the blocks that it asks for.
 struct Stored {
     blocks: BTreeMap<Cid, Bytes>,
     root: Cid,

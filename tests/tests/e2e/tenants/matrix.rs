@@ -20,12 +20,13 @@ const OPEN: &str = "add allocation allocations contentList contentRead contentSt
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
-    folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
+    filesImport filesRestore folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
     uploadBlocks uploadFinish uploadMissing uploadStart \
     pinSet syncedPins trash trashEmpty trashInfo trashRestore";
 /// Commands of the IPFS API that tenants may call.
 const OPEN_COMMANDS: &str = "add block/get block/put block/stat cat dag/export dag/get dag/import dag/put dag/resolve \
-    files/stat get id ls pin/add pin/ls pin/rm pin/update resolve version";
+    files/chcid files/cp files/flush files/ls files/mkdir files/mv files/read files/rm files/stat files/write \
+    get id ls pin/add pin/ls pin/rm pin/update resolve version";
 /// Operations that the token for one site may call.
 const OPEN_TO_SITES: &str = "add allocation copies previewRemove previewSet site siteHistory siteRollback siteSet version \
     uploadBlocks uploadFinish uploadMissing uploadStart";
@@ -220,7 +221,8 @@ async fn endpoints(peer: &Peer, operator: &User) -> Vec<Endpoint> {
     );
     for command in commands() {
         let writes = is_in(
-            "add block/put dag/import dag/put pin/add pin/rm pin/update",
+            "add block/put dag/import dag/put files/chcid files/cp files/mkdir files/mv files/rm files/write \
+             pin/add pin/rm pin/update",
             &command,
         );
         let is_open = is_in(OPEN_COMMANDS, command.trim_end_matches("/{hash}"));

@@ -140,13 +140,6 @@ fn options_of_the_operator_are_refused() {
                 "{option}"
             );
         }
-        assert_eq!(
-            alice
-                .call(peer.proxy_port(), "POST /api/v0/add?pin=false", "x")
-                .await
-                .status,
-            400
-        );
     });
 }
 

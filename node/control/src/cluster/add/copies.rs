@@ -178,7 +178,7 @@ pub(super) struct CopyCheck<'a> {
     /// Peers that do not count.
     pub(super) ignored: BTreeSet<PeerId>,
     /// Maximum time for a further copy, even if it makes progress.
-    pub(super) patience: Option<Duration>,
+    pub(super) further_timeout: Option<Duration>,
 }
 
 impl<'a> CopyCheck<'a> {
@@ -187,7 +187,7 @@ impl<'a> CopyCheck<'a> {
             cluster,
             failed: Mutex::default(),
             ignored: BTreeSet::new(),
-            patience: None,
+            further_timeout: None,
         }
     }
 
@@ -246,8 +246,8 @@ impl<'a> CopyCheck<'a> {
             });
         }
         while holders.len() < copies && (awaited > 0 || holders.is_empty()) {
-            let next = match self.patience.filter(|_| !holders.is_empty()) {
-                Some(patience) => timeout(patience, pending.next()).await.ok().flatten(),
+            let next = match self.further_timeout.filter(|_| !holders.is_empty()) {
+                Some(limit) => timeout(limit, pending.next()).await.ok().flatten(),
                 None => pending.next().await,
             };
             let Some((was_awaited, holder)) = next else {

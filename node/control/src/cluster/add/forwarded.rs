@@ -126,8 +126,13 @@ impl Cluster {
         leader: &PeerId,
         edit: Submission,
     ) -> Outcome {
-        self.ask_leading_peer(leader, Request::Edit(edit.into()))
-            .await?
+        match self
+            .ask_leading_peer(leader, Request::Edit(edit.into()))
+            .await
+        {
+            Err(WriteError::Unavailable(_)) => Err(WriteError::NotLeader { leader: None }),
+            outcome => outcome?,
+        }
     }
 
     pub(super) async fn forward_step(

@@ -23,8 +23,10 @@ use crate::cluster::{Cluster, ClusterError};
 
 /// Time after which a temporary claim is renewed.
 const RENEWAL_MS: u64 = TEMPORARY_CLAIM_MS / 4;
+/// Maximum number of claims for one link.
+const CLAIMS_MAX: usize = 8;
 /// Time for which an edit waits for the second pin. A holder with known damage hashes the whole tree.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SECOND_PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Next root of a tree, which at least one holder that stays has pinned.
 #[derive(Debug)]
@@ -111,7 +113,7 @@ impl Cluster {
         key: &str,
         cid: Cid,
     ) -> Result<(), ClusterError> {
-        let stored = async {
+        let attempt = async || {
             let pin = self.current_pin(cid).await?;
             let copies = self.awaited_copies(&pin.spec).await;
             // The holders reply sooner than the status tables, which also cover a long search.
@@ -123,9 +125,20 @@ impl Cluster {
                 )
                 .await?;
             }
-            Ok(())
+            Ok::<_, ClusterError>(())
         };
-        let mut stored = Box::pin(stored);
+        let mut stored = Box::pin(async {
+            for _ in 1..CLAIMS_MAX {
+                // Links of the same content share the claim, and the first one to finish ends it.
+                match attempt().await {
+                    Err(_) if self.current_pin(cid).await.is_err() => {
+                        self.claim_for_tree(key, cid).await?
+                    }
+                    result => return result,
+                };
+            }
+            attempt().await
+        });
         loop {
             match timeout(Duration::from_millis(RENEWAL_MS), &mut stored).await {
                 Ok(result) => return result,
@@ -168,7 +181,7 @@ impl Cluster {
         stored.retain(|copy| is_selected(&pin, &copy.peer));
         let (copies, mut check) = (upload.copies, CopyCheck::new(self));
         check.ignored = self.draining_members().await?;
-        check.patience = Some(PATIENCE).filter(|_| stored.len() >= copies);
+        check.further_timeout = Some(SECOND_PIN_TIMEOUT).filter(|_| stored.len() >= copies);
         let synced = BTreeSet::from_iter(stored.iter().map(|copy| copy.peer.clone()));
         let is_awaited = |peer: &PeerId| !(synced.contains(peer) && is_lagging(peer));
         let pinned = check.holders(&pin, &[], copies, &is_awaited).await?;

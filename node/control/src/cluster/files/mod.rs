@@ -31,7 +31,10 @@ use ipfs_cluster_protocol::{
     tree::tree_key,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
 
 pub(super) use self::queue::Queues;
 pub use self::view::View;
@@ -84,6 +87,17 @@ pub(super) struct Submission {
 
 /// Reply of the leader. The outer error concerns the cluster, the inner one the tree.
 pub(super) type Outcome = Result<Result<(), EditError>, WriteError>;
+
+/// Ends a temporary claim if the client leaves while the holders search for the content.
+struct Abandoned(Option<(Cluster, Cid)>);
+
+impl Drop for Abandoned {
+    fn drop(&mut self) {
+        if let Some(((cluster, cid), runtime)) = self.0.take().zip(Handle::try_current().ok()) {
+            runtime.spawn(async move { Files(&cluster).release(cid).await });
+        }
+    }
+}
 
 /// Operations on the tree of the operator or of a tenant.
 #[derive(Debug, Clone, Copy)]
@@ -193,11 +207,13 @@ impl<'a> Files<'a> {
                 return Err(not_unixfs(cid));
             }
             let is_new = self.0.claim_for_tree(&self.key(), cid).await?;
-            let linked = async {
-                let edit = edit(self.stored_entry(cid).await?);
-                self.edit(edit, Linked::Claimed(cid)).await
+            let mut abandoned = Abandoned(is_new.then(|| (self.0.clone(), cid)));
+            let entry = self.stored_entry(cid).await;
+            abandoned.0 = None;
+            let result = match entry {
+                Ok(entry) => self.edit(edit(entry), Linked::Claimed(cid)).await,
+                Err(error) => Err(error),
             };
-            let result = linked.await;
             if is_new {
                 self.release_after(&result, cid).await;
             }
@@ -211,10 +227,14 @@ impl<'a> Files<'a> {
             result,
             Ok(()) | Err(FilesError::Cluster(ClusterError::Unknown(_)))
         ) {
-            let end = ClaimCommand::RefuseDeployment(self.key(), cid);
-            // Otherwise the claim expires.
-            let _ = self.0.change_owner(end).await;
+            self.release(cid).await;
         }
+    }
+
+    async fn release(self, cid: Cid) {
+        let end = ClaimCommand::RefuseDeployment(self.key(), cid);
+        // Otherwise the claim expires.
+        let _ = self.0.change_owner(end).await;
     }
 
     /// Waits for the copies of claimed content. A tenant pays for the sizes in its links, so these must be right.

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     state::query,
+    tree::TREE_NAME,
 };
 use tokio::{task::consume_budget, time::timeout};
 
@@ -47,11 +48,12 @@ pub(super) async fn read_block(source: &dyn BlockSource, cid: Cid) -> Result<Blo
 }
 
 impl View {
-    /// Opens the root in the state of this peer.
+    /// Opens the root in the state of this peer. Without its block, only a restore works.
     pub(super) async fn open(cluster: &Cluster, key: String) -> Result<Self, ClusterError> {
         // A search on the public network would reveal the root.
         let source = cluster.ipfs().member_source();
         let (mut root, mut attempts) = (cluster.tree_root(&key).await?, 1);
+        let mut failure = None;
         let editor = loop {
             let Some(cid) = root else {
                 break Editor::empty();
@@ -61,7 +63,15 @@ impl View {
                 Err(error) => error,
             };
             (root, attempts) = (cluster.tree_root(&key).await?, attempts + 1);
-            if root == Some(cid) || attempts > ROOTS_MAX {
+            if root == Some(cid) {
+                let text = format!(
+                    "the root of the files is unavailable: {error}; start its holders, or run `ipfs-cluster-ctl files restore` \
+                     with a version from `folder history {TREE_NAME}`"
+                );
+                failure = Some((vec![cid], IpfsError::Unreachable(text)));
+                break Editor::unread(cid);
+            }
+            if attempts > ROOTS_MAX {
                 return Err(error.into());
             }
         };
@@ -71,7 +81,7 @@ impl View {
             root,
             editor,
             source,
-            failure: None,
+            failure,
         })
     }
 
@@ -118,7 +128,7 @@ impl View {
         Err(EditError::Other("the directories on the path are too large".to_owned()).into())
     }
 
-    /// Fails if this root has no room for an entry at a place.
+    /// Fails if this root cannot take an entry at a place.
     pub async fn check(&mut self, place: &Place) -> Result<(), FilesError> {
         self.run(|editor| editor.check(place)).await
     }

@@ -6,13 +6,17 @@ mod write;
 
 use futures::{StreamExt, future::BoxFuture, stream};
 use ipfs_cluster_control::cluster::{
-    Cluster,
+    Cluster, ClusterError,
     files::{Files, FilesError, Linked},
 };
-use ipfs_cluster_protocol::content::{
-    edit::{CidFormat, Edit, EditError, Parents, Place, Present, TreePath},
-    hash::HashFunction,
-    options::CidOptions,
+use ipfs_cluster_protocol::{
+    content::{
+        edit::{CidFormat, Edit, EditError, Parents, Place, Present, TreePath},
+        hash::HashFunction,
+        options::CidOptions,
+    },
+    tenant::Refusal,
+    tree::TREE_NAME,
 };
 
 pub(super) use self::kubo::{complete_copy, files_root, keeps_own_files};
@@ -40,6 +44,19 @@ impl From<EditError> for ApiError {
     fn from(error: EditError) -> Self {
         Self::internal(error)
     }
+}
+
+/// Says what the quota of a tree counts.
+pub(crate) fn explain_quota(error: ApiError) -> ApiError {
+    let status = error.status();
+    let ApiError::Cluster(ClusterError::Tenant(Refusal::Quota(usage))) = error else {
+        return error;
+    };
+    let text = format!(
+        "quota exceeded: {usage}; each copy of a file counts, as do its pin, its older versions, and its old content during a \
+         write; add with --pin=false, run `ipfs files rm`, or unpin versions from `ipfs-cluster-ctl folder history {TREE_NAME}`"
+    );
+    ApiError::new(status, text)
 }
 
 /// Returns a function that adds a context to the refusals of the tree.

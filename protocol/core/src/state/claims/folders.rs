@@ -14,6 +14,7 @@ use crate::{
     site::Site,
     state::{apply::CommandError, pin_commands::CommandContext, query, tx::StoreError},
     time::Timestamp,
+    tree::is_tree,
 };
 
 /// Maximum number of versions that one command ends.
@@ -59,9 +60,12 @@ impl CommandContext<'_> {
                     |live| live.number < saved.number && live.deployed_at > saved.deployed_at,
                 ),
             };
-        let text = "the folder has another history here; remove it with \"folder rm\", restore again, and then save again";
+        let text = match is_tree(&folder.host) {
+            true => format!("the mutable files have another history here; add the saved ones with \"files import {}\"", saved.target),
+            false => "the folder has another history here; remove it with \"folder rm\", restore again, and then save again".to_owned(),
+        };
         match is_other && split_key(&folder.host).is_some() {
-            true => Err(Rejection::RecordConflict(text.to_owned()).into()),
+            true => Err(Rejection::RecordConflict(text).into()),
             false => Ok(()),
         }
     }

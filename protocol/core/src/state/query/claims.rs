@@ -24,6 +24,7 @@ use crate::{
         tx::{Row, StateRead, StoreError, Table},
     },
     time_text::Time,
+    tree::is_tree,
 };
 
 /// Claim with the texts for users.
@@ -197,6 +198,10 @@ fn role_in_folder(
     );
     Ok(
         match super::site(read, key)?.is_some_and(|folder| folder.history.live == number) {
+            true if is_tree(key) => (
+                "the root of the mutable files".to_owned(),
+                "remove files with \"ipfs files rm\"".to_owned(),
+            ),
             true => (
                 format!("the newest version of folder {name}"),
                 format!("run \"{flag}folder rm {name}\""),

@@ -59,7 +59,7 @@ pub fn changing_trees(read: &dyn StateRead) -> Result<Vec<String>, StoreError> {
     }
 }
 
-/// For a root that is not only an older version, returns the key of its tree and the other roots, the newest first.
+/// Returns the key of the tree of a root and its other roots, the newest first. Returns `None` for an older version.
 pub fn other_roots(
     read: &dyn StateRead,
     pin: &Pin,
