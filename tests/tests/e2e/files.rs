@@ -218,7 +218,7 @@ fn versions_and_exports_bring_files_back() {
         let empty = peer.dir.join("empty");
         std::fs::create_dir_all(empty.join("directory")).unwrap();
         let other = ctl(peer, &["add", "-r", "-Q", empty.to_str().unwrap()]);
-        let saved = peer.ctl(&["folder", "save", "ipfs-files", empty.to_str().unwrap()]);
+        let saved = peer.ctl(&["folder", "save", empty.to_str().unwrap(), "ipfs-files"]);
         assert!(saved.2.contains("files restore"), "{saved:?}");
         ctl(peer, &["files", "restore", other.trim()]);
         call(port, "repo/gc", &[]).await.unwrap();

@@ -120,7 +120,7 @@ const FILES: &[CommandLine] = &[
     ("files cp --force /ipfs/{b} /w/copy/{d}/a", ""),
     ("files mv /w/copy /x/z", ""),
     ("add --to-files /x/ a big", ""),
-    ("add --to-files /none/ a", ""),
+    ("add --silent --to-files /none/ a", ""),
     ("files chcid --hash sha2-512 /x", ""),
     ("files rm /w /none", ""),
     ("files rm -r /w", ""),
