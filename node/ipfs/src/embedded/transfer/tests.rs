@@ -148,7 +148,8 @@ async fn each_node_of_a_chain_sends_once_although_the_first_has_not_started() {
     tokio::join!(second.pin(root), third.pin(root));
     for sender in [&origin, &first, &second] {
         let sent = sender.node.traffic().sent;
-        assert!((BYTES..BYTES * 11 / 10).contains(&sent), "{sent}");
+        // A slow relay gives up some blocks, which the origin then sends in its place.
+        assert!(sent.abs_diff(BYTES) < BYTES / 10, "{sent}");
     }
     let request = NodePinRequest::new(root, PinMode::Recursive, "");
     assert_eq!(first.node.pin_local(request).await, Ok(true));
