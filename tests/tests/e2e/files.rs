@@ -215,10 +215,11 @@ fn versions_and_exports_bring_files_back() {
         let refusal = peer.ctl(&["pin", "rm", &first]);
         assert!(refusal.0 != 0, "{refusal:?}");
 
-        let empty = peer.dir.join("empty");
-        std::fs::create_dir_all(empty.join("directory")).unwrap();
-        let other = ctl(peer, &["add", "-r", "-Q", empty.to_str().unwrap()]);
-        let saved = peer.ctl(&["folder", "save", empty.to_str().unwrap(), "ipfs-files"]);
+        let local = peer.dir.join("local");
+        std::fs::create_dir_all(local.join("directory")).unwrap();
+        let other = ctl(peer, &["add", "-r", "-Q", local.to_str().unwrap()]);
+        std::fs::write(local.join("file"), "other").unwrap();
+        let saved = peer.ctl(&["folder", "save", local.to_str().unwrap(), "ipfs-files"]);
         assert!(saved.2.contains("files restore"), "{saved:?}");
         ctl(peer, &["files", "restore", other.trim()]);
         call(port, "repo/gc", &[]).await.unwrap();

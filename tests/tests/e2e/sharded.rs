@@ -7,9 +7,10 @@ use serde_json::Value;
 
 use crate::{cat, get, run_test};
 
-/// Size of the content, of the repository of a peer, and of a shard.
+/// Size of the content, of the repository of a peer, and of a shard. A shard counts twice while both its reservation
+/// and a new metric include it.
 const CONTENT: usize = 12_000_000;
-const STORE: u64 = 8_000_000;
+const STORE: u64 = 11_000_000;
 const SHARD: usize = 1_500_000;
 
 fn small_store(_: usize, config: &mut Value) {
