@@ -2,11 +2,13 @@
 
 import json
 import os
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from statistics import median
+from threading import Thread
 
 FILE_BYTES, WRITES = 10_000, 96
 ENTRIES = (1_000, 100_000)
@@ -15,7 +17,11 @@ ENTRIES = (1_000, 100_000)
 def post(connection: HTTPConnection, command: str, files: dict[str, bytes]) -> bytes:
     head = '--cut\r\nContent-Disposition: form-data; name="file"; filename="{}"\r\n\r\n'
     form = b"".join(head.format(name).encode() + data + b"\r\n" for name, data in files.items()) + b"--cut--\r\n"
-    connection.request("POST", f"/api/v0/{command}", form, {"Content-Type": "multipart/form-data; boundary=cut"})
+    headers = {"Content-Type": "multipart/form-data; boundary=cut", "Content-Length": str(len(form))}
+    connection.request("POST", f"/api/v0/{command}", None if len(files) > 1 else form, headers)
+    if len(files) > 1:
+        # The server stops reading while nobody reads its results.
+        Thread(target=connection.send, args=(form,)).start()
     response = connection.getresponse()
     body = response.read()
     if response.status != 200:
@@ -43,12 +49,13 @@ def write_into(directory: str) -> Callable[[], str]:
 
 def print_writes(targets: dict[str, list[int]], rounds: int) -> None:
     """`targets` contains the ports of the IPFS API of each program."""
-    for ports in targets.values():
+    for name, ports in targets.items():
         connection = HTTPConnection("127.0.0.1", ports[0], timeout=1200)
         for entries in ENTRIES:
             files = {f"d%2F{number:012}": str(number).encode() for number in range(entries)}
             root = json.loads(post(connection, "add?pin=false&stream-channels=true", files).splitlines()[-1])["Hash"]
             post(connection, f"files/cp?arg=/ipfs/{root}&arg=/{entries}", {})
+        print(f"{name}: the directories exist", file=sys.stderr)
     rows: dict[str, tuple[int, Callable[[], str]]] = {"`add`, 1 client": (1, lambda: "add")}
     for clients in (1, 16):
         rows |= {f"`files write` among {n:,} entries, {clients} at a time": (clients, write_into(str(n))) for n in ENTRIES}
