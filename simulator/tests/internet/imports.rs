@@ -2,7 +2,7 @@
 
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use ipfs_cluster_control::{
     cluster::Cluster,
     config::{EnvVars, init::IpfsKind, settings::Settings},
@@ -30,7 +30,7 @@ const PROVIDERS: usize = 200;
 const DAG_CBOR: u64 = 0x71;
 
 /// Returns the root of a DAG, and the block to which it links. Only roots have records.
-fn dag(n: usize) -> [Block; 2] {
+pub(crate) fn dag(n: usize) -> [Block; 2] {
     let block = |codec, data: Vec<u8>| Block {
         cid: build_cid(1, codec, 0x12, 32, &data).unwrap(),
         data: data.into(),
@@ -44,7 +44,7 @@ fn root(n: usize) -> Cid {
     dag(n)[0].cid
 }
 
-fn add_record(dht: &Dht, n: usize, provider: Vec<u8>) {
+pub(crate) fn add_record(dht: &Dht, n: usize, provider: Vec<u8>) {
     let mut providers = dht.providers.lock().unwrap();
     let key = root(n).0.hash().to_bytes();
     providers.entry(key).or_default().push(provider);
@@ -87,10 +87,22 @@ async fn start_providers(host: HostId, env: Env, dht: Arc<Dht>, dags: Range<usiz
     }
 }
 
-/// Runs a test with a peer that has the default settings, and with providers of these DAGs.
+/// Runs a test with providers of these DAGs.
 fn with_peer<F: Future<Output = ()> + Send + 'static>(
     internet: Internet,
     available: Range<usize>,
+    test: impl FnOnce(Cluster) -> F + Send + 'static,
+) {
+    let dht = internet.dht.clone();
+    let providers =
+        move |host, env| start_providers(host, env, dht.clone(), available.clone()).boxed();
+    with_providers(internet, providers, test);
+}
+
+/// Runs a test with a peer that has the default settings, after a program has started the providers of each region.
+pub(crate) fn with_providers<F: Future<Output = ()> + Send + 'static>(
+    internet: Internet,
+    providers: impl Fn(HostId, Env) -> BoxFuture<'static, ()> + Clone + 'static,
     test: impl FnOnce(Cluster) -> F + Send + 'static,
 ) {
     let (dht, mut settings) = (internet.dht.clone(), Settings::default());
@@ -109,14 +121,12 @@ fn with_peer<F: Future<Output = ()> + Send + 'static>(
         let running = Box::pin(started).await.unwrap();
         test(running.cluster().clone()).await;
     };
-    internet.run(
-        Duration::from_secs(1200),
-        move |host, env| start_providers(host, env, dht.clone(), available.clone()).boxed(),
-        move |env| home(env).boxed(),
-    );
+    internet.run(Duration::from_secs(1200), providers, move |env| {
+        home(env).boxed()
+    });
 }
 
-async fn pin_all(cluster: &Cluster, dags: impl Iterator<Item = usize>) {
+pub(crate) async fn pin_all(cluster: &Cluster, dags: impl Iterator<Item = usize>) {
     let pin = async |n| {
         cluster.pin(root(n), PinOptions::default()).await.unwrap();
     };
@@ -124,7 +134,7 @@ async fn pin_all(cluster: &Cluster, dags: impl Iterator<Item = usize>) {
 }
 
 /// Waits until this number of pins have their copy. Returns the time since the call.
-async fn time_until_safe(cluster: &Cluster, count: u64) -> Duration {
+pub(crate) async fn time_until_safe(cluster: &Cluster, count: u64) -> Duration {
     let started_at = now();
     loop {
         let overview = cluster.overview(TokenScope::Read).await.unwrap();

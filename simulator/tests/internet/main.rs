@@ -9,6 +9,7 @@
 mod announcements;
 mod dht;
 mod hosts;
+mod http_providers;
 mod imports;
 mod visitors;
 

@@ -101,6 +101,10 @@ impl DagFetch<'_> {
                 Ok(None) => break,
                 Err(_)
                     if !self.store.is_indexed()
+                        || self
+                            .session
+                            .as_ref()
+                            .is_some_and(Session::is_waiting_for_http)
                         || self.supply.as_ref().is_some_and(Supply::is_waiting) =>
                 {
                     last_block = Instant::now();

@@ -80,6 +80,11 @@ pub(super) trait ProviderFinder: Send + Sync {
     /// Reports that a peer lacks a wanted block.
     fn lacks(&self, _cid: &Cid, _peer: &PeerId) {}
 
+    /// Returns whether one of these providers has sent bytes over HTTP within this time, or has asked for a short pause.
+    fn sends_over_http(&self, _providers: &[PeerId], _time: Duration) -> bool {
+        false
+    }
+
     /// Returns a verified block from those of these providers that serve HTTP. Returns `None` if
     /// none of them has the block. Dropping the future cancels the requests.
     async fn fetch_over_http(

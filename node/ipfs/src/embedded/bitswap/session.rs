@@ -366,7 +366,7 @@ impl Session {
         };
         sleep(limit - DAMAGED_BLOCK_TIMEOUT).await;
         // A sender can be slow.
-        while self.has_sender(cid) {
+        while self.has_sender(cid) || self.is_waiting_for_http() {
             sleep(RETRY_INTERVAL).await;
         }
         let members_lack = self.bitswap.state.lock().client.members_lack(cid);
@@ -482,6 +482,14 @@ impl Session {
         let last_block = self.bitswap.state.lock().client.last_block_of_sender(cid);
         last_block.is_some_and(|at| at.elapsed() < time)
             || Arc::strong_count(&self.http_requests) > 1
+    }
+
+    /// Returns whether blocks wait for an HTTP provider that works, but is slow or limits its rate.
+    pub(in super::super) fn is_waiting_for_http(&self) -> bool {
+        let providers = self.providers.borrow().clone();
+        let mut finder = self.bitswap.finder.iter();
+        Arc::strong_count(&self.http_requests) > 1
+            && finder.any(|finder| finder.sends_over_http(&providers, SEARCH_INTERVAL))
     }
 
     /// Returns whether a connected peer may still send a block that has been wanted for this time.

@@ -3,13 +3,12 @@
 //! Some providers serve blocks over HTTPS only. A search registers the servers of such providers,
 //! and bitswap sessions request blocks from the servers by the provider's peer ID.
 //!
-//! **Invariants:** servers are untrusted. Each request has a time limit and a size limit, redirects
-//! are not followed, and every block is verified. A server that fails gets a pause, which doubles
-//! with each failure. `origins` has other rules for the gateways that a client has named.
+//! [`origins`] has the gateways that clients have named. [`gateway`] sends the requests of both.
 
+mod address;
 mod connect;
+mod gateway;
 pub(super) mod origins;
-mod server;
 #[cfg(test)]
 mod tests;
 
@@ -24,12 +23,18 @@ use ipfs_cluster_runtime::{
     http::{tls::TlsConnect, url::HttpUrl},
 };
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::sleep,
+};
 
-use self::{connect::FilteredConnect, server::Server};
 pub use self::{
+    address::{is_http_address, server_url},
     origins::{GatewaySource, OriginGateways},
-    server::{is_http_address, server_url},
+};
+use self::{
+    connect::FilteredConnect,
+    gateway::{Gateway, Role},
 };
 use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
 
@@ -49,9 +54,9 @@ struct Sources {
     /// `None` if this machine has no certificate authorities.
     https: Option<Arc<dyn Connect>>,
     /// One permit for each concurrent request.
-    workers: Semaphore,
+    workers: Arc<Semaphore>,
     /// Servers of each provider, the oldest provider first.
-    providers: Mutex<IndexMap<PeerId, Vec<Arc<Server>>>>,
+    providers: Mutex<IndexMap<PeerId, Vec<Arc<Gateway>>>>,
 }
 
 impl fmt::Debug for HttpSources {
@@ -77,7 +82,7 @@ impl HttpSources {
         Self(Arc::new(Sources {
             http: filtered(false),
             https: https.ok().map(|https| Arc::new(https) as Arc<dyn Connect>),
-            workers: Semaphore::new(workers),
+            workers: Semaphore::new(workers).into(),
             providers: Mutex::default(),
         }))
     }
@@ -86,7 +91,7 @@ impl HttpSources {
     pub(super) fn register(&self, provider: &Provider) -> bool {
         let urls = provider.addresses.iter().filter_map(|a| server_url(a));
         let mut providers = self.0.providers.lock();
-        let mut servers: Vec<Arc<Server>> = Vec::new();
+        let mut servers: Vec<Arc<Gateway>> = Vec::new();
         for url in urls {
             if servers.len() < SERVERS_PER_PROVIDER_MAX
                 && servers.iter().all(|server| server.url != url)
@@ -117,6 +122,14 @@ impl HttpSources {
         servers.iter().any(|(_, server)| server.is_promising())
     }
 
+    /// Returns whether one of these providers [is working](Gateway::is_working).
+    pub(super) fn is_working(&self, providers: &[PeerId], time: Duration) -> bool {
+        self.0
+            .servers(providers)
+            .iter()
+            .any(|(_, server)| server.is_working(time))
+    }
+
     /// Returns a verified block from the HTTP servers of these providers, and its sender. Returns `None`
     /// if none of them has the block. Dropping the future cancels the requests.
     pub(super) async fn fetch(
@@ -125,13 +138,27 @@ impl HttpSources {
         kind: SessionKind,
         providers: &[PeerId],
     ) -> Option<(PeerId, Bytes)> {
-        let mut requests = FuturesUnordered::new();
+        let (failed, mut requests) = (&Notify::new(), FuturesUnordered::new());
         for (provider, server) in self.0.servers(providers) {
-            requests
-                .push(async { Some((provider, server.fetch(cid, kind, &self.0.workers).await?)) });
-            let response = timeout(NEXT_SERVER_DELAY, requests.next()).await;
-            if let Ok(Some(Some(block))) = response {
-                return Some(block);
+            requests.push(async move {
+                let _turn = match kind {
+                    SessionKind::Root => server.turn_ahead().await,
+                    _ => None,
+                };
+                Some((
+                    provider,
+                    server.fetch(cid, |_| failed.notify_waiters()).await?,
+                ))
+            });
+            // The notification counts from the creation of its future.
+            let failure = failed.notified();
+            tokio::select! {
+                biased;
+                Some(response) = requests.next() => if response.is_some() {
+                    return response;
+                },
+                () = failure => {}
+                () = sleep(NEXT_SERVER_DELAY) => {}
             }
         }
         while let Some(response) = requests.next().await {
@@ -144,27 +171,33 @@ impl HttpSources {
 }
 
 impl Sources {
-    fn server(&self, url: HttpUrl) -> Option<Arc<Server>> {
+    fn server(&self, url: HttpUrl) -> Option<Arc<Gateway>> {
         let connect = match url.is_https() {
             true => self.https.clone()?,
             false => self.http.clone(),
         };
-        Some(Arc::new(Server::new(url, connect)))
+        Some(Arc::new(Gateway::new(
+            url,
+            Role::Provider(self.workers.clone()),
+            Ok(connect),
+        )))
     }
 
-    /// Returns the available servers of these providers, those with the fewest requests first.
-    fn servers(&self, providers: &[PeerId]) -> Vec<(PeerId, Arc<Server>)> {
+    /// Returns the servers of these providers, the promising ones with the fewest requests first.
+    fn servers(&self, providers: &[PeerId]) -> Vec<(PeerId, Arc<Gateway>)> {
         let known = self.providers.lock();
-        let mut servers: Vec<(PeerId, Arc<Server>)> = Vec::new();
+        let mut servers: Vec<(PeerId, Arc<Gateway>)> = Vec::new();
         for id in providers {
             for server in known.get(id).into_iter().flatten() {
                 let is_new = !servers.iter().any(|(_, other)| Arc::ptr_eq(other, server));
-                if is_new && !server.is_paused() {
+                if is_new {
                     servers.push((id.clone(), server.clone()));
                 }
             }
         }
-        servers.sort_by_key(|(_, server)| Reverse(server.free_requests()));
+        servers.sort_by_cached_key(|(_, server)| {
+            Reverse((server.is_promising(), server.free_requests()))
+        });
         servers
     }
 }

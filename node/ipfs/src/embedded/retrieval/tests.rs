@@ -108,6 +108,66 @@ async fn slow_server_delays_block_by_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn body_with_progress_has_no_deadline() {
+    let data = vec![7; 1 << 20];
+    let (cid, pause) = (
+        build_cid(1, RAW, 0x12, 32, &data).unwrap(),
+        Duration::from_secs(10),
+    );
+    let server = ScriptedServer::new(move |_| {
+        let pieces = data
+            .chunks(8192)
+            .flat_map(|piece| [Step::Wait(pause), chunk(piece)]);
+        [
+            vec![chunked_head(200)],
+            pieces.collect(),
+            vec![Step::Send(b"0\r\n\r\n".into())],
+        ]
+        .concat()
+    });
+    let (sources, providers) = sources(&[&server]);
+    let is_working = async {
+        sleep(100 * pause).await;
+        sources.is_working(&providers, 2 * pause)
+    };
+    let (block, is_working) = tokio::join!(sources.fetch(&cid, Pin, &providers), is_working);
+    assert!(block.is_some() && is_working);
+    assert_eq!(server.requests().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_second_costs_one_short_pause() {
+    let (start, second) = (Instant::now(), Duration::from_secs(1));
+    let server = ScriptedServer::new(move |_| match start.elapsed() < second {
+        true => vec![
+            Step::Wait(second),
+            Step::Send(b"HTTP/1.1 429 X\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n".into()),
+        ],
+        false => plain(200, "hello"),
+    });
+    let ((sources, providers), cid) = (sources(&[&server]), hello());
+    let blocks =
+        futures::future::join_all((0..100).map(|_| sources.fetch(&cid, Pin, &providers))).await;
+    assert!(blocks.iter().all(Option::is_some));
+    assert_eq!(start.elapsed().as_secs(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_server_gets_one_request_at_a_time() {
+    let server = ScriptedServer::new(|_| vec![Step::Wait(Duration::from_secs(3600))]);
+    let ((sources, providers), cid) = (sources(&[&server]), hello());
+    for requests in [4, 5, 6] {
+        let start = Instant::now();
+        futures::future::join_all((0..100).map(|_| sources.fetch(&cid, Pin, &providers))).await;
+        assert_eq!(
+            (server.requests().len(), start.elapsed().as_secs()),
+            (requests, 30)
+        );
+        sleep(Duration::from_secs(10)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn block_of_pin_does_not_wait_behind_all_roots() {
     let time = Duration::from_secs(5);
     let server =
@@ -115,7 +175,7 @@ async fn block_of_pin_does_not_wait_behind_all_roots() {
     let ((sources, providers), cid) = (sources(&[&server]), hello());
     let roots = (0..100).map(|_| sources.fetch(&cid, Root, &providers));
     let block = async {
-        tokio::time::sleep(time).await;
+        sleep(time).await;
         let start = Instant::now();
         sources.fetch(&cid, Pin, &providers).await.unwrap();
         start.elapsed()
@@ -127,13 +187,13 @@ async fn block_of_pin_does_not_wait_behind_all_roots() {
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_server_gets_requested_pause() {
-    let date = "Sun, 06 Nov 1994 08:01:00 GMT\r\nDate: Sun, 06 Nov 1994 08:00:00 GMT";
-    for delay in ["60", date] {
+    let date = "Sun, 06 Nov 1994 08:05:00 GMT\r\nDate: Sun, 06 Nov 1994 08:00:00 GMT";
+    for delay in ["300", date] {
         let busy = format!("HTTP/1.1 503 X\r\nRetry-After: {delay}\r\nContent-Length: 0\r\n\r\n");
         let server = ScriptedServer::new(move |_| vec![Step::Send(busy.clone().into())]);
         let (sources, providers) = sources(&[&server]);
-        for (wait, requests) in [(0, 1), (59, 1), (2, 2)] {
-            tokio::time::sleep(Duration::from_secs(wait)).await;
+        for (wait, requests) in [(0, 1), (299, 1), (2, 2)] {
+            sleep(Duration::from_secs(wait)).await;
             assert_eq!(sources.fetch(&hello(), Pin, &providers).await, None);
             assert_eq!(server.requests().len(), requests, "after {wait} s");
         }

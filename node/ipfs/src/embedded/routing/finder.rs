@@ -156,6 +156,13 @@ impl ProviderFinder for Finder {
         }
     }
 
+    fn sends_over_http(&self, providers: &[PeerId], time: Duration) -> bool {
+        self.0
+            .http
+            .as_ref()
+            .is_some_and(|http| http.is_working(providers, time))
+    }
+
     async fn fetch_over_http(
         &self,
         cid: &Cid,

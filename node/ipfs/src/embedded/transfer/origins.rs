@@ -119,7 +119,7 @@ impl PinOrigins {
             && self
                 .gateways
                 .as_ref()
-                .is_some_and(|gateways| gateways.is_busy(IDLE_TIME))
+                .is_some_and(|gateways| gateways.is_working(IDLE_TIME))
     }
 
     /// Returns whether a gateway has sent a block in this attempt.
