@@ -22,7 +22,8 @@ peer_id() {
 [ $# -gt 0 ] || set -- daemon
 case $1 in
 health)
-    [ -e "$IPFS_CLUSTER_PATH/follow.json" ] || exec wget -q -O /dev/null http://127.0.0.1:9098/health/live
+    # The wget of BusyBox ignores no_proxy.
+    [ -e "$IPFS_CLUSTER_PATH/follow.json" ] || exec wget -Y off -q -O /dev/null http://127.0.0.1:9098/health/live
     # A restart cannot cure the other problems of a follower, such as a gateway that is down.
     ipfs-cluster-service follow --status --json | grep -q '"running": true'
     exit

@@ -18,10 +18,17 @@ config: {}
 existingSecret: ""
 
 storage:
-  # Size of the volume of each peer, in Gi or Ti. IPFS blocks can use 90 % of it.
+  # Size of the volume of each peer, in Gi or Ti. IPFS blocks can use 90 % of it. docs/kubernetes.md shows how to
+  # enlarge the volumes.
   size: 100Gi
+  # Size of the first installation, which Kubernetes does not let change. Helm finds it by itself; tools that only render the
+  # chart, such as Argo CD, need it after a change of `size`.
+  initialSize: ""
   # The default is the default class of the cluster.
   className: ""
+
+# Whether the first address of each pod has IPv6.
+ipv6: false
 
 # TCP and UDP port of each Kubernetes node on which other IPFS nodes reach the embedded node. 0 to not open a port.
 ipfsHostPort: 0
@@ -44,6 +51,8 @@ ingress:
     pinning: ""
     # Gateway, which requires `gateway: true`
     gateway: ""
+  # Domains of websites and their previews, which require `gateway: true`. Example: [example.org, "*.preview.example.org"]
+  sites: []
 
 # Monitor for the Prometheus operator.
 serviceMonitor:

@@ -13,7 +13,8 @@ use ipfs_cluster_protocol::{
             DenyCheck, DenyRequest, DenyResult, DenylistInfo, RULES_PER_REQUEST_MAX, denied_cids,
             rule_lines,
         },
-        input::decode_file,
+        input::{clean_value, decode_file},
+        link::plain_site_path,
         query::unescape,
     },
     units::format_count,
@@ -95,6 +96,24 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
     Ok(rules)
 }
 
+/// Tells that links without a CID deny only their own address.
+fn warn_of_addresses(rules: &Rules) {
+    let mut paths = rules
+        .values()
+        .flatten()
+        .filter_map(|rule| plain_site_path(clean_value(rule)));
+    if let Some(first) = paths.next() {
+        let others = match paths.count() as u64 {
+            0 => String::new(),
+            count => format!(" and {} more", format_count(count)),
+        };
+        eprintln!(
+            "warning: a link without a CID denies only its address, here {}{others}; to deny the content at all addresses, use its CID",
+            printable(&first)
+        );
+    }
+}
+
 impl RuleArgs {
     fn read(self, note: &str) -> Result<Rules, CommandError> {
         let file = self.from.map(|path| read_rules(&path, note));
@@ -121,6 +140,7 @@ impl CommandContext {
                     false => self.set_denied(&rules, true).await?,
                 };
                 self.encoding.print(&result)?;
+                warn_of_addresses(&rules);
                 if let Some(removed) = result.unpinned {
                     eprintln!("pins removed: {removed}");
                     eprintln!("next: delete their blocks: `ipfs-cluster-ctl ipfs gc`");

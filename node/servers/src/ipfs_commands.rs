@@ -4,7 +4,10 @@
 
 use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
 
-use crate::ipfs_rpc::{Command, commands as node, names};
+use crate::{
+    ipfs_rpc::{Command, commands as node, names},
+    request::path_of_link,
+};
 
 /// Start of the paths of the IPFS API.
 pub(crate) const COMMANDS_PATH: &str = "/api/v0/";
@@ -237,7 +240,11 @@ pub(crate) fn uses_files(uri: &http::Uri) -> bool {
     let query = || Query::parse(uri.query().unwrap_or_default());
     match by_path(uri.path()).map(|row| (row.cluster, row.effect)) {
         Some((Some(ClusterCommand::Files(FilesCommand::Stat)), _)) => {
-            let is_content = |path: &str| path.starts_with("/ipfs/") && !path.contains("/..");
+            let is_content = |argument: &str| {
+                let path = path_of_link(argument).filter(|_| !argument.starts_with('/'));
+                let path = path.as_deref().unwrap_or(argument);
+                path.starts_with("/ipfs/") && !path.contains("/..") && !argument.contains("/..")
+            };
             let query = query();
             !(is_content(query.get("arg")) && query.get_all("arg").all(is_content))
         }
@@ -304,6 +311,7 @@ mod tests {
     fn only_plain_content_path_uses_no_files() {
         for (request, expected) in [
             ("files/stat?arg=/ipfs/Qm/a", false),
+            ("files/stat?arg=ipfs://bafkqaaa", false),
             ("files/stat?arg=/", true),
             ("files/stat?arg=/ipfs/..", true),
             ("files/stat", true),

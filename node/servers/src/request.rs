@@ -9,8 +9,10 @@ use ipfs_cluster_control::cluster::{Cluster, Commit, ReadConsistency};
 use ipfs_cluster_protocol::{
     api::{
         error::{parse_cid, parse_peer, truncate_for_error},
+        link::ContentLink,
         query::Query,
     },
+    content::path::ContentPath,
     id::{Cid, Epoch, LogIndex, PeerId},
     limits::JSON_BODY_BYTES_MAX,
     token::TokenScope,
@@ -114,9 +116,17 @@ impl ApiRequest {
 pub(crate) fn path_argument(argument: &str) -> Option<String> {
     match argument {
         "" => None,
+        _ if let Some(path) = path_of_link(argument) => Some(path),
         path if path.starts_with('/') => Some(path.to_owned()),
         cid => Some(format!("/ipfs/{cid}")),
     }
+}
+
+/// Returns the path of a link. Returns `None` for CIDs and plain paths, whose spelling responses repeat.
+pub(crate) fn path_of_link(argument: &str) -> Option<String> {
+    let is_plain = argument.starts_with("/ipns/") || ContentPath::parse(argument).is_ok();
+    let link = argument.parse::<ContentLink>().ok().filter(|_| !is_plain)?;
+    Some(link.to_string())
 }
 
 /// Error of an invalid IPFS path.

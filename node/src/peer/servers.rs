@@ -57,7 +57,7 @@ pub(super) async fn start(
             }
         },
     );
-    cluster.set_pin_add_waits(config.ipfs_api.pin_add_waits);
+    cluster.configure_ipfs_api(&config.ipfs_api);
     let mut hosts = Vec::new();
     let rest = match &config.rest {
         Some(rest) => {

@@ -33,3 +33,10 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ $size := .Values.storage.size -}}
 {{ mul (trimSuffix "Gi" $size | trimSuffix "Ti") (hasSuffix "Ti" $size | ternary 1024 1) 966367641 }}
 {{- end }}
+
+{{/* Size in the template for new volumes. Kubernetes refuses to change it. */}}
+{{- define "ipfs-cluster.initialSize" -}}
+{{ $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ipfs-cluster.name" .) -}}
+{{ $claim := dig "spec" "volumeClaimTemplates" (list dict) $running | first -}}
+{{ dig "spec" "resources" "requests" "storage" (.Values.storage.initialSize | default .Values.storage.size) $claim }}
+{{- end }}

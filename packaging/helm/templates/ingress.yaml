@@ -1,17 +1,22 @@
 {{- with .Values.ingress }}
 {{- if .enabled }}
 {{- $name := include "ipfs-cluster.name" $ }}
-{{- $hosts := dict }}
+{{- $ports := dict }}
+{{- range .sites }}
+{{- $_ := set $ports . "gateway" }}
+{{- end }}
 {{- range $port, $host := .hosts }}
-{{- if $host }}
-{{- $_ := set $hosts $port $host }}
+{{- if hasKey $ports $host }}
+{{- fail (printf "the ingress has the host %s twice" $host) }}
+{{- else if $host }}
+{{- $_ := set $ports $host $port }}
 {{- end }}
 {{- end }}
-{{- if not $hosts }}
-{{- fail "set a host name in ingress.hosts" }}
+{{- if not $ports }}
+{{- fail "set a host name in ingress.hosts or ingress.sites" }}
 {{- end }}
-{{- if and $hosts.gateway (not $.Values.gateway) }}
-{{- fail "ingress.hosts.gateway requires gateway: true" }}
+{{- if and (has "gateway" (values $ports)) (not $.Values.gateway) }}
+{{- fail "ingress.hosts.gateway and ingress.sites require gateway: true" }}
 {{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -27,9 +32,9 @@ spec:
   {{- end }}
   tls:
     - secretName: {{ quote .tlsSecret }}
-      hosts: {{- values $hosts | sortAlpha | toYaml | nindent 8 }}
+      hosts: {{- keys $ports | sortAlpha | toYaml | nindent 8 }}
   rules:
-    {{- range $port, $host := $hosts }}
+    {{- range $host, $port := $ports }}
     - host: {{ quote $host }}
       http:
         paths:

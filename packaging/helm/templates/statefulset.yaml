@@ -1,8 +1,9 @@
 {{- $name := include "ipfs-cluster.name" . }}
-{{- $address := printf "/dns4/%s-%%s.%s-peers.%s.svc/tcp/9096" $name $name .Release.Namespace }}
-{{- /* The node announces the port on which it listens, so that port equals the one of the host. */}}
+{{- $address := printf "/dns/%s-%%s.%s-peers.%s.svc/tcp/9096" $name $name .Release.Namespace }}
+{{- $any := .Values.ipv6 | default false | ternary "/ip6/::" "/ip4/0.0.0.0" }}
 {{- $config := include "ipfs-cluster.strings" .Values.config | fromYaml }}
-{{- $swarm := $config.CLUSTER_EMBEDDED_SWARMLISTENMULTIADDRESS | default (printf "/ip4/0.0.0.0/tcp/%d" (.Values.ipfsHostPort | default 4001 | int)) }}
+{{- /* The node announces the port on which it listens, so that port equals the one of the host. */}}
+{{- $swarm := $config.CLUSTER_EMBEDDED_SWARMLISTENMULTIADDRESS | default (printf "%s/tcp/%d" $any (.Values.ipfsHostPort | default 4001 | int)) }}
 {{- $ipfsPort := regexFind "/tcp/[0-9]+" $swarm | trimPrefix "/tcp/" | int | default 4001 }}
 {{- if or (has $ipfsPort (list 8888 9094 9095 9096 9097 9098)) (and .Values.gateway (eq $ipfsPort 8080)) }}
 {{- fail (printf "the peer already uses port %d; set another ipfsHostPort" $ipfsPort) }}
@@ -72,23 +73,28 @@ spec:
             - name: CLUSTER_CREDENTIALS
               value: $(CLUSTER_API_BASICAUTHCREDENTIALS)
             - name: CLUSTER_ANNOUNCEMULTIADDRESS
-              value: /dns4/$(CLUSTER_PEERNAME).{{ $name }}-peers.{{ .Release.Namespace }}.svc/tcp/9096
+              value: /dns/$(CLUSTER_PEERNAME).{{ $name }}-peers.{{ .Release.Namespace }}.svc/tcp/9096
             # At most three peers, so that further replicas do not restart them.
             - name: IPFS_CLUSTER_PEERS
               value: {{ range $n := until (int (min 3 .Values.replicas)) }}{{ if $n }},{{ end }}{{ printf $address (toString $n) }}{{ end }}
             {{- $defaults := dict
               "CLUSTER_MDNSINTERVAL" "0s"
-              "CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/9094"
-              "CLUSTER_PINSVCAPI_HTTPLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/9097"
+              "CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS" (print $any "/tcp/9094")
+              "CLUSTER_PINSVCAPI_HTTPLISTENMULTIADDRESS" (print $any "/tcp/9097")
               "CLUSTER_METRICS_ENABLESTATS" "true"
-              "CLUSTER_METRICS_PROMETHEUSENDPOINT" "/ip4/0.0.0.0/tcp/8888"
+              "CLUSTER_METRICS_PROMETHEUSENDPOINT" (print $any "/tcp/8888")
               "CLUSTER_EMBEDDED_SWARMLISTENMULTIADDRESS" $swarm
               "CLUSTER_EMBEDDED_STORAGEMAXBYTES" (include "ipfs-cluster.storageBytes" .)
               "CLUSTER_TAGS_TAGS" "zone:$(ZONE)"
               "CLUSTER_BALANCED_ALLOCATEBY" "tag:zone,freespace"
             }}
+            {{- if .Values.ipv6 }}
+            {{- $_ := set $defaults "CLUSTER_LISTENMULTIADDRESS" "/ip6/::/tcp/9096" }}
+            {{- $_ := set $defaults "CLUSTER_API_HEALTHLISTENMULTIADDRESS" "/ip6/::/tcp/9098" }}
+            {{- $_ := set $defaults "IPFS_CLUSTER_HOST" "/ip6/::1/tcp/9094" }}
+            {{- end }}
             {{- if .Values.gateway }}
-            {{- $_ := set $defaults "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS" "/ip4/0.0.0.0/tcp/8080" }}
+            {{- $_ := set $defaults "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS" (print $any "/tcp/8080") }}
             {{- with .Values.ingress.hosts.gateway }}
             {{- $_ := set $defaults "CLUSTER_CONSOLE_GATEWAY" (printf "https://%s" .) }}
             {{- end }}
@@ -145,4 +151,4 @@ spec:
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
-          requests: {storage: {{ .Values.storage.size }}}
+          requests: {storage: {{ include "ipfs-cluster.initialSize" . }}}

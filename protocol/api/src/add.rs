@@ -3,6 +3,8 @@
 //! [`ImportTuning`] contains the options of `ipfs add` that Go IPFS Cluster does not have. Their
 //! names are those of Kubo.
 
+use std::{fmt, str::FromStr};
+
 use ipfs_cluster_content::{
     hash::HashFunction,
     options::{CidOptions, ImportOptions, Layout, OptionsError},
@@ -44,6 +46,77 @@ pub enum AddLayout {
     Balanced,
     /// The start of the file is near the root.
     Trickle,
+}
+
+/// Named options of IPIP-499, with which all programs compute the same CIDs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum CidProfile {
+    /// CIDs of version 0 and chunks of 256 KiB, the defaults of Kubo.
+    #[serde(rename = "unixfs-v0-2015")]
+    UnixFsV0_2015,
+    /// CIDs of version 1, raw chunks of 1 MiB, 1,024 links per block, and directories of up to 256 KiB per block.
+    #[serde(rename = "unixfs-v1-2025")]
+    UnixFsV1_2025,
+}
+
+/// Start of a chunker that also selects the directories of [`CidProfile::UnixFsV1_2025`]. [`AddParams`] cannot get a field,
+/// and older peers reject this chunker, whereas they would ignore a parameter and compute other CIDs.
+const V1_2025_CHUNKER: &str = "unixfs-v1-2025:";
+
+impl CidProfile {
+    /// Name of the parameter that selects a profile. Its value `default` selects that of the peer, if it has one.
+    pub const PARAMETER: &str = "cid-profile";
+
+    /// Returns the parameters of an upload with this profile.
+    #[must_use]
+    pub fn params(self) -> AddParams {
+        match self {
+            Self::UnixFsV0_2015 => AddParams::default(),
+            Self::UnixFsV1_2025 => AddParams {
+                chunker: format!("{V1_2025_CHUNKER}size-1048576"),
+                cid_version: 1,
+                raw_leaves: true,
+                tuning: ImportTuning {
+                    file_links: Some(1024),
+                    ..ImportTuning::default()
+                },
+                ..AddParams::default()
+            },
+        }
+    }
+
+    /// Makes this profile the default of a request. With `default`, it replaces the options that all clients send.
+    #[doc(hidden)]
+    pub fn set_as_default(self, query: &mut Query) {
+        match query.get(Self::PARAMETER) {
+            "" => {}
+            "default" => ["chunker", "cid-version", "hash", "raw-leaves"]
+                .into_iter()
+                .for_each(|key| query.set(key, "")),
+            _ => return,
+        }
+        query.set(Self::PARAMETER, self);
+    }
+}
+
+impl fmt::Display for CidProfile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UnixFsV0_2015 => "unixfs-v0-2015",
+            Self::UnixFsV1_2025 => "unixfs-v1-2025",
+        })
+    }
+}
+
+impl FromStr for CidProfile {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let mut all = [Self::UnixFsV0_2015, Self::UnixFsV1_2025].into_iter();
+        all.find(|profile| profile.to_string() == name)
+            .ok_or("use unixfs-v1-2025 or unixfs-v0-2015")
+    }
 }
 
 /// Parameters of an upload.
@@ -121,7 +194,14 @@ impl Default for AddParams {
 impl AddParams {
     /// Parses a query. `expire-in` counts from `now`.
     pub fn from_query(query: &Query, now: Timestamp) -> Result<Self, PinOptionsError> {
-        let default = Self::default();
+        let profile = match query.get(CidProfile::PARAMETER) {
+            "" | "default" => None,
+            name => Some(
+                name.parse()
+                    .map_err(|_| PinOptionsError::Choice(CidProfile::PARAMETER))?,
+            ),
+        };
+        let default = profile.map_or_else(Self::default, CidProfile::params);
         let options = PinOptions {
             mode: PinMode::Recursive,
             pin_update: None,
@@ -145,15 +225,26 @@ impl AddParams {
         // CIDs of version 0 support only sha2-256.
         let function = HashFunction::by_name(&hash);
         let is_version_1 = function.is_some_and(|f| f != HashFunction::SHA2_256);
-        let cid_version = query.int("cid-version", i32::from(is_version_1))?;
+        let cid_version = query.int("cid-version", default.cid_version.max(is_version_1.into()))?;
+        let (mut chunker, mut tuning) = (
+            text("chunker", default.chunker),
+            ImportTuning::from_query(query)?,
+        );
+        if profile == Some(CidProfile::UnixFsV1_2025) && !chunker.starts_with(V1_2025_CHUNKER) {
+            chunker.insert_str(0, V1_2025_CHUNKER);
+        }
+        tuning.file_links = tuning.file_links.or(default.tuning.file_links);
         Ok(Self {
             options,
             layout,
-            chunker: text("chunker", default.chunker),
+            chunker,
             hash,
             format,
             cid_version,
-            raw_leaves: query.bool("raw-leaves", cid_version > 0)?,
+            raw_leaves: query.bool(
+                "raw-leaves",
+                profile.map_or(cid_version > 0, |_| default.raw_leaves),
+            )?,
             local: query.bool("local", default.local)?,
             recursive: query.bool("recursive", default.recursive)?,
             hidden: query.bool("hidden", default.hidden)?,
@@ -164,14 +255,15 @@ impl AddParams {
             stream_channels: query.bool("stream-channels", default.stream_channels)?,
             nocopy: query.bool("nocopy", default.nocopy)?,
             no_pin: query.bool("no-pin", default.no_pin)?,
-            tuning: ImportTuning::from_query(query)?,
+            tuning,
         })
     }
 
     /// Returns the options for the conversion of files to blocks.
     pub fn import_options(&self) -> Result<ImportOptions, OptionsError> {
+        let of_profile = self.chunker.strip_prefix(V1_2025_CHUNKER);
         let mut options = ImportOptions {
-            chunker: self.chunker.parse()?,
+            chunker: of_profile.unwrap_or(&self.chunker).parse()?,
             layout: match self.layout {
                 AddLayout::Balanced => Layout::Balanced,
                 AddLayout::Trickle => Layout::Trickle,
@@ -185,6 +277,9 @@ impl AddParams {
             raw_leaves: self.raw_leaves,
             ..ImportOptions::default()
         };
+        if of_profile.is_some() {
+            options.directories = options.directories.by_block_size();
+        }
         self.tuning.apply(&mut options)?;
         options.check()?;
         Ok(options)
@@ -384,7 +479,7 @@ impl ImportTuning {
     }
 }
 
-fn number<T: std::str::FromStr>(query: &Query, key: &'static str) -> Result<Option<T>, QueryError> {
+fn number<T: FromStr>(query: &Query, key: &'static str) -> Result<Option<T>, QueryError> {
     match query.get(key) {
         "" => Ok(None),
         text => text.parse().map(Some).map_err(|_| QueryError(key)),
@@ -441,6 +536,33 @@ mod tests {
         assert_eq!((params.cid_version, params.raw_leaves), (1, true));
         assert_eq!(read("hash=blake3&cid-version=0").unwrap().cid_version, 0);
         assert_eq!(read("hash=sha2-256").unwrap().cid_version, 0);
+    }
+
+    #[test]
+    fn profile_supplies_the_missing_options() {
+        let modern = CidProfile::UnixFsV1_2025;
+        assert_eq!(read("cid-profile=unixfs-v1-2025"), Ok(modern.params()));
+        assert_eq!(
+            read(&modern.params().to_query().to_string()),
+            Ok(modern.params())
+        );
+        let own = read("cid-profile=unixfs-v1-2025&chunker=size-9&raw-leaves=false").unwrap();
+        let (own, plain) = (own.import_options().unwrap(), ImportOptions::default());
+        assert_eq!(
+            (own.chunker, own.raw_leaves),
+            ("size-9".parse().unwrap(), false)
+        );
+        assert_eq!(own.directories, plain.directories.by_block_size());
+        for (choice, params) in [
+            ("default", modern.params()),
+            ("unixfs-v0-2015", AddParams::default()),
+        ] {
+            let mut query = AddParams::default().to_query();
+            query.push("cid-profile", choice);
+            modern.set_as_default(&mut query);
+            assert_eq!(read(&query.to_string()), Ok(params));
+        }
+        assert!(read("cid-profile=v1").is_err());
     }
 
     #[test]

@@ -1,13 +1,21 @@
 //! References to content as people copy them: CIDs, paths, `ipfs://` URLs and links of gateways.
+//!
+//! Commands, denylists and the gateway share this reader. A part of a link counts as the root only if it has the form of
+//! one, so the name of a host, such as `gateway.ipfs.io`, decides nothing.
 
 use std::{fmt, str::FromStr};
 
-use ipfs_cluster_core::id::Cid;
+use ipfs_cluster_core::id::{Cid, PeerId};
 
 use super::{
     error::{CidError, parse_cid},
-    query::unescape,
+    query::unescape_bytes,
+    site::is_domain,
 };
+
+/// Schemes that only wrap a path. Programs also put them in front of whole links.
+const PATH_SCHEMES: [&str; 2] = ["dweb", "fs"];
+const NAMESPACES: [&str; 3] = ["ipfs", "ipld", "ipns"];
 
 /// Content that a text refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,37 +41,174 @@ impl FromStr for ContentLink {
 
     fn from_str(text: &str) -> Result<Self, CidError> {
         let text = text.trim();
-        let Some((scheme, rest)) = text.split_once("://") else {
-            return parse_path(text);
+        let Some((scheme, rest)) = split_scheme(text) else {
+            // Browsers show addresses without their scheme.
+            let has_host = text
+                .split('/')
+                .next()
+                .is_some_and(|host| host.contains(['.', ':']));
+            let is_link = has_host
+                && ["/ipfs/", "/ipns/", ".ipfs.", ".ipns."]
+                    .iter()
+                    .any(|mark| text.contains(mark));
+            return parse_path(text).or_else(|error| match is_link {
+                true => parse_web_link(&decode(text)).map_err(|_| error),
+                false => Err(error),
+            });
         };
-        let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let path = unescape(path).ok_or_else(|| CidError("invalid escape in the link".into()))?;
-        match scheme.to_ascii_lowercase().as_str() {
-            "ipns" => parse_path(&format!("/ipns/{path}")),
-            "ipfs" => parse_path(&format!("/ipfs/{}", path.trim_start_matches("ipfs/"))),
-            "http" | "https" => parse_gateway_link(&path),
+        let rest = decode(rest);
+        match &*scheme {
+            "http" | "https" => parse_web_link(&rest),
+            known if NAMESPACES.contains(&known) => parse_path(&format!("/{known}/{rest}")),
+            known if PATH_SCHEMES.contains(&known) => parse_path(&format!("/{rest}")),
             _ => Err(CidError(format!("unknown scheme {scheme:?}"))),
         }
     }
 }
 
-/// Parses `HOST/ipfs/CID/…` or `CID.ipfs.HOST/…`.
-fn parse_gateway_link(link: &str) -> Result<ContentLink, CidError> {
-    let (host, path) = link.split_once('/').unwrap_or((link, ""));
-    let mut labels = host.split('.');
-    if let (Some(root), Some("ipfs")) = (labels.next(), labels.next()) {
-        return parse_path(&format!("/ipfs/{root}/{path}"));
+/// Returns the scheme of a link in lower case, and the text after its slashes.
+#[doc(hidden)]
+#[must_use]
+pub fn split_scheme(text: &str) -> Option<(String, &str)> {
+    let (scheme, rest) = text
+        .split_once(':')
+        .filter(|(scheme, _)| !scheme.contains('/'))?;
+    let scheme = scheme.to_ascii_lowercase().replace("web+", "");
+    let is_known = NAMESPACES.contains(&&*scheme) || PATH_SCHEMES.contains(&&*scheme);
+    (is_known || rest.starts_with("//")).then(|| (scheme, rest.trim_start_matches('/')))
+}
+
+/// Decodes the escapes of a path. A path with another `%` has no escapes.
+#[doc(hidden)]
+#[must_use]
+pub fn unescape_path(path: &str) -> String {
+    let bytes = unescape_bytes(path.as_bytes());
+    String::from_utf8_lossy(bytes.as_deref().unwrap_or(path.as_bytes())).into()
+}
+
+/// Removes the query, the fragment and the escapes.
+fn decode(link: &str) -> String {
+    unescape_path(link.split(['?', '#']).next().unwrap_or_default())
+}
+
+/// Splits a link without its scheme into the host in lower case, without login and port, and the path.
+fn split_host(link: &str) -> (String, &str) {
+    let (authority, path) = link.split_at(link.find('/').unwrap_or(link.len()));
+    let host = authority
+        .rsplit('@')
+        .next()
+        .and_then(|host| host.split(':').next());
+    (
+        host.unwrap_or_default()
+            .trim_end_matches('.')
+            .to_ascii_lowercase(),
+        path,
+    )
+}
+
+/// Returns `/ipns/HOST/PATH`, which a link means if its host is a website.
+#[doc(hidden)]
+#[must_use]
+pub fn site_path(link: &str) -> Option<String> {
+    let (_, rest) =
+        split_scheme(link.trim()).filter(|(scheme, _)| ["http", "https"].contains(&&**scheme))?;
+    let rest = decode(rest);
+    let (host, path) = split_host(&rest);
+    Some(format!(
+        "/ipns/{}{path}",
+        super::site::parse_host(&host).ok()?
+    ))
+}
+
+/// Returns the path of a link to a website. Returns `None` if the link has a root, even a damaged one.
+#[doc(hidden)]
+#[must_use]
+pub fn plain_site_path(link: &str) -> Option<String> {
+    site_path(link).filter(|_| link.parse::<ContentLink>() == Err(no_root()))
+}
+
+/// Decodes a name in a subdomain. A domain in one label has `-` for a dot, and `--` for a hyphen.
+#[doc(hidden)]
+#[must_use]
+pub fn name_of_label(label: &str) -> String {
+    match label.contains('.') {
+        true => label.to_owned(),
+        false => Vec::from_iter(label.split("--").map(|part| part.replace('-', "."))).join("-"),
     }
-    match path.split('/').next() {
-        Some("ipfs" | "ipns") => parse_path(path),
-        _ => Err(CidError("the link contains no CID".into())),
+}
+
+fn no_root() -> CidError {
+    CidError("the link contains no CID".into())
+}
+
+/// Returns whether a name is a CID, or looks like a damaged one.
+fn is_like_cid(name: &str) -> bool {
+    let has_start = ["Qm", "qm", "baf"]
+        .iter()
+        .any(|start| name.starts_with(start));
+    has_start && name.len() >= 40 && name.bytes().all(|b| b.is_ascii_alphanumeric())
+        || name.parse::<Cid>().is_ok()
+}
+
+/// Parses `ROOT.ipfs.HOST/…` or `HOST/…/ipfs/ROOT/…`, both also with `ipns`, or `HOST/CID/…`.
+fn parse_web_link(link: &str) -> Result<ContentLink, CidError> {
+    let (host, path) = split_host(link);
+    let is_key = |name: &str| name.parse::<PeerId>().is_ok();
+    let names = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()));
+    let from = |at: usize| names[at..].join("/");
+    let has_namespace = names
+        .first()
+        .is_some_and(|first| NAMESPACES.contains(first));
+    if let Some((label, _)) = host.split_once(".ipns.") {
+        let name = name_of_label(label);
+        if is_key(&name) || is_domain(&name) && !has_namespace {
+            return parse_path(&format!("/ipns/{name}{path}"));
+        }
+    }
+    if let Some((label, _)) = host
+        .split_once(".ipfs")
+        .filter(|(label, _)| is_like_cid(label))
+    {
+        return parse_path(&format!("/ipfs/{label}{path}"));
+    }
+    let is_root = |pair: &[&str]| match pair {
+        ["ipfs", root] => is_like_cid(root),
+        ["ipns", root] => is_key(root),
+        _ => false,
+    };
+    match (&names[..], names.windows(2).position(is_root)) {
+        _ if has_namespace => parse_path(&format!("/{}", from(0))),
+        ([root, ..], _) if is_like_cid(root) => parse_path(&from(0)),
+        (_, Some(at)) => parse_path(&format!("/{}", from(at))),
+        (["files" | "gateway", root, ..], _) if is_like_cid(root) => parse_path(&from(1)),
+        _ => Err(no_root()),
     }
 }
 
 /// Parses `CID`, `CID/…` or a path with a namespace. Skips empty names, as Kubo does.
+///
+/// Programs put the prefix of a gateway in front of paths and links that have one, so the last namespace counts.
 fn parse_path(text: &str) -> Result<ContentLink, CidError> {
     let mut names = text.split('/').filter(|name| !name.is_empty()).peekable();
-    let known = names.next_if(|name| matches!(*name, "ipfs" | "ipld" | "ipns"));
+    let mut known = names.next_if(|name| NAMESPACES.contains(name));
+    while known.is_some() {
+        if names
+            .next_if(|name| matches!(*name, "http:" | "https:"))
+            .is_some()
+        {
+            // Further links within this one would make the recursion as deep as the text is long.
+            let inner = Vec::from_iter(names).join("/");
+            return if inner.contains(":/") {
+                Err(no_root())
+            } else {
+                parse_web_link(&inner)
+            };
+        }
+        match names.next_if(|name| NAMESPACES.contains(&name.trim_end_matches(':'))) {
+            Some(inner) => known = Some(inner.trim_end_matches(':')),
+            None => break,
+        }
+    }
     let Some(namespace) = known.or((!text.starts_with('/')).then_some("ipfs")) else {
         return Err(parse_cid(text)
             .err()
@@ -114,6 +259,25 @@ mod tests {
             format!("http://127.0.0.1:8080/ipfs/{V1}/#top"),
             format!("https://{V1}.ipfs.dweb.link/"),
             format!("http://{V1}.ipfs.localhost:8080"),
+            format!("/ipfs/ipfs/{V1}"),
+            format!("IPFS:{V1}"),
+            format!("ipfs:///ipfs/{V1}"),
+            format!("dweb:/ipfs/{V1}"),
+            format!("web+ipfs://{V1}"),
+            format!("ipfs://https://ipfs.io/ipfs/{V1}"),
+            format!("https://ipfs.io/ipfs/ipfs://{V1}"),
+            format!("https://ipfs.io/ipfs/https://{V1}.ipfs.w3s.link"),
+            format!("https://gateway.ipfs.io/ipfs/{V1}"),
+            format!("https://my-gateway.ipns.example/ipfs/{V1}"),
+            format!("https://user:secret@files.example//ipfs/{V1}"),
+            format!("https://files.example/api/gateway/ipfs/{V1}"),
+            format!("https://files.example/{V1}"),
+            format!("https://a.mypinata.cloud/files/{V1}?X-Expires=30"),
+            format!("https://{}.IPFS.cf-ipfs.com", V1.to_uppercase()),
+            format!("https://{V1}.ipfs-public.example/"),
+            format!("http://[::1]:8080/ipfs/{V1}"),
+            format!("ipfs.io/ipfs/{V1}?filename=a"),
+            format!("{V1}.ipfs.dweb.link"),
         ] {
             let cid = V1.parse().unwrap();
             assert_eq!(text.parse(), Ok(ContentLink::Cid(cid)), "{text}");
@@ -136,6 +300,16 @@ mod tests {
                 format!("https://a.example/ipfs/{V0}/x"),
                 format!("/ipfs/{V0}/x"),
             ),
+            (
+                format!("https://{V1}.ipfs.a.example/ipfs/{V0}"),
+                format!("/ipfs/{V1}/ipfs/{V0}"),
+            ),
+            (format!("ipfs://{V0}/100%"), format!("/ipfs/{V0}/100%")),
+            (
+                "https://my--a-test.ipns.dweb.link/p".to_owned(),
+                "/ipns/my-a.test/p".to_owned(),
+            ),
+            ("ipfs://ipns/a.test".to_owned(), "/ipns/a.test".to_owned()),
             (format!("/ipld/{V1}"), format!("/ipld/{V1}")),
             ("/ipns/x".to_owned(), "/ipns/x".to_owned()),
             (
@@ -164,6 +338,27 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap_err(), error, "{text}");
         }
+    }
+
+    #[test]
+    fn only_link_without_root_names_a_website() {
+        for (link, path) in [
+            (
+                "https://Docs.ipfs.tech:443/concepts/ipns/a%20b.html?x".to_owned(),
+                Some("/ipns/docs.ipfs.tech/concepts/ipns/a b.html"),
+            ),
+            (format!("https://a.example/{V0}"), None),
+            (format!("https://a.example/{}", &V0[..45]), None),
+            (
+                format!("https://{}.ipfs.a.example", V0.to_lowercase()),
+                None,
+            ),
+            ("http://127.0.0.1/a".to_owned(), None),
+        ] {
+            assert_eq!(plain_site_path(&link).as_deref(), path, "{link}");
+        }
+        assert!(parse(&"ipfs://https://a/".repeat(100_000)).is_err());
+        assert!(parse(&format!("{V0}.png")).is_err());
     }
 
     proptest::proptest! {

@@ -70,3 +70,19 @@ pub struct UploadResult {
     /// Warning if only one peer has stored the upload, or an empty text.
     pub warning: String,
 }
+
+/// Options with which a peer converts files, unless an upload names others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct UploadDefaults {
+    /// Value of `api.ipfs.cid_profile`, or `null`.
+    pub cid_profile: Option<super::add::CidProfile>,
+}
+
+impl UploadDefaults {
+    /// Describes a peer with this profile.
+    #[must_use]
+    pub fn new(cid_profile: Option<super::add::CidProfile>) -> Self {
+        Self { cid_profile }
+    }
+}

@@ -22,6 +22,7 @@ use super::{
     dag_pb::{DagPbLink, DagPbNode},
     hamt::{self, TrieWriter},
     options::{CidOptions, ImportOptions, OptionsError},
+    protobuf::varint_len,
     push_node,
     unixfs::{Attributes, UnixFs, UnixFsType},
 };
@@ -32,6 +33,8 @@ pub struct DirectoryBuilder {
     entries: BTreeMap<Vec<u8>, DagRoot>,
     /// Size of all names and CIDs in bytes, which determines whether the directory is sharded.
     estimate: usize,
+    /// Size of the encoded links in bytes, which some options use instead.
+    encoded: usize,
     attributes: Attributes,
 }
 
@@ -48,11 +51,27 @@ impl DirectoryBuilder {
     /// Adds an entry, or replaces the entry with the same name.
     pub fn insert(&mut self, name: Vec<u8>, root: DagRoot) {
         let size = |name: &[u8], r: &DagRoot| name.len() + r.cid.0.encoded_len();
+        let encoded = |name: &[u8], r: &DagRoot| {
+            field_len(
+                field_len(r.cid.0.encoded_len())
+                    + field_len(name.len())
+                    + 1
+                    + varint_len(r.dag_size),
+            )
+        };
         self.estimate += size(&name, &root);
+        self.encoded += encoded(&name, &root);
         if let Some(old) = self.entries.get(&name) {
             self.estimate -= size(&name, old);
+            self.encoded -= encoded(&name, old);
         }
         self.entries.insert(name, root);
+    }
+
+    fn data(&self) -> Vec<u8> {
+        let mut fs = UnixFs::new(UnixFsType::Directory);
+        fs.attributes = self.attributes;
+        fs.encode()
     }
 
     /// Returns the entries in a trie, if they are too many for one block.
@@ -63,7 +82,9 @@ impl DirectoryBuilder {
     ) -> Result<Option<TrieWriter>, OptionsError> {
         let limits = &options.directories;
         if limits.links_max.is_none_or(|max| self.entries.len() <= max)
-            && self.estimate <= limits.sharding_threshold
+            && !limits.is_exceeded(self.estimate, || {
+                self.encoded + field_len(self.data().len())
+            })
         {
             return Ok(None);
         }
@@ -96,14 +117,17 @@ impl DirectoryBuilder {
             name: name.clone(),
             dag_size: root.dag_size,
         });
-        let mut fs = UnixFs::new(UnixFsType::Directory);
-        fs.attributes = self.attributes;
         let node = DagPbNode {
             links: links.collect(),
-            data: Some(fs.encode()),
+            data: Some(self.data()),
         };
         Ok(push_node(&options.cid_options, &node, 0, out))
     }
+}
+
+/// Returns the size of a field of protobuf with this number of bytes.
+fn field_len(bytes: usize) -> usize {
+    1 + varint_len(bytes as u64) + bytes
 }
 
 /// Builds a symbolic link. Of the attributes, it only stores the modification time.

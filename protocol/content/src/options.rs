@@ -105,6 +105,30 @@ impl Default for DirectoryOptions {
     }
 }
 
+impl DirectoryOptions {
+    /// Bit of the threshold that selects the other measure. The struct cannot get a field, and no size is that large.
+    const BY_BLOCK_SIZE: usize = 1 << (usize::BITS - 1);
+
+    /// Lets the threshold apply to the size of the whole block, instead of its names and CIDs.
+    #[must_use]
+    pub fn by_block_size(mut self) -> Self {
+        self.sharding_threshold |= Self::BY_BLOCK_SIZE;
+        self
+    }
+
+    /// Returns whether a directory with this size of its names and CIDs, and of its block, is sharded.
+    pub(super) fn is_exceeded(
+        &self,
+        links_bytes: usize,
+        block_bytes: impl FnOnce() -> usize,
+    ) -> bool {
+        match self.sharding_threshold.checked_sub(Self::BY_BLOCK_SIZE) {
+            Some(threshold) => block_bytes() > threshold,
+            None => links_bytes > self.sharding_threshold,
+        }
+    }
+}
+
 /// Options for importing files and directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportOptions {

@@ -41,6 +41,7 @@ mod import;
 mod ipfs_api;
 mod kept_content;
 mod leader_crash;
+mod links;
 mod lists;
 mod loss;
 mod maintenance;

@@ -262,3 +262,83 @@ fn deployment_that_repairs_a_site_prints_no_warning() {
         );
     });
 }
+
+#[test]
+fn rollback_removes_header_from_caches() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        deploy(peer, &[("index.html", "page")]).await;
+        deploy(
+            peer,
+            &[
+                ("index.html", "page"),
+                (
+                    "_headers",
+                    "/*\n Content-Security-Policy: script-src 'none'",
+                ),
+            ],
+        )
+        .await;
+        let etag = visit(peer, "example.test/", "")
+            .await
+            .header("etag")
+            .unwrap()
+            .to_owned();
+        let statuses = async || {
+            let mut statuses = Vec::new();
+            for condition in [
+                "If-None-Match",
+                "Cache-Control: no-cache\r\nIf-None-Match",
+                "Range: bytes=1-\r\nIf-Range",
+            ] {
+                statuses.push(
+                    visit(peer, "example.test/", &format!("{condition}: {etag}\r\n"))
+                        .await
+                        .status,
+                );
+            }
+            statuses
+        };
+        assert_eq!(statuses().await, [304, 304, 206]);
+        ctl(peer, &["site", "rollback", "example.test"]);
+        assert_eq!(statuses().await, [200, 200, 200]);
+    });
+}
+
+#[test]
+fn redirects_of_netlify_deploy_with_warnings() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let rules = "/api/* https://other.test/:splat 200\n/shop/*/reviews /r?item=:splat\n/ p=:id /post/:id 301!\n/ /de/ 302! Language=de";
+        let (peer, dir) = (
+            &cluster.peers[0],
+            directory(&[("index.html", "front"), ("_redirects", rules)]),
+        );
+        let (code, _, warnings) = peer.ctl(&[
+            "site",
+            "deploy",
+            dir.path().to_str().unwrap(),
+            "example.test",
+        ]);
+        assert!(
+            code == 0 && warnings.contains("_redirects, line 1: the rule has no effect: a proxy"),
+            "{warnings}"
+        );
+        let pages = [
+            ("example.test/shop/hat/reviews?a=b", 301, "/r?item=hat"),
+            ("example.test/?p=7", 301, "/post/7?p=7"),
+            ("example.test/", 200, "front"),
+        ];
+        assert_pages(peer, &pages).await;
+        for (cookie, status) in [("a=b", 302), ("a=b; nf_lang=en", 200)] {
+            let page = visit(
+                peer,
+                "example.test/",
+                &format!("Accept-Language: de-AT\r\nCookie: {cookie}\r\n"),
+            )
+            .await;
+            assert_eq!(page.status, status, "{cookie}");
+        }
+    });
+}

@@ -138,3 +138,38 @@ pub(crate) fn compare_responses() {
         assert!(differences.is_empty(), "{}", differences.join("\n\n"));
     });
 }
+
+/// With these names, 4,519 files fill the block of a directory.
+pub(crate) fn compare_profile() {
+    let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+    kubo.run(&["config", "profile", "apply", "unixfs-v1-2025"]);
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_IPFSAPI_CIDPROFILE", "unixfs-v1-2025");
+        let cluster = Cluster::start(setup).await;
+        let (peer, path) = (&cluster.peers[0], dir.path().to_str().unwrap());
+        let mut is_sharded = Vec::new();
+        for (files, bytes) in [(4519, 1), (4520, 1), (4520, 3 << 20)] {
+            (0..files)
+                .for_each(|n| fs::write(dir.path().join(format!("file-{n:05}.txt")), "x").unwrap());
+            fs::write(dir.path().join("file-00000.txt"), vec![7; bytes]).unwrap();
+            let expected = ipfs(&kubo, kubo.api_port(), "add -rQ", dir.path());
+            assert_eq!(
+                ipfs(&kubo, peer.proxy_port(), "add -rQ", dir.path()),
+                expected
+            );
+            for options in [&[][..], &["--only-hash", "--cid-profile=unixfs-v1-2025"]] {
+                let added = peer.ctl(&[&["add", "-rQ", path], options].concat());
+                assert_eq!(
+                    added.1.trim(),
+                    expected,
+                    "{files} files, {options:?}: {}",
+                    added.2
+                );
+            }
+            is_sharded.push(kubo.run(&["refs", &expected]).lines().count() < files);
+        }
+        assert_eq!(is_sharded, [false, true, true]);
+        let legacy = peer.ctl(&["add", "-rQ", "--cid-profile=unixfs-v0-2015", path]);
+        assert!(legacy.1.starts_with("Qm"), "{legacy:?}");
+    });
+}

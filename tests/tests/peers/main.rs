@@ -232,6 +232,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         kubo_unixfs::compare_responses,
     ),
+    (
+        "cid_profile_matches_kubo",
+        KUBO,
+        kubo_unixfs::compare_profile,
+    ),
     ("export_is_read_by_kubo", KUBO, export::kubo_reads_export),
     ("pins_of_kubo_are_imported", KUBO, import::kubo_pins),
     (

@@ -23,10 +23,10 @@ use futures::{
 };
 use ipfs_cluster_protocol::{
     api::{
-        add::{AddFormat, AddParams, AddedOutput},
+        add::{AddFormat, AddParams, AddedOutput, CidProfile},
         folder::{VersionOptions, write_options},
         query::Query,
-        upload::{LEASED_BLOCKS_MAX, TOO_MANY_BLOCKS, UploadEnd, UploadLease},
+        upload::{LEASED_BLOCKS_MAX, TOO_MANY_BLOCKS, UploadDefaults, UploadEnd, UploadLease},
     },
     content::options::ChunkerSpec,
     id::Cid,
@@ -43,7 +43,8 @@ use self::{
 use super::{Client, EntryContent, Error, ExactEntry};
 
 /// Size below which a query would take longer than the content.
-const SMALL_BYTES: u64 = 1 << 20;
+#[doc(hidden)]
+pub const SMALL_BYTES: u64 = 1 << 20;
 /// Maximum number of passes through the files, apart from those that read further than all before.
 const PASSES_MAX: u32 = 4;
 const PASS_PAUSE: Duration = Duration::from_secs(1);
@@ -313,6 +314,17 @@ fn top_name(exact: &ExactEntry) -> &[u8] {
 }
 
 impl Client {
+    /// Returns the profile with which the peer converts files by default.
+    pub async fn cid_profile(&self) -> Result<Option<CidProfile>, Error> {
+        match self
+            .get_object::<UploadDefaults>(http::Method::GET, "/add/profile")
+            .await
+        {
+            Err(error) if error.is_unsupported() => Ok(None),
+            defaults => Ok(defaults?.cid_profile),
+        }
+    }
+
     /// Uploads files, with the CIDs and the guarantees of [`Client::add`]. Sends only the blocks that the selected peers
     /// lack, and retries by itself. Small uploads, and those to older peers, send everything in one request.
     ///

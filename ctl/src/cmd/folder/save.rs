@@ -15,7 +15,7 @@ use ipfs_cluster_ctl::{
 };
 use ipfs_cluster_protocol::{
     api::{
-        add::AddParams,
+        add::{AddParams, CidProfile},
         folder::{FolderInfo, VersionOptions},
         pin::PinOptions,
     },
@@ -86,17 +86,20 @@ pub(crate) struct SaveArgs {
 }
 
 impl SaveArgs {
-    fn params(&self) -> Result<AddParams, CommandError> {
+    fn params(&self, default: Option<CidProfile>) -> Result<AddParams, CommandError> {
         let options = PinOptions {
             replication_factor_min: self.replication,
             replication_factor_max: self.replication,
             metadata: self.placement.add_to(metadata(&self.metadata)?)?,
             ..PinOptions::default()
         };
-        self.import.apply(AddParams {
-            options,
-            ..AddParams::default()
-        })
+        self.import.apply(
+            AddParams {
+                options,
+                ..AddParams::default()
+            },
+            default,
+        )
     }
 
     fn read_files(&self, params: &AddParams) -> Result<UploadTree, CommandError> {
@@ -187,7 +190,7 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
 
 impl CommandContext {
     pub(super) async fn save_folder(&self, args: &SaveArgs) -> Result<ExitReason, CommandError> {
-        let (params, mut version) = (args.params()?, VersionOptions::default());
+        let (params, mut version) = (args.params(None)?, VersionOptions::default());
         (version.message, version.retention) = (args.message.clone(), args.retention.parse()?);
         let tree = args.read_files(&params)?;
         let mut display = UploadDisplay::new(tree.bytes);
@@ -203,7 +206,7 @@ impl CommandContext {
         version.is_incomplete = display.problems > 0;
         let mut job = UploadJob::new(
             tree.uploads,
-            params,
+            args.params(self.client.cid_profile().await?)?,
             UploadGoal::Folder(args.name.clone(), version),
         );
         let before = self.client.folder(&args.name).await?;

@@ -30,9 +30,14 @@ fn describe_problems(host: &str, health: &SiteHealth) -> impl Iterator<Item = St
         .map(move |problem| printable(&format!("{host}: {}; {}", problem.message, problem.hint)))
 }
 
-/// Warns of the errors that visitors get.
+/// Warns of the errors that visitors get, and of rules without their effect.
 pub(super) fn print_problems(host: &str, health: &SiteHealth) {
-    describe_problems(host, health).for_each(|line| eprintln!("warning: {line}"));
+    let lines = health
+        .warnings
+        .iter()
+        .map(|line| printable(line))
+        .chain(describe_problems(host, health));
+    lines.for_each(|line| eprintln!("warning: {line}"));
 }
 
 fn summary(health: &SiteHealth) -> String {

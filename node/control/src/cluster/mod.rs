@@ -35,10 +35,7 @@ mod write;
 use std::{
     collections::BTreeMap,
     ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64},
-    },
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -140,7 +137,8 @@ struct Inner {
     pin_count: AtomicU64,
     /// Creation time of the latest request ID in milliseconds.
     last_request_ms: AtomicU64,
-    pin_add_waits: AtomicBool,
+    /// Set before the servers start.
+    ipfs_api: std::sync::OnceLock<crate::config::IpfsApi>,
     /// Notified when a client may have changed the mutable files or the keys of Kubo.
     unreplicated_changed: Notify,
     upload_counters: add::receive::UploadCounters,
@@ -176,7 +174,7 @@ impl Cluster {
                 balance: balance::BalanceState::default(),
                 pin_count: AtomicU64::new(0),
                 last_request_ms: AtomicU64::new(0),
-                pin_add_waits: AtomicBool::new(false),
+                ipfs_api: std::sync::OnceLock::new(),
                 unreplicated_changed: Notify::new(),
                 upload_counters: add::receive::UploadCounters::default(),
                 silent_peers: add::silent_peers::SilentPeers::default(),

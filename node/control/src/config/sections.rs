@@ -12,7 +12,7 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::embedded::RoutingType;
-use ipfs_cluster_protocol::placement::Rules;
+use ipfs_cluster_protocol::{api::add::CidProfile, placement::Rules};
 use ipfs_cluster_runtime::env::Addr;
 use multiaddr::Multiaddr;
 use serde_json::{Value, json};
@@ -303,6 +303,8 @@ section! {
     pub struct IpfsApi {
         /// Whether `pin add` responds only after the content is stored, as in Kubo. `init --ipfs embedded` writes `true`.
         pin_add_waits: bool = false,
+        /// Options of uploads that name no others, in all APIs: `unixfs-v1-2025` or `unixfs-v0-2015`.
+        cid_profile: Option<CidProfile> = "",
     }
 }
 
@@ -416,6 +418,7 @@ const BOOTSTRAP: &[&str] = &[
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt",
     "/dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8",
     "/ip4/104.131.131.82/tcp/4001/p2p/QmaCpDMGvV2BGHeYERUEnRQAwe3N8SzbUtfsmvsqQLuvuJ",
+    "/ip4/104.131.131.82/udp/4001/quic-v1/p2p/QmaCpDMGvV2BGHeYERUEnRQAwe3N8SzbUtfsmvsqQLuvuJ",
 ];
 
 /// Address ranges that are not public, as in the `server` profile of Kubo.

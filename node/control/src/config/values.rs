@@ -284,6 +284,16 @@ impl<T: ConfigValue> ConfigValue for Vec<T> {
     }
 }
 
+impl ConfigValue for ipfs_cluster_protocol::api::add::CidProfile {
+    fn accepted() -> String {
+        r#""unixfs-v1-2025" or "unixfs-v0-2015""#.to_owned()
+    }
+
+    fn from_json(value: &Value, _: &Path) -> Option<Self> {
+        value.as_str()?.parse().ok()
+    }
+}
+
 impl ConfigValue for Rules {
     fn accepted() -> String {
         r#"rules such as "region=eu" or "region=eu:1,region=us:1""#.to_owned()

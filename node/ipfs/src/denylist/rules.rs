@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     api::{
         deny::{EXCEPTION_MARKS, RuleLine, lenient_rule_lines},
         input::decode_file,
+        link::unescape_path,
     },
     content::hash::HashFunction,
     deny::RuleHash,
@@ -95,7 +96,7 @@ fn decode(rule: &str) -> Result<(Vec<String>, bool), String> {
     let rule = prefix.unwrap_or(rule);
     let mut paths = vec![link::to_path(rule)?];
     if rule.contains('?') && !link::is_link(rule) {
-        paths.push(link::unescape(rule));
+        paths.push(unescape_path(rule));
     }
     // Without its query, a prefix would match unrelated names.
     if prefix.is_some() {

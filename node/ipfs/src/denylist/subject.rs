@@ -4,7 +4,10 @@ use std::{fmt, sync::LazyLock};
 
 use ipfs_cluster_protocol::{
     api::{
-        deny::EXCEPTION_MARKS, error::truncate_for_error, input::clean_value, link::ContentLink,
+        deny::EXCEPTION_MARKS,
+        error::truncate_for_error,
+        input::clean_value,
+        link::{ContentLink, site_path, unescape_path},
         site::parse_host,
     },
     content::{ipns, path::ContentPath},
@@ -224,7 +227,10 @@ impl Subject {
         format!("{root}/{}", self.path.trim_start_matches('/'))
     }
 
-    pub(super) fn hash(&self) -> RuleHash {
+    /// Returns the rule of the cluster that denies this subject.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hash(&self) -> RuleHash {
         sha256(self.root_text() + &self.path)
     }
 
@@ -272,12 +278,17 @@ pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
     hash.map_err(|_| only_in_files("hashes other than //Qm…"))
 }
 
-/// Returns the rules that earlier versions stored for a text. They kept the query of a path, and the
-/// escapes of an argument.
+/// Returns the rules that earlier versions stored for a text. They kept the query of a path and the
+/// escapes of an argument, and took some gateways for websites.
 #[must_use]
 pub fn former_rules(text: &str) -> Vec<RuleHash> {
     let text = clean_value(text);
-    let subjects = [text, &link::unescape(text)].map(Subject::parse);
+    let subjects = [
+        text,
+        &unescape_path(text),
+        &site_path(text).unwrap_or_default(),
+    ]
+    .map(Subject::parse);
     subjects.iter().flatten().map(Subject::hash).collect()
 }
 

@@ -85,6 +85,10 @@ fn commands_and_lists_read_text_alike() {
         ("@/why?/a=b", "@/why?/a=b"),
         ("@/#1", "@/#1"),
         ("https://gw.test@/a%20b?x#y", "@/a b"),
+        ("https://gateway.ipfs.test//x@/a%20b", "@/a b"),
+        ("gw.test@/a%20b", "@/a b"),
+        ("/ipfs@", "@"),
+        ("dweb:@", "@"),
         (&on_key, &below_key),
         ("https://my--a-test.ipns.gw.test/p", "/ipns/my-a.test/p"),
         (

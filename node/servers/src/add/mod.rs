@@ -38,7 +38,7 @@ use ipfs_cluster_control::{
 use ipfs_cluster_ipfs::embedded::Embedded;
 use ipfs_cluster_protocol::{
     api::{
-        add::{AddFormat, AddParams, AddedOutput},
+        add::{AddFormat, AddParams, AddedOutput, CidProfile},
         folder::read_options,
         input::decode_file,
         json,
@@ -236,7 +236,14 @@ pub(super) fn purpose(request: &ApiRequest) -> Result<Purpose, ApiError> {
 }
 
 /// Handles `POST /add` of the REST API.
-pub(super) async fn add(request: ApiRequest) -> Result<Response, ApiError> {
+pub(super) async fn add(mut request: ApiRequest) -> Result<Response, ApiError> {
+    // Go's clients and programs with `AddParams` name all options that they know, and must keep their CIDs.
+    if let Some(profile) = request.cluster.cid_profile()
+        && (request.query.get("chunker").is_empty()
+            || request.query.get(CidProfile::PARAMETER) == "default")
+    {
+        profile.set_as_default(&mut request.query);
+    }
     let params = AddParams::from_query(&request.query, request.cluster.now());
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);

@@ -122,7 +122,7 @@ async function pinPage(query, cursor, limit) {
 
 /** Returns the CID in `CID`, `ipfs://CID` or the link of a gateway, if the link has no path. */
 export const cidOfLink = (/** @type {string} */ text) =>
-  text.match(/(?:^|\/)(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58,})(?:\.ipfs\.[^/?#]+)?\/?(?:[?#].*)?$/)?.[1];
+  text.match(/(?:^|[/:])(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58,})(?:\.ipfs\.[^/?#]+)?\/?(?:[?#].*)?$/)?.[1];
 const CID_START = /^(Qm[1-9A-HJ-NP-Za-km-z]*|ba[fg][a-z2-7]*)(?:….*)?$/;
 /** Marks the cursors of a search by CID or by metadata. The cursors of the API contain no dots. */
 const NOT_BY_NAME = 'by.';

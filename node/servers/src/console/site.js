@@ -15,6 +15,7 @@ const ROWS = 20;
 function problemsSection(site) {
   const all = [{ name: '', problems: site.problems }, ...site.previews ?? []].flatMap(({ name, problems = [] }) => problems.map(({ message, hint }) =>
     html`<li>${mark(name ? 'warn' : 'bad')}<p><b>${name ? `Preview ${name}: ${message}.` : sentence(message)}</b> ${nextStep(hint)}</p></li>`));
+  all.push(...(site.warnings ?? []).map((warning) => html`<li>${mark('warn')}<p>${warning}.</p></li>`));
   return all.length > 0 && html`<section><h2>Needs attention</h2><ul class="alerts">${all}</ul></section>`;
 }
 

@@ -62,7 +62,7 @@ interface Entry { name: string; cid: string | null; type: 'file' | 'directory' |
 /** Content that a site, a version or a name points to. */
 interface Target { target: string; unpinned?: boolean; denied?: boolean }
 /** Older peers omit these members. */
-interface Health { problems?: { message: string; hint: string }[]; checked?: boolean }
+interface Health { problems?: { message: string; hint: string }[]; checked?: boolean; warnings?: string[] }
 interface Site extends Target, Health {
   host: string; previous: string | null; updated_at: string; url: string | null; version: number | null; versions: number; tenant?: string;
   certificate?: { expires_at: string; ordered: boolean } | null; previews?: Preview[];

@@ -1,6 +1,7 @@
 //! Recognizes files whose names change with their content, so that browsers can keep them.
 //!
-//! A wrong guess would hide an update for a year, so names that people may have chosen do not count.
+//! A wrong guess would hide an update for a year, so names that people may have chosen do not count, and neither do the IDs
+//! of records.
 
 /// Directories in which Next.js, SvelteKit and Astro put only such files.
 const DIRECTORIES: [&str; 3] = ["/_next/static/", "/_app/immutable/", "/_astro/"];
@@ -11,7 +12,7 @@ const EXTENSIONS: [&str; 18] = [
     "svg", "ttf", "wasm", "webp", "woff2",
 ];
 
-/// Length of the hashes of Vite and Rollup, and minimum length of others.
+/// Length of the hashes of Vite and Rollup.
 const HASH_LEN: usize = 8;
 
 pub(super) fn has_hash(path: &str) -> bool {
@@ -23,9 +24,21 @@ pub(super) fn has_hash(path: &str) -> bool {
     let is_bundled = directory.ends_with("/assets")
         || directory.ends_with("/chunks")
         || directory.ends_with("/_nuxt");
+    let is_code = ["css", "js", "map", "mjs", "wasm"].contains(&extension);
+    // IDs are hexadecimal, too. They have other lengths, or several groups.
+    let has_digest = |separator, lengths: &[usize]| {
+        let mut words = stem
+            .split('.')
+            .flat_map(|part| part.rsplit(separator).next());
+        words.any(|word| {
+            !stem.starts_with(word) && lengths.contains(&word.len()) && is_hexadecimal(word)
+        })
+    };
+    let is_after_dot = has_digest('.', &[8, 10, 16, 20, 32, 64, 96, 128]);
     DIRECTORIES.iter().any(|known| path.contains(known))
-        || stem.split(['.', '-', '_']).skip(1).any(is_hexadecimal)
-        || is_bundled && ends_with_base64(stem, ["js", "css"].contains(&extension))
+        || is_after_dot && (is_code || is_bundled || directory.ends_with("/static/media"))
+        || is_code && has_digest('-', if is_bundled { &[8, 20, 64] } else { &[20] })
+        || is_bundled && ends_with_base64(stem, is_code)
 }
 
 /// Dates and numbers with a letter at one end, such as `20240101a`, do not count.
@@ -34,8 +47,7 @@ fn is_hexadecimal(word: &str) -> bool {
         .as_bytes()
         .windows(2)
         .filter(|pair| pair[0].is_ascii_digit() != pair[1].is_ascii_digit());
-    word.len() >= HASH_LEN
-        && word.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+    word.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
         && changes.count() >= 2
         && !(word.contains("feb20") || word.contains("dec20"))
 }
@@ -62,8 +74,9 @@ fn ends_with_base64(stem: &str, is_code: bool) -> bool {
     let capitals = hash.iter().filter(|b| b.is_ascii_uppercase()).count();
     let is_entry = is_code && stem.len() == "index-".len() + HASH_LEN && stem.starts_with("index-");
     let hyphens = hash.iter().filter(|b| **b == b'-').count();
-    let is_random =
-        hyphens < 2 && changes >= if is_code { 3 } else { 4 } && (!is_word || capitals >= 3);
+    let is_random = hyphens < 2
+        && changes >= if is_code { 3 } else { 4 }
+        && (!is_word || capitals >= 3 && !is_code);
     hash.iter()
         .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(b))
         && capitals >= 1
@@ -77,11 +90,15 @@ mod tests {
     #[test]
     fn only_names_of_bundlers_count() {
         let hashed = "/assets/index-BqK3x_9a.js /assets/index-Dwertzu1.css /assets/logo-CHdo91hT.svg /main.3f2a9c1b.chunk.js \
-            /assets/stylesheets/main.342714a4.min.css /_next/static/chunks/main.js /css/a.min.0b1c2d3e4f5a6b7c.css";
+            /assets/stylesheets/main.342714a4.min.css /_next/static/chunks/main.js /css/a.min.0b1c2d3e4f5a6b7c.css \
+            /static/media/logo.6ce24c58023cc2f8fd88fe9d219db6c6.svg /app-3f2a9c1b0d4e5f6a7b8c.js";
         let chosen = "/index.html /_astro/a.html /assets/app-settings.js /assets/app-Settings.js /assets/Roboto-SemiBold.woff2 \
             /photo-20240101.jpg /scan-20240101a.png /assets/jquery-3.7.1.min.js /assets/team-Photo123.png /data.3f2a9c1b.json \
             /assets/bg-1920x720.png /sw.js /deadbeef.js /assets/app-NavBarV2.png.html /assets/index-Settings.js /é.js \
-            /banner-01feb2024.png /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png";
+            /banner-01feb2024.png /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png \
+            /products/3f2b8c1e-9a4d-4e7b-b1c6-5d8e2f7a9c30.jpg /assets/3f2b8c1e-9a4d-4e7b-b1c6-5d8e2f7a9c30.css \
+            /assets/user-64b7f3a2c9e1d45f8a0b3c7e.png /widgets/shop-64b7f3a2c9e1d45f8a0b3c7e.js /img/item.3f2a9c1b.png \
+            /themes/user_3f2a9c1b.css /assets/app-NavBarV2.js";
         for (paths, expected) in [(hashed, true), (chosen, false)] {
             for path in paths.split_whitespace() {
                 assert_eq!(has_hash(path), expected, "{path}");

@@ -26,11 +26,13 @@ mod names;
 mod pages;
 mod ranges;
 mod request;
+mod requested_path;
 mod service;
 mod site;
 mod subdomain;
 #[cfg(test)]
 mod tests;
+mod validator;
 mod website;
 
 use std::sync::Arc;
@@ -76,9 +78,6 @@ use super::{
     routing::{RESOURCES, Resource, RoutingApi},
 };
 
-/// Header with the requested path, before any name is resolved.
-const IPFS_PATH: HeaderName = HeaderName::from_static("x-ipfs-path");
-
 /// CORS headers of all responses. All pages may read public content.
 const CORS_HEADERS: [(HeaderName, &str); 4] = [
     (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
@@ -89,7 +88,7 @@ const CORS_HEADERS: [(HeaderName, &str); 4] = [
     ),
     (
         header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        "Content-Length, Content-Range, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, \
+        "Content-Length, Content-Range, Ipfs-Uri, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, \
          X-Stream-Output",
     ),
 ];
@@ -143,7 +142,7 @@ async fn get<B>(
         *response.body_mut() = empty_body();
     }
     let headers = response.headers_mut();
-    set(headers, IPFS_PATH, request.uri().path());
+    requested_path::set_requested_path(headers, request.uri().path());
     if parsed.varies {
         headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     }

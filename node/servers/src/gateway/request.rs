@@ -8,7 +8,10 @@ use std::{
 use http::{HeaderMap, Request, StatusCode, Uri, header};
 use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded, read};
 use ipfs_cluster_protocol::{
-    api::query::{Query, escape_component, unescape},
+    api::{
+        link::{ContentLink, split_scheme},
+        query::{Query, escape_component, unescape},
+    },
     content::{path::ContentPath, resolver::PathResolver},
     id::Cid,
 };
@@ -252,33 +255,30 @@ pub(super) fn wants_record<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Redirects `/ipfs/?uri=ipfs://CID/…`, which browsers with a protocol handler for `ipfs://`
-/// request. The handler for `ipns://` uses `/ipns/`.
+/// Redirects `/ipfs/?uri=ipfs://CID/…`, which browsers with a protocol handler for `ipfs://` request, and paths with a
+/// second namespace, such as `/ipfs/ipfs/CID`. The handler for `ipns://` uses `/ipns/`.
 fn uri_redirect(uri: &Uri) -> Option<Response> {
-    if !["/ipfs/", "/ipns/"].contains(&uri.path()) {
-        return None;
-    }
-    let query = Query::parse(uri.query().unwrap_or_default());
-    let (scheme, target) = query.get("uri").split_once("://")?;
-    let (path, query) = match target.split_once('?') {
-        Some((path, query)) => (path, format!("?{query}")),
-        None => (target, String::new()),
-    };
-    match scheme {
-        "ipfs" => ContentPath::parse(path).map(drop).ok()?,
-        "ipns" => {}
+    let (path, own_query) = (uri.path(), uri.query().unwrap_or_default());
+    let root = path
+        .strip_prefix("/ipfs/")
+        .map(|rest| rest.trim_start_matches('/'));
+    let link = match path {
+        "/ipfs/" | "/ipns/" => Query::parse(own_query).get("uri").to_owned(),
+        // No CID starts like this.
+        _ if root?.starts_with("ip") || root?.starts_with("http") => {
+            format!("ipfs://{}?{own_query}", root?)
+        }
         _ => return None,
+    };
+    split_scheme(&link).filter(|(scheme, _)| !scheme.starts_with("http"))?;
+    let (target, query) = link.split_once('?').unwrap_or((&link, ""));
+    let content = target.parse::<ContentLink>().ok()?.to_string();
+    let mut location = Vec::from_iter(content.split('/').map(escape_component)).join("/");
+    location.extend(target.ends_with('/').then_some("/"));
+    if !query.is_empty() {
+        location.extend(["?", query]);
     }
-    let names = path.split('/').map(|name| {
-        let name = unescape(name).unwrap_or_else(|| name.to_owned());
-        escape_component(&name)
-    });
-    let path = names.collect::<Vec<_>>().join("/");
-    let status = StatusCode::MOVED_PERMANENTLY;
-    Some(response::redirect(
-        status,
-        &format!("/{scheme}/{path}{query}"),
-    ))
+    Some(response::redirect(StatusCode::MOVED_PERMANENTLY, &location))
 }
 
 /// Returns the preferred format of an `Accept` header. Among equal ones, the first counts, and `*/*`
@@ -500,6 +500,24 @@ mod tests {
         let found = to("ipns%3A%2F%2Fexample.org%2Fa");
         assert_eq!(found, Some("/ipns/example.org/a".to_owned()));
         assert!(to("http://example.org").is_none() && to("ipfs://x").is_none());
+    }
+
+    #[test]
+    fn second_namespace_redirects_to_path() {
+        for (path, location) in [
+            (
+                format!("/ipfs/ipfs/{CID}/a%20b/?x=y"),
+                format!("/ipfs/{CID}/a%20b/?x=y"),
+            ),
+            (format!("/ipfs/ipfs://{CID}"), format!("/ipfs/{CID}")),
+            (
+                "/ipfs/ipns/example.org".to_owned(),
+                "/ipns/example.org".to_owned(),
+            ),
+        ] {
+            let redirect = uri_redirect(&path.parse().unwrap()).unwrap();
+            assert_eq!(redirect.headers()[header::LOCATION], location);
+        }
     }
 
     #[test]

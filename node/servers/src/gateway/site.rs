@@ -25,6 +25,7 @@ use super::{
     pages::page_key,
     request::GatewayRequest,
     service::GatewayService,
+    validator::Suffix,
     website::{Website, join},
 };
 use crate::{
@@ -127,7 +128,7 @@ impl GatewayService {
             return page.response(request.headers());
         }
         match (
-            Box::pin(self.site_response(&request, site, host, encoding)).await,
+            Box::pin(self.site_response(request.clone(), site, host, encoding)).await,
             key,
         ) {
             (Ok((response, true)), Some(key)) => self.pages.keep(key, removals, response).await,
@@ -150,7 +151,7 @@ impl GatewayService {
     /// Returns the whole response, and whether it can stay in memory.
     async fn site_response(
         &self,
-        request: &Request<()>,
+        mut request: Request<()>,
         site: &Website,
         host: &str,
         encoding: Option<Encoding>,
@@ -163,11 +164,14 @@ impl GatewayService {
             ));
         }
         self.allowed_uri(site, &path, None)?;
-        let (rules, visit) = (
-            self.rules(&site.base, Dialect::Site).await?,
-            Visit::new(host, &path),
-        );
-        let reply = self.reply(request, site, &rules, visit).await?;
+        let rules = self.rules(&site.base, Dialect::Site).await?;
+        let own_headers = rules.headers(Visit::new(host, &path));
+        let suffix = own_headers.fingerprint().as_deref().map(Suffix::new);
+        suffix
+            .iter()
+            .for_each(|suffix| suffix.remove(request.headers_mut()));
+        let visit = Visit::new(host, &path).of_request(&request);
+        let reply = self.reply(&request, site, &rules, visit).await?;
         let mut response = site.finish(reply.response, "", request.uri().path());
         let (status, is_generated) = (
             response.status(),
@@ -187,7 +191,7 @@ impl GatewayService {
             headers.remove(header::ACCESS_CONTROL_ALLOW_METHODS);
             headers.remove(header::ACCESS_CONTROL_ALLOW_HEADERS);
         }
-        rules.headers(visit).apply(
+        own_headers.apply(
             headers,
             has_content && !is_generated && !reply.is_substitute,
         );
@@ -204,7 +208,18 @@ impl GatewayService {
         {
             response = self.compressor.apply(response, &etag, encoding).await?;
         }
-        let is_final = !is_generated && response.extensions().get::<Postponed>().is_none();
+        suffix
+            .iter()
+            .for_each(|suffix| suffix.add(response.headers_mut()));
+        let has_languages = rules.depends_on_language(visit);
+        if has_languages {
+            response.headers_mut().append(
+                header::VARY,
+                HeaderValue::from_static("Accept-Language, Cookie"),
+            );
+        }
+        let is_final =
+            !is_generated && !has_languages && response.extensions().get::<Postponed>().is_none();
         Ok((
             response,
             reply.is_lasting && is_final && status == StatusCode::OK,
@@ -275,6 +290,10 @@ impl GatewayService {
                 }
             }
             Decision::Listing => passing(self.content(&whole, Some(site.mount(""))).await),
+            // As on Netlify, the query of a target replaces that of the request.
+            Decision::Redirect(status, to) if to.contains('?') => {
+                passing(response::redirect(status, &to))
+            }
             Decision::Redirect(status, to) => passing(response::redirect(
                 status,
                 &with_query(&to, uri.query().unwrap_or_default()),

@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, Request, StatusCode, header, uri::Authority};
 use ipfs_cluster_protocol::{
     api::{
         error::parse_cid,
+        link::name_of_label,
         site::{is_domain, split_name},
     },
     content::{DAG_PB, ipns::format_name},
@@ -115,18 +116,6 @@ fn key_with_other_codec(label: &str) -> Option<String> {
         .filter(|cid| cid.0.codec() == DAG_PB)?;
     let id = PeerId::from_bytes(&cid.0.hash().to_bytes()).ok()?;
     Some(format_name(&id))
-}
-
-/// Decodes a domain in one label: `my--site-org` stands for `my-site.org`.
-fn name_of_label(label: &str) -> String {
-    if label.contains('.') {
-        return label.to_owned();
-    }
-    let parts: Vec<String> = label
-        .split("--")
-        .map(|part| part.replace('-', "."))
-        .collect();
-    parts.join("-")
 }
 
 fn rejected(error: &str) -> HostRoute {

@@ -14,7 +14,7 @@ use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{api::query::unescape_bytes, id::Cid};
 
 use super::{
-    IPFS_PATH, content_response::set, generated::Mount, request::GatewayRequest,
+    generated::Mount, request::GatewayRequest, requested_path::set_requested_path,
     service::GatewayService, site::is_part_of_page,
 };
 use crate::{
@@ -74,11 +74,7 @@ impl Website {
     pub(super) fn finish(&self, mut response: Response, prefix: &str, path: &str) -> Response {
         let is_error = response.status().as_u16() >= 400;
         let headers = response.headers_mut();
-        set(
-            headers,
-            IPFS_PATH,
-            &[self.mount(prefix).name, path].concat(),
-        );
+        set_requested_path(headers, &[self.mount(prefix).name, path].concat());
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
             let location = headers.get(&name).and_then(|value| value.to_str().ok());
             let below = location.and_then(|location| location.strip_prefix(&self.base));

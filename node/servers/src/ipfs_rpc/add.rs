@@ -22,8 +22,11 @@ pub(super) async fn add(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
 /// Imports the files of a request.
 pub(crate) async fn upload(
     target: UploadTarget,
-    request: IpfsRequest,
+    mut request: IpfsRequest,
 ) -> Result<Response, ApiError> {
+    if let Some(profile) = target.cluster().and_then(Cluster::cid_profile) {
+        profile.set_as_default(&mut request.options);
+    }
     let now = target.cluster().map_or_else(wall_clock, Cluster::now);
     let api = UploadApi::Ipfs {
         encoder: request.cid_encoder()?,

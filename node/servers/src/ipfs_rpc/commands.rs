@@ -32,6 +32,7 @@ const fn fixed(names: &'static [&'static str], required: usize) -> Arguments {
 #[rustfmt::skip]
 const ADD_OPTIONS: &[CommandOption] = &[
     text("chunker", "s"),
+    text("cid-profile", ""),
     number("cid-version", ""),
     client("dereference-args", ""),
     client("dereference-symlinks", ""),
@@ -309,9 +310,11 @@ pub(crate) const LS: Command = Command {
     arguments: Arguments::Several("ipfs-path"),
     options: &[
         client("headers", "v"),
+        client("human", "H"),
         client("long", "l"),
         enabled("resolve-type", ""),
         enabled("size", ""),
+        flag("sort-size", "S"),
         flag("stream", "s"),
     ],
     run: Run::Content(|source, r| content::ls(source, r).boxed()),

@@ -146,8 +146,12 @@ impl Lister {
         Ok(links.boxed())
     }
 
-    /// Returns the sorted links of all directories.
-    async fn collect(self, directories: Vec<(String, Cid)>) -> Result<LsOutput, ApiError> {
+    /// Returns the links of all directories, sorted by name or with the largest first.
+    async fn collect(
+        self,
+        directories: Vec<(String, Cid)>,
+        by_size: bool,
+    ) -> Result<LsOutput, ApiError> {
         let (mut objects, mut bytes) = (Vec::new(), 0);
         for (hash, directory) in directories {
             let (mut links, mut rest) = (Vec::new(), self.links(directory).await?);
@@ -161,6 +165,9 @@ impl Lister {
                 links.push(link);
             }
             links.sort_by(|a: &LsLink, b| a.name.cmp(&b.name));
+            if by_size {
+                links.sort_by_key(|link| std::cmp::Reverse(link.size));
+            }
             objects.push(LsObject { hash, links });
         }
         Ok(LsOutput { objects })
@@ -174,13 +181,24 @@ pub(super) async fn ls(content: Content, request: IpfsRequest) -> Result<Respons
         encoder: request.cid_encoder()?,
         resolves_entries: request.flag("resolve-type") || request.flag("size"),
     };
+    let by_size = request.flag("sort-size");
+    for (is_set, other) in [
+        (request.flag("stream"), "--stream"),
+        (!request.flag("size"), "--size=false"),
+    ] {
+        if by_size && is_set {
+            return Err(ApiError::bad_request(format_args!(
+                "cannot use --sort-size with {other}"
+            )));
+        }
+    }
     let mut directories = Vec::new();
     for argument in &request.arguments {
         let root = lister.source.resolve(&parse_path(argument)?).await?;
         directories.push((argument.clone(), root));
     }
     if !request.flag("stream") {
-        return ok(&lister.collect(directories).await?);
+        return ok(&lister.collect(directories, by_size).await?);
     }
     let lines = stream::iter(directories).then(move |(hash, directory)| {
         let lister = lister.clone();

@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
 use multibase::Base;
 
 use super::Run;
-use crate::{add::UploadParts, error::ApiError, filters::RequestBody};
+use crate::{add::UploadParts, error::ApiError, filters::RequestBody, request::path_of_link};
 
 /// Maximum number of arguments.
 const ARGUMENTS_MAX: usize = 64 * 1024;
@@ -350,6 +350,16 @@ impl IpfsRequest {
             body
         };
         command.limit_arguments(&arguments)?;
+        let links = match name {
+            "files/cp" | "files/stat" => 1,
+            _ if name.starts_with("files/") || name.starts_with("key/") => 0,
+            _ => arguments.len(),
+        };
+        for argument in arguments.iter_mut().take(links) {
+            if let Some(path) = path_of_link(argument) {
+                *argument = path;
+            }
+        }
         let request = Self {
             arguments,
             options,

@@ -11,7 +11,7 @@ use ipfs_cluster_control::{
     denylists::rules::{check_arguments, check_forwarded},
 };
 use ipfs_cluster_ipfs::{IpfsError, denylist::clean_path};
-use ipfs_cluster_protocol::api::query::unescape;
+use ipfs_cluster_protocol::api::{link::split_scheme, query::unescape};
 use ipfs_cluster_runtime::http::client::HttpClient;
 
 use crate::{
@@ -70,10 +70,24 @@ pub(super) async fn check(
     let form = read_form(&head, body).await?;
     let lines = Vec::from_iter(form.lines().map(str::trim).filter(|line| !line.is_empty()));
     let arguments = in_path.into_iter().chain(query.get_all("arg"));
-    let arguments = Vec::from_iter(arguments.chain(lines.iter().copied()));
-    check_paths(cluster, client, meaning, arguments).await?;
+    let paths = Vec::from_iter(arguments.chain(lines.iter().copied()).map(path_in_kubo));
+    check_paths(
+        cluster,
+        client,
+        meaning,
+        paths.iter().map(String::as_str).collect(),
+    )
+    .await?;
     let body = write_form(&mut head, &lines);
     Ok(Request::from_parts(head, body))
+}
+
+/// Returns the path that Kubo reads for an argument. It only replaces the scheme of a URI, and decodes no escapes.
+fn path_in_kubo(argument: &str) -> String {
+    match split_scheme(argument) {
+        Some((scheme, rest)) if scheme.starts_with("ip") => format!("/{scheme}/{rest}"),
+        _ => argument.to_owned(),
+    }
 }
 
 async fn check_paths(

@@ -58,7 +58,7 @@ use ipfs_cluster_protocol::{
         tenant::{TenantInfo, TenantSettings},
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
         trash::{TrashEntry, TrashInfo, TrashReport},
-        upload::{UploadEnd, UploadLease, UploadResult, UploadStart},
+        upload::{UploadDefaults, UploadEnd, UploadLease, UploadResult, UploadStart},
         verify::Verification,
     },
     export::ExportedPin,
@@ -189,6 +189,8 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/files/import" Pin, tenants => files::import(r).await;
         "filesImport", "Add the mutable files of another node", parameters(&[CONTENT]), json::<PlacedFiles>(),
         errors(&[400, 404, 409, 410, 500, 503]);
+    GET "/add/profile" Read, tenants => ok(&UploadDefaults::new(r.cluster.cid_profile()));
+        "addProfile", "Return the profile of uploads that name no options", json::<UploadDefaults>();
     POST "/uploads" Pin, tenants, sites => uploads::start(r).await;
         "uploadStart", "Start or resume an upload that sends only the missing blocks",
         parameters(&[PIN, DEPLOY, FOLDER, RETENTION]), body::<UploadStart>(), json::<UploadLease>(),

@@ -243,6 +243,7 @@ parameters! {
         "stream-channels", Boolean, "Stream the results during the upload. Default: true.";
         "nocopy", Boolean, "Not supported.";
         "no-pin", Boolean, "Store the blocks without a pin.";
+        "cid-profile", Text, "Defaults of the options that decide the CIDs: unixfs-v1-2025 or unixfs-v0-2015.";
         "inline", Boolean, "Store small blocks in their CIDs.";
         "inline-limit", Integer, "Maximum size of such blocks in bytes. Default: 32.";
         "max-file-links", Integer, "Maximum number of links in a block of a file.";

@@ -73,7 +73,7 @@ export async function sites(page, dir) {
   await see(page, 'None. A preview serves')
   await serves(preview, '', 404)
 
-  await drop(page, [await writeFiles(root, { _redirects: `${MARKUP}\n` })])
+  await drop(page, [await writeFiles(root, { _redirects: `/a /b ${MARKUP}\n` })])
   await confirm(page, 'Deploy')
   await see(page.getByRole('complementary', { name: 'Uploads' }), /_redirects.*line 1|line 1.*_redirects/)
   await check(page, 'refused deployment')

@@ -98,12 +98,19 @@ impl Cluster {
     #[doc(hidden)]
     #[must_use]
     pub fn pin_add_waits(&self) -> bool {
-        self.0.pin_add_waits.load(Ordering::Relaxed)
+        self.0.ipfs_api.get().is_some_and(|api| api.pin_add_waits)
+    }
+
+    /// Returns the profile of uploads that name no options.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cid_profile(&self) -> Option<ipfs_cluster_protocol::api::add::CidProfile> {
+        self.0.ipfs_api.get()?.cid_profile
     }
 
     #[doc(hidden)]
-    pub fn set_pin_add_waits(&self, waits: bool) {
-        self.0.pin_add_waits.store(waits, Ordering::Relaxed);
+    pub fn configure_ipfs_api(&self, api: &crate::config::IpfsApi) {
+        self.0.ipfs_api.get_or_init(|| api.clone());
     }
 
     /// Waits until a pin is as durable as an acknowledged upload, and reports the number of fetched blocks meanwhile.

@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
             DenyCheck, DenyRequest, DenyResult, DenyRuleInfo, DenylistInfo, RULES_PER_REQUEST_MAX,
             denied_cids,
         },
+        link::site_path,
         site::split_name,
     },
     deny::{DenyChange, DenyRule, RuleHash},
@@ -187,6 +188,16 @@ pub async fn set(
         )));
     }
     cluster.wait_for_latest_writes().await?;
+    // The host of a website serves its own files, also at paths with a CID.
+    let is_site = |host: &str| Features::of(cluster).names.resolver.is_site(host);
+    let pages = request.rules.iter().filter_map(|rule| site_path(rule));
+    let pages =
+        pages.filter(|path| denied && split_name(path).is_some_and(|(host, _)| is_site(host)));
+    hashes.extend(
+        pages
+            .flat_map(|path| Subject::parse(&path))
+            .map(|page| page.hash()),
+    );
     let current = cluster.records::<DenyRule>();
     let is_listed = |hash: &&RuleHash| current.borrow().hashes.binary_search(hash).is_ok();
     if !denied {

@@ -105,6 +105,13 @@ impl Rules {
         }
     }
 
+    /// Returns whether visitors with other languages can get another response.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn depends_on_language(&self, visit: Visit<'_>) -> bool {
+        self.redirects.depends_on_language(visit)
+    }
+
     /// Returns the forced error for a page, with or without its extension.
     fn hiding(&self, file: &str, host: &str) -> Option<Target> {
         let clean = file

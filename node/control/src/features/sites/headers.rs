@@ -5,6 +5,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ipfs_cluster_protocol::api::error::truncate_for_error;
+use sha2::{Digest, Sha256};
 
 use super::{
     pattern::{Pattern, Visit, split_url},
@@ -74,7 +75,7 @@ pub struct OwnHeaders {
 impl Headers {
     pub(super) fn parse(text: &str, errors: &mut Errors) -> Self {
         let mut rules = Vec::<Rule>::new();
-        errors.parse_lines(FILE, text, |line| {
+        errors.parse_lines(FILE, text, |line, _| {
             if !line.starts_with(['/', '*']) && split_url(line).is_none() {
                 let rule = rules
                     .last_mut()
@@ -214,6 +215,21 @@ impl OwnHeaders {
             Ok(value) => drop(self.added.insert(name, value)),
             Err(_) => {}
         }
+    }
+
+    /// Returns a short text that changes with the headers, or `None` if there are none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<String> {
+        let mut hash = Sha256::new();
+        self.removed
+            .iter()
+            .for_each(|name| hash.update(format!("!{name}\n")));
+        for (name, value) in &self.added {
+            hash.update([name.as_str().as_bytes(), b":", value.as_bytes(), b"\n"].concat());
+        }
+        (!self.removed.is_empty() || !self.added.is_empty())
+            .then(|| hex::encode(&hash.finalize()[..6]))
     }
 
     /// Returns whether the website asks for a list of the requested directory.

@@ -257,6 +257,7 @@ impl Sites {
                 .into_iter()
                 .chain(rule_problem(&files, &rules, &site.host).await?);
             check.conclude(read, problems.collect());
+            check.health.warnings = rules.errors.warnings();
         }
         Ok(())
     }

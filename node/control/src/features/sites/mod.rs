@@ -7,6 +7,7 @@ pub mod files;
 pub mod headers;
 mod health;
 mod history;
+mod netlify;
 pub mod pattern;
 mod previews;
 pub mod redirects;
@@ -253,8 +254,9 @@ impl Sites {
     /// Creates a website or changes its target. Without `force`, invalid rules are an error, and so is an upload
     /// without a front page.
     pub async fn set(&self, change: SiteChange) -> Result<SiteInfo, RequestError> {
+        let mut warnings = Vec::new();
         if !change.force && target_root(&change.target).is_some() {
-            Box::pin(self.check_files(&change)).await?;
+            warnings = Box::pin(self.check_files(&change)).await?;
         }
         if let Err(error) = self.commit(&change).await {
             // After an error of the cluster, the client can repeat the request. The website and its other
@@ -280,7 +282,13 @@ impl Sites {
         }
         let _ = timeout(FIRST_CHECK_TIMEOUT, self.check_health(&site)).await;
         let described = Box::pin(self.describe_one(site.clone())).await;
-        Ok(described.unwrap_or_else(|_| self.describe_row(&site, Faults::default())))
+        let mut described =
+            described.unwrap_or_else(|_| self.describe_row(&site, Faults::default()));
+        // A peer with Kubo checks no health.
+        if described.health.warnings.is_empty() {
+            described.health.warnings = warnings;
+        }
+        Ok(described)
     }
 
     async fn commit(&self, change: &SiteChange) -> Result<(), RequestError> {
@@ -372,11 +380,13 @@ impl Sites {
         self.targets().problem("site", &owners).await
     }
 
-    async fn check_files(&self, change: &SiteChange) -> Result<(), RequestError> {
-        let source = self.0.block_source();
+    /// Returns the warnings about the rules.
+    async fn check_files(&self, change: &SiteChange) -> Result<Vec<String>, RequestError> {
+        let (source, mut warnings) = (self.0.block_source(), Vec::new());
         let files = Files::new(&source, &change.target);
         let check = async {
             let rules = files.rules(Dialect::Site).await?;
+            warnings = rules.errors.warnings();
             if !rules.errors.is_empty() {
                 return Ok(Some(SiteProblem::new(
                     rules.errors.to_string(),
@@ -390,8 +400,9 @@ impl Sites {
                 &files.follow(&rules, &change.host, "/").await?,
             ))
         };
-        let problem = match timeout(TARGET_TIMEOUT, check).await {
-            Ok(Ok(None)) => return Ok(()),
+        let checked = timeout(TARGET_TIMEOUT, check).await;
+        let problem = match checked {
+            Ok(Ok(None)) => return Ok(warnings),
             Ok(Ok(Some(problem))) => {
                 self.refuse(change).await;
                 problem

@@ -4,6 +4,7 @@
 
 use std::fmt::Write;
 
+use http::{Request, header};
 use ipfs_cluster_protocol::api::{query::unescape, site::parse_host};
 
 /// Maximum length of a text after its placeholders are replaced. Repeated ones multiply the length of a path.
@@ -42,13 +43,42 @@ pub struct Visit<'a> {
     pub host: &'a str,
     /// Path with escapes, without the query.
     pub path: &'a str,
+    pub(super) query: &'a str,
+    /// Preferred language of the visitor, such as `de-AT`.
+    pub(super) language: &'a str,
 }
 
 impl<'a> Visit<'a> {
     /// Describes a request.
     #[must_use]
     pub fn new(host: &'a str, path: &'a str) -> Self {
-        Self { host, path }
+        Self {
+            host,
+            path,
+            query: "",
+            language: "",
+        }
+    }
+
+    /// Adds the parts of a request on which rules can have conditions. As on Netlify, a cookie can select the language.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_request<B>(self, request: &'a Request<B>) -> Self {
+        let values = |name| {
+            request
+                .headers()
+                .get_all(name)
+                .into_iter()
+                .flat_map(|value| value.to_str())
+        };
+        let mut cookies = values(header::COOKIE).flat_map(|cookies| cookies.split(';'));
+        let chosen = cookies.find_map(|cookie| cookie.trim().strip_prefix("nf_lang="));
+        let accepted = values(header::ACCEPT_LANGUAGE).find_map(|all| all.split([',', ';']).next());
+        Self {
+            query: request.uri().query().unwrap_or_default(),
+            language: chosen.or(accepted).unwrap_or_default().trim(),
+            ..self
+        }
     }
 }
 
@@ -73,11 +103,20 @@ pub(super) struct Pattern {
 
 /// Names and values of the placeholders of a pattern.
 #[derive(Debug, Default)]
-pub(super) struct Values<'a>(Vec<(&'a str, &'a str)>);
+pub(super) struct Values<'a>(pub(super) Vec<(&'a str, &'a str)>);
 
 impl Pattern {
     /// Parses a path or a URL. The scheme has no effect, because a reverse proxy can hide it.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let pattern = Self::parse_for_names(text)?;
+        match pattern.after.last().is_some_and(|end| end.contains("/:")) {
+            true => Err("a placeholder must come before the asterisk"),
+            false => Ok(pattern),
+        }
+    }
+
+    /// Parses a pattern for [`Self::matches_names`], which can also end with placeholders.
+    pub(super) fn parse_for_names(text: &str) -> Result<Self, &'static str> {
         let (host, path) = match split_url(text) {
             Some((host, path)) => (Some(host), if path.is_empty() { "/" } else { path }),
             None => (None, text),
@@ -97,18 +136,15 @@ impl Pattern {
         }
         let mut pieces = path.split('*').map(str::to_owned);
         let (start, after) = (pieces.next().unwrap_or_default(), Vec::from_iter(pieces));
-        match after.iter().any(|piece| piece.contains("/:")) {
-            true => Err("a placeholder must come before the asterisk"),
+        match after.iter().rev().skip(1).any(|piece| piece.contains("/:")) {
+            true => Err("a placeholder between two asterisks is not supported"),
             false => Ok(Self { host, start, after }),
         }
     }
 
     /// Returns the values of the placeholders if a request matches. A final slash makes no difference.
     pub(super) fn matches<'a>(&'a self, visit: Visit<'a>) -> Option<Values<'a>> {
-        let mut values = Values::default();
-        if let Some(host) = &self.host {
-            values.take_all(host.split('.'), visit.host.split('.'))?;
-        }
+        let mut values = self.values_of_host(visit)?;
         let Some((end, between)) = self.after.split_last() else {
             let names = |path: &'a str| path.trim_end_matches('/').split('/');
             return values
@@ -130,17 +166,53 @@ impl Pattern {
         Some(values)
     }
 
+    /// Matches like the redirects of Netlify: each asterisk ends a name, and stands for any number of further names, also for
+    /// none. The first one takes as many as it can, and is the value of `:splat`.
+    pub(super) fn matches_names<'a>(&'a self, visit: Visit<'a>) -> Option<Values<'a>> {
+        let Some((end, between)) = self.after.split_last() else {
+            return self.matches(visit);
+        };
+        let (mut values, mut rest) = (self.values_of_host(visit)?, visit.path);
+        let (directory, begin) = self.start.rsplit_once('/')?;
+        for wanted in directory.split('/').skip(1) {
+            let (name, below) = rest
+                .strip_prefix('/')
+                .map(|rest| rest.split_at(rest.find('/').unwrap_or(rest.len())))?;
+            values.take(wanted, name)?;
+            rest = below;
+        }
+        if !begin.is_empty() {
+            rest = rest.strip_prefix('/')?.strip_prefix(begin)?;
+        }
+        for wanted in end.rsplit('/').filter(|name| !name.is_empty()) {
+            let name;
+            (rest, name) = rest.trim_end_matches('/').rsplit_once('/')?;
+            values.take(wanted, name)?;
+        }
+        for text in between.iter().rev().filter(|text| *text != "/") {
+            let at_end = rest.strip_suffix(text.trim_end_matches('/'));
+            rest = at_end.or_else(|| Some(rest.rsplit_once(text.as_str())?.0))?;
+        }
+        values
+            .0
+            .push(("splat", rest.strip_prefix('/').unwrap_or(rest)));
+        Some(values)
+    }
+
+    fn values_of_host<'a>(&'a self, visit: Visit<'a>) -> Option<Values<'a>> {
+        let mut values = Values::default();
+        if let Some(host) = &self.host {
+            values.take_all(host.split('.'), visit.host.split('.'))?;
+        }
+        Some(values)
+    }
+
     /// Returns a path that matches, unless the pattern has a host.
     pub(super) fn example(&self) -> Option<String> {
         let rest = self.after.iter().flat_map(|text| ["page", text.as_str()]);
         self.host
             .is_none()
             .then(|| self.start.clone() + &String::from_iter(rest))
-    }
-
-    /// Returns whether the pattern has an asterisk.
-    pub(super) fn has_splat(&self) -> bool {
-        !self.after.is_empty()
     }
 }
 

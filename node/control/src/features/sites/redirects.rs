@@ -1,20 +1,27 @@
 //! Rules in the file `_redirects`.
 //!
-//! Websites of the cluster have the rules of Netlify, as far as a static server can follow them. All other
+//! Websites of the cluster have the rules of Netlify, which [`netlify`] reads. All other
 //! hosts follow `web-redirects-file` on `specs.ipfs.tech`.
 
-use std::collections::BTreeSet;
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use http::StatusCode;
-use ipfs_cluster_protocol::api::{error::truncate_for_error, query::escape_component};
+use ipfs_cluster_protocol::api::{
+    error::truncate_for_error,
+    query::{Query, escape_component},
+};
 
 use super::{
-    pattern::{PLACEHOLDERS_MAX, Pattern, Visit, normalize, split_extension, split_url},
-    rule_file::{Errors, check_encoding},
+    netlify::{self, Conditions},
+    pattern::{Pattern, Visit, normalize, split_url},
+    rule_file::Errors,
 };
 
 pub(super) const FILE: &str = "_redirects";
-const STATUSES: [u16; 9] = [200, 301, 302, 303, 307, 308, 404, 410, 451];
+pub(super) const STATUSES: [u16; 9] = [200, 301, 302, 303, 307, 308, 404, 410, 451];
 
 /// Set of the permitted rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -28,12 +35,13 @@ pub enum Dialect {
 
 /// Line of the file.
 #[derive(Debug, Clone)]
-struct Rule {
-    from: Pattern,
-    to: String,
-    status: StatusCode,
+pub(super) struct Rule {
+    pub(super) from: Pattern,
+    pub(super) to: String,
+    pub(super) status: StatusCode,
     /// Whether the rule also applies to paths with a file.
-    is_forced: bool,
+    pub(super) is_forced: bool,
+    pub(super) conditions: Conditions,
 }
 
 /// Valid rules of a file.
@@ -54,41 +62,75 @@ pub(super) struct Target {
 impl Redirects {
     pub(super) fn parse(text: &str, dialect: Dialect, errors: &mut Errors) -> Self {
         let mut rules = Vec::new();
-        errors.parse_lines(FILE, text, |line| {
-            Rule::parse(line, dialect).map(|rule| rules.extend(rule))
+        errors.parse_lines(FILE, text, |line, warning| {
+            let fields = Vec::from_iter(
+                line.split_whitespace()
+                    .take_while(|field| !field.starts_with('#')),
+            );
+            rules.extend(match dialect {
+                Dialect::Specification => Rule::parse(&fields)?,
+                Dialect::Site => netlify::parse(&fields, warning)?,
+            });
+            Ok(())
         });
         Self { rules, dialect }
     }
 
     /// Applies the first rule that matches. For a path with a file, only forced rules count.
     pub(super) fn find(&self, visit: Visit<'_>, has_file: bool) -> Option<Target> {
-        // On Netlify, `/news/*` also matches `/news`.
-        let with_slash = (self.dialect == Dialect::Site && !visit.path.ends_with('/'))
-            .then(|| format!("{}/", visit.path));
-        let mut rules = self.rules.iter().filter(|rule| rule.is_forced || !has_file);
-        rules.find_map(|rule| {
-            let as_directory = || {
-                rule.from.matches(Visit::new(
-                    visit.host,
-                    with_slash.as_deref().filter(|_| rule.from.has_splat())?,
-                ))
-            };
-            let values = rule.from.matches(visit).or_else(as_directory)?;
+        let query = LazyCell::new(|| {
+            let query = Query::parse(visit.query);
+            BTreeMap::from_iter(
+                query
+                    .pairs()
+                    .map(|(key, value)| (key.to_owned(), escape_component(value))),
+            )
+        });
+        let mut needs_role = false;
+        let mut rules = self
+            .rules
+            .iter()
+            .filter(|rule| rule.is_forced || !has_file || rule.conditions.needs_role);
+        let found = rules.find_map(|rule| {
             let to = match self.dialect {
-                Dialect::Site => values.without_extensions()?.fill(&rule.to)?,
-                Dialect::Specification => values.fill(&rule.to)?,
+                Dialect::Site => {
+                    let mut values = rule.from.matches_names(visit)?.without_extensions()?;
+                    rule.conditions.check(visit, || &*query, &mut values)?;
+                    needs_role |= rule.conditions.needs_role;
+                    values
+                        .fill(&rule.to)
+                        .filter(|_| !rule.conditions.needs_role)?
+                }
+                Dialect::Specification => rule.from.matches(visit)?.fill(&rule.to)?,
             };
             let is_local = rule.to.starts_with('/') && !rule.to.starts_with("//");
             let to = escape_unicode(&if is_local { on_same_host(&to) } else { to });
             // Rules for the scheme or for a final slash match their own target, too.
             let is_loop = self.dialect == Dialect::Site
                 && rule.status.is_redirection()
+                && (rule.conditions.query.is_empty() || !to.contains('?'))
                 && local_path(&to, visit.host).is_some_and(|path| path == visit.path);
             (!is_loop).then_some(Target {
                 status: rule.status,
                 to,
             })
+        });
+        // No visitor has a role.
+        found.or_else(|| {
+            needs_role.then(|| Target {
+                status: StatusCode::NOT_FOUND,
+                to: "/404.html".to_owned(),
+            })
         })
+    }
+
+    /// Returns whether visitors with other languages can get another response.
+    pub(super) fn depends_on_language(&self, visit: Visit<'_>) -> bool {
+        let mut rules = self
+            .rules
+            .iter()
+            .filter(|rule| !rule.conditions.languages.is_empty());
+        rules.any(|rule| rule.from.matches_names(visit).is_some())
     }
 
     /// Returns a path for each rule that redirects.
@@ -101,10 +143,9 @@ impl Redirects {
 
     /// Returns the paths without placeholders that rules show in place of other ones.
     pub(super) fn shown_paths(&self) -> BTreeSet<&str> {
-        let shown = self
-            .rules
-            .iter()
-            .filter(|rule| !rule.status.is_redirection() && !rule.to.contains(':'));
+        let shown = self.rules.iter().filter(|rule| {
+            !rule.status.is_redirection() && !rule.to.contains(':') && !rule.conditions.needs_role
+        });
         shown.map(|rule| rule.to.as_str()).collect()
     }
 }
@@ -120,132 +161,57 @@ pub(super) fn local_path(to: &str, host: &str) -> Option<String> {
 
 impl Rule {
     /// Returns `None` for a rule that the specification permits, and that never has an effect.
-    fn parse(line: &str, dialect: Dialect) -> Result<Option<Self>, String> {
-        let fields = Vec::from_iter(
-            line.split_whitespace()
-                .take_while(|field| !field.starts_with('#')),
-        );
-        let [from, to, options @ ..] = &fields[..] else {
-            return Err("the target is missing; use FROM TO [STATUS]".into());
+    fn parse(fields: &[&str]) -> Result<Option<Self>, String> {
+        let (from, to, status) = match *fields {
+            [from, to] => (from, to, "301"),
+            [from, to, status] => (from, to, status),
+            _ => return Err("use FROM TO [STATUS], and write a space in a path as %20".into()),
         };
-        let is_url = |text: &str| {
-            text.split_once("://").is_some_and(|(scheme, _)| {
-                ["http", "https", "ipfs", "ipns"].contains(&&*scheme.to_ascii_lowercase())
-            })
-        };
-        if !to.starts_with('/') && !is_url(to) {
-            return Err(match to.contains('=') {
-                true => format!(
-                    "conditions on the query, such as {}, are not supported; use FROM TO [STATUS]",
-                    truncate_for_error(to)
-                ),
-                false => {
-                    "TO must start with a slash or with https://; write a space in a path as %20"
-                        .into()
-                }
-            });
-        }
-        let (status, is_forced) = parse_options(options)?;
-        if from.find('*').is_some_and(|at| at + 1 != from.len()) {
-            return Err("an asterisk must be at the end of FROM".into());
-        }
-        let is_proxy = !status.is_redirection() && (is_url(to) || to.starts_with("//"));
-        match dialect {
-            Dialect::Specification if is_forced => {
-                return Err("forced rules with \"!\" are only supported on sites".into());
+        let known = status
+            .parse()
+            .ok()
+            .filter(|status| STATUSES.contains(status));
+        let cause = match known.and_then(|status| StatusCode::from_u16(status).ok()) {
+            _ if !is_target(to) => "TO must start with a slash or with https://",
+            _ if !from.starts_with('/') => "FROM must start with a slash",
+            _ if from.find('*').is_some_and(|at| at + 1 != from.len()) => {
+                "an asterisk must be at the end of FROM"
             }
-            Dialect::Specification if !from.starts_with('/') => {
-                return Err("FROM must start with a slash".into());
-            }
-            Dialect::Specification if is_proxy || from.ends_with('*') && !from.ends_with("/*") => {
+            _ if status.ends_with('!') => "forced rules with \"!\" are only supported on sites",
+            None => &format!(
+                "unsupported status {}; use 200, 301, 302, 303, 307, 308, 404, 410 or 451",
+                truncate_for_error(status)
+            ),
+            Some(status)
+                if is_proxy(status, to) || from.ends_with('*') && !from.ends_with("/*") =>
+            {
                 return Ok(None);
             }
-            Dialect::Specification => {}
-            Dialect::Site if is_proxy => {
-                return Err(format!(
-                    "a proxy to another host, with status {}, is not supported; redirect with status 302",
-                    status.as_u16()
-                ));
+            Some(status) => {
+                return Ok(Some(Self {
+                    from: Pattern::parse(from)?,
+                    to: to.to_owned(),
+                    status,
+                    is_forced: false,
+                    conditions: Conditions::default(),
+                }));
             }
-            Dialect::Site if from.contains('?') => return Err("FROM cannot have a query".into()),
-            Dialect::Site if to.starts_with("/.netlify/") => {
-                return Err("functions of Netlify are not supported".into());
-            }
-            Dialect::Site => {
-                fields.iter().try_for_each(|field| check_encoding(field))?;
-                check_placeholders(from, to)?;
-            }
-        }
-        Ok(Some(Self {
-            from: Pattern::parse(from)?,
-            to: (*to).to_owned(),
-            status,
-            is_forced,
-        }))
+        };
+        Err(cause.to_owned())
     }
 }
 
-/// Refuses a target that would send visitors to the name of a placeholder instead of its value.
-fn check_placeholders(from: &str, to: &str) -> Result<(), String> {
-    if from.ends_with('*') && to.ends_with("/*") {
-        return Err("write :splat instead of the asterisk in TO".into());
-    }
-    let (host, path) = split_url(from).unwrap_or(("", from));
-    let keys = host
-        .split('.')
-        .chain(path.split('/'))
-        .filter_map(|name| name.strip_prefix(':'))
-        .map(|key| split_extension(key).map_or(key, |(name, _)| name));
-    let keys = Vec::from_iter(keys.take(PLACEHOLDERS_MAX));
-    let is_known = |used: &str| {
-        keys.iter()
-            .chain(&["splat"])
-            .any(|key| used.starts_with(key))
-    };
-    match to
-        .split("/:")
-        .skip(1)
-        .find(|used| !keys.is_empty() && !is_known(used))
-    {
-        Some(used) => Err(format!(
-            "FROM has no placeholder :{}; a placeholder is a whole name between slashes, or its part before an extension",
-            truncate_for_error(used.split('/').next().unwrap_or_default())
-        )),
-        None => Ok(()),
-    }
+/// Returns whether a field is a path or a URL.
+pub(super) fn is_target(field: &str) -> bool {
+    let scheme = field
+        .split_once("://")
+        .map(|(scheme, _)| scheme.to_ascii_lowercase());
+    field.starts_with('/') || matches!(scheme.as_deref(), Some("http" | "https" | "ipfs" | "ipns"))
 }
 
-/// Parses the fields after the target: the status, and whether the rule is forced.
-fn parse_options(options: &[&str]) -> Result<(StatusCode, bool), String> {
-    if let Some(condition) = options.iter().find(|option| option.contains('=')) {
-        return Err(format!(
-            "conditions such as {} are not supported",
-            truncate_for_error(condition)
-        ));
-    }
-    let text = match options {
-        [] => "301",
-        [status] if !status.starts_with('/') => status,
-        _ => {
-            return Err(
-                "too many fields; use FROM TO [STATUS], and write a space in a path as %20".into(),
-            );
-        }
-    };
-    let number = text.strip_suffix('!');
-    let status = number
-        .unwrap_or(text)
-        .parse()
-        .ok()
-        .filter(|status| STATUSES.contains(status));
-    let status = status.and_then(|status| StatusCode::from_u16(status).ok());
-    let unsupported = || {
-        format!(
-            "unsupported status {}; use 200, 301, 302, 303, 307, 308, 404, 410 or 451",
-            truncate_for_error(text)
-        )
-    };
-    Ok((status.ok_or_else(unsupported)?, number.is_some()))
+/// Returns whether a rule shows the content of another host.
+pub(super) fn is_proxy(status: StatusCode, to: &str) -> bool {
+    !status.is_redirection() && (!to.starts_with('/') || to.starts_with("//"))
 }
 
 /// Adds the query of a request to the target of a redirect. Parameters of the request replace those
@@ -298,7 +264,14 @@ mod tests {
     }
 
     fn find(rules: &Redirects, path: &str, has_file: bool) -> Option<(u16, String)> {
-        let found = rules.find(Visit::new("www.a.test", &normalize(path)), has_file)?;
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let request =
+            http::Request::get(format!("/?{query}")).header("accept-language", "de-AT,en;q=0.5");
+        let (path, request) = (normalize(path), request.body(()).unwrap());
+        let found = rules.find(
+            Visit::new("www.a.test", &path).of_request(&request),
+            has_file,
+        )?;
         Some((found.status.as_u16(), found.to))
     }
 
@@ -344,24 +317,90 @@ mod tests {
     }
 
     #[test]
-    fn unknown_placeholder_is_an_error() {
-        for (line, cause) in [
-            ("/:year/:slug-x /blog/:slug", "no placeholder :slug;"),
-            ("/:name.:end /x/:name", "no placeholder :name;"),
-            ("/o/:a /blog/:b/c", "no placeholder :b;"),
-            ("/o/* /blog/*", "write :splat"),
+    fn rules_lead_to_the_same_addresses_as_on_netlify() {
+        // The targets are those of the package `netlify-redirector` 0.5.0.
+        for (rule, path, to) in [
+            (
+                "/shop/*/reviews /r/:splat",
+                "/shop/a/b/reviews/",
+                Some("/r/a/b"),
+            ),
+            ("/shop/*/reviews /r/:splat", "/shop/reviews", Some("/r/")),
+            ("/shop/*/reviews /r/:splat", "/shop/hat/x", None),
+            ("/*/docs/* /x/:splat", "/a/b/docs/c/d", Some("/x/a/b")),
+            ("/*/docs/* /x/:splat", "/a/docs", Some("/x/a")),
+            (
+                "/a/*/:id/c /x/:splat/-/:id",
+                "/a/1/2/3/c",
+                Some("/x/1/2/-/3"),
+            ),
+            ("/a/v*/b /x/:splat", "/a/v1/b", Some("/x/1")),
+            ("/a/*/ /x/:splat", "/a/b/c", Some("/x/b/c")),
+            ("/app* /b/:splat", "/app/x", Some("/b/x")),
+            ("/*.htm /:splat.html", "/a.htm", None),
+            ("* /x/:splat", "/a/b", Some("/x/a/b")),
+            (":lang/a /b/:lang 302 x", "/de/a", Some("/b/de")),
+            ("/a/* 200", "/a/b", Some("/a/b")),
+            ("/o/* /blog/*", "/o/a", Some("/blog/*")),
+            (
+                "/store id=:id /blog/:id",
+                "/store?b=2&id=a/b",
+                Some("/blog/a%2Fb"),
+            ),
+            ("/store id=:id /blog/:id", "/store", None),
+            ("/ p=4 /blog", "/?p=4", Some("/blog")),
+            ("/ p=4 /blog", "/?p=5", None),
+            (
+                "/ /en 302 Language=en\n/ /de 302 Language=fr,de",
+                "/",
+                Some("/de"),
+            ),
+            ("/ /de 302 Country=de", "/", None),
+            (
+                "/a/* 200! Role=admin\n/a/* /login 401!",
+                "/a/b",
+                Some("/login"),
+            ),
         ] {
-            assert!(parse(line, Dialect::Site).1.contains(cause), "{line}");
-            assert_eq!(parse(line, Dialect::Specification).1, "");
+            let (rules, errors) = parse(rule, Dialect::Site);
+            let found = find(&rules, path, false).map(|found| found.1);
+            assert_eq!((found.as_deref(), &*errors), (to, ""), "{rule} for {path}");
         }
-        assert_eq!(
-            parse(
-                "/a https://b.test/:f:/g\n/:a/* /:a.html/:splat",
-                Dialect::Site
-            )
-            .1,
-            ""
-        );
+        let (rules, _) = parse("/a/* /a/:splat 200 Role=admin", Dialect::Site);
+        assert_eq!(find(&rules, "/a/b", true).unwrap().0, 404);
+    }
+
+    #[test]
+    fn rules_without_their_effect_get_warnings() {
+        for (line, cause) in [
+            ("/a", "target is missing"),
+            ("/a b 301", "TO must start"),
+            ("/a b /c", "%20"),
+            ("/a https://example.org 200", "proxy"),
+            ("/*.htm /b", "asterisk"),
+            ("/a?b=1 /b", "query"),
+            ("/a#b /c", "fragment"),
+            ("/ /de 302! Country=de", "Country=de"),
+            ("/a/* 200! Role=admin", "public"),
+            ("/api/* /.netlify/functions/:splat 200", "functions"),
+            ("/:year/:slug-x /blog/:slug", "no placeholder :slug;"),
+            ("/o/* /blog/*", "write :splat"),
+            ("/a https://b.test/:f:/g", ""),
+            ("/:a/* b=:b /:a.html/:b/:splat", ""),
+        ] {
+            let mut errors = Errors::default();
+            Redirects::parse(line, Dialect::Site, &mut errors);
+            let warnings = errors.warnings().concat();
+            assert!(
+                errors.is_empty() && warnings.contains(cause),
+                "{line}: {errors} {warnings}"
+            );
+            assert_eq!(
+                warnings.starts_with("_redirects, line 1: "),
+                !cause.is_empty(),
+                "{warnings}"
+            );
+        }
     }
 
     #[test]
@@ -411,19 +450,11 @@ mod tests {
     #[test]
     fn errors_name_line_and_cause() {
         for (rule, cause) in [
-            ("/a", "target is missing"),
-            ("/a /b 301 x", "too many fields"),
             ("/a /b /c", "%20"),
             ("/a /b 418", "unsupported status 418"),
+            ("/a /b 3011", "unsupported status"),
             ("/a /b 0x1", "unsupported status"),
-            ("a /b", "start with a slash"),
-            ("/a b", "TO must start"),
-            ("/a https://example.org 200", "proxy"),
-            ("/*/a /b", "asterisk"),
-            ("/store id=:id /blog/:id 301", "query, such as id=:id"),
-            ("/a?b=1 /b", "query"),
-            ("/ /de 302! Language=de", "Language=de"),
-            ("/api/* /.netlify/functions/:splat 200", "functions"),
+            ("/a /b Language=de", "unsupported status"),
             ("/\u{fffd}ber /b", "not UTF-8"),
         ] {
             let (rules, errors) = parse(&format!("/ok /b\n{rule}"), Dialect::Site);
@@ -434,7 +465,7 @@ mod tests {
             assert!(find(&rules, "/ok", false).is_some());
         }
         assert!(
-            parse(&"x\n".repeat(9), Dialect::Site)
+            parse(&"/a /b x\n".repeat(9), Dialect::Site)
                 .1
                 .ends_with("; and 4 more")
         );

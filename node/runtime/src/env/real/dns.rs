@@ -35,7 +35,7 @@ fn or_local_server(
         WARNING.call_once(|| {
             tracing::warn!(
                 %error, server = %local,
-                hint = "add a nameserver to /etc/resolv.conf, and restart the peer",
+                hint = "add a nameserver to /etc/resolv.conf",
                 "failed to read DNS configuration, using only local server"
             );
         });
@@ -77,7 +77,7 @@ pub(super) async fn txt_records(name: String, servers: Vec<SocketAddr>) -> io::R
     })
 }
 
-fn server(address: &SocketAddr) -> NameServerConfig {
+pub(super) fn server(address: &SocketAddr) -> NameServerConfig {
     let mut server = NameServerConfig::udp_and_tcp(address.ip());
     for connection in &mut server.connections {
         connection.port = address.port();

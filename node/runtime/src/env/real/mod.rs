@@ -18,6 +18,7 @@ mod lock_holder;
 mod machine;
 mod p2p;
 mod process;
+mod resolving;
 mod sockets;
 
 use std::sync::Arc;

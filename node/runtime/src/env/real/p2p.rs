@@ -27,7 +27,7 @@ use libp2p::{
     tcp, upnp,
 };
 
-use super::dns;
+use super::{dns, resolving::Resolving};
 use crate::{
     env::{
         DIAL_TIMEOUT, DialFilter, FuturesByteStream, LocalDiscovery, TransportFactory,
@@ -58,9 +58,8 @@ fn resolving<T>(inner: T, is_allowed: DialFilter) -> Boxed<T::Output>
 where
     T: Transport<Error: Send + Sync, Dial: Send, ListenerUpgrade: Send> + Send + Unpin + 'static,
 {
-    let (config, options) = dns::system_config();
     let filtered = FilteredTransport { inner, is_allowed };
-    libp2p::dns::tokio::Transport::custom(filtered, config, options).boxed()
+    Resolving::new(filtered, Box::new(dns::system_config)).boxed()
 }
 
 impl TransportFactory for TcpTransport {
