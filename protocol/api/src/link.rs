@@ -156,12 +156,18 @@ fn parse_web_link(link: &str) -> Result<ContentLink, CidError> {
     let is_key = |name: &str| name.parse::<PeerId>().is_ok();
     let names = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()));
     let from = |at: usize| names[at..].join("/");
+    let is_root = |pair: &[&str]| match pair {
+        ["ipfs", root] => is_like_cid(root),
+        ["ipns", root] => is_key(root),
+        _ => false,
+    };
+    let root_at = names.windows(2).position(is_root);
     let has_namespace = names
         .first()
         .is_some_and(|first| NAMESPACES.contains(first));
     if let Some((label, _)) = host.split_once(".ipns.") {
         let name = name_of_label(label);
-        if is_key(&name) || is_domain(&name) && !has_namespace {
+        if is_key(&name) || is_domain(&name) && root_at != Some(0) {
             return parse_path(&format!("/ipns/{name}{path}"));
         }
     }
@@ -171,12 +177,7 @@ fn parse_web_link(link: &str) -> Result<ContentLink, CidError> {
     {
         return parse_path(&format!("/ipfs/{label}{path}"));
     }
-    let is_root = |pair: &[&str]| match pair {
-        ["ipfs", root] => is_like_cid(root),
-        ["ipns", root] => is_key(root),
-        _ => false,
-    };
-    match (&names[..], names.windows(2).position(is_root)) {
+    match (&names[..], root_at) {
         _ if has_namespace => parse_path(&format!("/{}", from(0))),
         ([root, ..], _) if is_like_cid(root) => parse_path(&from(0)),
         (_, Some(at)) => parse_path(&format!("/{}", from(at))),

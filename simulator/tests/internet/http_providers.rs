@@ -26,7 +26,7 @@ enum Flaw {
     Slow,
     /// Stalls in one of ten seconds, and then refuses these requests.
     Busy,
-    /// Also has records of DAGs that it lacks, and reports their blocks with status 500.
+    /// Has further records of DAGs that it lacks, and reports their blocks with status 500.
     Incomplete,
 }
 

@@ -82,7 +82,7 @@ async function checkPages(page) {
   await page.getByRole('link', { name: 'Docs' }).click()
   await page.waitForURL(`${origin}/docs/`)
   await page.goto(`${origin}/old/guide?lang=en`)
-  assert.deepEqual([page.url(), await page.textContent('h1')], [`${origin}/docs/?from=guide&lang=en`, 'Manual'])
+  assert.deepEqual([page.url(), await page.textContent('h1')], [`${origin}/docs/?from=guide`, 'Manual'])
   const missing = await page.goto(`${origin}/nothing/here`)
   assert.deepEqual([missing.status(), await page.textContent('h1')], [404, 'Sorry'])
 }

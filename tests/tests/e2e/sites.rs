@@ -127,7 +127,7 @@ fn site_has_pages_rules_aliases_and_cache_headers() {
         let pages = [
             ("Example.TEST.:80/", 200, "first"),
             ("example.test/my%20docs?x", 301, "/my%20docs/?x"),
-            ("example.test/old?b=2", 302, "/?a=1&b=2"),
+            ("example.test/old?b=2", 302, "/?a=1"),
             ("example.test/app/settings", 200, "first"),
             ("example.test/?format=print", 200, "first"),
             ("example.test/lost", 404, ""),

@@ -139,7 +139,7 @@ pub(crate) fn compare_responses() {
     });
 }
 
-/// With these names, 4,519 files fill the block of a directory.
+/// Compares directories around the limit of a block, which 4,519 of these files fill.
 pub(crate) fn compare_profile() {
     let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
     kubo.run(&["config", "profile", "apply", "unixfs-v1-2025"]);

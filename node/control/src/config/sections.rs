@@ -398,7 +398,7 @@ section! {
         "Swarm.DisableNatPortMap" disable_port_mapping: bool = false,
         /// Whether to download blocks from HTTP gateways that announce them.
         "HTTPRetrieval.Enabled" http_retrieval: bool = true,
-        /// Maximum number of concurrent requests to these gateways.
+        /// Maximum number of concurrent requests to these gateways, apart from 32 slow downloads.
         "HTTPRetrieval.NumWorkers" http_retrieval_workers: usize = 16 => positive,
         /// Whether the gateway serves only content of the cluster.
         "Gateway.NoFetch" gateway_no_fetch: bool = true,

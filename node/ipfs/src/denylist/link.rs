@@ -38,9 +38,14 @@ pub(super) fn to_path(text: &str) -> Result<String, String> {
         return Ok(path);
     }
     let (link, path) = (text.parse::<ContentLink>(), unescape_path(text));
+    let has_host = text
+        .split('/')
+        .next()
+        .is_some_and(|first| first.contains(['.', ':']));
     match link {
-        Ok(link) if is_link(text) => Ok(link.to_string()),
+        Ok(link) if has_host => Ok(link.to_string()),
         Err(error) if is_link(text) => Err(error.to_string()),
+        // The path has a second namespace.
         Ok(link) if Subject::parse(&path).is_err() => Ok(path.parse().unwrap_or(link).to_string()),
         _ => Ok(path),
     }

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
     api::{
         deny::{EXCEPTION_MARKS, RuleLine, lenient_rule_lines},
         input::decode_file,
-        link::unescape_path,
+        link::{site_path, unescape_path},
     },
     content::hash::HashFunction,
     deny::RuleHash,
@@ -102,6 +102,8 @@ fn decode(rule: &str) -> Result<(Vec<String>, bool), String> {
     if prefix.is_some() {
         paths.drain(..paths.len() - 1);
     }
+    // The host of a website serves its own files, also at paths with a CID.
+    paths.extend(site_path(rule).filter(|page| !paths.contains(page)));
     Ok((paths, prefix.is_some()))
 }
 

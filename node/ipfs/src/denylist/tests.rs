@@ -86,7 +86,11 @@ fn commands_and_lists_read_text_alike() {
         ("@/#1", "@/#1"),
         ("https://gw.test@/a%20b?x#y", "@/a b"),
         ("https://gateway.ipfs.test//x@/a%20b", "@/a b"),
-        ("gw.test@/a%20b", "@/a b"),
+        ("gw.test@/%231%3F%2520", "@/#1?%20"),
+        (
+            "https://my--a-test.ipns.gw.test/ipfs/a.png",
+            "/ipns/my-a.test/ipfs/a.png",
+        ),
         ("/ipfs@", "@"),
         ("dweb:@", "@"),
         (&on_key, &below_key),
@@ -104,6 +108,11 @@ fn commands_and_lists_read_text_alike() {
         assert_eq!(Subject::parse_link(&expand(text)), Ok(subject), "{text}");
         assert_rules(text, &[path], &["/ipns/a.test"]);
     }
+    assert_rules(
+        "https://a.test/x@",
+        &["@", "/ipns/a.test/x@"],
+        &["/ipns/a.test"],
+    );
     assert_rules("@/f?p=1", &["@/f?p=1"], &["@"]);
     assert_rules("@/f?p=*", &["@/f?p=1"], &["@/f2"]);
     for link in ["http://127.0.0.1/a", "http://a.test/ipfs/x", "ftp://a.test"] {

@@ -64,7 +64,7 @@ use warp::Filter;
 use self::{
     codec::Codec,
     content_response::{
-        ContentResponse, Disposition, IMMUTABLE_CACHE, not_modified, set, with_checked_start,
+        ContentResponse, Disposition, IMMUTABLE_CACHE, not_modified, with_checked_start,
     },
     generated::{Mount, Place},
     names::Names,

@@ -103,6 +103,8 @@ pub(in super::super) struct Session {
 struct Search {
     /// Time of the last received block, or of the start of the session.
     last_block: Instant,
+    /// Whether all HTTP providers have failed to send a block since then.
+    is_lacking: bool,
     /// Time of the first missing block, and whether a sender of the root was known.
     first_miss: Option<(Instant, bool)>,
     last_start: Option<Instant>,
@@ -145,6 +147,7 @@ impl Session {
             root: OnceLock::new(),
             search: Mutex::new(Search {
                 last_block: Instant::now(),
+                is_lacking: false,
                 first_miss: None,
                 last_start: None,
                 first_end: Arc::default(),
@@ -311,7 +314,10 @@ impl Session {
             error = self.wait_until_missing(cid, is_damaged) => return Err(error),
             never = self.fetch_over_http(cid) => match never {},
         };
-        self.search.lock().last_block = Instant::now();
+        {
+            let mut search = self.search.lock();
+            (search.last_block, search.is_lacking) = (Instant::now(), false);
+        }
         let ReceivedBlock { data, stored } = received;
         match (self.kind, stored) {
             (_, Err(error)) if self.must_store() => return Err(error.into()),
@@ -488,7 +494,8 @@ impl Session {
     pub(in super::super) fn is_waiting_for_http(&self) -> bool {
         let providers = self.providers.borrow().clone();
         let mut finder = self.bitswap.finder.iter();
-        Arc::strong_count(&self.http_requests) > 1
+        !self.search.lock().is_lacking
+            && Arc::strong_count(&self.http_requests) > 1
             && finder.any(|finder| finder.sends_over_http(&providers, SEARCH_INTERVAL))
     }
 
@@ -550,7 +557,10 @@ impl Session {
                     return pending().await;
                 },
                 Ok(()) = providers.changed() => {}
-                () = sleep(SEARCH_INTERVAL), if fetches.is_empty() => queried.clear(),
+                () = sleep(SEARCH_INTERVAL), if fetches.is_empty() => {
+                    self.search.lock().is_lacking |= !queried.is_empty();
+                    queried.clear();
+                }
             }
         }
     }

@@ -31,7 +31,7 @@ use ipfs_cluster_runtime::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
@@ -45,6 +45,8 @@ pub(super) const REQUESTS_MAX: usize = 8;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// A body must grow by this number of bytes within this time. All requests together then need 13 kbit/s.
 const PROGRESS: (usize, Duration) = (4096, Duration::from_secs(20));
+/// Maximum number of slow downloads that need no worker, and the time after which a download is slow.
+const SLOW_DOWNLOADS: (usize, Duration) = (32, Duration::from_secs(2));
 /// Time limit for the record of a name.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(15);
 /// Limits of the text of an error.
@@ -74,8 +76,24 @@ pub(super) enum Role {
     /// A client has named the gateway. It is often the only source of thousands of pins, so requests also wait while it is
     /// unreachable. It may search for a block, so its silence concerns only this block.
     Origin,
-    /// A search has found the gateway, which claims to have the content. Each request takes one of these permits.
-    Provider(Arc<Semaphore>),
+    /// A search has found the gateway, which claims to have the content.
+    Provider(Arc<Workers>),
+}
+
+/// Permits for the requests to all providers.
+pub(super) struct Workers {
+    usual: Semaphore,
+    /// A slow download changes to one of these, so that it does not delay the fast providers.
+    slow: Semaphore,
+}
+
+impl Workers {
+    pub(super) fn new(count: usize) -> Self {
+        Self {
+            usual: Semaphore::new(count),
+            slow: Semaphore::new(SLOW_DOWNLOADS.0),
+        }
+    }
 }
 
 pub(super) struct Gateway {
@@ -123,7 +141,7 @@ enum Fault {
     Unclear,
     /// The gateway is overloaded, and can request a pause.
     Busy(Option<Duration>),
-    /// The gateway is unreachable or broken.
+    /// The gateway is unreachable, or the connection has failed.
     Down,
 }
 
@@ -226,8 +244,8 @@ impl Gateway {
                 Some(_) => {}
                 None => trial = None,
             }
-            let _worker = match &self.role {
-                Role::Provider(workers) => Some(workers.acquire().await.ok()?),
+            let worker = match &self.role {
+                Role::Provider(workers) => Some(workers.usual.acquire().await.ok()?),
                 Role::Origin => None,
             };
             let started = Instant::now();
@@ -239,7 +257,7 @@ impl Gateway {
                 .as_ref()
                 .is_none_or(|pause| pause.until <= started)
             {
-                let result = self.request(cid).await;
+                let result = self.request(cid, worker).await;
                 self.record(started, &result);
                 return Some((started, result));
             }
@@ -258,9 +276,12 @@ impl Gateway {
             .pause
             .as_ref()
             .is_none_or(|pause| pause.since < started);
+        let is_origin = matches!(self.role, Role::Origin);
+        let has_worked = health.progress.is_some_and(|at| now < at + PAUSE_MAX);
         let (requested, is_worth_waiting, cause) = match result {
             Err(Failure(Fault::Busy(requested), cause)) => (*requested, true, cause),
-            Err(Failure(Fault::Down, cause)) => (None, matches!(self.role, Role::Origin), cause),
+            Err(Failure(Fault::Down, cause)) => (None, is_origin || has_worked, cause),
+            Err(Failure(Fault::Wrong, cause)) if !is_origin => (None, has_worked, cause),
             _ => return drop(health.pause.take_if(|pause| is_news && pause.until <= now)),
         };
         let mut until = now + requested.unwrap_or_default().min(REQUESTED_PAUSE_MAX);
@@ -282,10 +303,15 @@ impl Gateway {
         health.pause = Some(pause);
     }
 
-    async fn request(&self, cid: &Cid) -> Result<Bytes, Failure> {
+    async fn request<'a>(
+        &'a self,
+        cid: &Cid,
+        mut worker: Option<SemaphorePermit<'a>>,
+    ) -> Result<Bytes, Failure> {
         let (response, _client) = self
             .get(&format!("/ipfs/{cid}?format=raw"), RAW_TYPE)
             .await?;
+        let mut slow_at = Some(Instant::now() + SLOW_DOWNLOADS.1);
         let mut chunks = BodyDataStream::new(response.into_body());
         let (mut data, mut due) = (Vec::new(), (PROGRESS.0, Instant::now() + PROGRESS.1));
         loop {
@@ -300,6 +326,13 @@ impl Gateway {
             if data.len() >= due.0 {
                 due = (data.len() + PROGRESS.0, Instant::now() + PROGRESS.1);
                 self.health.lock().progress = Some(Instant::now());
+            }
+            if let Role::Provider(workers) = &self.role
+                && slow_at.is_some_and(|at| at <= Instant::now())
+                && let Ok(permit) = workers.slow.try_acquire()
+            {
+                drop(worker.replace(permit));
+                slow_at = None;
             }
         }
         verify(cid, &data).map_err(|_| Failure(Fault::Wrong, "wrong bytes".into()))?;
@@ -355,12 +388,11 @@ impl Gateway {
             {
                 Fault::Missing
             }
-            429 | 503 => Fault::Busy(requested),
+            429 => Fault::Busy(requested),
             // The search of the gateway has found nothing.
             ..500 | 504 => Fault::Missing,
-            _ if requested.is_some() => Fault::Busy(requested),
-            500 => Fault::Unclear,
-            _ => Fault::Down,
+            500 if requested.is_none() => Fault::Unclear,
+            _ => Fault::Busy(requested),
         };
         Err(Failure(fault, cause))
     }

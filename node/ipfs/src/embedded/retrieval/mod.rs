@@ -23,10 +23,7 @@ use ipfs_cluster_runtime::{
     http::{tls::TlsConnect, url::HttpUrl},
 };
 use parking_lot::Mutex;
-use tokio::{
-    sync::{Notify, Semaphore},
-    time::sleep,
-};
+use tokio::{sync::Notify, time::sleep};
 
 pub use self::{
     address::{is_http_address, server_url},
@@ -34,7 +31,7 @@ pub use self::{
 };
 use self::{
     connect::FilteredConnect,
-    gateway::{Gateway, Role},
+    gateway::{Gateway, Role, Workers},
 };
 use super::{bitswap::SessionKind, routing::Provider, swarm::AddressFilter};
 
@@ -53,8 +50,7 @@ struct Sources {
     http: Arc<dyn Connect>,
     /// `None` if this machine has no certificate authorities.
     https: Option<Arc<dyn Connect>>,
-    /// One permit for each concurrent request.
-    workers: Arc<Semaphore>,
+    workers: Arc<Workers>,
     /// Servers of each provider, the oldest provider first.
     providers: Mutex<IndexMap<PeerId, Vec<Arc<Gateway>>>>,
 }
@@ -66,7 +62,7 @@ impl fmt::Debug for HttpSources {
 }
 
 impl HttpSources {
-    /// Sends at most `workers` requests at a time.
+    /// Sends at most `workers` requests at a time, apart from slow downloads.
     pub(super) fn new(connect: Arc<dyn Connect>, workers: usize, filter: AddressFilter) -> Self {
         let filtered = |is_https| {
             Arc::new(FilteredConnect {
@@ -82,7 +78,7 @@ impl HttpSources {
         Self(Arc::new(Sources {
             http: filtered(false),
             https: https.ok().map(|https| Arc::new(https) as Arc<dyn Connect>),
-            workers: Semaphore::new(workers).into(),
+            workers: Workers::new(workers).into(),
             providers: Mutex::default(),
         }))
     }

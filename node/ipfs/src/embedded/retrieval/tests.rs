@@ -308,3 +308,38 @@ async fn direct_connection_skips_silent_first_address() {
     let connections = connect_with_proxy("192.0.2.99_192.0.2.1.test", &[], ".test").await;
     assert_eq!(connections, [vec![], vec!["192.0.2.1:443"]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn short_outage_fails_no_block() {
+    for failure in [plain(502, ""), vec![Step::Close]] {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let server = ScriptedServer::new(move |_| match start.elapsed().as_secs() {
+            1 => failure.clone(),
+            _ => [vec![Step::Wait(second / 4)], plain(200, "hello")].concat(),
+        });
+        let ((sources, providers), cid) = (sources(&[&server]), hello());
+        let fetches = (0..100).map(|_| sources.fetch(&cid, Pin, &providers));
+        assert!(
+            futures::future::join_all(fetches)
+                .await
+                .iter()
+                .all(Option::is_some)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_downloads_free_their_workers() {
+    let piece = [Step::Wait(Duration::from_secs(3)), chunk([0; 8192])];
+    let slow = ScriptedServer::new(move |_| {
+        [vec![chunked_head(200)], vec![piece.clone(); 99].concat()].concat()
+    });
+    let fast = ScriptedServer::new(|_| plain(200, "hello"));
+    let ((sources, providers), cid, start) = (sources(&[&slow, &fast]), hello(), Instant::now());
+    tokio::select! {
+        biased;
+        _ = futures::future::join_all((0..8).map(|_| sources.fetch(&cid, Pin, &providers[..1]))) => {}
+        block = sources.fetch(&cid, Pin, &providers[1..]) => assert!(block.is_some()),
+    }
+    assert_eq!(start.elapsed().as_secs(), 6);
+}
