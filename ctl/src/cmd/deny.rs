@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
             rule_lines,
         },
         input::{clean_value, decode_file},
-        link::plain_site_path,
+        link::{ContentLink, plain_site_path, split_scheme},
         query::unescape,
     },
     units::format_count,
@@ -98,10 +98,17 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
 
 /// Tells that links without a CID deny only their own address.
 fn warn_of_addresses(rules: &Rules) {
+    let path_of_name = |link: &str| {
+        let path = split_scheme(link)
+            .and(link.parse::<ContentLink>().ok())
+            .map(|content| content.to_string());
+        path.filter(|path| path.starts_with("/ipns/"))
+            .or_else(|| plain_site_path(link))
+    };
     let mut paths = rules
         .values()
         .flatten()
-        .filter_map(|rule| plain_site_path(clean_value(rule)));
+        .filter_map(|rule| path_of_name(clean_value(rule)));
     if let Some(first) = paths.next() {
         let others = match paths.count() as u64 {
             0 => String::new(),

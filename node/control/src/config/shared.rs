@@ -89,6 +89,16 @@ impl Config {
                 "heartbeat_interval",
                 json!(format_go_duration(hooks.heartbeat_interval)),
             ),
+            (
+                "api.ipfs",
+                "cid_profile",
+                json!(
+                    self.ipfs_api
+                        .cid_profile
+                        .map(|profile| profile.to_string())
+                        .unwrap_or_default()
+                ),
+            ),
         ];
         if self
             .disk_informer

@@ -68,9 +68,12 @@ fn ends_with_base64(stem: &str, is_code: bool) -> bool {
         .windows(2)
         .filter(|pair| class(&pair[0]) != class(&pair[1]))
         .count();
-    let is_word = hash
-        .windows(4)
-        .any(|part| part[0].is_ascii_alphabetic() && part[1..].iter().all(u8::is_ascii_lowercase));
+    let starts_word =
+        |part: &[u8]| part[0].is_ascii_alphabetic() && part[1..].iter().all(u8::is_ascii_lowercase);
+    let short_words = hash
+        .windows(3)
+        .filter(|part| part[0].is_ascii_uppercase() && starts_word(part));
+    let is_word = hash.windows(4).any(starts_word) || short_words.count() >= 2;
     let capitals = hash.iter().filter(|b| b.is_ascii_uppercase()).count();
     let is_entry = is_code && stem.len() == "index-".len() + HASH_LEN && stem.starts_with("index-");
     let hyphens = hash.iter().filter(|b| **b == b'-').count();

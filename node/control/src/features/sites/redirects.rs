@@ -172,12 +172,12 @@ impl Rule {
             .ok()
             .filter(|status| STATUSES.contains(status));
         let cause = match known.and_then(|status| StatusCode::from_u16(status).ok()) {
+            _ if status.ends_with('!') => "forced rules with \"!\" are only supported on sites",
             _ if !is_target(to) => "TO must start with a slash or with https://",
             _ if !from.starts_with('/') => "FROM must start with a slash",
             _ if from.find('*').is_some_and(|at| at + 1 != from.len()) => {
                 "an asterisk must be at the end of FROM"
             }
-            _ if status.ends_with('!') => "forced rules with \"!\" are only supported on sites",
             None => &format!(
                 "unsupported status {}; use 200, 301, 302, 303, 307, 308, 404, 410 or 451",
                 truncate_for_error(status)

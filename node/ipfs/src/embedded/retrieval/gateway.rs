@@ -139,6 +139,8 @@ enum Fault {
     Wrong,
     /// Status 500, with which gateways report anything.
     Unclear,
+    /// Status 502 or similar. A restart behind a proxy ends soon, so lasting errors may also concern single blocks.
+    Broken,
     /// The gateway is overloaded, and can request a pause.
     Busy(Option<Duration>),
     /// The gateway is unreachable, or the connection has failed.
@@ -206,14 +208,14 @@ impl Gateway {
             attempts += 1;
             tracing::debug!(%cid, gateway = self.name, cause, "no block over HTTP");
             match fault {
-                Fault::Busy(_) | Fault::Down => report(&cause),
+                Fault::Broken | Fault::Busy(_) | Fault::Down => report(&cause),
                 _ => report(&format!("{cause} for block {cid}")),
             }
             match fault {
                 Fault::Unclear if attempts == 1 => {
                     sleep(PAUSE_MIN.saturating_sub(started.elapsed())).await
                 }
-                Fault::Down if attempts < ATTEMPTS_MAX.0 => {}
+                Fault::Broken | Fault::Down if attempts < ATTEMPTS_MAX.0 => {}
                 Fault::Busy(_) if attempts < ATTEMPTS_MAX.1 => {}
                 _ => return None,
             }
@@ -278,7 +280,10 @@ impl Gateway {
             .is_none_or(|pause| pause.since < started);
         let is_origin = matches!(self.role, Role::Origin);
         let has_worked = health.progress.is_some_and(|at| now < at + PAUSE_MAX);
+        let pauses = health.pause.as_ref().map_or(0, |pause| pause.count);
         let (requested, is_worth_waiting, cause) = match result {
+            Err(Failure(Fault::Broken, _)) if pauses >= AWAITED_PAUSES_MAX - 1 => return,
+            Err(Failure(Fault::Broken, cause)) => (None, true, cause),
             Err(Failure(Fault::Busy(requested), cause)) => (*requested, true, cause),
             Err(Failure(Fault::Down, cause)) => (None, is_origin || has_worked, cause),
             Err(Failure(Fault::Wrong, cause)) if !is_origin => (None, has_worked, cause),
@@ -299,7 +304,13 @@ impl Gateway {
         }
         pause.until = pause.until.max(until);
         pause.is_awaited &= pause.until <= now + PAUSE_MAX;
-        pause.cause.clone_from(cause);
+        match (pause.until - now).as_secs() {
+            seconds if seconds > PAUSE_MAX.as_secs() => {
+                pause.cause =
+                    format!("{cause}; it has asked for a pause, and gets one of {seconds} s")
+            }
+            _ => pause.cause.clone_from(cause),
+        }
         health.pause = Some(pause);
     }
 
@@ -388,11 +399,12 @@ impl Gateway {
             {
                 Fault::Missing
             }
-            429 => Fault::Busy(requested),
+            429 | 503 => Fault::Busy(requested),
             // The search of the gateway has found nothing.
             ..500 | 504 => Fault::Missing,
-            500 if requested.is_none() => Fault::Unclear,
-            _ => Fault::Busy(requested),
+            _ if requested.is_some() => Fault::Busy(requested),
+            500 => Fault::Unclear,
+            _ => Fault::Broken,
         };
         Err(Failure(fault, cause))
     }

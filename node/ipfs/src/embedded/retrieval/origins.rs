@@ -278,6 +278,7 @@ mod tests {
             (plain(500, "ipld: could not find node"), 0),
             (plain(502, "peer does not have it"), 0),
             (plain(500, "no such key"), 10),
+            (plain(502, ""), 15),
             (vec![Step::Wait(600 * SECOND)], 300),
         ] {
             let ((cid, data), lost) = (block(), ipfs_cluster_tests::random_cid().parse().unwrap());

@@ -16,8 +16,8 @@ use libp2p::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time after which a lookup reads `resolv.conf` and `hosts` again, as in Go.
-const CONFIG_LIFETIME: Duration = Duration::from_secs(5);
+/// Time after which a lookup reads the file `hosts` again, as in Go. Each lookup reads the configuration.
+const HOSTS_LIFETIME: Duration = Duration::from_secs(5);
 
 type Resolver<T> = libp2p::dns::tokio::Transport<Shared<T>>;
 type ReadConfig = Box<dyn Fn() -> (ResolverConfig, ResolverOpts) + Send>;
@@ -27,7 +27,8 @@ pub(super) struct Resolving<T> {
     inner: Arc<Mutex<T>>,
     read_config: ReadConfig,
     current: Resolver<T>,
-    since: Instant,
+    /// Start and configuration of the current resolver. The configuration can only be compared as text.
+    built: (Instant, String),
 }
 
 /// Transport below all resolvers.
@@ -42,10 +43,10 @@ fn resolver<T>(
 
 impl<T> Resolving<T> {
     pub(super) fn new(inner: T, read_config: ReadConfig) -> Self {
-        let inner = Arc::new(Mutex::new(inner));
+        let (inner, config) = (Arc::new(Mutex::new(inner)), read_config());
         Self {
-            current: resolver(&inner, read_config()),
-            since: Instant::now(),
+            built: (Instant::now(), format!("{config:?}")),
+            current: resolver(&inner, config),
             inner,
             read_config,
         }
@@ -79,9 +80,13 @@ impl<T: Transport<Error: Send, Dial: Send> + Send + Unpin + 'static> Transport f
             address.iter().next(),
             Some(Protocol::Ip4(_) | Protocol::Ip6(_))
         );
-        if has_name && self.since.elapsed() >= CONFIG_LIFETIME {
-            (self.current, self.since) =
-                (resolver(&self.inner, (self.read_config)()), Instant::now());
+        if has_name {
+            let config = (self.read_config)();
+            let text = format!("{config:?}");
+            if text != self.built.1 || self.built.0.elapsed() >= HOSTS_LIFETIME {
+                (self.current, self.built) =
+                    (resolver(&self.inner, config), (Instant::now(), text));
+            }
         }
         self.current.dial(address, options)
     }
@@ -154,9 +159,6 @@ mod tests {
         };
         let mut transport = Resolving::new(MemoryTransport::new(), Box::new(read));
         *configured.lock() = new.local_addr().unwrap();
-        tokio::time::pause();
-        tokio::time::advance(CONFIG_LIFETIME).await;
-        tokio::time::resume();
         let options = DialOpts {
             role: Endpoint::Dialer,
             port_use: PortUse::New,
