@@ -86,9 +86,17 @@ pub fn unescape_path(path: &str) -> String {
     String::from_utf8_lossy(bytes.as_deref().unwrap_or(path.as_bytes())).into()
 }
 
-/// Removes the query, the fragment and the escapes.
+/// Removes the query, the fragment and the escapes. Browsers pass `ipfs://` URLs to a gateway as `/ipfs/?uri=URL`.
 fn decode(link: &str) -> String {
-    unescape_path(link.split(['?', '#']).next().unwrap_or_default())
+    let plain = |link: &str| unescape_path(link.split(['?', '#']).next().unwrap_or_default());
+    let mut decoded = plain(link);
+    if let Some((_, query)) = link.split_once("/?uri=")
+        && (decoded.ends_with("/ipfs/") || decoded.ends_with("/ipns/"))
+    {
+        let url = query.split(['&', '#']).next().unwrap_or_default();
+        decoded += plain(&unescape_path(url)).trim_start_matches("web+");
+    }
+    decoded
 }
 
 /// Splits a link without its scheme into the host in lower case, without login and port, and the path.
@@ -279,6 +287,7 @@ mod tests {
             format!("http://[::1]:8080/ipfs/{V1}"),
             format!("ipfs.io/ipfs/{V1}?filename=a"),
             format!("{V1}.ipfs.dweb.link"),
+            format!("https://dweb.link/ipfs/?uri=ipfs%3A%2F%2F{V1}%3Fa%3Db&c=d"),
         ] {
             let cid = V1.parse().unwrap();
             assert_eq!(text.parse(), Ok(ContentLink::Cid(cid)), "{text}");

@@ -33,7 +33,11 @@ pub fn is_page(text: &str) -> bool {
 
 /// Returns the path of a CID, a path or a link, without escapes and without the query.
 pub(super) fn to_path(text: &str) -> Result<String, String> {
-    let text = without_query(text);
+    let text = if is_link(text) {
+        text
+    } else {
+        without_query(text)
+    };
     if let Some(path) = plain_site_path(text) {
         return Ok(path);
     }

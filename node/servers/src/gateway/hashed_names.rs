@@ -73,7 +73,9 @@ fn ends_with_base64(stem: &str, is_code: bool) -> bool {
     let short_words = hash
         .windows(3)
         .filter(|part| part[0].is_ascii_uppercase() && starts_word(part));
-    let is_word = hash.windows(4).any(starts_word) || short_words.count() >= 2;
+    let is_year = |part: &[u8]| part.iter().all(u8::is_ascii_digit);
+    let mut parts = hash.windows(4);
+    let is_word = parts.any(|part| starts_word(part) || is_year(part)) || short_words.count() >= 2;
     let capitals = hash.iter().filter(|b| b.is_ascii_uppercase()).count();
     let is_entry = is_code && stem.len() == "index-".len() + HASH_LEN && stem.starts_with("index-");
     let hyphens = hash.iter().filter(|b| **b == b'-').count();
@@ -101,7 +103,7 @@ mod tests {
             /banner-01feb2024.png /assets/hero-en-US@2x.png /assets/app-ui-en-US.js /assets/logo-RGB-v2-1.png \
             /products/3f2b8c1e-9a4d-4e7b-b1c6-5d8e2f7a9c30.jpg /assets/3f2b8c1e-9a4d-4e7b-b1c6-5d8e2f7a9c30.css \
             /assets/user-64b7f3a2c9e1d45f8a0b3c7e.png /widgets/shop-64b7f3a2c9e1d45f8a0b3c7e.js /img/item.3f2a9c1b.png \
-            /themes/user_3f2a9c1b.css /assets/app-NavBarV2.js";
+            /themes/user_3f2a9c1b.css /assets/app-NavBarV2.js /assets/worker-ES2020v2.js";
         for (paths, expected) in [(hashed, true), (chosen, false)] {
             for path in paths.split_whitespace() {
                 assert_eq!(has_hash(path), expected, "{path}");
