@@ -1,6 +1,6 @@
 //! Rules in the file `_redirects`.
 //!
-//! Websites of the cluster have the rules of Netlify, which [`netlify`] reads. All other
+//! Websites of the cluster have the rules of Netlify, which `netlify.rs` reads. All other
 //! hosts follow `web-redirects-file` on `specs.ipfs.tech`.
 
 use std::{
