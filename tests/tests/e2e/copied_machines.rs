@@ -292,9 +292,15 @@ fn clone_stops_when_frozen_original_continues() {
         until_problem(&cluster.peers[2], "fenced").await;
         cluster.peers[2].stop().await;
         cluster.restart(2).await;
-        cluster.peers[0]
-            .wait_for_ctl(&["overview"], "no peer has confirmed")
-            .await;
+        // The leader may have recorded the copy before the clone stopped.
+        wait_until("warning", Duration::from_secs(120), || async {
+            let (_, overview, _) = cluster.peers[0].ctl(&["overview"]);
+            let is_named = ["no peer has confirmed", "has lost all copies"]
+                .iter()
+                .any(|text| overview.contains(text));
+            is_named.then_some(()).ok_or(overview)
+        })
+        .await;
         let new = cluster.init().await;
         fs::remove_file(clone.dir.join("ipfs/key")).unwrap();
         copy(

@@ -16,7 +16,7 @@ use super::write_site;
 use crate::run_test;
 
 /// Operations of the REST API that tenants may call.
-const OPEN: &str = "add allocation allocations contentList contentRead contentStat copies keyAdd keyExport keyRemove \
+const OPEN: &str = "add addProfile allocation allocations contentList contentRead contentStat copies keyAdd keyExport keyRemove \
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \

@@ -278,7 +278,8 @@ mod tests {
             (plain(500, "ipld: could not find node"), 0),
             (plain(502, "peer does not have it"), 0),
             (plain(500, "no such key"), 10),
-            (plain(502, ""), 15),
+            // Four pauses, and two for the attempts that remain after the first block.
+            (plain(502, ""), 15 + 3),
             (vec![Step::Wait(600 * SECOND)], 300),
         ] {
             let ((cid, data), lost) = (block(), ipfs_cluster_tests::random_cid().parse().unwrap());
