@@ -15,5 +15,5 @@ export default [
     },
   },
   // Tests pass functions to the browser.
-  { files: ['tests/peers/**/*.mjs'], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+  { files: ['tests/peers/**/*.mjs', 'docs/examples/**/*.mjs'], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
 ]

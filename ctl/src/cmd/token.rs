@@ -72,10 +72,20 @@ impl CommandContext {
                     },
                     expires_at: expiry(&expires)?,
                 };
-                self.print(match site {
+                let created = match site {
                     Some(host) => self.client.create_site_token(&host, &request).await,
                     None => self.client.create_token(&request).await,
-                })?;
+                }?;
+                self.encoding.print(&created)?;
+                if let Some(end) = created
+                    .info
+                    .expires_at
+                    .filter(|end| Some(*end) != request.expires_at)
+                {
+                    eprintln!(
+                        "note: the token expires at {end}, with the token that has created it"
+                    );
+                }
             }
             Some(TokenArgs::Ls) => {
                 self.print(self.client.tokens().await.map(TokenTable))?;

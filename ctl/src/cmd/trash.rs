@@ -307,6 +307,9 @@ impl CommandContext {
             ))?,
             encoding => encoding.print(&report)?,
         }
+        if !report.warning.is_empty() {
+            eprintln!("warning: {}", printable(&report.warning));
+        }
         self.note_tenants().await;
         Ok(ExitReason::Success)
     }

@@ -1,19 +1,63 @@
-//! Lets streamed responses pass through reverse proxies.
+//! Lets streamed responses pass through reverse proxies, and reach web pages.
 //!
 //! A proxy such as nginx drops trailers, and stops sending the body of a request when the response
-//! starts.
+//! starts. Browsers do the same, or read the response only after the upload.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use ipfs_cluster_protocol::api::frames::{FRAMES, FULL_DUPLEX, FrameLine, STREAM_HEADER};
 
-use crate::response::{Body, BoxError, Response, STREAM_ERROR};
+use crate::{
+    error::ApiError,
+    response::{Body, BoxError, JSON, Response, STREAM_ERROR},
+};
 
 /// Headers that proxies add to requests.
 const PROXY_HEADERS: [&str; 4] = ["via", "forwarded", "x-forwarded-for", "x-real-ip"];
+
+/// Header that marks the request of a page or of a generated client for the handlers.
+const FORM_HEADER: &str = "x-cluster-form";
+
+/// Marks a client that sends plain forms: it escapes no `+` in names, and reads no trailer.
+pub(crate) fn mark_form(headers: &mut HeaderMap) {
+    headers.insert(FORM_HEADER, HeaderValue::from_static("plain"));
+}
+
+pub(crate) fn is_form(headers: &HeaderMap) -> bool {
+    headers.contains_key(FORM_HEADER)
+}
+
+/// Repeats the error of a trailer as the last line of JSON. Other content breaks off instead.
+pub(crate) fn with_error_in_body(response: Response, is_kubo: bool) -> Response {
+    if !response.headers().contains_key(header::TRAILER) {
+        return response;
+    }
+    let is_json = response.headers().get(header::CONTENT_TYPE) == Some(&JSON);
+    let convert = move |frame: Result<Frame<Bytes>, BoxError>| async move {
+        let frame = frame?;
+        let Some(text) = stream_error(frame.trailers_ref()) else {
+            return Ok(frame);
+        };
+        let error = match (is_json, is_kubo) {
+            (false, _) => return Err::<_, BoxError>(text.into()),
+            (true, false) => ApiError::internal(text).rest(),
+            (true, true) => ApiError::internal(text).kubo(),
+        };
+        Ok(Frame::data(error.collect().await?.to_bytes()))
+    };
+    response.map(|body| StreamBody::new(BodyStream::new(body).then(convert)).boxed_unsync())
+}
+
+/// Returns the error in the trailers of a stream.
+pub(crate) fn stream_error(trailers: Option<&HeaderMap>) -> Option<String> {
+    let error = trailers?
+        .get(STREAM_ERROR)
+        .filter(|error| !error.is_empty())?;
+    Some(String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
 
 /// Returns whether the client requests frames.
 pub(crate) fn wants_frames(headers: &HeaderMap) -> bool {
@@ -61,7 +105,9 @@ fn framed_body(body: Body) -> Body {
         let last = match body.frame().await {
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) => return Some(((FrameLine::Data(data.len()), Some(data)), Some(body))),
-                Err(frame) => last_line(frame.trailers_ref()),
+                Err(frame) => {
+                    stream_error(frame.trailers_ref()).map_or(FrameLine::End, FrameLine::Error)
+                }
             },
             Some(Err(error)) => FrameLine::Error(error.to_string()),
             None => FrameLine::End,
@@ -75,19 +121,24 @@ fn framed_body(body: Body) -> Body {
     StreamBody::new(pieces.map(|piece| Ok::<_, BoxError>(Frame::data(piece)))).boxed_unsync()
 }
 
-fn last_line(trailers: Option<&HeaderMap>) -> FrameLine {
-    match trailers.and_then(|trailers| trailers.get(STREAM_ERROR)) {
-        Some(error) if !error.is_empty() => {
-            FrameLine::Error(String::from_utf8_lossy(error.as_bytes()).into_owned())
-        }
-        _ => FrameLine::End,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::response::{JSON, streamed};
+
+    #[tokio::test]
+    async fn page_finds_error_in_body() {
+        let body = async |content_type| {
+            let texts = stream::iter([Ok(Bytes::from("1\n")), Err("full".to_owned())]);
+            let response = with_error_in_body(streamed(content_type, texts.boxed()), false);
+            Some(response.collect().await.ok()?.to_bytes())
+        };
+        assert_eq!(
+            body(JSON).await.unwrap(),
+            "1\n{\"code\":500,\"message\":\"full\"}\n"
+        );
+        assert_eq!(body(HeaderValue::from_static("text/plain")).await, None);
+    }
 
     #[tokio::test]
     async fn last_frame_replaces_trailer() {

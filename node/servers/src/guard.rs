@@ -35,7 +35,7 @@ impl ForeignPage {
             Self::Host(_) => self.to_string().into(),
             Self::Origin => Reason::new(
                 self,
-                "allow the page with `cors_allowed_origins` and `cors_allowed_methods`; a proxy in \
+                "list the page in `cors_allowed_origins`, and send a token or set `cors_allowed_methods`; a proxy in \
                  front of the API must keep the header `Host`",
             ),
         };
@@ -103,9 +103,12 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Returns whether a browser sent the request. Pages cannot suppress all of these headers.
 pub(super) fn is_browser(headers: &HeaderMap) -> bool {
-    [header::ORIGIN, SEC_FETCH_SITE, header::ACCEPT_LANGUAGE]
-        .iter()
-        .any(|name| headers.contains_key(name))
+    is_page(headers) || headers.contains_key(header::ACCEPT_LANGUAGE)
+}
+
+/// Like [`is_browser`], but not for `fetch` of Node.js.
+pub(super) fn is_page(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE)
 }
 
 /// Returns whether a page of another site sent the request.
@@ -137,7 +140,7 @@ const TRUE: HeaderValue = HeaderValue::from_static("true");
 /// Permissions of foreign web pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cors {
-    /// Allowed origins, or `*`.
+    /// Allowed origins. Each can contain one `*`, which stands for any text.
     pub origins: Vec<String>,
     /// Allowed methods.
     pub methods: Vec<String>,
@@ -170,30 +173,91 @@ impl Default for Cors {
     }
 }
 
+/// Headers that listed pages may send, and may read.
+const LISTED_HEADERS: ([&str; 4], [&str; 6]) = (
+    [
+        "Authorization",
+        "Content-Type",
+        "X-Cluster-Stream",
+        "X-Cluster-Tenant",
+    ],
+    [
+        "X-Cluster-Cursor",
+        "X-Cluster-Epoch",
+        "X-Cluster-Hint",
+        "X-Cluster-Index",
+        "X-Cluster-Stream",
+        "Retry-After",
+    ],
+);
+
+/// Returns whether a preflight announces the header `Authorization`.
+pub(crate) fn announces_token(method: &Method, headers: &HeaderMap) -> bool {
+    let names = headers
+        .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+        .and_then(|names| names.to_str().ok());
+    let mut names = names.unwrap_or_default().split(',');
+    method == Method::OPTIONS && names.any(|name| name.trim().eq_ignore_ascii_case("authorization"))
+}
+
 impl Cors {
-    /// Returns the value of `Access-Control-Allow-Origin` if a page may send the request.
-    pub(crate) fn allowed_origin(&self, origin: &HeaderValue, method: &str) -> Option<HeaderValue> {
-        if !self.methods.iter().any(|m| m.eq_ignore_ascii_case(method)) {
-            return None;
+    /// Returns the permissions for upload links. The link is the credential, so any page may use it.
+    pub(crate) fn for_links() -> Self {
+        Self {
+            methods: vec!["POST".to_owned()],
+            headers: vec!["*".to_owned()],
+            exposed: vec!["X-Cluster-Hint".to_owned()],
+            credentials: false,
+            ..Self::default()
         }
-        if self.origins.iter().any(|o| o == "*") {
-            return Some(HeaderValue::from_static("*"));
-        }
-        let listed = self
-            .origins
-            .iter()
-            .any(|o| o.as_bytes() == origin.as_bytes());
-        listed.then(|| origin.clone())
     }
 
-    /// Rejects writes from foreign pages whose origin and method are not configured.
+    /// Returns the entries that match an origin. As in Go, the case does not matter.
+    fn matches(&self, origin: &HeaderValue) -> impl Iterator<Item = String> {
+        let origin = String::from_utf8_lossy(origin.as_bytes()).to_ascii_lowercase();
+        let patterns = self.origins.iter().map(|entry| entry.to_ascii_lowercase());
+        patterns.filter(move |pattern| match pattern.split_once('*') {
+            Some((start, end)) => origin
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.ends_with(end)),
+            None => *pattern == origin,
+        })
+    }
+
+    /// Returns whether an entry names an origin. Entries such as `*` and `https://*` name none.
+    pub(crate) fn is_listed(&self, origin: &HeaderValue) -> bool {
+        self.matches(origin).any(|pattern| {
+            pattern
+                .split_once("://")
+                .map_or(!pattern.ends_with('*'), |(_, host)| host != "*")
+        })
+    }
+
+    /// Returns the value of `Access-Control-Allow-Origin` if a page may send the request.
+    ///
+    /// With a token of the cluster, a listed page may use each method. Unlike a password, no browser adds one by itself.
+    pub(crate) fn allowed_origin(
+        &self,
+        origin: &HeaderValue,
+        method: &str,
+        has_token: bool,
+    ) -> Option<HeaderValue> {
+        let has_method = self.methods.iter().any(|m| m.eq_ignore_ascii_case(method));
+        if self.is_listed(origin) {
+            return (has_method || has_token).then(|| origin.clone());
+        }
+        (has_method && self.matches(origin).next().is_some()).then(|| HeaderValue::from_static("*"))
+    }
+
+    /// Rejects writes from foreign pages that the settings do not permit.
     pub(crate) fn check_write(
         &self,
         method: &Method,
         headers: &HeaderMap,
+        has_token: bool,
     ) -> Result<(), ForeignPage> {
         let origin = headers.get(header::ORIGIN);
-        let allowed = origin.and_then(|o| self.allowed_origin(o, method.as_str()));
+        let allowed = origin.and_then(|o| self.allowed_origin(o, method.as_str(), has_token));
         match method.is_safe() || allowed.is_some() || !is_foreign(headers) {
             true => Ok(()),
             false => Err(ForeignPage::Origin),
@@ -211,9 +275,10 @@ impl Cors {
         let headers = response.headers_mut();
         headers.insert(header::VARY, VARY_PREFLIGHT);
         let requested_headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
-        let origin = self.allowed_origin(origin, wanted.to_str().unwrap_or_default());
+        let (is_listed, has_token) = (self.is_listed(origin), announces_token(method, request));
+        let origin = self.allowed_origin(origin, wanted.to_str().unwrap_or_default(), has_token);
         let Some(origin) =
-            origin.filter(|_| requested_headers.is_none_or(|a| self.allows_headers(a)))
+            origin.filter(|_| requested_headers.is_none_or(|a| self.allows_headers(a, is_listed)))
         else {
             return Some(response);
         };
@@ -235,26 +300,35 @@ impl Cors {
         Some(response)
     }
 
-    fn allows_headers(&self, requested: &HeaderValue) -> bool {
+    fn allows_headers(&self, requested: &HeaderValue, is_listed: bool) -> bool {
         let Ok(requested) = requested.to_str() else {
             return false;
         };
         requested.split(',').map(str::trim).all(|name| {
             let same = |h: &String| h == "*" || h.eq_ignore_ascii_case(name);
-            name.is_empty() || self.headers.iter().any(same)
+            name.is_empty()
+                || self.headers.iter().any(same)
+                || is_listed
+                    && LISTED_HEADERS
+                        .0
+                        .iter()
+                        .any(|known| known.eq_ignore_ascii_case(name))
         })
     }
 
     /// Adds the CORS headers to a response, except to that of a preflight.
     pub(crate) fn apply(&self, method: &Method, origin: Option<&HeaderValue>, to: &mut HeaderMap) {
         to.append(header::VARY, VARY_ORIGIN);
-        let allowed = origin.and_then(|o| self.allowed_origin(o, method.as_str()));
+        // A listed page also reads why its write was refused.
+        let allowed = origin.and_then(|o| self.allowed_origin(o, method.as_str(), true));
         let Some(allowed) = allowed else { return };
+        let further = LISTED_HEADERS.1.into_iter().filter(|_| allowed != "*");
+        let exposed = Vec::from_iter(self.exposed.iter().map(String::as_str).chain(further));
         to.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
         if self.credentials {
             to.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
         }
-        if let Ok(exposed) = HeaderValue::from_str(&self.exposed.join(", "))
+        if let Ok(exposed) = HeaderValue::from_str(&exposed.join(", "))
             && !exposed.is_empty()
         {
             to.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
@@ -436,7 +510,7 @@ mod tests {
         ] {
             let headers = request(&[(SEC_FETCH_SITE, site)]);
             assert_eq!(is_foreign(&headers), foreign, "{site}");
-            let write = Cors::default().check_write(&Method::POST, &headers);
+            let write = Cors::default().check_write(&Method::POST, &headers, false);
             assert_eq!(write.is_err(), foreign, "{site}");
         }
     }
@@ -445,13 +519,48 @@ mod tests {
     fn writes_require_configured_origin_and_method() {
         let page = from_page("http://a.example", "127.0.0.1:9094");
         let mut cors = Cors::default();
-        assert_eq!(cors.check_write(&Method::GET, &page), Ok(()));
+        assert_eq!(cors.check_write(&Method::GET, &page, false), Ok(()));
         let foreign = Err(ForeignPage::Origin);
-        assert_eq!(cors.check_write(&Method::POST, &page), foreign);
+        assert_eq!(cors.check_write(&Method::POST, &page, false), foreign);
         cors.methods.push("POST".to_owned());
-        assert_eq!(cors.check_write(&Method::POST, &page), Ok(()));
+        assert_eq!(cors.check_write(&Method::POST, &page, false), Ok(()));
         cors.origins = vec!["http://b.example".to_owned()];
-        assert_eq!(cors.check_write(&Method::POST, &page), foreign);
+        assert_eq!(cors.check_write(&Method::POST, &page, false), foreign);
+    }
+
+    #[test]
+    fn listed_page_may_use_its_token() {
+        let mut cors = Cors::default();
+        cors.origins.extend([
+            "https://*.A.example".to_owned(),
+            "http://B.example".to_owned(),
+            "https://*".to_owned(),
+        ]);
+        for (origin, is_listed) in [
+            ("https://x.y.a.example", true),
+            ("http://b.example", true),
+            ("https://a.example", false),
+            ("https://x.a.example.org", false),
+            ("http://b.example:81", false),
+        ] {
+            let mut page = from_page(origin, "127.0.0.1:9094");
+            assert_eq!(
+                cors.check_write(&Method::POST, &page, true).is_ok(),
+                is_listed,
+                "{origin}"
+            );
+            assert!(cors.check_write(&Method::POST, &page, false).is_err());
+            let names = HeaderValue::from_static("authorization, content-type");
+            page.insert(header::ACCESS_CONTROL_REQUEST_HEADERS, names);
+            let response = cors.preflight(&Method::OPTIONS, &page).unwrap();
+            assert_eq!(response.headers().len() > 1, is_listed, "{origin}");
+            let mut headers = HeaderMap::new();
+            cors.apply(&Method::GET, page.get(header::ORIGIN), &mut headers);
+            let exposed = headers[header::ACCESS_CONTROL_EXPOSE_HEADERS]
+                .to_str()
+                .unwrap();
+            assert_eq!(exposed.contains("X-Cluster-Cursor"), is_listed, "{origin}");
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@
 //! The root of this crate converts the configuration of the servers.
 
 mod add;
+mod arrays;
 mod console;
 mod content_argument;
 mod error;
@@ -223,6 +224,7 @@ async fn serve_api(
         users: config.users,
         login: login.clone(),
         hosts: access.known_hosts(&config.listen, &config.allowed_hosts),
+        has_tls: config.tls.is_some(),
         cors: config.cors,
         headers: config.headers,
     };

@@ -38,6 +38,15 @@ pub struct Access {
 }
 
 impl Access {
+    /// Makes the RPC of the embedded node refuse limited tokens also without a login.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_tenants(mut self, cluster: &Cluster) -> Self {
+        self.login
+            .get_or_insert_with(|| Login::new(cluster, &Users::default(), ServerKind::Ipfs));
+        self
+    }
+
     /// Returns the host names under which browsers may call the server.
     pub(crate) fn known_hosts(&self, listen: &[Addr], allowed: &[String]) -> KnownHosts {
         // The certificate or the login already prevents DNS rebinding.
@@ -45,7 +54,12 @@ impl Access {
             .tls
             .as_ref()
             .is_some_and(|tls| listen.iter().all(|addr| tls.secures(addr)));
-        match !has_tls && self.login.is_none() {
+        match !has_tls
+            && self
+                .login
+                .as_ref()
+                .is_none_or(|login| login.users.is_empty())
+        {
             true => KnownHosts::new(listen, allowed),
             false => KnownHosts::default(),
         }
@@ -156,7 +170,7 @@ impl Login {
         let checked =
             checked.and_then(|place| self.check_path(&caller, request.uri()).map(|()| place));
         let user = caller.name.clone().map(|name| match &caller.limits.tenant {
-            Some(tenant) if caller.has_cluster_token => User(format!("{tenant}/{name}")),
+            Some(tenant) if caller.token.is_some() => User(format!("{tenant}/{name}")),
             _ => User(name),
         });
         let place = checked.map_err(|error| {

@@ -19,7 +19,7 @@ use tracing::{Instrument, Span};
 use warp::filters::BoxedFilter;
 
 use super::{
-    frames, ipfs_commands::COMMANDS_PATH, ipfs_rpc::discard_upload, login::Login,
+    frames, guard, ipfs_commands::COMMANDS_PATH, ipfs_rpc::discard_upload, login::Login,
     response::Response, service::clean_write_path,
 };
 
@@ -97,6 +97,13 @@ fn observed(
         clean_write_path(&mut request);
         frames::mark_old_version(&mut request);
         let wants_frames = frames::wants_frames(request.headers());
+        let (is_page, is_kubo) = (
+            guard::is_page(request.headers()),
+            request.uri().path().starts_with(COMMANDS_PATH),
+        );
+        if is_page {
+            frames::mark_form(request.headers_mut());
+        }
         let span = request_span(server, method, &request);
         // Log messages of the handler contain the trace ID.
         let trace = spans::trace_id(&span, request.headers());
@@ -110,7 +117,7 @@ fn observed(
         let ((user, place), response) = match checked {
             Ok(caller) => (caller, service(request)),
             Err(refusal) => {
-                if request.uri().path().starts_with(COMMANDS_PATH) {
+                if is_kubo {
                     discard_upload(request);
                 }
                 ((None, None), ready(refusal).boxed())
@@ -131,6 +138,8 @@ fn observed(
             }
             if wants_frames {
                 response = frames::with_frames(response);
+            } else if is_page {
+                response = frames::with_error_in_body(response, is_kubo);
             }
             if let Some(user) = user {
                 response.extensions_mut().insert(user);

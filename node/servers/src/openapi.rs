@@ -10,12 +10,14 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     token::TokenScope,
 };
-use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use schemars::{
+    JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, transform::RecursiveTransform,
+};
 use serde_json::{Map, Value, json};
 
 use super::{
     service::{Handler, Route},
-    users::is_open_path,
+    users::is_open_request,
 };
 
 /// Function that returns a reference to the schema of a type.
@@ -106,8 +108,8 @@ impl Parameter {
                 ParameterKind::Choice(values) => json!({"enum": values}),
                 ParameterKind::Metadata => json!({
                     "type": "object",
-                    "patternProperties": {"^meta-.+": {"type": "string"}},
-                    "additionalProperties": false,
+                    "propertyNames": {"pattern": "^meta-.+"},
+                    "additionalProperties": {"type": "string"},
                 }),
             },
         });
@@ -248,6 +250,18 @@ impl Route {
 }
 
 impl Operation {
+    /// Returns whether the response has one value per line.
+    pub(crate) fn is_list(&self) -> bool {
+        matches!(
+            self.response,
+            ResponseContent::Lines(_) | ResponseContent::UploadResults(_)
+        )
+    }
+
+    pub(crate) fn is_upload(&self) -> bool {
+        matches!(self.body, RequestContent::Upload)
+    }
+
     fn to_json(self, path: &str, schemas: &mut SchemaGenerator) -> Value {
         let segments = path.split('/');
         let names = segments.filter_map(|s| s.strip_prefix('{')?.strip_suffix('}'));
@@ -259,6 +273,14 @@ impl Operation {
                 .flatten()
                 .map(|p| p.to_json()),
         );
+        parameters.extend(self.is_list().then(|| json!({
+            "name": crate::arrays::PARAMETER,
+            "in": "query",
+            "required": true,
+            "description": "Selects the response of this document. Without it or `Accept: application/json`, the \
+                            response has one value per line, and an empty list has status 204.",
+            "schema": {"type": "boolean", "default": true},
+        })));
         let mut operation = json!({
             "operationId": self.id,
             "summary": self.summary,
@@ -271,16 +293,18 @@ impl Operation {
                 Some(json!({"application/json": {"schema": schema(schemas)}}))
             }
             RequestContent::Lines(schema) => {
-                Some(json!({"application/x-ndjson": {"x-item-schema": schema(schemas)}}))
+                // Generators know only the second type.
+                let lines = json!({"schema": {"type": "string", "format": "binary"}, "x-item-schema": schema(schemas)});
+                Some(json!({"application/x-ndjson": lines, "application/octet-stream": lines}))
             }
-            RequestContent::Bytes => {
-                Some(json!({"application/octet-stream": {"schema": {"type": "string"}}}))
-            }
+            RequestContent::Bytes => Some(
+                json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}),
+            ),
             RequestContent::Upload => Some(json!({"multipart/form-data": {"schema": {
                 "type": "object",
                 "properties": {"file": {
                     "type": "array",
-                    "items": {"type": "string", "contentMediaType": "application/octet-stream"},
+                    "items": {"type": "string", "format": "binary", "contentMediaType": "application/octet-stream"},
                 }},
             }}})),
         };
@@ -298,26 +322,24 @@ impl Operation {
                 "description": "Success.",
                 "content": {"application/json": {"schema": schema(schemas)}},
             }),
-            ResponseContent::Lines(schema) => {
-                responses.insert(
-                    "204".to_owned(),
-                    json!({"description": "The list is empty."}),
-                );
-                json!({
-                    "description": "One JSON value per line.",
-                    "content": {"application/json": {"x-item-schema": schema(schemas)}},
-                })
-            }
-            ResponseContent::UploadResults(schema) => json!({
-                "description": "One JSON value per line, the root last. With \
-                                stream-channels=false, an array.",
-                "content": {"application/json": {"x-item-schema": schema(schemas)}},
+            ResponseContent::Lines(schema) | ResponseContent::UploadResults(schema) => json!({
+                "description": if self.is_upload() { "Results, the root last." } else { "List." },
+                "content": {"application/json": {
+                    "schema": {"type": "array", "items": schema(schemas)},
+                    "x-item-schema": schema(schemas),
+                }},
             }),
             ResponseContent::Other(content_type) => json!({
                 "description": "Success.",
-                "content": {content_type: {}},
+                "content": {content_type: {"schema": {"type": "string", "format": "binary"}}},
             }),
         };
+        if matches!(self.response, ResponseContent::Lines(_)) {
+            responses.insert(
+                "204".to_owned(),
+                json!({"description": "The list is empty, and `array` is missing."}),
+            );
+        }
         if self.has_position {
             success["headers"] = json!({
                 "X-Cluster-Index": {
@@ -328,6 +350,18 @@ impl Operation {
                     "description": "Epoch of the index.",
                     "schema": {"type": "integer"},
                 },
+            });
+        }
+        if self
+            .parameters
+            .iter()
+            .copied()
+            .flatten()
+            .any(|parameter| parameter.name == "cursor")
+        {
+            success["headers"]["X-Cluster-Cursor"] = json!({
+                "description": "Cursor of the next page. Empty after the last one.",
+                "schema": {"type": "string"},
             });
         }
         let status = match self.response {
@@ -364,6 +398,36 @@ fn path_parameter(name: &str, schemas: &mut SchemaGenerator) -> Value {
     json!({"name": name, "in": "path", "required": true, "schema": schema})
 }
 
+/// Converts a choice of described texts to an `enum`. Generators fail on all constants but the first.
+fn join_constants(schema: &mut Schema) {
+    let choices = schema.get("oneOf").and_then(Value::as_array);
+    let texts = |choice: &Value| match (&choice["const"], &choice["enum"]) {
+        (Value::String(_), _) => Some(vec![choice["const"].clone()]),
+        (_, Value::Array(all)) if all.iter().all(Value::is_string) => Some(all.clone()),
+        _ => None,
+    };
+    let Some(choices) = choices else { return };
+    let Some(values) = choices.iter().map(texts).collect::<Option<Vec<_>>>() else {
+        return;
+    };
+    let described = |choice: &Value| {
+        Some(format!(
+            "\n- `{}`: {}",
+            choice["const"].as_str()?,
+            choice["description"].as_str()?
+        ))
+    };
+    let own = schema
+        .get("description")
+        .and_then(Value::as_str)
+        .unwrap_or_default();
+    let description = own.to_owned() + &String::from_iter(choices.iter().filter_map(described));
+    schema.remove("oneOf");
+    schema.insert("type".to_owned(), "string".into());
+    schema.insert("enum".to_owned(), values.concat().into());
+    schema.insert("description".to_owned(), description.into());
+}
+
 /// Returns the document for the routes of an API.
 pub(crate) fn document(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12().for_serialize();
@@ -371,12 +435,18 @@ pub(crate) fn document(routes: &[Route]) -> Value {
         s.definitions_path = "/components/schemas".into();
         s.meta_schema = None;
     });
-    let mut schemas = settings.into_generator();
+    let mut schemas = settings
+        .with_transform(RecursiveTransform(join_constants))
+        .into_generator();
     let error = schemas.subschema_for::<ErrorBody>();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for route in routes {
         let mut operation = route.operation.to_json(route.path, &mut schemas);
-        match is_open_path(route.path) {
+        match route
+            .method
+            .parse()
+            .is_ok_and(|method| is_open_request(&method, route.path))
+        {
             true => operation["security"] = json!([]),
             false => operation["x-scope"] = route.scope.as_str().into(),
         }
@@ -402,7 +472,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
                             Behind a proxy that drops trailers, request frames with `X-Cluster-Stream: frames`.",
             "license": {"name": "MIT", "identifier": "MIT"},
         },
-        "servers": [{"url": "http://127.0.0.1:9094"}],
+        "servers": [{"url": "/"}],
         "security": [{}, {"basic": []}, {"bearer": []}],
         "paths": paths,
         "components": {

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
     content::path::ContentPath,
     id::{Cid, Epoch, LogIndex, PeerId},
     limits::JSON_BODY_BYTES_MAX,
-    token::TokenScope,
+    token::{AccessToken, TokenScope},
 };
 use ipfs_cluster_runtime::metrics::Metrics;
 use serde::de::DeserializeOwned;
@@ -39,6 +39,10 @@ pub(crate) struct ApiRequest {
     pub(crate) user: Option<String>,
     /// Rights of the sender.
     pub(crate) scope: TokenScope,
+    /// Token of the cluster that the sender has used.
+    pub(crate) token: Option<AccessToken>,
+    /// Whether the server has a certificate.
+    pub(crate) has_tls: bool,
     /// Values of the path parameters.
     pub(crate) path: Vec<String>,
     pub(crate) query: Query,

@@ -8,7 +8,10 @@ use std::{borrow::Cow, future::ready, sync::Arc};
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::{Cluster, Limits};
-use ipfs_cluster_protocol::{api::query::Query, token::TokenScope};
+use ipfs_cluster_protocol::{
+    api::{query::Query, upload_link::LINK_PATH},
+    token::TokenScope,
+};
 use ipfs_cluster_runtime::{http::server::ClientName, metrics::Metrics};
 use warp::{
     Filter,
@@ -26,7 +29,7 @@ use super::{
     response::{self, JSON, Response, empty_body, escape_html},
     users::{Caller, Users, check_scope},
 };
-use crate::tenants;
+use crate::{arrays, tenants};
 
 /// Function that responds to a request.
 pub(crate) type Handler = fn(ApiRequest) -> BoxFuture<'static, Result<Response, ApiError>>;
@@ -133,6 +136,7 @@ pub(crate) struct ApiService {
     pub(crate) users: Users,
     pub(crate) login: Login,
     pub(crate) hosts: KnownHosts,
+    pub(crate) has_tls: bool,
     pub(crate) cors: Cors,
     /// Further headers of the responses. A name may occur several times.
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
@@ -169,14 +173,21 @@ impl ApiService {
     ) -> Response {
         let (method, headers) = (request.method().clone(), request.headers());
         let checked = self.hosts.check(headers);
-        let checked = checked.and_then(|()| self.cors.check_write(&method, headers));
+        let for_links = (request.uri().path() == LINK_PATH).then(Cors::for_links);
+        let (cors, origin) = (
+            for_links.as_ref().unwrap_or(&self.cors),
+            headers.get(header::ORIGIN).cloned(),
+        );
+        let checked =
+            checked.and_then(|()| cors.check_write(&method, headers, caller.token.is_some()));
         if let Err(rejected) = checked {
-            return (self.error_format)(&rejected.error());
+            let mut response = (self.error_format)(&rejected.error());
+            cors.apply(&method, origin.as_ref(), response.headers_mut());
+            return response;
         }
-        match self.cors.preflight(&method, headers) {
+        match cors.preflight(&method, headers) {
             Some(preflight) => preflight,
             None => {
-                let origin = headers.get(header::ORIGIN).cloned();
                 let redirect = match &route {
                     // The path of a directory can end with a slash.
                     Ok(route) if route.ends_with_slash() => None,
@@ -188,7 +199,7 @@ impl ApiService {
                     (None, Err(rejected)) => rejected,
                 };
                 let headers = response.headers_mut();
-                self.cors.apply(&method, origin.as_ref(), headers);
+                cors.apply(&method, origin.as_ref(), headers);
                 // Like Go IPFS Cluster, add the headers only to responses in JSON.
                 if headers.get(header::CONTENT_TYPE) == Some(&JSON) {
                     login::append(headers, &self.headers);
@@ -210,7 +221,7 @@ impl ApiService {
             return (self.error_format)(&error);
         }
         let (head, body) = request.into_parts();
-        let request = ApiRequest {
+        let mut request = ApiRequest {
             cluster: self
                 .cluster
                 .limited(&caller.limits)
@@ -219,12 +230,16 @@ impl ApiService {
             users: self.users.clone(),
             user: caller.name,
             scope: caller.scope,
+            token: caller.token,
+            has_tls: self.has_tls,
             path: route.parameters,
             query: Query::parse(head.uri.query().unwrap_or_default()),
             headers: head.headers,
             body,
         };
+        let wants_array = arrays::prepare(&route.endpoint.operation, &mut request);
         match (route.endpoint.handler)(request).await {
+            Ok(response) if wants_array => arrays::of_lines(response),
             Ok(response) => response,
             Err(error) => {
                 let error = match route.endpoint.is_like_go {

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use ipfs_cluster_consensus::tokens::TokenList;
 use ipfs_cluster_control::cluster::Limits;
 use ipfs_cluster_protocol::{
-    api::{hint::Reason, time::Time, token::TOKEN_PREFIX},
+    api::{hint::Reason, time::Time, token::TOKEN_PREFIX, upload_link::LINK_PATH},
     token::{AccessToken, TokenScope},
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -35,7 +35,10 @@ pub(crate) fn is_open_path(path: &str) -> bool {
 
 /// Returns whether a request requires no login.
 pub(crate) fn is_open_request(method: &Method, path: &str) -> bool {
-    method == Method::OPTIONS || method == Method::GET && is_open_path(path)
+    method == Method::OPTIONS
+        || method == Method::GET && is_open_path(path)
+        // The handler checks the link.
+        || method == Method::POST && path == LINK_PATH
 }
 
 const BASIC_CHALLENGE: HeaderValue =
@@ -52,8 +55,8 @@ pub(crate) struct Caller {
     /// Name of the user or the token, if the API requires a login.
     pub(crate) name: Option<String>,
     pub(crate) scope: TokenScope,
-    /// Whether the request contains a token of the cluster.
-    pub(crate) has_cluster_token: bool,
+    /// Token of the cluster that the request contains.
+    pub(crate) token: Option<AccessToken>,
     pub(crate) limits: Limits,
 }
 
@@ -63,7 +66,7 @@ impl Caller {
         Self {
             name,
             scope: TokenScope::Admin,
-            has_cluster_token: false,
+            token: None,
             limits: Limits::default(),
         }
     }
@@ -85,7 +88,7 @@ impl Caller {
         Ok(Self {
             name: Some(known.name.clone()),
             scope: known.scope,
-            has_cluster_token: true,
+            token: Some(known.clone()),
             limits: Limits::default(),
         })
     }
@@ -98,7 +101,7 @@ impl Caller {
     /// Checks the rights for a path. Requests for a JWT need a password or another JWT, because a
     /// JWT gives all rights and never expires.
     pub(crate) fn check_access(&self, path: &str, required: TokenScope) -> Result<(), ApiError> {
-        if self.has_cluster_token && path == "/token" {
+        if self.token.is_some() && path == "/token" {
             let hint = "log in with a user and a password, or create a token of the cluster: \
                         `ipfs-cluster-ctl token create NAME --scope SCOPE`";
             let message = "access denied: POST /token does not accept tokens of the cluster";
@@ -451,7 +454,7 @@ mod tests {
         let caller = with_token("ict_a", 86_399).unwrap();
         assert_eq!(caller.name.as_deref(), Some("ci"));
         assert_eq!(
-            (caller.scope, caller.has_cluster_token),
+            (caller.scope, caller.token.is_some()),
             (TokenScope::Pin, true)
         );
         let expired = with_token("ict_a", 86_400).unwrap_err();

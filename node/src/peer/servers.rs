@@ -250,7 +250,7 @@ async fn serve_embedded_ipfs(
         if access.login.is_none() {
             cluster.add_open_api("IPFS RPC", listen.iter().any(Addr::is_public));
         }
-        let hosts = &config.api.allowed_hosts;
+        let (hosts, access) = (&config.api.allowed_hosts, access.without_tenants(cluster));
         let server = api::serve_ipfs_rpc(listen, access, hosts, env, node.clone(), metrics);
         let server = server.await?;
         tracing::info!(addresses = ?server.addresses(), "IPFS RPC listens");

@@ -11,7 +11,7 @@ use ipfs_cluster_ipfs::{
     embedded::{PinDepth, TrashedPin, WantedPins},
 };
 use ipfs_cluster_protocol::{
-    id::{Cid, PeerId, PinSeq},
+    id::{Cid, PeerId, PinSeq, Rev},
     limits::LIST_PAGE_PINS_MAX,
     mutation::{Mutation, is_injected},
     pin::{PinSpec, PinType},
@@ -68,6 +68,28 @@ impl WantedPins for AllocatedPins {
         self.consensus
             .state()
             .read(trash::disposals)
+            .await
+            .map_err(IpfsError::rejected)
+    }
+
+    async fn has_unpins(&self, until: Rev) -> Result<bool, IpfsError> {
+        let local_peer = self.local_peer.clone();
+        let read = move |state: &dyn StateRead| {
+            let Some(member) = query::member(state, &local_peer)? else {
+                return Ok(false);
+            };
+            let page = query::seqs_to_unpin(state, member.number, PinSeq(0), LIST_PAGE_PINS_MAX)?;
+            for seq in page.items {
+                let desired = query::desired_state(state, member.number, seq)?;
+                if matches!(desired, Desired::Unpin { rev, .. } if rev <= until) {
+                    return Ok(true);
+                }
+            }
+            Ok(page.next.is_some())
+        };
+        self.consensus
+            .state()
+            .read(read)
             .await
             .map_err(IpfsError::rejected)
     }

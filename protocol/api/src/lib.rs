@@ -50,6 +50,8 @@ pub mod token;
 pub mod trash;
 #[doc(hidden)]
 pub mod upload;
+#[doc(hidden)]
+pub mod upload_link;
 pub mod verify;
 
 pub use ipfs_cluster_core::time_text as time;

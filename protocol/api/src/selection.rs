@@ -170,6 +170,20 @@ pub struct PinDetails {
     pub class: Option<ReplicaClass>,
     /// Total size of the blocks in bytes, or 0 if unknown.
     pub size: u64,
+    /// First tenant that keeps the pin. Only the operator sees it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub owner: Option<PinOwner>,
+}
+
+/// Tenant that keeps a pin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[doc(hidden)]
+pub struct PinOwner {
+    /// Name of the tenant.
+    pub tenant: String,
+    /// Name of its pin, site or folder.
+    pub name: String,
 }
 
 /// Returns whether a query contains a parameter that servers without selection ignore.

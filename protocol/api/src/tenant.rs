@@ -40,11 +40,14 @@ pub struct TenantInfo {
     pub replication_factor_max: i32,
     /// Hosts of its sites. `*.example.org` stands for all hosts below `example.org`.
     pub domains: Vec<String>,
-    /// Number of its tokens.
+    /// Number of its tokens that have not expired.
     pub tokens: u64,
     /// Scope of the caller. Only `GET /tenant` contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<TokenScope>,
+    /// Public address of a gateway. Only `GET /tenant` contains it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
     /// Warnings for the operator after a change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -66,6 +69,7 @@ impl TenantInfo {
             domains: tenant.domains,
             tokens,
             scope: None,
+            gateway: None,
             warnings: Vec::new(),
         }
     }

@@ -74,6 +74,9 @@ pub struct TrashReport {
     pub missing: u64,
     /// First 100 of these pins.
     pub missing_cids: Vec<Cid>,
+    /// Reason why some peers keep the deleted content of a tenant.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub warning: String,
 }
 
 /// Conditions of rows. All of them must apply.

@@ -69,11 +69,14 @@ pub const LEVEL_FOLDERS: u32 = 18;
 /// Feature level from which the operator and each tenant have a tree of mutable files.
 #[doc(hidden)]
 pub const LEVEL_FILES: u32 = 19;
+/// Feature level from which tenants have upload links, and their emptied trash starts a collection.
+#[doc(hidden)]
+pub const LEVEL_LINKS: u32 = 20;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_FILES {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_LINKS {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_FILES
+    LEVEL_LINKS
 };
 
 /// Format of the body of a log entry, on disk and between peers.

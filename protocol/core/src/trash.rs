@@ -215,4 +215,7 @@ pub struct Disposals {
     pub restored: Rev,
     /// Last time that the operator emptied its trash.
     pub emptied: Rev,
+    /// Last time that a client gave up content of a tenant.
+    #[serde(default, skip_serializing_if = "crate::pin::is_default")]
+    pub erased: Rev,
 }

@@ -1,9 +1,9 @@
 //! Collects the results of the clients of mutable files.
 
-use ipfs_cluster_protocol::pin::Pin;
+use ipfs_cluster_protocol::{claim::Owner, pin::Pin};
 
 use super::{Run, violated};
-use crate::invariants::Violation;
+use crate::{invariants::Violation, workload::FILES_TENANT};
 
 impl Run {
     pub(super) fn check_file_clients(&self) -> Result<(), Violation> {
@@ -22,10 +22,17 @@ impl Run {
         obstacle.or(open).map_or(Ok(()), Err)
     }
 
-    /// Returns whether a pin of a tree may lack its content. That of a failed upload expires.
+    /// Returns whether a pin of a tree may lack its content. That of a failed upload expires. The pin of a link only stays after a failure.
     pub(super) fn may_lack_files(&self, pin: &Pin) -> bool {
-        pin.is_only_in_trees()
-            && (pin.spec.expire_at.is_some() || self.workload.files().may_be_lost)
+        let is_of_link = pin.claims.as_ref().is_some_and(|claims| {
+            claims
+                .owners
+                .iter()
+                .any(|owner| matches!(owner, Owner::Tenant(tenant, _) if tenant == FILES_TENANT))
+        });
+        is_of_link
+            || pin.is_only_in_trees()
+                && (pin.spec.expire_at.is_some() || self.workload.files().may_be_lost)
     }
 
     pub(super) fn report_files(&mut self) {

@@ -16,6 +16,7 @@ use super::{
     Workload,
     clients::Clients,
     http::{self, Body, Reply},
+    links::LinkClient,
     tcp,
 };
 use crate::{
@@ -30,7 +31,7 @@ const START_INTERVAL_US: Micros = 250_000;
 const TIMEOUT: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_millis(300);
 const EDITS: usize = 8;
-const TENANT: &str = "files";
+pub(crate) const TENANT: &str = "files";
 /// Size in bytes of a file that does not travel with its edit.
 const LARGE_BYTES: usize = 140_000;
 
@@ -156,6 +157,18 @@ impl FilesClient {
                 let peer = self.any_peer();
                 let _ = self.clients.of(tcp(peer), TIMEOUT)?.gc(false).await;
             }
+        }
+        if self.is_tenant && self.rng.in_range(0, 2) == 0 {
+            let peers = [(); 4].map(|()| self.any_peer());
+            let client = LinkClient {
+                number: self.number,
+                tenant: TENANT,
+                peers,
+                clients: &self.clients,
+            };
+            let found = Box::pin(client.run()).await?;
+            let mut state = self.all.lock();
+            state.violation = state.violation.take().or(found);
         }
         Ok(())
     }

@@ -27,6 +27,8 @@ with tempfile.TemporaryDirectory() as empty:
             # The stream of `follow=true` never ends, and Schemathesis generates no lines of JSON.
             "--exclude-path", "/peers/{peer}", "--exclude-path", "/events",
             "--exclude-operation-id", "pinBulk", "--no-color",
+            # Some generated requests lack the parameter `array`.
+            "--header", "Accept: application/json",
         ],
         cwd=empty, env=os.environ | {"PYTHONHASHSEED": "0", "PYTHONPATH": str(here), "no_proxy": "*"},
         capture_output=True, text=True, check=False,

@@ -136,6 +136,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         files::linked_upload_survives_collection,
     ),
     ("tenant_uses_go_ctl", tenants::GO_CTL, tenants::go_ctl),
+    (
+        "application_uploads_with_link",
+        BROWSER,
+        tenants::application,
+    ),
+    (
+        "generated_clients_work_for_tenant",
+        tenants::GENERATOR,
+        tenants::generated_clients,
+    ),
     ("tenant_signs_in_to_console", BROWSER, tenants::console),
     ("console_manages_pins", BROWSER, console::pins),
     (

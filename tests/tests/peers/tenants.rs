@@ -16,6 +16,8 @@ use crate::{
 
 /// `ipfs-cluster-ctl` of Go IPFS Cluster 1.1.6.
 pub(crate) const GO_CTL: &str = "target/peers/go-cluster/ipfs-cluster-ctl";
+/// Python with `openapi-python-client`.
+pub(crate) const GENERATOR: &str = "target/peers/openapi/bin/python";
 
 /// Runs a test with the operator, Alice, and Bob, who has the pin `of-bob`.
 fn with_tenants(test: impl FnOnce(&Peer, [User; 3])) {
@@ -118,6 +120,28 @@ pub(crate) fn console() {
                 &alice.0,
             ],
         );
+    });
+}
+
+/// Runs the example of the manual.
+pub(crate) fn application() {
+    with_tenants(|peer, [_, alice, _]| {
+        clients::run(
+            "node",
+            "browser/application.mjs",
+            &[&url(peer.rest_port()), &alice.0],
+        );
+    });
+}
+
+pub(crate) fn generated_clients() {
+    with_tenants(|peer, [_, alice, _]| {
+        let (python, args) = (
+            repository().join(GENERATOR),
+            [&*url(peer.rest_port()), &alice.0],
+        );
+        clients::run(python.to_str().unwrap(), "generated-clients/run.py", &args);
+        clients::run("node", "generated-clients/run.mjs", &args);
     });
 }
 

@@ -28,6 +28,9 @@ pub(crate) struct PeerReport {
     /// Result of [`Config::compared_settings`](crate::config::Config::compared_settings).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<BTreeMap<String, String>>,
+    /// Whether the IPFS node is Kubo, whose collection the cluster never starts by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_kubo: bool,
 }
 
 /// Problem that only the affected member can detect. Its step needs no quorum.

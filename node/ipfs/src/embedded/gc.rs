@@ -6,6 +6,7 @@
 //! [`GcGuard`](super::gc_guard::GcGuard) protects the blocks of unfinished uploads and pins.
 
 mod automatic;
+mod erasure;
 mod marking;
 
 use std::sync::{Arc, atomic::Ordering};
@@ -14,8 +15,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::id::Cid;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
-pub(super) use self::automatic::run_automatic_gc;
 use self::marking::Marks;
+pub(super) use self::{automatic::run_automatic_gc, erasure::Erasure};
 use super::{
     Embedded, PinDepth,
     block_filter::BlockFilter,

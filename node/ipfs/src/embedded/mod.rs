@@ -328,7 +328,7 @@ fn start_boxed<'a>(
             tasks: Mutex::new(tasks),
             _lock: lock,
         });
-        node.start_upkeep();
+        node.start_upkeep(gc::Erasure::new(config.directory.join("erased"), env));
         Ok(node)
     })
 }
@@ -395,11 +395,11 @@ fn check_format(disk: &dyn Disk, dir: &Path) -> Result<(), EmbeddedError> {
 }
 
 impl Embedded {
-    fn start_upkeep(self: &Arc<Self>) {
+    fn start_upkeep(self: &Arc<Self>, erasure: gc::Erasure) {
         let mut tasks = self.tasks.lock();
         let store = self.store.clone();
         tasks.spawn(async move { store.keep_files().await });
-        tasks.spawn(gc::run_automatic_gc(Arc::downgrade(self)));
+        tasks.spawn(gc::run_automatic_gc(Arc::downgrade(self), erasure));
         tasks.spawn(verify::replace_corrupt_blocks(Arc::downgrade(self)));
     }
 

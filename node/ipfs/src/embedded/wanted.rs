@@ -4,7 +4,11 @@ use std::fmt;
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
-use ipfs_cluster_protocol::{id::Cid, time::Timestamp, trash::Disposals};
+use ipfs_cluster_protocol::{
+    id::{Cid, Rev},
+    time::Timestamp,
+    trash::Disposals,
+};
 
 use super::PinDepth;
 use crate::{IpfsError, IpfsStream};
@@ -36,6 +40,12 @@ pub trait WantedPins: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     async fn disposals(&self) -> Result<Disposals, IpfsError> {
         Ok(Disposals::default())
+    }
+
+    /// Returns whether the node may still have pins that the cluster removed up to a revision.
+    #[doc(hidden)]
+    async fn has_unpins(&self, _until: Rev) -> Result<bool, IpfsError> {
+        Ok(false)
     }
 }
 

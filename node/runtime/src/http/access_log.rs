@@ -174,6 +174,15 @@ impl LogEntry {
         let when = OffsetDateTime::now_utc()
             .format(TIME_FORMAT)
             .unwrap_or_default();
+        // A signed URL is a credential.
+        let target = match self
+            .uri
+            .query()
+            .is_some_and(|query| query.contains("signature="))
+        {
+            true => self.uri.path().to_owned(),
+            false => self.uri.to_string(),
+        };
         // The format contains no port.
         let host = match self.client.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host,
@@ -184,7 +193,7 @@ impl LogEntry {
             if host.is_empty() { "-" } else { host },
             self.user.as_deref().unwrap_or("-"),
             self.method,
-            self.uri.to_string().replace('"', "%22"),
+            target.replace('"', "%22"),
             self.version,
             self.status,
             self.bytes

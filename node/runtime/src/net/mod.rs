@@ -141,6 +141,18 @@ impl Net {
         }))
     }
 
+    /// Returns a key for one purpose, which all peers derive from the cluster secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn derived_key(&self, purpose: &str) -> [u8; 32] {
+        use sha2::{Digest, Sha256};
+        let secret = self.0.shared.cluster_secret.unwrap_or_default();
+        Sha256::new_with_prefix(purpose)
+            .chain_update(secret)
+            .finalize()
+            .into()
+    }
+
     /// Returns the ID of this peer.
     #[must_use]
     pub fn local_peer(&self) -> &PeerId {

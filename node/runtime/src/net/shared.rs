@@ -37,6 +37,7 @@ const LOGGED_PEERS_MAX: usize = 1024;
 const OTHER_CLUSTERS_MAX: usize = 32;
 
 pub(super) struct NetState {
+    pub(super) cluster_secret: Option<[u8; 32]>,
     pub(super) local: PeerId,
     pub(super) local_libp2p: libp2p::PeerId,
     pub(super) members: MemberPublisher,
@@ -71,9 +72,14 @@ pub(super) struct NetState {
 }
 
 impl NetState {
-    pub(super) fn new(local: PeerId, local_libp2p: libp2p::PeerId) -> Self {
+    pub(super) fn new(
+        local: PeerId,
+        local_libp2p: libp2p::PeerId,
+        cluster_secret: Option<[u8; 32]>,
+    ) -> Self {
         let members = MemberPublisher::default();
         Self {
+            cluster_secret,
             local,
             local_libp2p,
             ping_times: PingTimes::new(members.subscribe()),

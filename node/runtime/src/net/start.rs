@@ -133,7 +133,11 @@ pub async fn start(cfg: NetConfig, env: &Env) -> Result<Net, NetError> {
     let keys = cfg.key_pair.keypair().clone();
     let local = keys.public().to_peer_id();
     let network = dht::network_name(cfg.cluster_secret.as_ref());
-    let shared = Arc::new(NetState::new(cfg.key_pair.peer_id(), local));
+    let shared = Arc::new(NetState::new(
+        cfg.key_pair.peer_id(),
+        local,
+        cfg.cluster_secret,
+    ));
 
     let failed = |e: &dyn fmt::Display| NetError::Transport(e.to_string());
     let layers = TransportConfig {

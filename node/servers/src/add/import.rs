@@ -17,6 +17,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::BLOCK_BYTES_MAX,
+    units::format_size,
 };
 use ipfs_cluster_runtime::scratch::Scratch;
 
@@ -88,6 +89,10 @@ pub(crate) enum AddError {
          node with the file, then pin the CID with this node as origin"
     )]
     NoCopy,
+    #[error("the upload link permits at most {}", format_size(*.0))]
+    AboveLink(u64),
+    #[error("an upload link permits one file, without a directory; send no other fields")]
+    LinkParts,
     #[error("upload has no parts")]
     NoParts,
     #[error("target of symlink exceeds {SYMLINK_TARGET_BYTES_MAX} bytes")]
@@ -130,6 +135,9 @@ impl From<AddError> for ApiError {
         match error {
             AddError::Cluster(error) => Self::Cluster(error),
             AddError::Link(error) => error,
+            AddError::AboveLink(_) => {
+                Self::new(http::StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
+            }
             other => Self::internal(other),
         }
     }

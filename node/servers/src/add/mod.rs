@@ -8,13 +8,14 @@
 //! `dag_import` imports several CAR archives and pins all of their roots.
 //!
 //! The response starts before the end of the upload and reports each file in a line. The trailer
-//! reports an error. Behind a proxy, the response follows the upload, and its status reports an error.
+//! reports an error. Behind a proxy and for web pages, the response follows the upload, and its status reports an error.
 
 mod car;
 mod car_upload;
 mod dag_import;
 mod destination;
 mod import;
+pub(crate) mod link;
 mod missing;
 mod multipart;
 mod node;
@@ -76,6 +77,8 @@ use super::{
 const BLOCK_UPLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of results that wait for the client. Many clients read only after the upload.
 const PENDING_OUTPUTS_MAX: usize = 32 * 1024;
+/// Bytes that a form may add to its file.
+const FORM_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum time without data from the client.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of bytes that are still read after an error.
@@ -280,15 +283,19 @@ pub(super) async fn upload(
     let checked = match &target {
         Some(
             UploadTarget::Cluster(cluster, purpose) | UploadTarget::Linked(cluster, purpose, _),
-        ) => cluster.check_upload(&params, purpose.host()).await,
+        ) => {
+            cluster
+                .check_upload_of(&params, purpose.host(), parts.least_content())
+                .await
+        }
         _ => Ok(()),
     };
     if let Err(refusal) = checked {
-        parts.drain().await;
+        parts.refuse().await;
         return Err(refusal.into());
     }
     let mut response = match params.stream_channels {
-        true if frames::is_proxied(headers) => {
+        true if frames::is_proxied(headers) || frames::is_form(headers) => {
             let mut lines = Vec::new();
             let mut sink = OutputSink::new(OutputTarget::Lines(&mut lines), api);
             match import(target, scratch, params, &mut parts, &mut sink, api).await {
@@ -391,6 +398,8 @@ pub(super) struct UploadParts {
     peeked: Option<MultipartEvent>,
     /// Size of the body, or 0 if it is unknown.
     bytes: u64,
+    /// Limits of an upload link.
+    limit: Option<link::OneFile>,
 }
 
 impl UploadParts {
@@ -404,9 +413,12 @@ impl UploadParts {
         let text = |name| headers.get(name)?.to_str().ok();
         let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
         let length = text(header::CONTENT_LENGTH).and_then(|text| text.parse().ok());
+        let mut parser = MultipartParser::new(&boundary(content_type)?);
+        parser.keeps_plus = frames::is_form(headers);
         Ok(Self {
             body,
-            parser: MultipartParser::new(&boundary(content_type)?),
+            parser,
+            limit: None,
             peeked: None,
             bytes: length.unwrap_or(0),
         })
@@ -421,6 +433,24 @@ impl UploadParts {
 
     pub(super) fn expected_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Estimates the content of a plain form from below. Directories and other clients can have more headers than content.
+    fn least_content(&self) -> u64 {
+        let is_directory =
+            matches!(&self.peeked, Some(MultipartEvent::Part(head)) if head.path.contains(&b'/'));
+        match self.parser.keeps_plus && !is_directory {
+            true => self.bytes.saturating_sub(FORM_BYTES_MAX + self.bytes / 32),
+            false => 0,
+        }
+    }
+
+    /// Prepares the refusal of an upload that has not started. The sender of a form gets it at once.
+    async fn refuse(mut self) {
+        match self.parser.keeps_plus {
+            true => drop(tokio::spawn(async move { self.drain().await })),
+            false => self.drain().await,
+        }
     }
 
     /// Returns the next data of the first part, or `None` at its end.
@@ -506,11 +536,19 @@ impl UploadParts {
     async fn read(&mut self) -> Result<MultipartEvent, AddError> {
         loop {
             if let Some(event) = self.parser.next()? {
+                self.limit
+                    .as_mut()
+                    .map_or(Ok(()), |limit| limit.add_event(&event))?;
                 return Ok(event);
             }
             match timeout(STALL_TIMEOUT, self.body.next()).await {
                 Err(_) => return Err(AddError::Stalled),
-                Ok(Some(Ok(bytes))) => self.parser.feed(&bytes),
+                Ok(Some(Ok(bytes))) => {
+                    self.limit
+                        .as_mut()
+                        .map_or(Ok(()), |limit| limit.add_body(bytes.len()))?;
+                    self.parser.feed(&bytes);
+                }
                 Ok(Some(Err(e))) => return Err(AddError::Body(e)),
                 Ok(None) => self.parser.finish(),
             }

@@ -131,6 +131,8 @@ pub(crate) struct MultipartParser {
     buffer: BytesMut,
     state: State,
     complete: bool,
+    /// Whether `+` in a name stands for itself, as in the forms of browsers. Clients of Go send it for a space.
+    pub(super) keeps_plus: bool,
 }
 
 impl MultipartParser {
@@ -141,6 +143,7 @@ impl MultipartParser {
             buffer: BytesMut::from(&b"\r\n"[..]),
             state: State::Preamble,
             complete: false,
+            keeps_plus: false,
         }
     }
 
@@ -230,6 +233,7 @@ impl MultipartParser {
                 self.state = State::Data;
                 Ok(Step::Event(MultipartEvent::Part(parse_part_headers(
                     &head,
+                    self.keeps_plus,
                 )?)))
             }
             None if self.buffer.len() <= MULTIPART_PART_HEAD_BYTES_MAX => Ok(Step::NeedsInput),
@@ -259,7 +263,7 @@ enum Step {
     NeedsInput,
 }
 
-fn parse_part_headers(bytes: &[u8]) -> Result<PartHeaders, MultipartError> {
+fn parse_part_headers(bytes: &[u8], keeps_plus: bool) -> Result<PartHeaders, MultipartError> {
     // File names can have any encoding, so each character stands for one byte.
     let text: String = bytes.iter().copied().map(char::from).collect();
     let mut head = PartHeaders::default();
@@ -267,7 +271,7 @@ fn parse_part_headers(bytes: &[u8]) -> Result<PartHeaders, MultipartError> {
         let (name, value) = line.split_once(':').ok_or(MultipartError::Headers)?;
         let (name, value) = (name.trim(), value.trim());
         if name.eq_ignore_ascii_case("content-disposition") {
-            head.path = clean_file_name(&file_name(value));
+            head.path = clean_file_name(&file_name(value), keeps_plus);
             if let Some((_, query)) = parameter(value, "name").unwrap_or_default().split_once('?') {
                 head.attributes = attributes(&Query::parse(query));
             }
@@ -313,8 +317,10 @@ fn decode_extended(value: &str) -> Option<Vec<u8>> {
 }
 
 /// Decodes a file name and removes `.` and `..`. The result is always a relative path.
-fn clean_file_name(file_name: &[u8]) -> Vec<u8> {
-    let with_spaces = file_name.iter().map(|b| if *b == b'+' { b' ' } else { *b });
+fn clean_file_name(file_name: &[u8], keeps_plus: bool) -> Vec<u8> {
+    let with_spaces = file_name
+        .iter()
+        .map(|b| if *b == b'+' && !keeps_plus { b' ' } else { *b });
     let decoded = unescape_bytes(&with_spaces.collect::<Vec<u8>>());
     let decoded = decoded.unwrap_or_else(|| file_name.to_vec());
     let mut kept: Vec<&[u8]> = Vec::new();
@@ -449,7 +455,7 @@ mod tests {
             ("a+b%2B", "a b+"),
             ("100%", "100%"),
         ] {
-            assert_eq!(clean_file_name(name.as_bytes()), expected.as_bytes());
+            assert_eq!(clean_file_name(name.as_bytes(), false), expected.as_bytes());
         }
     }
 
@@ -470,7 +476,7 @@ mod tests {
         ];
         for (parameters, expected) in cases {
             let head = [b"Content-Disposition: form-data; ", parameters, b"\r\n"].concat();
-            let path = parse_part_headers(&head).unwrap().path;
+            let path = parse_part_headers(&head, false).unwrap().path;
             assert_eq!(path, expected, "{}", head.escape_ascii());
         }
     }
@@ -481,7 +487,11 @@ mod tests {
         seeds.extend(vec![UPLOAD.as_bytes().to_vec(); 1000]);
         corrupt::fuzz(&seeds, |bytes, text| {
             let _ = read(bytes, 1 + bytes.len() % 61);
-            let _ = (boundary(text), file_name(text), clean_file_name(bytes));
+            let _ = (
+                boundary(text),
+                file_name(text),
+                clean_file_name(bytes, false),
+            );
         });
     }
 
@@ -497,7 +507,7 @@ mod tests {
 
         #[test]
         fn garbage_headers_never_panic(text in ".{0,60}") {
-            let _ = (boundary(&text), file_name(&text), clean_file_name(text.as_bytes()));
+            let _ = (boundary(&text), file_name(&text), clean_file_name(text.as_bytes(), false));
         }
     }
 }

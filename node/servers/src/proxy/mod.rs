@@ -272,10 +272,11 @@ impl ProxyService {
             return redirect;
         }
         let mut request = ipfs_rpc::read_to_end(request);
+        let has_token = caller.as_ref().is_some_and(|caller| caller.token.is_some());
         let page = self
             .cors
             .as_ref()
-            .and_then(|cors| pages::PermittedPage::of(cors, &request));
+            .and_then(|cors| pages::PermittedPage::of(cors, &request, has_token));
         if let Some(page) = &page {
             if let Some(response) = page.preflight(&request) {
                 return response;

@@ -20,11 +20,11 @@ impl<'a> PermittedPage<'a> {
     ///
     /// The origin `*` does not permit the commands of administrators and of mutable files. They would give all websites the
     /// keys, the files and the configuration of a Kubo node.
-    pub(super) fn of<B>(cors: &'a Cors, request: &Request<B>) -> Option<Self> {
+    pub(super) fn of<B>(cors: &'a Cors, request: &Request<B>, has_token: bool) -> Option<Self> {
         let origin = request.headers().get(header::ORIGIN)?.clone();
-        cors.allowed_origin(&origin, Method::POST.as_str())?;
-        let is_listed = cors.origins.iter().any(|listed| origin == listed);
-        let is_permitted = is_listed
+        let has_token = has_token || guard::announces_token(request.method(), request.headers());
+        cors.allowed_origin(&origin, Method::POST.as_str(), has_token)?;
+        let is_permitted = cors.is_listed(&origin)
             || request_scope(request.uri()) != TokenScope::Admin && !uses_files(request.uri());
         (is_permitted && guard::is_foreign(request.headers())).then_some(Self { cors, origin })
     }

@@ -59,6 +59,7 @@ use ipfs_cluster_protocol::{
         token::{CreateTokenRequest, CreatedToken, TokenInfo},
         trash::{TrashEntry, TrashInfo, TrashReport},
         upload::{UploadDefaults, UploadEnd, UploadLease, UploadResult, UploadStart},
+        upload_link::{UploadLink, UploadLinkRequest},
         verify::Verification,
     },
     export::ExportedPin,
@@ -71,8 +72,8 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
-    EVENTS, FOLDER, KEEP, KEEP_RULES, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY,
-    RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH,
+    EVENTS, FOLDER, KEEP, KEEP_RULES, LINK, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ,
+    READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH,
     TRASH_CHANGE, TRASH_LIST, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
@@ -191,6 +192,12 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         errors(&[400, 404, 409, 410, 500, 503]);
     GET "/add/profile" Read, tenants => ok(&UploadDefaults::new(r.cluster.cid_profile()));
         "addProfile", "Return the profile of uploads that name no options", json::<UploadDefaults>();
+    POST "/upload-links" Pin, tenants => add::link::create(r).await;
+        "uploadLinkCreate", "Sign a URL that permits one upload for the caller's tenant",
+        body::<UploadLinkRequest>(), json::<UploadLink>(), errors(&[400, 409, 500, 503]);
+    POST "/add/link" Read => add::link::add(r).await;
+        "addWithLink", "Upload one file with a signed URL", parameters(&[LINK]),
+        upload::<AddedOutput>(), json::<AddedOutput>(), position(), errors(&[400, 409, 410, 413, 429, 500, 503]);
     POST "/uploads" Pin, tenants, sites => uploads::start(r).await;
         "uploadStart", "Start or resume an upload that sends only the missing blocks",
         parameters(&[PIN, DEPLOY, FOLDER, RETENTION]), body::<UploadStart>(), json::<UploadLease>(),
@@ -407,7 +414,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/console/{file}" Read => console::asset(&r);
         "consoleFile", "Return a script, style or image of the web console",
         content("*/*"), errors(&[404]);
-    GET "/openapi.json" Read => ok(&openapi::document(ROUTES));
+    GET "/openapi.json" Read, tenants => ok(&openapi::document(ROUTES));
         "openapi", "Return this document", json::<Map<String, Value>>();
     GET "/health" Read, like_go => Ok(response::empty(StatusCode::NO_CONTENT));
         "health", "Check whether the peer responds";

@@ -156,6 +156,10 @@ parameters! {
         "replace", Boolean, "Replace the options of an existing pin, even by weaker ones. No effect \
             with deploy or raise. Default: false.";
     }
+    LINK {
+        "grant", RequiredText, "Options of the link.";
+        "signature", RequiredText, "Signature of the options.";
+    }
     PREVIEW {
         "expire-in", Text, "Time after which the preview ends, at most 90d. Default: 7d.";
     }

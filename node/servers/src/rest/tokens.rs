@@ -24,7 +24,12 @@ pub(super) async fn create(mut request: ApiRequest) -> Result<Response, ApiError
             Reason::new(message, hint),
         ));
     }
-    let body: CreateTokenRequest = request.read_json().await?;
+    let mut body: CreateTokenRequest = request.read_json().await?;
+    // A token never gives more than it has.
+    if let Some(last) = request.token.as_ref().and_then(|token| token.expires_at) {
+        let wanted = body.expires_at.and_then(|end| end.timestamp());
+        body.expires_at = Some(wanted.map_or(last, |end| end.min(last)).into());
+    }
     let created = match request.path.first() {
         Some(host) => request.cluster.create_site_token(host, body).await?,
         None => request.cluster.create_token(body).await?,

@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::{CommandError, Record, Rows, folder::split_key, share::Share};
 use crate::{
     claim::ClaimCommand,
-    command::{IfRev, LEVEL_FOLDERS, LEVEL_TENANTS, Rejection},
+    command::{IfRev, LEVEL_FOLDERS, LEVEL_LINKS, LEVEL_TENANTS, Rejection},
     id::{Cid, PeerId},
     limits::{HOST_BYTES_MAX, TENANT_NAME_BYTES_MAX, TENANT_SITES_MAX, TENANTS_MAX},
     name::NameChange,
     pin::{PinSpec, is_default},
     request::{PinRequestId, PinRequestKey},
+    time::Timestamp,
     units::{format_count, format_size},
 };
 
@@ -292,6 +293,36 @@ pub struct WantedPin {
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub share: Option<Box<Share>>,
+    /// Upload link that this pin uses up.
+    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub link: Option<LinkUse>,
+}
+
+/// Use of an upload link. The times come from the origin, because one wrong clock can move the log time for good.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[doc(hidden)]
+pub struct LinkUse {
+    #[serde(rename = "i")]
+    pub id: u64,
+    /// Time after which no peer accepts the link.
+    #[serde(rename = "u")]
+    pub kept_until: Timestamp,
+    /// Time that has surely come.
+    #[serde(rename = "t")]
+    pub now: Timestamp,
+}
+
+impl LinkUse {
+    /// First byte of the keys in the table of the usage. No name of a tenant has it.
+    pub(crate) const PREFIX: u8 = 1;
+
+    /// Returns the refusal of a second file.
+    #[must_use]
+    pub fn refusal() -> Refusal {
+        Refusal::Denied("the upload link is already used".to_owned())
+    }
 }
 
 impl WantedPin {
@@ -300,6 +331,7 @@ impl WantedPin {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         match self.share.is_some() || self.deploys_to.as_deref().and_then(split_key).is_some() {
+            _ if self.link.is_some() => LEVEL_LINKS,
             true => LEVEL_FOLDERS,
             false => LEVEL_TENANTS,
         }
@@ -314,6 +346,7 @@ impl From<PinSpec> for WantedPin {
             replaces: None,
             deploys_to: None,
             share: None,
+            link: None,
         }
     }
 }

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     claim::{Claim, Owner},
-    command::{Command, LEVEL_TRASH},
+    command::{Command, LEVEL_LINKS, LEVEL_TRASH},
     id::{Cid, MemberNo, PinSeq},
     limits::TOKEN_NAME_BYTES_MAX,
     time::Timestamp,
@@ -358,15 +358,24 @@ impl CommandContext<'_> {
         ids: &[RowId],
         why: Disposal,
     ) -> Result<(), StoreError> {
+        let mut is_of_tenant = tenant.is_some();
         for id in ids.iter().take(ROWS_PER_COMMAND) {
-            if let Some(row) = rows::load(self.tx, Table::Trash, &row_key(tenant, *id))? {
+            if let Some(row) = rows::load::<TrashRow>(self.tx, Table::Trash, &row_key(tenant, *id))?
+            {
+                is_of_tenant |= row.claim.tenant().is_some();
                 self.set_row(&row, false)?;
             }
         }
         let mut last = disposals(self.tx)?;
+        let erases =
+            why == Disposal::Emptied && is_of_tenant && self.header.feature_level >= LEVEL_LINKS;
+        if erases {
+            last.erased = self.rev;
+        }
         match (why, tenant) {
             (Disposal::Restored, _) => last.restored = self.rev,
             (Disposal::Emptied, None) => last.emptied = self.rev,
+            _ if erases => self.trim_trash(tenant)?,
             _ => return self.trim_trash(tenant),
         }
         self.tx.put(Table::Trash, b"d", &ROW_FORMAT.encode(&last))

@@ -50,6 +50,7 @@ const DIFFERENCES: &[Difference] = &[
     ("rest-plain", "pin-update-bad", 400, "error decoding update option parameter", STOPS),
     ("rest-plain", "pinpath-badopt", 400, "parameter replication-min invalid\"}\n", STOPS),
     ("rest-plain", "post-with-origin", 403, "a page of another site", FOREIGN),
+    ("rest-auth", "cors-allowed-origin", 200, "\"version\":\"1.1.6\"", "a listed page also reads the headers for paging"),
     ("rest-plain", "add-raw-body-cors", 403, "a page of another site", FOREIGN),
     ("rest-plain", "add-hash-v0-noncompat", 200, "\"cid\":\"bafk2bzaceddpg4x74xwoshgvvdc6wqe56jrg6i3kpphyo3ctkjujdkboqvzy2\"", "other hash functions imply CID version 1, as in Kubo"),
     ("rest-plain", "pin-mode-direct", 200, "\"max_depth\":0", "Go pins recursively"),

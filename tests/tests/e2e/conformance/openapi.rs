@@ -49,12 +49,12 @@ impl OpenApi {
         }
         let (schema, items) = match (&content["schema"], &content["x-item-schema"]) {
             (Value::Null, Value::Null) => return Vec::new(),
-            (Value::Null, item) => (item.clone(), actual.items().unwrap_or_default()),
-            (schema, _) => (schema.clone(), actual.json().into_iter().collect()),
+            (schema, Value::Null) => (schema.clone(), actual.json().into_iter().collect()),
+            (_, item) => (item.clone(), actual.items().unwrap_or_default()),
         };
         let items = items.into_iter().flat_map(|item| match item {
             // An upload can return its results as one array.
-            Value::Array(list) if content["schema"].is_null() => list,
+            Value::Array(list) if !content["x-item-schema"].is_null() => list,
             item => vec![item],
         });
         let validator = self.validator(&schema);

@@ -22,7 +22,7 @@ const OPEN: &str = "add addProfile allocation allocations contentList contentRea
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
     filesImport filesRestore folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
     uploadBlocks uploadFinish uploadMissing uploadStart \
-    pinSet syncedPins trash trashEmpty trashInfo trashRestore";
+    openapi uploadLinkCreate pinSet syncedPins trash trashEmpty trashInfo trashRestore";
 /// Commands of the IPFS API that tenants may call.
 const OPEN_COMMANDS: &str = "add block/get block/put block/stat cat dag/export dag/get dag/import dag/put dag/resolve \
     files/chcid files/cp files/flush files/ls files/mkdir files/mv files/read files/rm files/stat files/write \
@@ -294,6 +294,7 @@ impl Examiner {
         self.secrets
             .retain(|secret| !things.values().any(|value| value.contains(secret)));
         let leaks = !endpoint.request.contains("/console")
+            && !endpoint.request.contains("/openapi.json")
             && self.secrets.iter().any(|secret| text.contains(secret));
         if leaks || is_refused == (is_allowed || endpoint.scope.is_none()) {
             self.wrong.push(format!(
@@ -420,6 +421,42 @@ fn foreign_and_unknown_identifiers_get_equal_responses() {
                 "{}",
                 endpoint.request
             );
+        }
+    });
+}
+
+#[test]
+fn link_is_no_token_and_no_token_mends_one() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1).with_ipfs_rpc()).await;
+        let (peer, nobody) = (&cluster.peers[0], User(String::new()));
+        let alice = operator.tenant(peer, "alice", "");
+        let valid = super::apps::link(&alice, peer, json!({"max_size": 9})).await;
+        let expired = super::apps::expired_link(&alice, peer).await;
+        let (_, grant) = valid.split_once('?').unwrap();
+        let unknown = things("ghost", random_cid(), "0".to_owned(), PEER.to_owned());
+        for mut endpoint in endpoints(peer, &operator).await {
+            let joint = if endpoint.request.contains('?') {
+                '&'
+            } else {
+                '?'
+            };
+            endpoint.request = format!("{}{joint}{grant}", endpoint.request);
+            let status = endpoint.call(&nobody, &unknown).await.status;
+            assert_eq!(
+                status == 401,
+                endpoint.scope.is_some(),
+                "{}",
+                endpoint.request
+            );
+        }
+        for user in [&nobody, &alice, &operator] {
+            for path in [&expired, &format!("{valid}A"), &format!("{valid}&name=x")] {
+                let response = user
+                    .call(peer.rest_port(), &format!("POST {path}"), "x")
+                    .await;
+                assert_eq!(response.status, 403, "{path}");
+            }
         }
     });
 }

@@ -1,5 +1,6 @@
 //! Tenants: their pins, quotas, queue, sites and names.
 
+mod apps;
 mod matrix;
 mod transfer;
 

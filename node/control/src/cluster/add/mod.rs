@@ -11,6 +11,8 @@ mod destination;
 mod forwarded;
 #[doc(hidden)]
 pub mod leases;
+#[doc(hidden)]
+pub mod links;
 mod named;
 mod queries;
 pub mod receive;
@@ -216,6 +218,10 @@ impl UploadSession for ReplicatedUpload {
                 "a version is one file or directory; use wrap-with-directory=true",
             ));
         }
+        if roots.len() > 1 && self.owner.is_none() {
+            let cids = roots.iter().map(|root| root.cid).collect();
+            Box::pin(self.cluster.check_room_for(cids)).await?;
+        }
         // Several roots share nothing with a base, and the quota must refuse all of them or none.
         if roots.len() > 1 && self.base.is_some() {
             self.size
@@ -340,7 +346,9 @@ impl ReplicatedUpload {
         // A tenant chooses neither copies nor an expiry.
         let existing = match self.purpose {
             Purpose::Pin(existing) if !cluster.is_limited() => existing,
-            Purpose::Pin(Existing::RaiseByUpload { relabels: false }) => Existing::Raise,
+            Purpose::Pin(Existing::RaiseByUpload { relabels: false }) | Purpose::Link(_) => {
+                Existing::Raise
+            }
             _ if !cluster.is_limited() && self.owner.is_none() => {
                 Existing::RaiseByUpload { relabels: true }
             }
@@ -350,11 +358,19 @@ impl ReplicatedUpload {
         if self.owner.is_some() {
             spec.pin_update = share.as_ref().and_then(|share| share.base);
         }
+        let link = match &self.purpose {
+            Purpose::Link(grant) => Some(cluster.link_use(grant)?),
+            _ => None,
+        };
         // The quota of a tenant needs the share in the same command.
-        let claimant = match cluster.tenant().zip(share.clone()) {
-            Some((tenant, share)) => {
+        let claimant = match cluster
+            .tenant()
+            .filter(|_| share.is_some() || link.is_some())
+        {
+            Some(tenant) => {
                 let mut pin = WantedPin::from(spec.clone());
-                (pin.deploys_to, pin.share) = (self.purpose.host().map(str::to_owned), Some(share));
+                (pin.deploys_to, pin.share, pin.link) =
+                    (self.purpose.host().map(str::to_owned), share.clone(), link);
                 Claimant::Tenant(tenant.to_owned(), pin.into())
             }
             None => Claimant::Operator,

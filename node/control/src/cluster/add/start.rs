@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{ReplicatedUpload, UploadSession, base::Nearby, named::Opening};
+use super::{ReplicatedUpload, UploadSession, base::Nearby, links::Grant, named::Opening};
 use crate::cluster::{
     Cluster, ClusterError,
     health::overview::METRICS_TIMEOUT,
@@ -33,6 +33,8 @@ pub enum Purpose {
     Folder(String, VersionOptions),
     /// Temporary claim, until an edit links the root in the tree with this key.
     Files(String),
+    /// Pin that uses up an upload link, and that leaves the options of an existing one.
+    Link(Box<Grant>),
 }
 
 impl Default for Purpose {
@@ -46,7 +48,7 @@ impl Purpose {
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         match self {
-            Self::Pin(_) => None,
+            Self::Pin(_) | Self::Link(_) => None,
             Self::Site(host) | Self::Folder(host, _) | Self::Files(host) => Some(host),
         }
     }
@@ -61,6 +63,30 @@ impl Cluster {
     ) -> Result<Box<dyn UploadSession>, ClusterError> {
         self.start_upload_for(Purpose::default(), params, bytes)
             .await
+    }
+
+    /// Like [`Self::check_upload`], and also fails if the quota would end a stream of this size.
+    #[doc(hidden)]
+    pub async fn check_upload_of(
+        &self,
+        params: &AddParams,
+        host: Option<&str>,
+        bytes: u64,
+    ) -> Result<(), ClusterError> {
+        let quota = self.upload_quota(params, host).await?;
+        let Some((remaining, refusal)) = quota.filter(|(remaining, _)| bytes > *remaining) else {
+            return Ok(());
+        };
+        let name = if host.is_some() {
+            ""
+        } else {
+            &params.options.name
+        };
+        let base = Box::pin(self.find_base(host, name)).await?;
+        match bytes - remaining > base.map_or(0, |base| base.pin.spec.size) {
+            true => Err(refusal.into()),
+            false => Ok(()),
+        }
     }
 
     /// Starts an upload for any purpose.

@@ -73,9 +73,13 @@ pub(in crate::cluster) fn decide(
             pin_update: wanted.pin_update,
             ..own.raised_to(wanted)
         },
-        (Some(own), Claimant::Tenant(..)) => {
+        (Some(own), Claimant::Tenant(_, pin)) => {
             // The wanted options have the rules of the configuration.
             let mut spec = merge(existing, own, wanted)?;
+            // The holder of a link must not label a pin by sending a copy of its content.
+            if pin.link.is_some() {
+                (spec.name, spec.metadata) = (own.name.clone(), own.metadata.clone());
+            }
             spec.metadata.remove(RULES_KEY);
             PlacementOptions::inherit(&mut spec.metadata, &wanted.metadata);
             spec

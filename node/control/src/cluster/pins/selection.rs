@@ -12,13 +12,14 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
-        selection::{ListedPin, PinConditions, PinDetails, SelectionError},
+        selection::{ListedPin, PinConditions, PinDetails, PinOwner, SelectionError},
         status::{PinTypeFilter, StatusFilter, TrackerStatus},
     },
     claim::Owner,
-    id::{MemberNo, PinSeq},
+    id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinPhase},
+    records::folder::label,
     state::{
         PinSet, StateRead, StoreError,
         query::{self, PinIndex, PinOrder},
@@ -36,6 +37,8 @@ use crate::{
 
 /// Maximum number of candidates that a page examines.
 pub(in crate::cluster) const EXAMINED_PINS_MAX: usize = 10_000;
+/// Maximum number of claims among which a list looks for a tenant.
+const EXAMINED_OWNERS_MAX: usize = 8;
 /// Number of pins per page of a list without a limit. One read of the state returns the page and
 /// one more pin.
 const STREAM_PAGE_PINS: usize = LIST_PAGE_PINS_MAX - 1;
@@ -374,11 +377,30 @@ impl Cluster {
             let details = details.then(|| PinDetails {
                 class: replicas.class_of(pin.seq),
                 size: pin.spec.size,
+                owner: None,
             });
-            Some(ListedPin { info, details })
+            let has_tenant = pin.claims.is_some_and(|claims| claims.of_tenants > 0);
+            Some((
+                ListedPin { info, details },
+                has_tenant.then_some(pin.spec.cid),
+            ))
         };
-        self.list_page((list, cid_prefix), status_view, from, limit, show)
-            .await
+        let ListPage { mut items, next } = self
+            .list_page((list, cid_prefix), status_view, from, limit, show)
+            .await?;
+        if details && items.iter().any(|(_, cid)| cid.is_some()) {
+            let add_owners = move |state: &dyn StateRead| {
+                for (pin, cid) in &mut items {
+                    if let Some((details, cid)) = pin.details.as_mut().zip(*cid) {
+                        details.owner = first_tenant(state, &cid)?;
+                    }
+                }
+                Ok(items)
+            };
+            items = self.read_state(add_owners).await?;
+        }
+        let items = items.into_iter().map(|(pin, _)| pin).collect();
+        Ok(ListPage { items, next })
     }
 
     /// Returns a page of a list. `show` converts a pin to an item, or excludes it.
@@ -501,6 +523,19 @@ impl Cluster {
             }
         })
     }
+}
+
+/// Returns a tenant among the first owners of a pin.
+fn first_tenant(state: &dyn StateRead, cid: &Cid) -> Result<Option<PinOwner>, StoreError> {
+    let claims = query::claims_page(state, cid, None, EXAMINED_OWNERS_MAX)?;
+    Ok(claims.into_iter().find_map(|found| {
+        let tenant = found.claim.tenant()?.to_owned();
+        let name = match &found.claim.owner {
+            Owner::Version(host, _) | Owner::Files(host, _) => label(host).to_owned(),
+            _ => found.claim.spec.name,
+        };
+        Some(PinOwner { tenant, name })
+    }))
 }
 
 /// Returns the items of all pages of a list.

@@ -46,18 +46,28 @@ impl Cluster {
             .describe_tenants(Vec::from_iter(self.find_tenant(name)))
             .await?
             .pop();
-        Ok(found.ok_or_else(|| tenant::unknown(name))?)
+        let mut info = found.ok_or_else(|| tenant::unknown(name))?;
+        info.gateway = self
+            .0
+            .settings
+            .gateway
+            .clone()
+            .filter(|_| self.is_limited());
+        Ok(info)
     }
 
     async fn describe_tenants(
         &self,
         tenants: Vec<Tenant>,
     ) -> Result<Vec<TenantInfo>, ClusterError> {
-        let tokens = self.records::<LimitedToken>().borrow().clone();
+        let (tokens, now) = (self.records::<LimitedToken>().borrow().clone(), self.now());
         self.read_state(move |state: &dyn StateRead| {
             let mut counts =
                 BTreeMap::from_iter(tenants.iter().map(|tenant| (tenant.name.as_str(), 0)));
-            for name in tokens.values().filter_map(|token| token.tenant.as_deref()) {
+            let valid = tokens
+                .values()
+                .filter(|limited| limited.token.expires_at.is_none_or(|end| now < end));
+            for name in valid.filter_map(|token| token.tenant.as_deref()) {
                 counts.entry(name).and_modify(|count| *count += 1);
             }
             let describe = |tenant: &Tenant| {
@@ -143,6 +153,8 @@ impl Cluster {
 
     /// Follows the tenants until the peer stops: their usage, their removal, and APIs that bypass them.
     pub async fn run_tenants(self) {
+        let has_kubo = !self.0.ipfs.has_member_source();
+        self.0.monitor.report(|report| report.has_kubo = has_kubo);
         let mut changes = self.records::<Tenant>();
         loop {
             let tenants = changes.borrow_and_update().clone();

@@ -134,9 +134,17 @@ impl Cluster {
     /// Counts a running request of a tenant. Returns `None` if the tenant has too many.
     #[must_use]
     pub fn start_request(&self, tenant: &str) -> Option<RequestPlace> {
+        self.start_request_of(tenant, CONCURRENT_REQUESTS_MAX)
+    }
+
+    pub(in crate::cluster) fn start_request_of(
+        &self,
+        tenant: &str,
+        max: usize,
+    ) -> Option<RequestPlace> {
         let requests = self.0.tenants.requests.clone();
         match requests.lock().entry(tenant.to_owned()).or_default() {
-            CONCURRENT_REQUESTS_MAX.. => return None,
+            running if *running >= max => return None,
             running => *running += 1,
         }
         Some(RequestPlace {

@@ -1,6 +1,6 @@
 //! Converts the writes of a limited [`Cluster`], and checks the options that tenants may use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
@@ -12,7 +12,8 @@ use ipfs_cluster_protocol::{
     request::PinRequestKey,
     rpc::{ClaimRequest, Claimant, Existing, Peers, TenantWrite, WriteRequest, Written},
     state::query,
-    tenant::{Refusal, TenantAction, WantedPin},
+    tenant::{Refusal, Tenant, TenantAction, WantedPin},
+    units::format_count,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
@@ -117,6 +118,35 @@ impl Cluster {
             Some(0) => Err(tenant.too_large(usage).into()),
             remaining => Ok(remaining.map(|bytes| (bytes, tenant.too_large(usage)))),
         }
+    }
+
+    /// Fails unless the quota permits all roots of an upload, so that it does not pin only some.
+    pub(in crate::cluster) async fn check_room_for(
+        &self,
+        mut roots: BTreeSet<Cid>,
+    ) -> Result<(), ClusterError> {
+        let Some(Tenant { name, max_pins, .. }) = self.own_tenant()? else {
+            return Ok(());
+        };
+        self.wait_for_latest_writes().await?;
+        let tenant = name.clone();
+        let (used, new) = self
+            .read_state(move |state| {
+                let mut new = 0;
+                while let Some(cid) = roots.pop_first() {
+                    new += u64::from(query::tenant_claim(state, &tenant, &cid)?.is_none());
+                }
+                Ok((query::tenant_usage(state, &tenant)?.pins, new))
+            })
+            .await?;
+        if new == 0 || used + new <= max_pins {
+            return Ok(());
+        }
+        let [used, max, new] = [used, max_pins, new].map(format_count);
+        Err(Refusal::Quota(format!(
+            "tenant {name:?} has {used} of {max} pins, and the upload adds {new}"
+        ))
+        .into())
     }
 
     /// Commits a write within the limits of this handle. The result shows nothing of other owners.

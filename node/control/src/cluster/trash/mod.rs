@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
         trash::{LISTED_MAX, TrashEntry, TrashInfo, TrashReport, TrashSelection},
     },
     claim::ClaimCommand,
-    command::LEVEL_TRASH,
+    command::{LEVEL_LINKS, LEVEL_TRASH},
     id::{Cid, MemberNo, PeerId},
     pin::PinType,
     placement::RULES_KEY,
@@ -23,7 +23,7 @@ use ipfs_cluster_protocol::{
         StateRead, StoreError, query,
         trash::{self, Scan},
     },
-    trash::{Disposal, ROWS_PER_COMMAND, Removal, TrashRow},
+    trash::{Disposal, ROWS_PER_COMMAND, Removal, RowId, TrashRow},
 };
 
 use super::{Cluster, ClusterError, ItemStream};
@@ -237,10 +237,38 @@ impl Cluster {
             for root in &page {
                 cluster.empty_parts(root).await?;
             }
+            let is_of_tenant =
+                cluster.tenant().is_some() || page.iter().any(|row| row.claim.tenant().is_some());
+            if is_of_tenant && report.warning.is_empty() {
+                report.warning = cluster.obstacle_to_erasure().await?;
+            }
+            // The content of expired rows is still in the stores.
+            if report.done && report.rows == 0 && is_of_tenant {
+                let tenant = cluster.tenant().map(str::to_owned);
+                cluster
+                    .dispose_ids(tenant, Vec::new(), Disposal::Emptied)
+                    .await?;
+            }
             report.rows += page.iter().filter(|row| row.part_of().is_none()).count() as u64;
             Ok(Some((report.clone(), (cluster, rows, report))))
         });
         Ok(reports.boxed())
+    }
+
+    /// Returns why some peers will not collect the deleted content of a tenant, or an empty text.
+    async fn obstacle_to_erasure(&self) -> Result<String, ClusterError> {
+        let members = self.members().await?;
+        let has_kubo = members
+            .iter()
+            .any(|member| self.0.monitor.report_of(&member.peer).has_kubo);
+        let peers = match (has_kubo, self.0.leader.has_level(LEVEL_LINKS).await?) {
+            (true, _) => "peers with Kubo",
+            (false, false) => "not all peers are upgraded, so they",
+            (false, true) => return Ok(String::new()),
+        };
+        Ok(format!(
+            "{peers} keep and serve deleted content, unless the operator runs `ipfs-cluster-ctl ipfs gc`"
+        ))
     }
 
     /// Counts the rows of all owners whose content may leave the cluster with a member. Unexamined rows count.
@@ -316,12 +344,22 @@ impl Cluster {
                 .push(row.id);
         }
         for (tenant, ids) in by_tenant {
-            let command = ClaimRequest::Command(ClaimCommand::Dispose(tenant, ids, why));
-            let written = self
-                .write_unlimited(WriteRequest::Claim(command.into()))
-                .await?;
-            self.wait_for_events(written.index).await;
+            self.dispose_ids(tenant, ids, why).await?;
         }
+        Ok(())
+    }
+
+    async fn dispose_ids(
+        &self,
+        tenant: Option<String>,
+        ids: Vec<RowId>,
+        why: Disposal,
+    ) -> Result<(), ClusterError> {
+        let command = ClaimRequest::Command(ClaimCommand::Dispose(tenant, ids, why));
+        let written = self
+            .write_unlimited(WriteRequest::Claim(command.into()))
+            .await?;
+        self.wait_for_events(written.index).await;
         Ok(())
     }
 }

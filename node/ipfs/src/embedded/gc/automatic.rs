@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_protocol::{id::Rev, time::Timestamp, trash::Disposals};
 use tokio::time::{Instant, timeout};
 
-use super::{Embedded, marking::Marks};
+use super::{Embedded, erasure::Erasure, marking::Marks};
 use crate::{GcEvent, IpfsError};
 
 /// Percentage of the storage limit above which a collection starts, and may take trash.
@@ -14,17 +14,17 @@ const START_PERCENT: u64 = 90;
 /// Percentage of the storage limit at which a collection ends.
 const STOP_PERCENT: u64 = 80;
 /// Delay between two collections.
-const PAUSE: Duration = Duration::from_secs(60);
+pub(super) const PAUSE: Duration = Duration::from_secs(60);
 /// Delay after which a store that stays full tries again, because its trash gets older.
-const FULL_PAUSE: Duration = Duration::from_secs(3600);
+pub(super) const FULL_PAUSE: Duration = Duration::from_secs(3600);
 /// Delay after which a store without known garbage tries again, because the estimate can miss some.
 const IDLE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// Minimum delay after a collection that has left the store full, as a multiple of its duration.
-const REST_FACTOR: u32 = 10;
+pub(super) const REST_FACTOR: u32 = 10;
 /// New garbage counts if it exceeds one of this many parts of the storage limit.
 const GARBAGE_DIVISOR: u64 = 1000;
 /// Interval at which a well-filled store checks whether the operator has emptied the trash.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of sweeps in a collection, and of markings before a sweep.
 const ROUNDS_MAX: usize = 4;
 /// Maximum number of times in a [`TrashByAge`].
@@ -62,7 +62,7 @@ impl Embedded {
             .saturating_sub(self.store.storage_max() / 100 * percent))
     }
 
-    async fn disposals(&self) -> Result<Disposals, IpfsError> {
+    pub(super) async fn disposals(&self) -> Result<Disposals, IpfsError> {
         match &self.wanted {
             Some(wanted) => wanted.disposals().await,
             None => Ok(Disposals::default()),
@@ -79,7 +79,7 @@ impl Embedded {
     }
 
     /// Removes blocks down to a percentage of the limit. Returns their number.
-    async fn make_room(&self, percent: u64) -> Result<u64, IpfsError> {
+    pub(super) async fn make_room(&self, percent: u64) -> Result<u64, IpfsError> {
         let (mut removed, mut taken) = (0, None);
         for _ in 0..ROUNDS_MAX {
             let mut next = TrashByAge::default();
@@ -191,7 +191,7 @@ impl LastRun {
 }
 
 /// Runs until the node stops.
-pub(in super::super) async fn run_automatic_gc(node: Weak<Embedded>) {
+pub(in super::super) async fn run_automatic_gc(node: Weak<Embedded>, mut erasure: Erasure) {
     let mut last = LastRun::default();
     while let Some(store) = node.upgrade().map(|node| node.store.clone()) {
         last.has_grown |= timeout(CHECK_INTERVAL, store.wait_for_growth())
@@ -201,6 +201,9 @@ pub(in super::super) async fn run_automatic_gc(node: Weak<Embedded>) {
         let Some(node) = node.upgrade() else { return };
         if let Err(error) = last.collect_if_due(&node).await {
             tracing::warn!(%error, "failed to collect garbage in nearly full IPFS store");
+        }
+        if let Err(error) = erasure.collect_if_due(&node).await {
+            tracing::warn!(%error, "failed to collect deleted content of tenants");
         }
     }
 }

@@ -118,7 +118,10 @@ fn check_usage(
 ) -> Result<(), StateViolation> {
     let mut stored = BTreeMap::new();
     each_row(read, Table::Usage, |key, value| {
-        if key.starts_with(&[Lease::PREFIX]) {
+        if matches!(
+            key.first(),
+            Some(&(Lease::PREFIX | crate::tenant::LinkUse::PREFIX))
+        ) {
             return Ok(());
         }
         let name = String::from_utf8_lossy(&key).into_owned();

@@ -11,6 +11,7 @@ mod commands;
 mod edits;
 mod folders;
 pub(super) mod invariants;
+pub(super) mod links;
 mod names;
 mod previews;
 mod shards;

@@ -66,7 +66,15 @@ impl CommandContext<'_> {
                     retries,
                 },
                 false,
-            ) => self.pin_for_tenant(&tenant, pin, (allocations, *if_rev), *retries),
+            ) => {
+                let cid = pin.spec.cid;
+                pin.link
+                    .map_or(Ok(()), |link| self.check_link(name, link, cid))?;
+                self.pin_for_tenant(&tenant, pin, (allocations, *if_rev), *retries)?;
+                Ok(pin
+                    .link
+                    .map_or(Ok(()), |link| self.use_link(name, link, cid))?)
+            }
             (TenantAction::Unpin(key), false) => self.unpin_for_tenant(name, *key),
             (TenantAction::Claim(command), false) => self.run_for_tenant(&tenant, command),
             (TenantAction::Name(id, change), false) => {

@@ -17,6 +17,8 @@ mod shares;
 pub(crate) mod tenants;
 mod trees;
 
+#[doc(hidden)]
+pub use super::claims::links::pin_of_link;
 pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;

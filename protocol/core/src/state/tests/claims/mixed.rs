@@ -172,6 +172,8 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         for command in draw(runner, super::trees::any_commands(state)) {
             state.run(command);
         }
+        let (id, n, now) = draw(runner, (1..9u64, DATA, 0..900u64));
+        state.run(super::links::upload(id, n, now));
     }
     history.state.log
 }

@@ -3,6 +3,7 @@
 mod catalogs;
 mod costs;
 mod folders;
+mod links;
 pub(super) mod mixed;
 mod model;
 mod owners;
