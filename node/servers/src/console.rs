@@ -18,7 +18,7 @@ use super::{
 /// them.
 const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-     base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+     media-src blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
 );
 /// Requires browsers to validate their copy. After an upgrade, all files have the same version.
 const CACHE_CONTROL: HeaderValue = HeaderValue::from_static("no-cache");
@@ -42,7 +42,8 @@ const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
         "add.js" "api.js" "app.js" "catalogs.js" "charts.js" "denylist.js" "deploy.js" "dialog.js"
-        "errors.js" "events.js" "files.js" "folders.js" "format.js" "html.js" "http.js" "input.js"
+        "errors.js" "events.js" "files.js" "folders.js" "format.js" "home.js" "html.js" "http.js"
+        "icons.js" "input.js"
         "names.js" "overview.js" "parts.js" "peer.js" "picker.js" "pin-actions.js" "pin.js"
         "pins.js" "site.js" "sites.js" "state.js" "tenants.js" "tokens.js" "trash.js"
         "uploads.js" "verify.js" "viewer.js";

@@ -44,7 +44,7 @@ export async function overview(headers) {
   isTenant = false;
   const tenant = await object('GET', '/tenant', { headers });
   isTenant = true;
-  return { tenant, scope: tenant.scope, peer: '', gateway: null, quorum: true, voters: 0, voters_up: 0, peers: [], pins: null, repair: null, problems: [] };
+  return { tenant, scope: tenant.scope, peer: '', gateway: tenant.gateway ?? null, quorum: true, voters: 0, voters_up: 0, peers: [], pins: null, repair: null, problems: [] };
 }
 /** @type {() => Promise<Sample[]>} */
 export const history = () => get('/overview/history');
@@ -109,10 +109,12 @@ export async function listedPin(cid) {
  * Fills a page with at most 5 requests, because a response can be short or empty before the end of the list.
  * @type {(query: Record<string, unknown>, cursor: string, limit: number) => Promise<PinPage>}
  */
-async function pinPage(query, cursor, limit) {
+async function pinPage({ tenant, ...query }, cursor, limit) {
   const found = [];
   for (let requests = 0; requests < 5 && found.length < limit; requests++) {
-    const page = await request('GET', '/pins', { query: { ...written, ...query, details: true, limit: Math.min(limit - found.length, 1000), cursor } });
+    const page = await request('GET', '/pins', {
+      ...asTenant(String(tenant ?? '')), query: { ...written, ...query, details: true, limit: Math.min(limit - found.length, 1000), cursor },
+    });
     found.push(...page.values);
     ({ cursor } = page);
     if (!cursor) break;
@@ -131,9 +133,9 @@ const NOT_BY_NAME = 'by.';
  * Returns one page of pins. `q` is a CID, the start of a CID, `key=value`, or a part of a name.
  * @type {(query: Query, limit?: number) => Promise<PinPage>}
  */
-export async function pins({ q = '', show, peer, order, cursor = '' }, limit = 50) {
+export async function pins({ q = '', show, peer, tenant, order, cursor = '' }, limit = 50) {
   const text = q.trim(), cid = cidOfLink(text), start = text.match(CID_START)?.[1];
-  const filter = { peer, ...show === 'failing' ? { failing: true } : { replicas: show } };
+  const filter = { peer, tenant, ...show === 'failing' ? { failing: true } : { replicas: show } };
   // A long start of a CID looks like a whole one.
   const exact = cid && await listedPin(cid).catch(except(400));
   if (exact) return { pins: [exact], cursor: '' };
@@ -213,7 +215,7 @@ export async function restoreTrash({ cids, ...times }, onProgress) {
   const groups = Array.from({ length: Math.ceil(cids.length / QUERY_CIDS) }, (_, i) => cids.slice(i * QUERY_CIDS, (i + 1) * QUERY_CIDS).join());
   const { done, error } = await each(groups, (group) => changeTrash('/trash/restore', { ...times, cids: group }));
   if (error) throw error;
-  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids'>} */ key) => done.reduce((n, report) => n + report[key], 0);
+  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
   return {
     rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'),
     errors: done.flatMap((report) => report.errors), missing_cids: done.flatMap((report) => report.missing_cids),

@@ -12,7 +12,8 @@ import * as events from './events.js';
 import * as files from './files.js';
 import * as folders from './folders.js';
 import { clock } from './format.js';
-import { $, fill, html } from './html.js';
+import * as home from './home.js';
+import { $, fill, html, revealed } from './html.js';
 import { asFailure } from './http.js';
 import { listen } from './input.js';
 import * as names from './names.js';
@@ -37,7 +38,7 @@ const REFRESH_INTERVAL = 5000;
 const SHARED_VIEWS = { pins: pins.view, files: files.view, folders: folders.view, folder: folders.folderView,
   sites: sites.view, site: site.view, names: names.view, tokens: tokens.view, trash: trash.view };
 /** @type {Record<string, View>} */
-const TENANT_VIEWS = { ...SHARED_VIEWS, '': tenants.homeView, pin: pin.tenantView };
+const TENANT_VIEWS = { ...SHARED_VIEWS, '': home.view, pin: pin.tenantView };
 /** @type {Record<string, View>} */
 const OPERATOR_VIEWS = {
   ...SHARED_VIEWS, '': overview.view, pin: pin.view, peer: peer.view, verify: verify.view, events: events.view, denylist: denylist.view,
@@ -51,7 +52,7 @@ const views = () => state.cluster.tenant ? TENANT_VIEWS : OPERATOR_VIEWS;
 
 /** @type {(page: Page) => void} */
 function show([title, content, finish]) {
-  document.title = `${title} – IPFS Cluster`;
+  document.title = `${revealed(title)} – IPFS Cluster`;
   fill(main, content);
   finish?.();
 }
@@ -64,6 +65,8 @@ function showHeader(page, isSignedIn) {
     entry.hidden = !isSignedIn || !Object.hasOwn(views(), name) || (entry.matches('.admin') && !may('admin'));
     entry.ariaCurrent = name === (PARENT[page] ?? page) ? 'page' : null;
   }
+  // On a phone, the entries scroll sideways.
+  if (hasMoved || !main.childElementCount) $('.top nav').scrollLeft = ($('.top [aria-current]')?.offsetLeft ?? 0) - innerWidth / 3;
   $('.top [data-do=add]').hidden = !isSignedIn || !may('pin');
   fill($('#seen'), isSignedIn && html`<span>${tenant ? `Signed in as ${tenant.name}` : `Connected to ${peerName(id)}`}</span>${
     sessionStorage.token && html` <button class="plain" data-do="signOut">Sign out</button>`}`);

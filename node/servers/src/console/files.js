@@ -6,9 +6,10 @@ import { ask, errorText, notify, notifyProgress } from './dialog.js';
 import { bytes, number, short, wrapping } from './format.js';
 import { html, valuesOf } from './html.js';
 import { asFailure } from './http.js';
+import { icon } from './icons.js';
 import { buttons, copyLink, copyable, gatewayUrl, go, outside, pages, table } from './parts.js';
 import { link, refresh, route } from './state.js';
-import { drawImage, forgetImage, showFile } from './viewer.js';
+import { drawImage, forgetMedia, showFile } from './viewer.js';
 
 /** Numbers of entries on a page of a directory, and on the page of a pin. */
 const ROWS = 200, PIN_ROWS = 10;
@@ -23,7 +24,7 @@ let current = null;
 export function forgetContent() {
   current?.stop.abort();
   current = null;
-  forgetImage();
+  forgetMedia();
 }
 
 /** @param {Place} place */
@@ -42,7 +43,7 @@ async function showDirectory(place, signal) {
   // The peer lists a large directory in the order of its hashes, so only a whole list can be sorted.
   if (isWhole) found.sort((a, b) => Number(b.type === 'directory') - Number(a.type === 'directory') || a.name.localeCompare(b.name, 'en', { numeric: true }));
   const list = table('files', ['Name', 'CID', 'Size'], found.slice(0, rows).map(({ name, cid, type, size }) => [
-    html`<a class="${type}" href="${linkBelow(place, name)}">${name || 'No name'}${type === 'directory' && '/'}</a>`, cid && copyable(cid, short(cid)),
+    html`${icon(type === 'directory' ? '/' : name)}<a class="${type}" href="${linkBelow(place, name)}">${name || 'No name'}${type === 'directory' && '/'}</a>`, cid && copyable(cid, short(cid)),
     type === 'file' ? bytes(size) : type === 'symlink' && 'Link']));
   if (rows < ROWS) return html`${list}${found.length > rows && buttons(go(linkTo(place, path), 'Show all files'))}`;
   return html`${!isWhole && html`<form class="inline" data-do="openEntry"><input name="entry" required aria-label="Exact name" placeholder="Exact name"><button>Open</button>

@@ -50,6 +50,16 @@ function morph(old, now) {
   else if (old.closest('.filters') && old !== document.activeElement) old.value = value;
 }
 
+/** Characters that are invisible or turn the direction. Emoji and some scripts need the joiners and the tags. */
+const UNSEEN = /(?![\t\n\r\u{e0020}-\u{e007f}]|\p{Join_Control})[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+
+/**
+ * Shows the codes of characters with which a name could pose as another, and cuts towers of accents.
+ * @param {string} text
+ */
+export const revealed = (text) => text.replace(/(\p{M}{6})\p{M}+/gu, '$1…')
+  .replace(UNSEEN, (c) => `‹U+${c.codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}›`);
+
 /**
  * Replaces the content of an element.
  * @param {Element} element
@@ -58,5 +68,8 @@ function morph(old, now) {
 export function fill(element, content) {
   const next = /** @type {Element} */ (element.cloneNode(false));
   next.innerHTML = markupOf(content);
+  for (const texts = document.createTreeWalker(next, NodeFilter.SHOW_TEXT); texts.nextNode();) {
+    if (texts.currentNode.parentElement?.localName !== 'textarea') texts.currentNode.nodeValue = revealed(texts.currentNode.nodeValue ?? '');
+  }
   morph(element, next);
 }

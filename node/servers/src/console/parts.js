@@ -1,6 +1,7 @@
 // Parts that several pages show.
 import { age, bytes, clock, count, number, short } from './format.js';
 import { html } from './html.js';
+import { icon } from './icons.js';
 import { link, may, state } from './state.js';
 
 /** Number of rows on a page of a list that the API returns whole. */
@@ -22,12 +23,14 @@ export const outside = (url, label, style = '') =>
 export const copyable = (value, shown = value, name = short(value)) => html`<code>${shown}</code>
   <button type="button" class="plain copy" data-do="copy" data-value="${value}" aria-label="Copy ${name}">Copy</button>`;
 
+/** Names of the actions that remove or stop something. */
+const DESTRUCTIVE = /^(allow|empty|forget|remove|revoke|suspend|unpin)/;
 /**
  * Returns a button that changes something, or nothing if the token lacks the scope. `of` names the row for screen readers.
  * @type {(name: string, label: string, value?: string, scope?: Scope, of?: string) => Html | false}
  */
 export const act = (name, label, value = '', scope = 'pin', of = '') => may(scope)
-  && html`<button class="write" data-do="${name}" data-value="${value}"${of && html` aria-label="${label.replace('…', '')} ${of}"`}>${label}</button>`;
+  && html`<button class="write ${DESTRUCTIVE.test(name) && 'destructive'}" data-do="${name}" data-value="${value}"${of && html` aria-label="${label.replace('…', '')} ${of}"`}>${label}</button>`;
 /** @type {(...buttons: unknown[]) => Html} */
 export const buttons = (...all) => html`<div class="actions">${all}</div>`;
 /** @type {(title: unknown, text: unknown, ...buttons: unknown[]) => Html} */
@@ -107,8 +110,11 @@ export function disk({ total_bytes: total, free_bytes: free }) {
 
 // Content
 
-/** @param {{cid: string, name: string}} pin */
-export const pinLink = ({ cid, name }) => html`<a href="${link(`pin/${cid}`)}">${name || 'No name'}</a>`;
+/** @param {Pick<ListedPin, 'cid' | 'name' | 'owner'>} pin */
+export function pinLink({ cid, name, owner }) {
+  const shown = name || owner?.name || '';
+  return html`${icon(shown)}<a href="${link(`pin/${cid}`)}">${shown || 'No name'}</a>${owner && html` <small>of ${owner.tenant}</small>`}`;
+}
 
 /**
  * Shows the pin or the other name that a site, a version or a name points to.

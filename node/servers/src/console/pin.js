@@ -50,7 +50,8 @@ const claimItem = ({ owner, role, ending }) => html`<li><b>${sentence(role)}</b>
 export async function view(cid, query) {
   const [found, events] = await Promise.all([api.explain(cid), api.events({ cid, type: 'pin' })]), { pin, peers } = found;
   if (!pin) throw new Failure(404, 'the cluster has no pin with this CID');
-  const { values: claims, cursor } = await api.claims(cid, query.cursor), name = pin.name || short(cid), path = `/ipfs/${cid}`;
+  const { values: claims, cursor } = await api.claims(cid, query.cursor), path = `/ipfs/${cid}`;
+  const name = pin.name || claims.find((claim) => claim.owner.tenant && claim.name)?.name || short(cid);
   const isStored = peers.some(({ status }) => status === 'pinned') || (pin.type === 'meta-pin' && found.class === 'replicated');
   const isFailing = peers.some(({ attempts, status }) => attempts && ['fetching', 'waiting', 'queued'].includes(status));
   const rows = peers.map((copy) => [peerLink(copy.id), statusText(copy.status), time(copy.since), copy.attempts || '',
@@ -74,10 +75,12 @@ export async function tenantView(cid) {
   const pin = await api.tenantPin(cid);
   if (!pin) throw new Failure(404, 'you have no pin with this CID');
   const holders = Object.values(pin.peer_map).filter(({ status }) => status !== 'remote'), name = pin.name || short(cid);
+  const isStored = holders.some(({ status }) => status === 'pinned'), path = `/ipfs/${cid}`;
   const rows = holders.map(({ peername, status, error }) => [peername, statusText(status), error]);
   return [name, html`<section class="verdict"><a href="#/pins">Pins</a><h1><span>${wrapping(name)}</span></h1><p>${copies(pin)}</p>
-      ${buttons(copyLink(`/ipfs/${cid}`), act('edit', 'Rename…', cid), act('unpin', 'Unpin…', cid))}</section>
+      ${buttons(isStored && outside(gatewayUrl(path, pin.name), 'Open in gateway', 'button'), copyLink(path, pin.name),
+        act('edit', 'Rename…', cid), act('unpin', 'Unpin…', cid))}</section>
     <div class="columns">
-      <div class="first">${content(pin, holders.some(({ status }) => status === 'pinned'))}${copiesSection(['Peer', 'State', 'Last error'], rows)}</div>
+      <div class="first">${content(pin, isStored)}${copiesSection(['Peer', 'State', 'Last error'], rows)}</div>
       ${factsSection(pin, pin.size, [])}</div>`, drawImage];
 }

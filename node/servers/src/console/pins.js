@@ -4,7 +4,7 @@ import { notify } from './dialog.js';
 import { bytes, count, number, short, time } from './format.js';
 import { html } from './html.js';
 import { CLASS, act, copies, copyable, go, options, pages, peerOf, peerOptions, pinLink, table } from './parts.js';
-import { keep, link, may, state } from './state.js';
+import { keep, link, may, route, state } from './state.js';
 
 const ROWS = 50, SELECTED_MAX = 10_000;
 /** Maximum number of pins that the browser sorts, if the peer has no index for an order. */
@@ -20,7 +20,7 @@ let shown = [];
 
 /** @type {(order: string | undefined) => ((a: ListedPin, b: ListedPin) => number) | null} Returns the comparison for an order that the peer lacks. */
 const localOrder = (order) => order === 'size' ? (a, b) => (b.size ?? 0) - (a.size ?? 0)
-  : order === 'name' && state.cluster.tenant ? (a, b) => a.name.localeCompare(b.name) : null;
+  : order === 'name' && (state.cluster.tenant || route().query.tenant) ? (a, b) => a.name.localeCompare(b.name) : null;
 
 /** @type {(query: Query, total: number | null | undefined) => Promise<api.PinPage & {isUnsorted?: boolean}>} */
 async function load(query, total) {
@@ -38,8 +38,8 @@ const box = (label, cid, isChecked) => html`<input type="checkbox" aria-label="$
 /** @type {View} */
 export async function view(_, query) {
   const { q, show, peer, order } = query, { tenant, pins: classes } = state.cluster;
-  const total = q || (show && peer) ? null : peer ? peerOf(peer)?.pins : classes?.[show || 'total'];
-  const { pins, cursor, isUnsorted } = await load(query, total);
+  const total = q || query.tenant || (show && peer) ? null : peer ? peerOf(peer)?.pins : classes?.[show || 'total'];
+  const [{ pins, cursor, isUnsorted }, tenants] = await Promise.all([load(query, total), !tenant && may('admin') ? api.tenants() : []]);
   shown = pins;
   if (cursor) keep(previous, cursor, query.cursor);
   /** @type {(next: string | undefined, label: string) => Html} */
@@ -48,16 +48,17 @@ export async function view(_, query) {
     copyable(pin.cid, short(pin.cid)), copies(pin), pin.size ? bytes(pin.size) : '', time(pin.created)]);
   const all = html`${box('Select all', '', pins.every((pin) => selected.has(pin.cid)))}`;
   const none = cursor ? html`<h2>Nothing found so far</h2>${to(cursor, 'Continue search')}` : query.cursor ? html`<h2>No more pins</h2>`
-    : q || show || peer ? html`<h2>No matching pins</h2>${go('#/pins', 'Show all pins')}`
+    : q || show || peer || query.tenant ? html`<h2>No matching pins</h2>${go('#/pins', 'Show all pins')}`
       : html`<h2>Nothing is pinned yet</h2>${may('pin') && html`<p>Drop files here, or add the CIDs of content that is on IPFS.</p>`}${act('add', 'Add files…')}`;
   return ['Pins', html`<h1 class="unseen">Pins</h1>
     <form class="filters" role="search">
       <input type="search" name="q" value="${q}" placeholder="Name, start of a CID, or key=value" aria-label="Search" aria-keyshortcuts="Control+K">
       <select name="show" aria-label="Status">${options(show, [['', 'All pins'], ...Object.entries(CLASS), ['failing', 'Failing']])}</select>
       ${!tenant && html`<select name="peer" aria-label="Peer">${peerOptions(peer)}</select>`}
+      ${tenants.length > 0 && html`<select name="tenant" aria-label="Tenant">${options(query.tenant, [['', 'Any owner'], ...tenants.map(({ name }) => [name, name])])}</select>`}
       <select name="order" aria-label="Order">${options(order, ORDERS)}</select>
       <span class="quiet" role="status">${isUnsorted ? `Newest first: this order needs a search with at most ${number(SORTED_MAX)} pins.`
-        : order === 'name' && !tenant && !q ? 'This order omits pins without a name.' : typeof total === 'number' && count(total, 'pin')}</span></form>
+        : order === 'name' && !localOrder(order) && !q ? 'This order omits pins without a name.' : typeof total === 'number' && count(total, 'pin')}</span></form>
     ${rows.length ? table('pins', [all, 'Name', 'CID', 'Copies', 'Size', 'Pinned'], rows) : html`<div class="empty">${none}</div>`}
     ${pages(query.cursor && to(previous.get(query.cursor), 'Back'), rows.length > 0 && cursor && to(cursor, 'More'))}
     ${selected.size > 0 && html`<div class="selected" role="region" aria-label="Selected pins"><b>${count(selected.size, 'pin')} selected</b>

@@ -28,11 +28,12 @@ function certificateText({ certificate }) {
 
 /** @param {Preview} preview */
 const previewRow = (preview) => [html`<b>${outside(preview.url, preview.name) || preview.host}</b>`, health(preview), targetLink(preview), time(preview.expires_at),
-  buttons(act('removePreview', 'Remove…', preview.name, 'pin', `preview ${preview.name}`))];
+  buttons(act('promote', 'Promote…', preview.name, 'pin', `preview ${preview.name}`), act('removePreview', 'Remove…', preview.name, 'pin', `preview ${preview.name}`))];
 
 /** @type {(version: Version, live: number) => unknown[]} */
 const versionRow = (version, live) => [
-  html`<b>Version ${version.number}</b>${version.live && html` <span class="badge">Live</span>`}`, targetLink(version), version.size ? bytes(version.size) : '',
+  html`<b>Version ${version.number}</b>${version.live && html` <span class="badge">Live</span>`}${version.message && html`<p class="quiet">${version.message}</p>`}`,
+  targetLink(version), version.size ? bytes(version.size) : '',
   html`${time(version.deployed_at)}${version.by && html` <small>by ${version.by}</small>`}`,
   !version.live && !version.unpinned && !version.denied
     && buttons(act('rollBack', version.number < live ? 'Roll back…' : 'Make live…', String(version.number), 'pin', `to version ${version.number}`))];
@@ -73,6 +74,12 @@ export const actions = {
   async restorePrevious(target) {
     const host = state.shown.id, content = html`<p>Visitors then see the previous version: <code>${target}</code></p>`;
     if (await ask({ title: `Roll back ${host}?`, content, label: 'Roll back', send: () => api.setSite(host, target) })) notify(`${host} shows its previous version.`);
+  },
+  async promote(name) {
+    const host = state.shown.id, target = (await api.site(host)).previews?.find((preview) => preview.name === name)?.target;
+    if (!target) return notify(`Preview ${name} has ended.`);
+    const content = html`<p>The content of this preview becomes the next version of ${host}. Visitors see it at once, and you can roll back.</p>`;
+    if (await ask({ title: `Promote preview ${name}?`, content, label: 'Promote', send: () => api.setSite(host, target) })) notify(`${host} shows preview ${name}.`);
   },
   async removePreview(name) {
     const host = state.shown.id, [site, trash] = await Promise.all([api.site(host), api.trashInfo()]);

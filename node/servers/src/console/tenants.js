@@ -1,13 +1,11 @@
-// Page "Tenants", the operator's page of a tenant, and the overview that a tenant sees.
+// Page "Tenants", and the operator's page of a tenant.
 import * as api from './api.js';
 import { ask, notify } from './dialog.js';
 import { UNITS, bytes, count, number, sentence, wrapping } from './format.js';
 import { html } from './html.js';
 import { Failure } from './http.js';
-import { firstSteps } from './overview.js';
-import { act, buttons, empty, facts, go, heading, searchable, table } from './parts.js';
-import { siteSummary } from './sites.js';
-import { link, may, state } from './state.js';
+import { act, buttons, empty, go, heading, searchable, table } from './parts.js';
+import { link } from './state.js';
 import { tokenTable } from './tokens.js';
 import { undoText } from './trash.js';
 
@@ -18,7 +16,16 @@ const quota = (used, max, format) => max === null ? html`${format(used)}`
 const quotas = ({ usage, max_size: size, max_pins: pins, max_pending: pending }) =>
   [['Size', quota(usage.bytes, size, bytes)], ['Pins', quota(usage.pins, pins, number)], ['Not fetched yet', quota(usage.pending, pending, number)]];
 /** @param {Tenant} tenant */
-const domainsSection = ({ domains }) => domains.length > 0
+export function quotaCards(tenant) {
+  const { usage, max_size: size, max_pins: pins, max_pending: pending } = tenant, bars = [[usage.bytes, size], [usage.pins, pins], [usage.pending, pending]];
+  return html`<section><ul class="quotas">${quotas(tenant).map(([label, value], i) => {
+    const [used, max] = bars[i];
+    return html`<li><small>${label}</small><p>${value}</p>${max !== null
+      && html`<progress class="${Number(used) > 0.9 * max && 'warn'}" aria-label="${label}" max="${max}" value="${used}"></progress>`}</li>`;
+  })}</ul></section>`;
+}
+/** @param {Tenant} tenant */
+export const domainsSection = ({ domains }) => domains.length > 0
   && html`<section><h2>Domains for sites</h2><ul class="names">${domains.map((domain) => html`<li>${domain}</li>`)}</ul></section>`;
 
 /** @param {Tenant} tenant */
@@ -47,22 +54,10 @@ export async function detailView(name) {
   const tokens = await api.tokens(name).catch((error) => { if (isActive) throw error; return null; });
   const status = { active: 'Active', suspended: html`<b class="warn">Suspended.</b> The peers refuse its tokens, and keep its content.`, removing: html`<b class="warn">Being removed</b>` };
   return [name, html`<section class="verdict"><a href="#/tenants">Tenants</a><h1><span>${wrapping(name)}</span></h1><p>${status[tenant.state]}</p>
-      ${tenant.state !== 'removing' && buttons(act('editTenant', 'Edit…', name, 'admin'), tokens && act('createToken', 'New token…', '', 'admin'),
+      ${tenant.state !== 'removing' && buttons(isActive && go(link('pins', { tenant: name }), 'Show pins'), act('editTenant', 'Edit…', name, 'admin'), tokens && act('createToken', 'New token…', '', 'admin'),
         isActive ? act('suspend', 'Suspend…', name, 'admin') : act('activate', 'Activate', name, 'admin'), act('removeTenant', 'Remove…', name, 'admin'))}</section>
-    <section class="figures">${facts(quotas(tenant))}</section>${domainsSection(tenant)}
+    ${quotaCards(tenant)}${domainsSection(tenant)}
     ${tokens && html`<section><h2>Tokens</h2>${tokens.length ? tokenTable(tokens) : html`<p class="quiet">None. The tenant needs a token to sign in.</p>`}</section>`}`];
-}
-
-/** @type {View} */
-export async function homeView() {
-  const tenant = /** @type {Tenant} */ (state.cluster.tenant), { name, usage, max_size: size, max_pins: max, domains } = tenant;
-  const isFull = usage.pins >= max || (size !== null && usage.bytes >= size);
-  return ['Overview', html`<section class="verdict"><h1><span>${wrapping(name)}</span></h1>
-      <p>${isFull ? html`<b class="bad">Your quota is used up.</b> Unpin content, or ask the operator.`
-        : may('pin') ? 'Drop files on this page, or add the CIDs of content that is on IPFS.' : 'Your token can only read.'}</p>
-      ${usage.pins > 0 && buttons(go('#/pins', 'Show pins'), usage.pending > 0 && go(link('pins', { show: 'failing' }), 'Show failing pins'))}</section>
-    <div class="columns"><div class="first"><section class="figures">${facts(quotas(tenant))}</section>${!usage.pins && firstSteps(domains.length > 0)}</div>
-      <div class="side">${siteSummary(await api.sites().catch(() => []))}${domainsSection(tenant)}</div></div>`];
 }
 
 /** @param {string} text A size such as `500 MB`. */

@@ -2,10 +2,10 @@
 import * as api from './api.js';
 import { hostOf } from './deploy.js';
 import { ask, notify } from './dialog.js';
-import { time, tomorrow } from './format.js';
+import { count, time, tomorrow } from './format.js';
 import { html } from './html.js';
 import { ACTIONS, act, buttons, copyable, empty, heading, options, searchable, table } from './parts.js';
-import { state } from './state.js';
+import { link, state } from './state.js';
 
 /** Suggested lifetime in milliseconds, as in `ipfs-cluster-ctl`. */
 const LIFETIME = 90 * 24 * 3600 * 1000;
@@ -21,9 +21,11 @@ export const tokenTable = (tokens) => table('cards', ['Name', 'Scope', 'Created'
 
 /** @type {View} */
 export async function view(_, query) {
-  const tokens = await api.tokens('');
+  const [tokens, tenants] = await Promise.all([api.tokens(''), state.cluster.tenant ? [] : api.tenants()]), owners = tenants.filter((tenant) => tenant.tokens > 0);
   return ['Tokens', html`${heading('Tokens', 'A token gives a person or a script limited rights, until you revoke it.', act('createToken', 'New token', '', 'admin'))}
-    ${tokens.length ? html`<section>${searchable('tokens', query, tokens, ({ name, site }) => `${name} ${site ?? ''}`, tokenTable)}</section>` : empty('No tokens yet')}`];
+    ${tokens.length ? html`<section>${searchable('tokens', query, tokens, ({ name, site }) => `${name} ${site ?? ''}`, tokenTable)}</section>` : owners.length ? html`<section><p class="quiet">The operator has no tokens.</p></section>` : empty('No tokens yet')}
+    ${owners.length > 0 && html`<section><h2>Tokens of tenants</h2><ul class="counts">${owners.map((tenant) =>
+      html`<li><a href="${link(`tenant/${tenant.name}`)}">${tenant.name}</a>${count(tenant.tokens, 'token')}</li>`)}</ul></section>`}`];
 }
 
 /** @type {Actions} */
@@ -39,7 +41,7 @@ export const actions = {
           : html`<label>Scope<select name="scope">${options('pin', SCOPES)}</select></label>
             <label>Only for this site<input name="site" placeholder="Optional; needs the scope pin" autocapitalize="none" spellcheck="false"></label>`}
         <label>Expires<input name="expires" type="date" min="${tomorrow()}" value="${new Date(Date.now() + LIFETIME).toISOString().slice(0, 10)}"></label>
-        <p class="quiet">Without a date, the token lasts until you revoke it.</p>`,
+        <p class="quiet">Without a date, the token lasts until you revoke it. It never outlasts the token with which you signed in.</p>`,
       async send({ name, scope = 'pin', site = host, expires }) {
         const token = { name: name.trim(), scope, expires_at: expires ? new Date(expires).toISOString() : null };
         ({ token: secret } = await api.createToken(tenant, hostOf(site) || site.trim(), token));

@@ -119,7 +119,10 @@ export const actions = {
       title: 'Empty the trash?', label: 'Empty trash', danger: true,
       content: html`<p>The trash has ${total(info)}. The peers can then delete all of that content that nobody pins. This has no undo.</p>${ignoresSearch()}`,
       // Removals that happen while the dialog is open keep their undo.
-      async send() { notify(`${count((await api.emptyTrash(info.now)).rows, 'entry', 'entries')} deleted from the trash.`); },
+      async send() {
+        const { rows, warning } = await api.emptyTrash(info.now);
+        notify(html`${count(rows, 'entry', 'entries')} deleted from the trash.${warning && html` <b class="warn">${warning.replaceAll('`', '')}</b>`}`, false, Boolean(warning));
+      },
     });
   },
 };

@@ -41,7 +41,9 @@ interface Pin extends PinOptions { cid: string; name: string; type: string; time
 interface Owner { kind: string; id?: string; version?: number; tenant?: string }
 interface Claim extends PinOptions { owner: Owner; role: string; ending: string }
 interface Copy { peername: string; status: string; error?: string; attempt_count?: number }
-interface ListedPin { cid: string; name: string; created: string; size?: number; class?: string | null; peer_map: Record<string, Copy> }
+interface ListedPin {
+  cid: string; name: string; created: string; size?: number; class?: string | null; peer_map: Record<string, Copy>; owner?: { tenant: string; name: string };
+}
 interface Explanation {
   pin: Pin | null; size: number; class: string; cause: string; message: string; hint: string;
   peers: { id: string; name: string; status: string; since: string | null; attempts: number | null; error: string | null; next_attempt: string | null }[];
@@ -52,7 +54,7 @@ interface BulkResult {
 interface PinChanges { name?: string; replication_factor_min?: number; replication_factor_max?: number; all_owners?: boolean }
 interface TrashInfo { enabled: boolean; rows: number; bytes: number; now: string }
 interface TrashEntry { cid: string; claim: PinOptions & { owner: Owner }; size: number; removed_at: string; removed_by: string; reason: string }
-interface TrashReport { rows: number; without_expiry: number; failed: number; errors: string[]; stored: number; missing: number; missing_cids: string[] }
+interface TrashReport { rows: number; without_expiry: number; failed: number; errors: string[]; stored: number; missing: number; missing_cids: string[]; warning?: string }
 interface VerifyingPeer {
   id: string; name: string; state: string; error: string | null; requested_at: string | null; ended_at: string | null;
   total: number; bytes: number; copies: Record<string, number>; failures: { cid: string; name: string; error: string }[];
@@ -86,7 +88,7 @@ interface Denylist {
 }
 interface Tenant {
   name: string; state: 'active' | 'suspended' | 'removing'; usage: { pins: number; bytes: number; pending: number };
-  max_size: number | null; max_pins: number; max_pending: number; domains: string[]; tokens: number; scope: Scope; warnings?: string[];
+  max_size: number | null; max_pins: number; max_pending: number; domains: string[]; tokens: number; scope: Scope; gateway?: string; warnings?: string[];
 }
 
 /** File that the user chose, with its path below the chosen directory's parent. */

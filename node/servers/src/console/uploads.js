@@ -14,6 +14,7 @@ import { link, refresh } from './state.js';
  * @property {number} sent Part of the request that is sent, from 0 to 1.
  * @property {AbortController} stop
  * @property {'waiting' | 'sending' | 'copying' | 'switching' | 'done' | 'failed' | 'canceled'} state `switching` cannot be canceled.
+ * @property {() => void} retry Queues the same files again.
  * @property {string} [cid]
  * @property {unknown} [note] Error or warning.
  * @property {[url: string | null, label: string]} [result] Address of a site or a preview.
@@ -39,7 +40,8 @@ function status({ name, size, sent, state, cid, result }) {
 
 /** @param {Upload} upload */
 const item = (upload) => html`<li><b>${upload.name}</b>${canCancel(upload)
-  && html`<button class="plain" data-do="cancelUpload" data-value="${uploads.indexOf(upload)}" aria-label="Cancel ${upload.name}">Cancel</button>`}${status(upload)}
+  && html`<button class="plain" data-do="cancelUpload" data-value="${uploads.indexOf(upload)}" aria-label="Cancel ${upload.name}">Cancel</button>`}${
+  upload.state === 'failed' && html`<button class="plain" data-do="retryUpload" data-value="${uploads.indexOf(upload)}" aria-label="Retry ${upload.name}">Retry</button>`}${status(upload)}
   ${upload.cid && html`<p>${copyable(upload.cid, short(upload.cid))}</p>`}
   ${upload.note && html`<p class="${upload.state === 'failed' ? 'bad' : 'warn'}">${upload.note}</p>`}</li>`;
 
@@ -62,8 +64,9 @@ export function showUploads() {
  * @param {(cid: string, upload: Upload) => Promise<void>} [finish] Further step.
  */
 export function enqueue(name, files, options, finish) {
+  const retry = () => enqueue(name, files, options, finish);
   /** @type {Upload} */
-  const upload = { name, size: sizeOf(files), sent: 0, stop: new AbortController(), state: 'waiting' }, { signal } = upload.stop;
+  const upload = { name, size: sizeOf(files), retry, sent: 0, stop: new AbortController(), state: 'waiting' }, { signal } = upload.stop;
   if (uploads.push(upload) <= 10) showUploads();
   queue = queue.then(async () => {
     if (signal.aborted) return;
@@ -89,6 +92,10 @@ export const actions = {
       upload.state = 'canceled';
       upload.stop.abort();
     }
+    showUploads();
+  },
+  retryUpload(index) {
+    uploads.splice(Number(index), 1)[0].retry();
     showUploads();
   },
   closeUploads() {

@@ -130,6 +130,13 @@ export async function tenants(page, dir, operator, alice) {
     assert.deepEqual([name, metadata.owner], expected)
   }
 
+  await add({ file: 'program' }, { name: 'photo\u202egpj.exe' }, alice)
+  await view(page, 'Overview')
+  await row(page, 'photo‹U+202E›gpj.exe').waitFor()
+  assert(await page.getByRole('progressbar', { name: 'Size' }).evaluate((bar) => bar.value > 0))
+  assert.match(await copied(page, page.getByRole('button', { name: 'Copy the request' })), /^curl .*\/add\?name=/)
+  await check(page, 'recent files of a tenant')
+
   await view(page, 'Pins')
   await page.getByRole('searchbox').fill(cid.slice(0, 14))
   await row(page, 'holiday').waitFor({ state: 'hidden' })
@@ -162,6 +169,13 @@ export async function tenants(page, dir, operator, alice) {
 
   await signOut(page)
   await signIn(page, operator, 'Your content is safe.')
+  await view(page, 'Pins')
+  await see(row(page, 'holiday'), 'of alice')
+  await page.getByLabel('Tenant', { exact: true }).selectOption('bob')
+  await row(page, 'holiday').waitFor({ state: 'hidden' })
+  await row(page, 'of-bob').waitFor()
+  await view(page, 'Tokens')
+  await see(page, 'Tokens of tenants')
   await view(page, 'Tenants')
   await see(row(page, 'alice'), /\d+ B of 1 MB/)
   await check(page, 'tenants')

@@ -20,13 +20,24 @@ async function redImage(page, type) {
   return Buffer.from(address.split(',')[1], 'base64')
 }
 
+/** Returns a short film in WebM. */
+const film = async (page) => Buffer.from(await page.evaluate(async () => {
+  const context = document.createElement('canvas').getContext('2d'), recorder = new MediaRecorder(context.canvas.captureStream(), { mimeType: 'video/webm' })
+  const parts = [], painting = setInterval(() => { context.fillStyle = `hsl(${Date.now() % 360} 90% 50%)`; context.fillRect(0, 0, 300, 150) }, 20)
+  recorder.ondataavailable = ({ data }) => parts.push(data) && new Blob(parts).size > 2000 && recorder.stop()
+  recorder.start(100)
+  await new Promise((resolve) => { recorder.onstop = resolve })
+  clearInterval(painting)
+  return [...new Uint8Array(await new Blob(parts).arrayBuffer())]
+}))
+
 /** Browses a pin with images, markup, large files and a large directory. */
 export async function files(page) {
   const png = await redImage(page, 'image/png'), huge = Buffer.from(png), binary = Buffer.concat([Buffer.from([0]), randomBytes(1_500_000)])
   huge.writeUInt32BE(2 ** 30, 16)
   const odd = `${MARKUP} 100%41?#+ü`, content = {
     'red.png': png, 'red.jpg': await redImage(page, 'image/jpeg'), 'huge.png': huge, 'broken.png': png.subarray(0, 20), 'data.bin': binary, 'empty.txt': '',
-    'long.txt': `x${'é'.repeat(200_000)}`, 'page.html': SCRIPT, 'logo.svg': `<svg xmlns="http://www.w3.org/2000/svg">${SCRIPT}</svg>`, [`${odd}/${odd}`]: MARKUP,
+    'film.webm': await film(page), 'long.txt': `x${'é'.repeat(200_000)}`, 'page.html': SCRIPT, 'logo.svg': `<svg xmlns="http://www.w3.org/2000/svg">${SCRIPT}</svg>`, [`${odd}/${odd}`]: MARKUP,
     ...Object.fromEntries(numbered(230, (n) => [`many/${n}.txt`, `file ${n}`])),
   }
   const cid = await add(Object.fromEntries(Object.entries(content).map(([path, data]) => [`root/${path}`, data])), { name: MARKUP })
@@ -49,6 +60,7 @@ export async function files(page) {
   const isRed = () => page.waitForFunction(() => document.querySelector('canvas').getContext('2d').getImageData(9, 9, 1, 1).data[0] > 250)
   await visit('red.png', '40 × 30 pixels', () => isRed().then(() => check(page, 'image')))
   await visit('red.jpg', '40 × 30 pixels', isRed)
+  await visit('film.webm', 'Download', () => page.waitForFunction(() => document.querySelector('video')?.videoWidth === 300))
   await visit('huge.png', 'too large for a preview')
   await visit('broken.png', 'cannot read this image')
   await visit('empty.txt', 'This file is empty')
@@ -138,6 +150,14 @@ export async function uploads(page, dir) {
   await check(page, 'ended uploads')
   assert.equal(await panel.getByText('Canceled').count(), 2)
   for (const name of ['first', 'second']) assert.equal(await call(`GET /allocations?name=${name}`), '')
+
+  await click(panel, 'Close')
+  await page.route('**/add?*', (route) => route.abort(), { times: 1 })
+  await drop(page, [join(await writeFiles(dir, { 'a+b.txt': '4' }), 'a+b.txt')])
+  await confirm(page, 'Add')
+  await click(panel, 'Retry a+b.txt')
+  await panel.getByRole('link', { name: 'Open pin' }).waitFor()
+  assert.equal((await call('GET /allocations?name=a%2Bb.txt')).name, 'a+b.txt')
 }
 
 /** Waits until the list starts with these names. */
