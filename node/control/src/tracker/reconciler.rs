@@ -88,6 +88,8 @@ pub(super) struct Reconciler {
     processed_rev: Rev,
     /// Time of the next read of changes.
     changes_at: Instant,
+    /// End of the time in which each change is read at once.
+    unpaused_until: Instant,
     /// End of the pause after a failure to read the state.
     state_retry_at: Instant,
     /// End of the pause after the IPFS node did not respond.
@@ -120,6 +122,7 @@ impl Reconciler {
             failure_log: FailureLog::default(),
             processed_rev: Rev(0),
             changes_at: now,
+            unpaused_until: now,
             state_retry_at: now,
             ipfs_retry_at: now,
             ipfs_backoff: Duration::ZERO,
@@ -149,6 +152,7 @@ impl Reconciler {
                     self.process_damaged(seqs).await;
                 }
                 Some(request) = self.requests.recv(), if can_receive => {
+                    self.unpause_for(&request);
                     self.handle_request(request).await;
                 }
                 Some(pins) = self.ipfs_listing.join_next() => {
@@ -366,8 +370,20 @@ impl Reconciler {
         }
     }
 
+    /// Suspends the pauses between reads of changes if a peer asks for an unknown pin, because a client waits for it.
+    /// The query can arrive before this peer has applied the pin, so one read is not enough.
+    fn unpause_for(&mut self, request: &TrackerRequest) {
+        if matches!(request, TrackerRequest::Attempts(seq, _) if self.phase(*seq).is_none()) {
+            self.changes_at = self.start;
+            self.unpaused_until = Instant::now() + CHANGES_INTERVAL;
+        }
+    }
+
     async fn process_changes(&mut self, changes: ChangeSet) {
-        self.changes_at = Instant::now() + CHANGES_INTERVAL;
+        let now = Instant::now();
+        if now >= self.unpaused_until {
+            self.changes_at = now + CHANGES_INTERVAL;
+        }
         if let Err(e) = self.try_process(&changes).await {
             self.context.parts.state.changes().put_back(&changes);
             self.pause_after_read_error(&e);

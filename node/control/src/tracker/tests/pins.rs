@@ -411,3 +411,21 @@ async fn lost_pins_of_large_node_are_found_without_a_list() {
     );
     assert_eq!(peer.node.lists(), lists);
 }
+
+#[tokio::test(start_paused = true)]
+async fn query_for_unknown_pin_suspends_pauses() {
+    let mut peer = Peer::start().await;
+    let moment = || tokio::time::sleep(Duration::from_millis(2));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for n in 1..=2 {
+        peer.pin(n).await;
+        moment().await;
+    }
+    assert_eq!(peer.phase(2).await, None);
+    peer.tracker.attempts(peer.seq(2).await).await.unwrap();
+    moment().await;
+    assert_eq!(peer.phase(2).await, Some(PinPhase::Pinned));
+    peer.pin(3).await;
+    moment().await;
+    assert_eq!(peer.phase(3).await, Some(PinPhase::Pinned));
+}
