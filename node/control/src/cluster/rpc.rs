@@ -99,10 +99,12 @@ impl Cluster {
                 let alerts = self.local_alerts().into_iter();
                 RpcResponse::Alerts(alerts.map(|a| (a.metric, a.triggered_at)).collect())
             }
-            RpcRequest::PinAttempts { seq } => match self.0.tracker.attempts(seq).await {
-                Some(attempts) => RpcResponse::PinAttempts(Box::new(attempts)),
-                None => RpcResponse::Error("the tracker is not running".to_owned()),
-            },
+            RpcRequest::PinAttempts { seq } => {
+                match self.0.tracker.attempts_after_result(seq).await {
+                    Some(attempts) => RpcResponse::PinAttempts(Box::new(attempts)),
+                    None => RpcResponse::Error("the tracker is not running".to_owned()),
+                }
+            }
             RpcRequest::Balance => {
                 RpcResponse::Balance(Box::new(self.0.balance.report.lock().clone()))
             }

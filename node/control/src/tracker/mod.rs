@@ -46,10 +46,14 @@ use ipfs_cluster_consensus::storage::StateStore;
 use ipfs_cluster_ipfs::{SharedIpfs, embedded::OriginGateways};
 use ipfs_cluster_protocol::{
     id::{Cid, ClusterId, PeerId, PinSeq, Rev},
+    pin::PinPhase,
     rpc::PinAttempts,
 };
 use ipfs_cluster_runtime::env::Env;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{broadcast, mpsc, oneshot, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::base::is_whole_copy;
@@ -61,6 +65,12 @@ use crate::{config, status::StatusTables, verify::CopyLedger};
 pub const LISTED_PINS_MAX: usize = 100_000;
 /// Maximum number of requests that wait for the tracker.
 const QUEUED_REQUESTS_MAX: usize = 64;
+/// Maximum time for which a query waits for the result of a new job.
+const RESULT_TIMEOUT: Duration = Duration::from_millis(50);
+/// Maximum number of such queries. Each one takes a place among the requests of other peers.
+const WAITING_QUERIES_MAX: usize = 64;
+/// Number of unread results after which a query stops to wait.
+const UNREAD_RESULTS_MAX: usize = 256;
 
 /// Request to the tracker from another part of the peer.
 #[derive(Debug)]
@@ -101,6 +111,7 @@ pub struct Tracker {
     requests: mpsc::Sender<TrackerRequest>,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
+    results: broadcast::Sender<PinSeq>,
     pub(crate) ledger: Arc<CopyLedger>,
 }
 
@@ -110,6 +121,7 @@ pub struct Inbox {
     requests: mpsc::Receiver<TrackerRequest>,
     load: watch::Sender<Load>,
     counters: Arc<PinCounters>,
+    results: broadcast::Sender<PinSeq>,
     ledger: Arc<CopyLedger>,
 }
 
@@ -123,12 +135,14 @@ impl Tracker {
             requests: request_tx,
             load: load_rx,
             counters: counters.clone(),
+            results: broadcast::Sender::new(UNREAD_RESULTS_MAX),
             ledger: Arc::default(),
         };
         let inbox = Inbox {
             requests: request_rx,
             load: load_tx,
             counters,
+            results: handle.results.clone(),
             ledger: handle.ledger.clone(),
         };
         (handle, inbox)
@@ -157,6 +171,25 @@ impl Tracker {
         let request = TrackerRequest::Attempts(seq, tx);
         self.requests.send(request).await.ok()?;
         rx.await.ok()
+    }
+
+    /// Like [`Self::attempts`], and first waits a moment for the result if the pin is unknown or its job is new.
+    /// A caller that polls thus learns of a small pin at once.
+    pub(crate) async fn attempts_after_result(&self, seq: PinSeq) -> Option<PinAttempts> {
+        let mut results = self.results.subscribe();
+        let attempts = self.attempts(seq).await?;
+        let running = attempts.running_ms.map(Duration::from_millis);
+        let may_end_soon = match attempts.phase {
+            None => true,
+            Some(PinPhase::Pinned) => false,
+            Some(_) => running.is_some_and(|time| time < RESULT_TIMEOUT),
+        };
+        if !may_end_soon || self.results.receiver_count() > WAITING_QUERIES_MAX {
+            return Some(attempts);
+        }
+        let result = async move { while results.recv().await.is_ok_and(|of| of != seq) {} };
+        let _ = timeout(RESULT_TIMEOUT, result).await;
+        self.attempts(seq).await
     }
 
     /// Compares the pins with an IPFS node that may have lost them.
@@ -231,6 +264,8 @@ struct JobContext {
     gateways: Arc<OriginGateways>,
     load: watch::Receiver<Load>,
     counters: Arc<PinCounters>,
+    /// Pins whose jobs have ended with a result.
+    results: broadcast::Sender<PinSeq>,
     ledger: Arc<CopyLedger>,
 }
 
@@ -247,6 +282,7 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
                 owned_pins,
                 load: inbox.load.subscribe(),
                 counters: inbox.counters.clone(),
+                results: inbox.results.clone(),
                 ledger: inbox.ledger.clone(),
             };
             Reconciler::new(context, inbox).run(stop).await;

@@ -353,6 +353,8 @@ impl Reconciler {
 
     /// Updates the status table, and schedules a retry if necessary.
     pub(super) async fn record_result(&mut self, seq: PinSeq, result: JobResult) {
+        // The next query of a receiver waits for this method, and so sees the new phase.
+        let _ = self.context.results.send(seq);
         match result {
             JobResult::Pinned => self.record_pinned(seq).await,
             // `finish_job` returns the pin to the queue.

@@ -85,3 +85,17 @@ async fn pin_of_user_during_search_stays_foreign() {
     peer.report().await;
     assert!(peer.node.holds(cid(1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn query_waits_only_for_short_job() {
+    let mut peer = Peer::start().await;
+    for (n, search_ms, is_pinned, limit_ms) in [(1, 10, true, 15), (2, 1000, false, 55)] {
+        peer.node.search_ahead(Duration::from_millis(search_ms));
+        sleep(Duration::from_secs(1)).await;
+        peer.pin(n).await;
+        let (seq, before) = (peer.seq(n).await, Instant::now());
+        let attempts = peer.tracker.attempts_after_result(seq).await.unwrap();
+        assert_eq!(attempts.phase == Some(PinPhase::Pinned), is_pinned);
+        assert!(before.elapsed() < Duration::from_millis(limit_ms));
+    }
+}
