@@ -7,7 +7,7 @@ use std::{
 
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
-    records::folder::split_key, rpc::WriteError, state::query, tree::tree_key,
+    content::edit::Edit, records::folder::split_key, rpc::WriteError, state::query, tree::tree_key,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -42,6 +42,14 @@ pub(in crate::cluster) struct Queues {
     changed: Notify,
 }
 
+/// Returns the number of edits in the next batch. A restore starts a batch, because only a committed root can stay a version.
+fn batch_len<'a>(edits: impl Iterator<Item = &'a Edit>) -> usize {
+    let edits = edits.take(BATCH_EDITS_MAX).enumerate();
+    edits
+        .take_while(|(n, edit)| *n == 0 || !matches!(edit, Edit::Restore(_)))
+        .count()
+}
+
 impl Queues {
     /// Takes the next batch of each tree that has none in flight.
     fn take_batches(&self, busy: &BTreeSet<String>) -> Vec<(String, Vec<Waiting>)> {
@@ -49,7 +57,8 @@ impl Queues {
         self.waiting.lock().retain(|key, queue| {
             if !busy.contains(key) {
                 queue.retain(|edit| !edit.reply.is_closed());
-                let batch = queue.drain(..queue.len().min(BATCH_EDITS_MAX));
+                let len = batch_len(queue.iter().map(|waiting| &waiting.submission.edit));
+                let batch = queue.drain(..len);
                 batches.push((key.clone(), batch.collect()));
             }
             !queue.is_empty()
@@ -150,5 +159,22 @@ impl Cluster {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_protocol::content::edit::{Editor, TreePath};
+
+    use super::*;
+
+    #[test]
+    fn restore_starts_batch() {
+        let restore = Edit::Restore(Editor::empty().root());
+        let other = Edit::Move(TreePath::default(), TreePath::default());
+        let edits = [&other, &restore, &other, &restore];
+        assert_eq!(batch_len(edits.into_iter()), 1);
+        assert_eq!(batch_len(edits.into_iter().skip(1)), 2);
+        assert_eq!(batch_len(std::iter::repeat(&other)), BATCH_EDITS_MAX);
     }
 }
