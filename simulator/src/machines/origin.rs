@@ -23,6 +23,8 @@ pub(crate) struct OriginNode {
     pub cid_count: u64,
     /// Number of rounds whose shared files the node stores.
     pub claim_rounds: u64,
+    /// Whether the node stores the blocks that clients pin through the IPFS proxy.
+    pub has_proxy_blocks: bool,
     /// Gateway on the same host, with other files.
     pub gateway: Option<Gateway>,
     /// Handle of the node, available once it has stored all files.
@@ -45,6 +47,10 @@ impl OriginNode {
                 .numbers(round)
                 .flat_map(workload::blocks)
                 .collect();
+            node.block_put(blocks).await.map_err(|e| e.to_string())?;
+        }
+        if self.has_proxy_blocks {
+            let blocks = workload::origin_blocks();
             node.block_put(blocks).await.map_err(|e| e.to_string())?;
         }
         self.running.put(Some(node));

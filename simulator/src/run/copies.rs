@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Number of peers that sync an upload before its response, unless the response names fewer or warns.
-const SYNCED_COPIES: usize = 2;
+pub(super) const SYNCED_COPIES: usize = 2;
 
 impl Run {
     /// Stops checking the uploaded files whose last copy is on these peers. Requires a call before

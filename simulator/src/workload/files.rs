@@ -17,6 +17,7 @@ use super::{
     clients::Clients,
     http::{self, Body, Reply},
     links::LinkClient,
+    puts::{self, Put, PutClient},
     tcp,
 };
 use crate::{
@@ -46,6 +47,11 @@ pub(crate) struct FilesState {
     /// Numbers of the sent edits, and of the acknowledged ones.
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
+    /// Acknowledged blocks, and the number of those whose copies the run has counted.
+    pub(crate) puts: Vec<Put>,
+    pub(crate) counted_puts: usize,
+    /// Number of the clients that have started to send such blocks.
+    put_clients: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -53,7 +59,11 @@ pub(super) struct FilesWorkload {
     seed: u64,
     clients: usize,
     /// The proxy leaves the files of the operator to a Kubo node that cannot list them.
-    has_kubo: bool,
+    pub(super) has_kubo: bool,
+    /// Multiaddr of the node that provides the blocks for `pin/add` and `pin/update`.
+    pub(super) origin: Option<String>,
+    /// Maximum error of the log time.
+    pub(super) clock_error: Micros,
     state: Arc<Mutex<FilesState>>,
 }
 
@@ -63,11 +73,13 @@ impl FilesWorkload {
             seed: scenario.seed,
             clients: scenario.peer_config.file_clients.into(),
             has_kubo: scenario.kubo_peers > 0,
+            origin: None,
+            clock_error: scenario.clock_error_max() * 1_000_000,
             state: Arc::default(),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, FilesState> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, FilesState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -122,6 +134,9 @@ impl FilesClient {
             "client of files {} ends: {result:?}",
             self.number
         ));
+        if self.number.is_multiple_of(2) {
+            Box::pin(self.put_blocks()).await;
+        }
         for (path, content) in self.known.clone() {
             while let Err(error) = Box::pin(self.check(&path, content.as_ref())).await
                 && !self.all.lock().may_be_lost
@@ -171,6 +186,24 @@ impl FilesClient {
             state.violation = state.violation.take().or(found);
         }
         Ok(())
+    }
+
+    async fn put_blocks(&mut self) {
+        let number = self.all.lock().put_clients;
+        if number == puts::CLIENTS_MAX {
+            return;
+        }
+        self.all.lock().put_clients += 1;
+        let client = PutClient {
+            number,
+            is_tenant: self.is_tenant,
+            peers: std::array::from_fn(|_| self.any_peer()),
+            clients: &self.clients,
+            all: &self.all,
+        };
+        let failures = client.run().await;
+        self.world
+            .note(format_args!("client of blocks {number} ends: {failures:?}"));
     }
 
     /// Sends a random edit, and returns the paths that it has changed.

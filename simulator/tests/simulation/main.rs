@@ -6,5 +6,6 @@
 mod block_store;
 mod network;
 mod operators;
+mod proxy;
 mod replay;
 mod store;

@@ -77,7 +77,7 @@ fn simulated_export() -> (String, Vec<PeerId>) {
 }
 
 /// Runs the program in a directory. Returns its output.
-fn run(dir: &Path, args: &[&str]) -> String {
+pub(crate) fn run(dir: &Path, args: &[&str]) -> String {
     let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .current_dir(dir)
         .args(args)
