@@ -18,6 +18,7 @@ mod shards;
 mod shares;
 mod sites;
 pub(crate) mod store;
+mod tenant_pins;
 mod tenants;
 mod trees;
 mod usage;
