@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
         token::{CreateTokenRequest, CreatedToken, TOKEN_PREFIX, TokenInfo},
     },
     limited_token::{LimitedToken, LimitedTokenChange},
-    limits::{TENANT_TOKENS_MAX, TOKEN_NAME_BYTES_MAX},
+    limits::TOKEN_NAME_BYTES_MAX,
     token::{AccessToken, TokenChange, TokenScope},
 };
 use ipfs_cluster_runtime::env::wall_clock;
@@ -108,10 +108,8 @@ impl Cluster {
         let limited = LimitedToken::new(token, self.tenant().map(str::to_owned), site);
         let info = TokenInfo::from(&limited);
         match self.store_token(limited.clone()).await {
-            Err(RequestError::Conflict(_)) => {
-                self.revoke_expired_tokens(&info.name).await?;
-                self.store_token(limited).await?;
-            }
+            // A concurrent request may have taken the last free place. The leader then frees that of an expired token.
+            Err(RequestError::Conflict(_)) => self.store_token(limited).await?,
             stored => stored?,
         }
         Ok(CreatedToken {
@@ -131,33 +129,6 @@ impl Cluster {
                     .await
             }
         }
-    }
-
-    /// Frees a name, or else some places, of expired tokens. They stay until then, so that their clients learn the cause.
-    async fn revoke_expired_tokens(&self, name: &str) -> Result<(), RequestError> {
-        self.wait_for_latest_writes().await?;
-        let (mut tokens, now) = (self.tokens(), self.0.monitor.expiry_time());
-        if tokens.iter().any(|token| token.name == name) {
-            tokens.retain(|token| token.name == name);
-        }
-        let has_expired = |token: &TokenInfo| {
-            token
-                .expires_at
-                .and_then(|end| end.timestamp())
-                .is_some_and(|end| end <= now)
-        };
-        tokens.retain(has_expired);
-        for token in tokens.iter().take(TENANT_TOKENS_MAX) {
-            // Another client may have given the name to a new token meanwhile.
-            if !self.tokens().contains(token) {
-                continue;
-            }
-            match self.revoke_token(&token.name).await {
-                Ok(()) | Err(RequestError::NotFound(_)) => {}
-                failed => return failed,
-            }
-        }
-        Ok(())
     }
 
     /// Deletes a token.

@@ -7,14 +7,15 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CommandError, Record, Rows,
+    CommandError, Record, RecordChange, Rows,
     tenant::{self, Tenant, TenantState},
-    token::AccessToken,
+    token::{AccessToken, TokenChange},
 };
 use crate::{
-    command::{LEVEL_TENANTS, Rejection},
+    command::{Command, LEVEL_TENANTS, Rejection},
     limits::{HOST_BYTES_MAX, TENANT_TOKENS_MAX, TENANTS_MAX, TOKEN_NAME_BYTES_MAX, TOKENS_MAX},
-    state::{StateRead, StoreError, Table, rows},
+    state::{StateRead, StoreError, Table, query, rows},
+    time::Timestamp,
 };
 
 /// Token with its limits. Its name is unique among the tokens of its tenant, or of the operator.
@@ -75,6 +76,68 @@ impl LimitedToken {
             .collect()
     }
 
+    /// Returns the token that a command creates. A token of the operator can have no limits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn created_by(command: &Command) -> Option<Self> {
+        match command {
+            Command::CreateToken { token } => Some(Self::new(token.clone(), None, None)),
+            Command::ChangeRecord(change) => match change.decode::<Self>()? {
+                LimitedTokenChange::Create(token) => Some(token),
+                LimitedTokenChange::Revoke(..) => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Returns the commands that revoke the expired tokens whose name or place this new token needs.
+    #[doc(hidden)]
+    pub fn make_room(
+        &self,
+        read: &dyn StateRead,
+        now: Timestamp,
+    ) -> Result<Vec<Command>, StoreError> {
+        let mut all = Self::of(read, self.tenant.as_deref())?;
+        if self.tenant.is_none() {
+            let unlimited = query::tokens(read)?.into_iter();
+            all.extend(unlimited.map(|token| Self::new(token, None, None)));
+        }
+        let has_expired = |old: &Self| old.token.expires_at.is_some_and(|end| end <= now);
+        let (mut displaced, mut others): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|old| old.token.name == self.token.name);
+        if !displaced.iter().all(has_expired) {
+            return Ok(Vec::new());
+        }
+        others.retain(|old| old.has_limits() == self.has_limits());
+        if others.len() >= self.count_max() {
+            displaced.extend(others.into_iter().find(has_expired));
+        }
+        let revoke = |old: Self| match old.has_limits() {
+            true => {
+                RecordChange::new::<Self>(&LimitedTokenChange::Revoke(old.tenant, old.token.name))
+            }
+            false => RecordChange::new::<AccessToken>(&TokenChange::Revoke(old.token.name)),
+        };
+        Ok(displaced
+            .into_iter()
+            .map(revoke)
+            .map(Command::from)
+            .collect())
+    }
+
+    fn has_limits(&self) -> bool {
+        self.tenant.is_some() || self.site.is_some()
+    }
+
+    /// Returns the maximum number of the tokens that the owner of this one has in one table.
+    fn count_max(&self) -> usize {
+        match self.tenant {
+            Some(_) => TENANT_TOKENS_MAX,
+            None => TOKENS_MAX,
+        }
+    }
+
     fn check_new(&self, read: &dyn StateRead) -> Result<(), CommandError> {
         let (name, site) = (&self.token.name, self.site.as_deref());
         if !(1..=TOKEN_NAME_BYTES_MAX).contains(&name.len())
@@ -84,13 +147,12 @@ impl LimitedToken {
         }
         let others = Self::of(read, self.tenant.as_deref())?;
         let mut exists = others.iter().any(|other| other.token.name == *name);
-        let mut max = TOKENS_MAX;
+        let max = self.count_max();
         if let Some(owner) = &self.tenant {
             let found: Option<Tenant> = rows::load(read, Table::Tenant, owner.as_bytes())?;
             found
                 .filter(|found| found.state != TenantState::Removing)
                 .ok_or_else(|| tenant::unknown(owner))?;
-            max = TENANT_TOKENS_MAX;
         } else {
             exists |= read.get(Table::Token, name.as_bytes())?.is_some();
         }

@@ -17,6 +17,7 @@ pub(super) mod pin_writes;
 mod placement;
 mod removal;
 pub mod shards;
+mod tokens;
 pub mod updates;
 
 use std::sync::{
@@ -32,6 +33,7 @@ use ipfs_cluster_protocol::{
     command::{Command, LEVEL_TRASH, Session},
     hello,
     id::LogIndex,
+    limited_token::LimitedToken,
     mutation::{Mutation, is_injected},
     name::Name,
     pin::PinType,
@@ -83,6 +85,8 @@ struct Inner {
     removal: tokio::sync::RwLock<()>,
     /// Start of the last removal of a member by this leader.
     removed_at: Mutex<Option<Instant>>,
+    /// Held during the creation of a token, and exclusively if that revokes expired ones.
+    token_creation: tokio::sync::RwLock<()>,
     /// Requests for pins.
     client_load: ClientLoad,
     /// Owner of the leader, which responds to the queries for this peer.
@@ -112,6 +116,7 @@ impl Leader {
             level_change: tokio::sync::Mutex::default(),
             removal: tokio::sync::RwLock::default(),
             removed_at: Mutex::default(),
+            token_creation: tokio::sync::RwLock::default(),
             client_load: ClientLoad::default(),
             cluster: OnceLock::new(),
         }))
@@ -223,6 +228,9 @@ impl Leader {
         // Older members cannot decode the command and would stop.
         self.ensure_feature_level(command.feature_level(), deadline)
             .await?;
+        if let Some(token) = LimitedToken::created_by(&command) {
+            return Box::pin(self.create_token(session, command, token, deadline)).await;
+        }
         if let Command::Claim(ClaimCommand::EndAll(cid)) = command {
             let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
             let root = pin.await?.filter(|pin| pin.spec.pin_type == PinType::Meta);
