@@ -3,7 +3,7 @@
 //! There are two kinds of tokens. A JWT is signed with the password of the user that the token
 //! names. Go IPFS Cluster issues the same tokens, byte for byte, so each program accepts the tokens
 //! of the other. The tokens of the cluster start with [`TOKEN_PREFIX`]. The state contains their
-//! scopes, and an API accepts them only if it has users.
+//! scopes, and an API without users applies those only to pages of other sites.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
 use serde::Deserialize;
 use subtle::{Choice, ConstantTimeEq};
 
-use super::error::ApiError;
+use super::{error::ApiError, guard::is_foreign};
 
 /// Returns whether GET requires no login for a path.
 ///
@@ -172,13 +172,21 @@ impl Users {
         tokens: &TokenList,
         now: u64,
     ) -> Result<Caller, Unauthorized> {
-        if self.0.is_empty() || is_open_request(method, path) {
+        if is_open_request(method, path) {
             return Ok(Caller::admin(None));
         }
         let given = headers
             .get(header::AUTHORIZATION)
             .map(HeaderValue::as_bytes);
         let (scheme, value) = split_scheme(given.unwrap_or_default());
+        if self.0.is_empty() {
+            // Only its token permits the writes of a listed page, so the page gets the rights of that token.
+            let counts = scheme.eq_ignore_ascii_case(b"bearer") && is_foreign(headers);
+            return match counts.then(|| tokens.find(value.trim_ascii())).flatten() {
+                Some(known) => Caller::with_token(known, now),
+                None => Ok(Caller::admin(None)),
+            };
+        }
         if scheme.eq_ignore_ascii_case(b"basic") {
             return match self.verify_basic(value) {
                 Some(user) => Ok(Caller::admin(Some(user))),
@@ -447,6 +455,44 @@ mod tests {
             &tokens,
             TokenScope::Read
         ));
+    }
+
+    #[test]
+    fn page_has_its_token_without_a_login() {
+        let tokens = TokenList::new(vec![AccessToken {
+            name: "ci".to_owned(),
+            scope: TokenScope::Pin,
+            created_at: Timestamp(0),
+            expires_at: Some(Timestamp(2000)),
+            digest: digest(b"ict_a"),
+        }]);
+        let cors = crate::guard::Cors {
+            origins: vec!["http://app.test".to_owned()],
+            ..Default::default()
+        };
+        // Returns the scope of a permitted write.
+        let write = |origin: Option<&str>, token: &str, now| {
+            let mut headers = HeaderMap::new();
+            headers.insert(
+                header::AUTHORIZATION,
+                format!("Bearer {token}").parse().unwrap(),
+            );
+            headers.extend(
+                origin.map(|origin| (header::ORIGIN, origin.parse::<HeaderValue>().unwrap())),
+            );
+            let caller = Users::default()
+                .authorize(&Method::POST, "/add", &headers, &tokens, now)
+                .ok()?;
+            cors.check_write(&Method::POST, &headers, caller.token.is_some())
+                .ok()?;
+            Some(caller.scope)
+        };
+        let listed = Some("http://app.test");
+        assert_eq!(write(listed, "ict_a", 1), Some(TokenScope::Pin));
+        assert_eq!(write(listed, "ict_a", 2), None);
+        assert_eq!(write(listed, "ict_b", 1), None);
+        assert_eq!(write(Some("http://other.test"), "ict_a", 1), None);
+        assert_eq!(write(None, "ict_a", 2), Some(TokenScope::Admin));
     }
 
     #[test]
