@@ -126,6 +126,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         tenants::reads_from_kubo,
     ),
     (
+        "emptied_trash_warns_of_kubo",
+        KUBO,
+        tenants::emptied_trash_warns_of_kubo,
+    ),
+    (
         "files_and_keys_of_kubo_are_reported",
         KUBO,
         tenants::files_and_keys_of_kubo_are_reported,

@@ -170,6 +170,22 @@ pub(crate) fn reads_from_kubo() {
     });
 }
 
+pub(crate) fn emptied_trash_warns_of_kubo() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let (cluster, operator) =
+            start_with_login(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        let cid = alice.add(peer, "", "passport").await;
+        alice.ctl(peer, &format!("pin rm --no-status {cid}"));
+        alice
+            .wait_for(peer, "trash empty --yes", "warning: peers with Kubo")
+            .await;
+    });
+}
+
 pub(crate) fn files_and_keys_of_kubo_are_reported() {
     run_test(async {
         let kubo = KuboDaemon::offline();

@@ -1,11 +1,17 @@
 //! Applications whose users upload: links, refusals, short-lived tokens, and deletion for good.
 
+use futures::future::join_all;
 use ipfs_cluster_tests::{
     Cluster, Peer, Response, Setup, http,
     tenants::{User, start_with_login},
     wait_until,
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
 
 use crate::{run_test, sites::LIMIT};
 
@@ -156,6 +162,69 @@ fn page_gets_refusal_as_status_without_pins() {
 }
 
 #[test]
+fn upload_over_quota_is_refused_before_its_body() {
+    run_test(async {
+        let setup =
+            Setup::with_peers(1).with_env("CLUSTER_RESTAPI_CORSALLOWEDORIGINS", "http://app.test");
+        let (cluster, operator) = start_with_login(setup).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 1MB");
+        let link = link(&alice, peer, json!({"max_size": 9_000_000})).await;
+        let login = format!("Authorization: Bearer {}\r\n", alice.0);
+        for (path, login) in [("/add", login.as_str()), (link.as_str(), "")] {
+            let start = format!(
+                "POST {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{PAGE}{login}Content-Length: 5000000\r\n\
+                 Content-Type: multipart/form-data; boundary=B\r\n\r\n\
+                 --B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\nfirst bytes"
+            );
+            let mut stream = TcpStream::connect(("127.0.0.1", peer.rest_port()))
+                .await
+                .unwrap();
+            stream.write_all(start.as_bytes()).await.unwrap();
+            let mut status = [0; 12];
+            let read = timeout(LIMIT / 2, stream.read_exact(&mut status)).await;
+            read.expect("the peer waits for the file").unwrap();
+            assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 409", "{path}");
+        }
+    });
+}
+
+#[test]
+fn one_of_concurrent_tokens_replaces_expired_one() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        let owners = [&operator, &alice];
+        for owner in owners {
+            owner.token(peer, "ci --scope read --expires 5s");
+        }
+        for owner in owners {
+            let request = json!({"name": "ci", "scope": "read"}).to_string();
+            let peers = cluster.peers.iter().cycle().take(8);
+            let calls = peers.map(|peer| owner.call(peer.rest_port(), "POST /tokens", &request));
+            let created = wait_until("the end of the old token", LIMIT, || async {
+                let mut responses = join_all(calls.clone()).await;
+                responses.retain(|response| response.status != 409);
+                (!responses.is_empty())
+                    .then_some(responses)
+                    .ok_or("the name is taken")
+            })
+            .await;
+            assert_eq!(created.len(), 1, "{created:?}");
+            let created: Value = created[0].json().unwrap();
+            let new = User(created["token"].as_str().unwrap().to_owned());
+            for peer in &cluster.peers {
+                wait_until("the new token", LIMIT, || async {
+                    http::ok(new.try_call(peer.rest_port(), "GET /version", b"").await)
+                })
+                .await;
+            }
+        }
+    });
+}
+
+#[test]
 fn token_ends_with_its_creator_and_frees_its_place() {
     run_test(async {
         // This API has no login.
@@ -199,6 +268,34 @@ fn token_ends_with_its_creator_and_frees_its_place() {
         .await;
         for name in ["short-0", "c"] {
             alice.token(peer, &format!("{name} --scope pin"));
+        }
+    });
+}
+
+#[test]
+fn content_of_purged_tenant_leaves_stores() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--rmin 2 --rmax 2");
+        let cid = alice.add(peer, "", "passport").await;
+        alice
+            .get(peer, &format!("/copies?cids={cid}&wait=30s"))
+            .await;
+        operator.ctl(peer, "tenant rm --purge --yes alice");
+        operator.wait_for(peer, "trash ls --quiet", &cid).await;
+        let stat = format!("POST /api/v0/block/stat?offline=true&arg={cid}");
+        for peer in &cluster.peers {
+            let response = operator.call(peer.rest_port(), &stat, "").await;
+            assert_eq!(response.status, 200, "{}", response.text());
+        }
+        assert!(!operator.ctl(peer, "trash empty --yes").contains("warning"));
+        for peer in &cluster.peers {
+            wait_until("a collection", 3 * LIMIT, || async {
+                let text = operator.call(peer.rest_port(), &stat, "").await.text();
+                text.contains("not found").then_some(()).ok_or(text)
+            })
+            .await;
         }
     });
 }
