@@ -5,7 +5,7 @@ use std::{num::NonZeroU64, time::Duration};
 use http::Method;
 use ipfs_cluster_protocol::api::{
     add::AddParams,
-    query::{escape, escape_component},
+    query::{Query, escape, escape_component},
     site::{PreviewInfo, SetSiteRequest, SiteInfo, VersionInfo},
 };
 use ipfs_cluster_runtime::http::empty_body;
@@ -97,8 +97,30 @@ impl Client {
         request: &SetSiteRequest,
         keep: NonZeroU64,
     ) -> Result<SiteInfo, Error> {
+        self.set_site_version(host, request, Some(keep), None).await
+    }
+
+    /// Like [`Client::set_site_keeping`], with a message for the list of the versions.
+    #[doc(hidden)]
+    pub async fn set_site_version(
+        &self,
+        host: &str,
+        request: &SetSiteRequest,
+        keep: Option<NonZeroU64>,
+        message: Option<&str>,
+    ) -> Result<SiteInfo, Error> {
+        if keep.is_none() && message.is_none() {
+            return self.set_site(host, request).await;
+        }
         self.require_site_versions(host).await?;
-        let path = format!("/sites/{}?keep={keep}", escape_component(host));
+        let mut query = Query::default();
+        if let Some(keep) = keep {
+            query.push("keep", keep);
+        }
+        if let Some(message) = message {
+            query.push("message", message);
+        }
+        let path = format!("/sites/{}?{query}", escape_component(host));
         self.post_json(&path, request).await?.json().await
     }
 

@@ -208,7 +208,7 @@ pub struct VersionInfo {
     /// Bytes that the version needs in addition to an earlier one. Absent if it shares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub added: Option<u64>,
-    /// Message of a version of a folder. Absent if empty.
+    /// Text that the client gave the version. Absent if empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
     /// Whether the client could not read some files of the folder. Absent if false.

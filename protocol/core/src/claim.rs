@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     catalog::Catalog,
     command::{
-        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FILES, LEVEL_FOLDERS, LEVEL_PREVIEWS,
-        LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH,
+        IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FILES, LEVEL_FOLDERS, LEVEL_LINKS,
+        LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH,
     },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
@@ -423,6 +423,7 @@ impl ClaimCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
+            Self::Deploy(deployment) if !deployment.message.is_empty() => LEVEL_LINKS,
             Self::Tree(..) => LEVEL_FILES,
             Self::Deploy(Deployment {
                 folder: Some(_), ..
@@ -510,6 +511,10 @@ pub struct Deployment {
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub folder: Option<Box<VersionOptions>>,
+    /// Text for the list of the versions of a website.
+    #[serde(rename = "m", default, skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub message: String,
 }
 
 impl Deployment {
@@ -526,6 +531,7 @@ impl Deployment {
             tenant: None,
             preview: None,
             folder: None,
+            message: String::new(),
         }
     }
 

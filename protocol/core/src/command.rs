@@ -69,7 +69,8 @@ pub const LEVEL_FOLDERS: u32 = 18;
 /// Feature level from which the operator and each tenant have a tree of mutable files.
 #[doc(hidden)]
 pub const LEVEL_FILES: u32 = 19;
-/// Feature level from which tenants have upload links, and their emptied trash starts a collection.
+/// Feature level from which tenants have upload links, their emptied trash starts a collection, and deployments
+/// have messages.
 #[doc(hidden)]
 pub const LEVEL_LINKS: u32 = 20;
 /// Highest feature level that this version supports. A new kind of records raises it.

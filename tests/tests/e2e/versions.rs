@@ -105,6 +105,39 @@ fn history_follows_deployments_rollbacks_and_unpins() {
 }
 
 #[test]
+fn history_shows_messages_of_deployments() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, message) = (&cluster.peers[0], "Fix a+b & ü");
+        let first = deploy(peer, HOST, 1, &["--message", message]).await;
+        deploy(peer, HOST, 2, &[]).await;
+        ctl(
+            peer,
+            &["site", "set", "--keep=3", "-m", "Undo", HOST, &first],
+        );
+        let versions = get(peer, "/sites/shop.test/versions").await;
+        assert_eq!(
+            [0, 1, 2].map(|at| versions[at]["message"].as_str()),
+            [Some("Undo"), None, Some(message)]
+        );
+        assert!(ctl(peer, &["site", "history", HOST]).contains(message));
+
+        let long = "x".repeat(1025);
+        assert_refused(
+            peer,
+            &["site", "set", "-m", &long, HOST, &first],
+            "message too long",
+        );
+        let (path, body) = (
+            format!("/sites/{HOST}?message={long}"),
+            json!({"target": first}).to_string(),
+        );
+        let response = http::send(peer.rest_port(), "POST", &path, "", body.as_bytes()).await;
+        assert_eq!(response.unwrap().status, 400);
+    });
+}
+
+#[test]
 fn previews_and_refusals_do_not_change_site() {
     run_test(async {
         let cluster = Cluster::start(with_gateways(1)).await;

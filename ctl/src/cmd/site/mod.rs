@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::VERSIONS_PER_SITE_MAX,
+    records::folder::check_message,
     site::target_root,
     trash::Removal,
     units::format_size,
@@ -121,7 +122,7 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     dereference_symlinks: bool,
     /// Serve the directory at NAME.preview.HOST, and leave the site unchanged
-    #[arg(long, value_name = "NAME", value_parser = parse_preview_name, conflicts_with = "keep")]
+    #[arg(long, value_name = "NAME", value_parser = parse_preview_name, conflicts_with_all = ["keep", "message"])]
     preview: Option<String>,
     /// Remove the preview after this time, at most 90d [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_preview_lifetime, requires = "preview")]
@@ -142,6 +143,13 @@ pub(crate) struct SwitchFlags {
     /// Keep this many versions, including the new one, and unpin older ones [default: all]
     #[arg(long, value_name = "N", value_parser = parse_keep)]
     keep: Option<NonZeroU64>,
+    /// Describe the version with this text
+    #[arg(short, long, value_parser = parse_message)]
+    message: Option<String>,
+}
+
+fn parse_message(text: &str) -> Result<String, String> {
+    check_message(text).map(|()| text.to_owned())
 }
 
 fn parse_keep(text: &str) -> Result<NonZeroU64, &'static str> {
@@ -358,7 +366,7 @@ impl CommandContext {
         let tree = args.read_files()?;
         let host = host_argument(&args.host)?;
         args.switch.timeout()?;
-        if args.switch.keep.is_some() {
+        if args.switch.keep.is_some() || args.switch.message.is_some() {
             self.client.require_site_versions(&host).await?;
         }
         if args.preview.is_some() {
@@ -440,10 +448,10 @@ impl CommandContext {
             })?;
         }
         let request = SetSiteRequest { target, force };
-        let site = match flags.keep {
-            Some(keep) => self.client.set_site_keeping(host, &request, keep).await?,
-            None => self.client.set_site(host, &request).await?,
-        };
+        let site = self
+            .client
+            .set_site_version(host, &request, flags.keep, flags.message.as_deref())
+            .await?;
         if flags.keep.is_some() {
             eprintln!("versions kept: {}", site.versions);
             self.print_undo(Removal::Keep, None).await;

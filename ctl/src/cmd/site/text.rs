@@ -105,7 +105,7 @@ pub(super) struct VersionTable(pub(super) Vec<VersionInfo>);
 
 impl Text for VersionTable {
     fn text(&self) -> String {
-        let columns = ["VERSION", "DEPLOYED", "TARGET", "SIZE", "BY"];
+        let columns = ["VERSION", "DEPLOYED", "TARGET", "SIZE", "BY", "MESSAGE"];
         let mut table = Table::new(&columns.map(|name| (name, Align::Left)));
         for version in &self.0 {
             let live = if version.live { " (live)" } else { "" };
@@ -119,6 +119,7 @@ impl Text for VersionTable {
                 )),
                 version.size.map_or_else(|| "-".to_owned(), format_size),
                 printable(version.by.as_deref().unwrap_or("-")),
+                printable(&version.message),
             ]);
         }
         table.render()

@@ -272,7 +272,7 @@ export const sites = () => get('/sites');
 /** @type {(host: string) => Promise<Site>} */
 export const site = (host) => get(at`/sites/${host}`);
 /** @type {(host: string, target: string, force?: boolean) => Promise<Site>} */
-export const setSite = (host, target, force = false) => post(at`/sites/${host}`, { target, force });
+export const setSite = (host, target, force = false, message = '') => post(at`/sites/${host}`, { target, force }, { message });
 /** @param {string} host */
 export const removeSite = (host) => remove(at`/sites/${host}`);
 /** @type {(host: string, before: string | undefined, limit: number) => Promise<Version[]>} Returns the newest first. */

@@ -79,6 +79,7 @@ export async function deploy(host, dropped = []) {
     title: host ? `Deploy to ${host}` : 'Deploy a site', label: 'Deploy',
     content: html`${DIRECTORY_FIELD}${!host && html`<label>Domain<input name="host" placeholder="example.org" required autocapitalize="none" spellcheck="false"></label>
       <p class="warn exists" role="status"></p>`}${copiesField()}
+      <label>Message<input name="message" maxlength="256" placeholder="Optional"></label>
       <p class="quiet">The site switches after the peers have their copies. Earlier versions stay pinned.</p>`,
     setUp(form) {
       files = acceptDirectory(form, dropped);
@@ -101,7 +102,7 @@ export async function deploy(host, dropped = []) {
       }
       uploadSite(target, { host: target, replication: values.copies }, files(), async (cid) => {
         if (await wasCreated()) throw new Failure(409, 'the site is unchanged: another deployment created it during the upload');
-        return [(await api.setSite(target, cid)).url, 'Open site'];
+        return [(await api.setSite(target, cid, false, values.message)).url, 'Open site'];
       });
     },
   });

@@ -32,7 +32,7 @@ const previewRow = (preview) => [html`<b>${outside(preview.url, preview.name) ||
 
 /** @type {(version: Version, live: number) => unknown[]} */
 const versionRow = (version, live) => [
-  html`<b>Version ${version.number}</b>${version.live && html` <span class="badge">Live</span>`}${version.message && html`<p class="quiet">${version.message}</p>`}`,
+  html`<b>Version ${version.number}</b>${version.live && html` <span class="badge">Live</span>`}${version.message && html`<p class="quiet"><bdi>${version.message}</bdi></p>`}`,
   targetLink(version), version.size ? bytes(version.size) : '',
   html`${time(version.deployed_at)}${version.by && html` <small>by ${version.by}</small>`}`,
   !version.live && !version.unpinned && !version.denied

@@ -72,9 +72,9 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
-    EVENTS, FOLDER, KEEP, KEEP_RULES, LINK, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ,
-    READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, STATUS, TENANT_REMOVAL, TRASH,
-    TRASH_CHANGE, TRASH_LIST, UPLOAD, VERIFY, VERSIONS,
+    EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW, READ, READY,
+    RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, SITE_VERSION, STATUS, TENANT_REMOVAL,
+    TRASH, TRASH_CHANGE, TRASH_LIST, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -149,7 +149,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/sites/{host}" Read, tenants, sites => ok(&Sites::of(&r.cluster).get(r.path_parameter()).await?);
         "site", "Return a website with its health and its previews", json::<SiteInfo>(), errors(&[400, 404, 500]);
     POST "/sites/{host}" Pin, tenants, sites => sites::set(r).await;
-        "siteSet", "Create a website or change its content", parameters(&[KEEP]),
+        "siteSet", "Create a website or change its content", parameters(&[SITE_VERSION]),
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     DELETE "/sites/{host}" Admin, tenants => sites::remove(r).await;
         "siteRemove", "Remove a website",

@@ -176,8 +176,9 @@ parameters! {
         "cid-prefix", Text, "First characters of the CIDs. Requires limit. The list has the order of the CIDs.";
     }
 
-    KEEP {
+    SITE_VERSION {
         "keep", Integer, "Number of the versions that stay, including the new one. Default: all.";
+        "message", Text, "Message of the new version, at most 1024 bytes.";
     }
     FOLDER {
         "folder", Text, "Name of a folder. The upload becomes its next version, unless it is unchanged.";

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
     api::site::{
         PREVIEW_LIFETIME, SetSiteRequest, VERSION_PAGE_MAX, VersionInfo, parse_preview_lifetime,
     },
+    records::folder::check_message,
     token::TokenScope,
 };
 
@@ -41,6 +42,8 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
 pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
     let body: SetSiteRequest = request.read_json().await?;
     let (sites, keep) = (Sites::of(&request.cluster), number(&request, "keep")?);
+    let message = request.query.get("message").to_owned();
+    check_message(&message).map_err(ApiError::bad_request)?;
     let change = sites.check(request.path_parameter(), &body).await?;
     // A new host can hide the gateway itself, and causes the order of a certificate. With the token for one
     // site, an administrator has chosen the host.
@@ -52,7 +55,7 @@ pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
         return Err(refusal);
     }
     let change = change.by(request.user.as_deref()).keep(keep);
-    let site = sites.set(change).await?;
+    let site = sites.set(change.message(message)).await?;
     let (host, path) = (&site.host, &site.target);
     tracing::info!(host, path, user = request.user, "site set");
     ok(&site)

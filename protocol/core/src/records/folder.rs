@@ -86,6 +86,16 @@ pub fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
+/// Checks the message of a version.
+pub fn check_message(message: &str) -> Result<(), String> {
+    match message.len() {
+        ..=MESSAGE_BYTES_MAX => Ok(()),
+        _ => Err(format!(
+            "message too long: the limit is {MESSAGE_BYTES_MAX} bytes"
+        )),
+    }
+}
+
 impl Record for Folder {
     const NOUN: &str = "folder";
     const LEVEL: u32 = LEVEL_FOLDERS;

@@ -165,7 +165,9 @@ impl RecordChange {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         match self.decode::<Version>() {
-            Some(version) if split_key(&version.host).is_some() => LEVEL_FOLDERS,
+            Some(version) if split_key(&version.host).is_some() || !version.message.is_empty() => {
+                LEVEL_FOLDERS
+            }
             _ => LEVEL_RECORDS.max(self.kind().map_or(0, |kind| kind.level)),
         }
     }

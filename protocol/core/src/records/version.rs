@@ -28,7 +28,7 @@ pub struct Version {
     /// Tenant of the website, so that a restore cannot put the version into that of another owner.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
-    /// Text of the client. This and the following fields are only for folders.
+    /// Text of the client. The following fields are only for folders.
     #[serde(rename = "m", default, skip_serializing_if = "String::is_empty")]
     #[doc(hidden)]
     pub message: String,

@@ -44,7 +44,7 @@ export async function sites(page, dir) {
   await writeFiles(root, { 'index.html': '<h1>Second</h1>' })
   await drop(page, [join(root, 'index.html')], page.getByRole('link', { name: /^blog\./ }))
   await see(page, 'Deploy to blog.localhost')
-  await confirm(page, 'Deploy')
+  await confirm(page, 'Deploy', { Message: 'New <b>title' })
   await click(page, 'Close')
   await serves(site, 'Second')
   await see(row(page, 'blog.localhost'), 'Healthy')
@@ -52,6 +52,7 @@ export async function sites(page, dir) {
 
   await page.getByRole('link', { name: /^blog\./ }).click()
   await see(row(page, 'Version 2'), 'Live')
+  await see(row(page, 'Version 2'), 'New <b>title')
   await click(page, 'Roll back to version 1')
   await check(page, 'rollback dialog')
   await confirm(page, 'Switch')

@@ -6,13 +6,20 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_target},
     },
+    command::LEVEL_LINKS,
     records::version::Version,
     site::Site,
-    state::{StateRead, StoreError, query},
+    state::{StateHeader, StateRead, StoreError, query},
 };
 
 use super::{SiteChange, Sites};
 use crate::{cluster::RequestError, features::versions};
+
+fn not_yet(lack: &str) -> RequestError {
+    let text = format!("{lack} yet: a peer is unreachable or has an older version");
+    let hint = "start and upgrade all peers: `ipfs-cluster-ctl overview`";
+    RequestError::Conflict(Reason::new(text, hint))
+}
 
 impl Sites {
     /// Returns an error while the feature level has no versions.
@@ -20,9 +27,15 @@ impl Sites {
         if self.0.has_claims().await? {
             return Ok(());
         }
-        let text = "sites have no versions yet: a peer is unreachable or has an older version";
-        let hint = "start and upgrade all peers: `ipfs-cluster-ctl overview`";
-        Err(RequestError::Conflict(Reason::new(text, hint)))
+        Err(not_yet("sites have no versions"))
+    }
+
+    /// Returns an error while a leader may be unable to decode the message of a deployment.
+    pub(super) async fn require_messages(&self) -> Result<(), RequestError> {
+        match self.0.read_state(StateHeader::load).await?.feature_level {
+            LEVEL_LINKS.. => Ok(()),
+            _ => Err(not_yet("deployments have no messages")),
+        }
     }
 
     /// Returns up to `limit` versions with numbers below `before`, the newest first. Needs no quorum.

@@ -60,6 +60,7 @@ pub struct SiteChange {
     pub is_new: bool,
     force: bool,
     by: String,
+    message: String,
     keep: Option<NonZeroU64>,
     /// Number of the existing version that becomes live.
     rollback: Option<u64>,
@@ -79,6 +80,13 @@ impl SiteChange {
     pub fn by(self, user: Option<&str>) -> Self {
         let by = user.unwrap_or_default().to_owned();
         Self { by, ..self }
+    }
+
+    /// Describes the new version in the history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn message(self, message: String) -> Self {
+        Self { message, ..self }
     }
 
     /// Ends the oldest versions until this number is left. `None` keeps all.
@@ -245,6 +253,7 @@ impl Sites {
             target,
             force,
             by: String::new(),
+            message: String::new(),
             keep: None,
             rollback: None,
             preview: None,
@@ -297,7 +306,9 @@ impl Sites {
             let command = ClaimCommand::RollBack { host, version };
             return self.0.change_owner(command).await;
         }
-        if change.keep.is_some() || change.preview.is_some() {
+        if !change.message.is_empty() {
+            self.require_messages().await?;
+        } else if change.keep.is_some() || change.preview.is_some() {
             self.require_versions().await?;
         } else if !self.0.has_claims().await? {
             let set = SiteTarget::new(host, Some(target));
@@ -305,6 +316,7 @@ impl Sites {
         }
         let mut deployment = Deployment::new(host, target);
         deployment.by.clone_from(&change.by);
+        deployment.message.clone_from(&change.message);
         deployment.preview.clone_from(&change.preview);
         (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
         self.0.change_owner(ClaimCommand::Deploy(deployment)).await

@@ -15,7 +15,7 @@ use crate::{
     pin::{PinMode, PinSpec},
     records::{
         Changes, RecordChange,
-        folder::{Folder, MESSAGE_BYTES_MAX, label, split_key},
+        folder::{Folder, MESSAGE_BYTES_MAX, check_message, label, split_key},
         version::{Version, version_key},
     },
     site::{History, Site, check_sizes, target_root},
@@ -78,6 +78,7 @@ impl CommandContext<'_> {
         let Deployment { host, target, .. } = deployment;
         check_sizes(host, Some(target))?;
         check_folder(deployment)?;
+        check_message(&deployment.message).map_err(Rejection::LimitExceeded)?;
         if deployment.needs_pin {
             self.require_pin(target)?;
         }
@@ -152,6 +153,7 @@ impl CommandContext<'_> {
             deployed_at: self.log_time,
             by: by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned(),
             tenant: site.tenant.clone(),
+            message: deployment.message.clone(),
             ..Version::default()
         };
         self.add_version(&mut site.history, &version)?;

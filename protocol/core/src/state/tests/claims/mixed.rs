@@ -174,6 +174,7 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         }
         let (id, n, now) = draw(runner, (1..9u64, DATA, 0..900u64));
         state.run(super::links::upload(id, n, now));
+        state.run(super::messages::deploy(n, "message"));
     }
     history.state.log
 }

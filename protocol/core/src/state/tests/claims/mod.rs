@@ -4,6 +4,7 @@ mod catalogs;
 mod costs;
 mod folders;
 mod links;
+mod messages;
 pub(super) mod mixed;
 mod model;
 mod owners;
