@@ -9,7 +9,7 @@ use ipfs_cluster_core::id::{Cid, PeerId};
 
 use super::{
     error::{CidError, parse_cid},
-    query::unescape_bytes,
+    query::{Query, unescape_bytes},
     site::is_domain,
 };
 
@@ -40,7 +40,8 @@ impl FromStr for ContentLink {
     type Err = CidError;
 
     fn from_str(text: &str) -> Result<Self, CidError> {
-        let text = text.trim();
+        let inner = handled_url(text.trim());
+        let text = inner.as_deref().unwrap_or(text).trim();
         let Some((scheme, rest)) = split_scheme(text) else {
             // Browsers show addresses without their scheme.
             let has_host = text
@@ -86,17 +87,28 @@ pub fn unescape_path(path: &str) -> String {
     String::from_utf8_lossy(bytes.as_deref().unwrap_or(path.as_bytes())).into()
 }
 
-/// Removes the query, the fragment and the escapes. Browsers pass `ipfs://` URLs to a gateway as `/ipfs/?uri=URL`.
+/// Removes the query, the fragment and the escapes.
 fn decode(link: &str) -> String {
-    let plain = |link: &str| unescape_path(link.split(['?', '#']).next().unwrap_or_default());
-    let mut decoded = plain(link);
-    if let Some((_, query)) = link.split_once("/?uri=")
-        && (decoded.ends_with("/ipfs/") || decoded.ends_with("/ipns/"))
-    {
-        let url = query.split(['&', '#']).next().unwrap_or_default();
-        decoded += plain(&unescape_path(url)).trim_start_matches("web+");
-    }
-    decoded
+    unescape_path(link.split(['?', '#']).next().unwrap_or_default())
+}
+
+/// Returns the URL in a link or a path `/ipfs/?uri=URL`, with which browsers pass `ipfs://` URLs to a gateway.
+/// The handler for `ipns://` uses `/ipns/`.
+#[doc(hidden)]
+#[must_use]
+pub fn handled_url(link: &str) -> Option<String> {
+    let is_web = |scheme: &str| ["http", "https"].contains(&scheme);
+    let rest = match split_scheme(link) {
+        Some((scheme, rest)) => is_web(&scheme).then_some(rest)?,
+        None => link,
+    };
+    let (place, query) = rest.split('#').next()?.split_once('?')?;
+    let (host, path) = split_host(place);
+    let url = Query::parse(query).get("uri").to_owned();
+    let is_handled = ["/ipfs/", "/ipns/"].contains(&path)
+        && !host.split('.').any(is_like_cid)
+        && split_scheme(&url).is_some_and(|(scheme, _)| !is_web(&scheme));
+    is_handled.then_some(url)
 }
 
 /// Splits a link without its scheme into the host in lower case, without login and port, and the path.
@@ -313,6 +325,14 @@ mod tests {
             (
                 format!("https://{V1}.ipfs.a.example/ipfs/{V0}"),
                 format!("/ipfs/{V1}/ipfs/{V0}"),
+            ),
+            (
+                format!("https://a.example/ipfs/{V0}/ipfs/?uri=ipfs://{V1}"),
+                format!("/ipfs/{V0}/ipfs"),
+            ),
+            (
+                "https://a.example/ipns/?a=b&uri=ipns%3A%2F%2Fa.test%2Fb".to_owned(),
+                "/ipns/a.test/b".to_owned(),
             ),
             (format!("ipfs://{V0}/100%"), format!("/ipfs/{V0}/100%")),
             (

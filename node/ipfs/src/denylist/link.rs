@@ -2,7 +2,7 @@
 
 use ipfs_cluster_protocol::api::{
     input::clean_value,
-    link::{ContentLink, plain_site_path, split_scheme, unescape_path},
+    link::{ContentLink, handled_url, plain_site_path, split_scheme, unescape_path},
 };
 
 use super::Subject;
@@ -27,7 +27,8 @@ fn without_query(text: &str) -> &str {
 /// Returns whether a gateway shows `index.html` for a path or a link.
 #[must_use]
 pub fn is_page(text: &str) -> bool {
-    let text = without_query(clean_value(text));
+    let inner = handled_url(clean_value(text));
+    let text = without_query(inner.as_deref().unwrap_or(clean_value(text)));
     text.ends_with('/') || (is_link(text) && text.matches('/').count() == 2)
 }
 

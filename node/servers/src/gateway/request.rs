@@ -9,7 +9,7 @@ use http::{HeaderMap, Request, StatusCode, Uri, header};
 use ipfs_cluster_ipfs::{BlockSource, embedded::Embedded, read};
 use ipfs_cluster_protocol::{
     api::{
-        link::{ContentLink, split_scheme},
+        link::{ContentLink, handled_url},
         query::{Query, escape_component, unescape},
     },
     content::{path::ContentPath, resolver::PathResolver},
@@ -255,22 +255,14 @@ pub(super) fn wants_record<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Redirects `/ipfs/?uri=ipfs://CID/…`, which browsers with a protocol handler for `ipfs://` request, and paths with a
-/// second namespace, such as `/ipfs/ipfs/CID`. The handler for `ipns://` uses `/ipns/`.
+/// Redirects the requests of protocol handlers, and paths with a second namespace, such as `/ipfs/ipfs/CID`.
 fn uri_redirect(uri: &Uri) -> Option<Response> {
-    let (path, own_query) = (uri.path(), uri.query().unwrap_or_default());
-    let root = path
-        .strip_prefix("/ipfs/")
-        .map(|rest| rest.trim_start_matches('/'));
-    let link = match path {
-        "/ipfs/" | "/ipns/" => Query::parse(own_query).get("uri").to_owned(),
+    let target = uri.path_and_query()?.as_str();
+    let link = handled_url(target).or_else(|| {
+        let root = target.strip_prefix("/ipfs/")?.trim_start_matches('/');
         // No CID starts like this.
-        _ if root?.starts_with("ip") || root?.starts_with("http") => {
-            format!("ipfs://{}?{own_query}", root?)
-        }
-        _ => return None,
-    };
-    split_scheme(&link).filter(|(scheme, _)| !scheme.starts_with("http"))?;
+        (root.starts_with("ip") || root.starts_with("http")).then(|| format!("ipfs://{root}"))
+    })?;
     let (target, query) = link.split_once('?').unwrap_or((&link, ""));
     let content = target.parse::<ContentLink>().ok()?.to_string();
     let mut location = Vec::from_iter(content.split('/').map(escape_component)).join("/");
