@@ -148,6 +148,12 @@ impl CommandContext {
                 };
                 self.encoding.print(&result)?;
                 warn_of_addresses(&rules);
+                for path in &result.missing_paths {
+                    eprintln!(
+                        "warning: {} does not exist, so its rule denies no file; look up the name with `ipfs-cluster-ctl ls`",
+                        printable(path)
+                    );
+                }
                 if let Some(removed) = result.unpinned {
                     eprintln!("pins removed: {removed}");
                     eprintln!("next: delete their blocks: `ipfs-cluster-ctl ipfs gc`");
@@ -181,30 +187,40 @@ impl CommandContext {
         rules: &Rules,
         denied: bool,
     ) -> Result<DenyResult, Error> {
-        let mut changed = 0;
+        let (mut changed, mut missing_paths) = (0, Vec::new());
         for request in requests(rules) {
             let result = match denied {
                 true => self.client.deny(&request).await?,
                 false => self.client.remove_deny_rules(&request).await?,
             };
             changed += result.changed;
+            missing_paths.extend(result.missing_paths);
         }
         let unpinned = None;
-        Ok(DenyResult { changed, unpinned })
+        Ok(DenyResult {
+            changed,
+            unpinned,
+            missing_paths,
+        })
     }
 
     async fn deny_and_unpin(&self, rules: &Rules) -> Result<DenyResult, Error> {
-        let (mut changed, mut removed) = (0, 0);
+        let (mut changed, mut removed, mut missing_paths) = (0, 0, Vec::new());
         for request in requests(rules) {
             let result = self.client.deny_and_unpin(&request).await?;
             changed += result.changed;
+            missing_paths.extend(result.missing_paths);
             removed += match result.unpinned {
                 Some(count) => count,
                 None => self.unpin_denied(&request.rules).await?,
             };
         }
         let unpinned = Some(removed);
-        Ok(DenyResult { changed, unpinned })
+        Ok(DenyResult {
+            changed,
+            unpinned,
+            missing_paths,
+        })
     }
 
     /// Removes the pins through an older peer, whose cluster has no claims. Returns their number.

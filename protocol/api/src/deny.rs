@@ -100,6 +100,9 @@ pub struct DenyResult {
     /// Number of removed pins. Only present with `unpin=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unpinned: Option<u64>,
+    /// Paths of the added rules that lead to no file or directory. Only content of the cluster is checked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_paths: Vec<String>,
 }
 
 /// Returns the CIDs under which denied content can be pinned: both versions of the CID of a rule.

@@ -146,6 +146,19 @@ fn copied_urls_deny_what_the_gateway_serves() {
                 assert_eq!(status(&url).await, 200, "{rule}");
             }
         }
+        for (rule, is_missing) in [
+            (format!("{root}/a_b"), true),
+            (format!("{root}/index.html/a"), true),
+            ("/ipns/example.test/A b".to_owned(), true),
+            ("/ipns/example.test/index".to_owned(), false),
+            (format!("{root}/index.html"), false),
+            (format!("{}/a", random_cid()), false),
+        ] {
+            let (code, _, notes) = peer.ctl(&["deny", "add", &rule]);
+            let has_warning = notes.contains("does not exist");
+            assert_eq!((code, has_warning), (0, is_missing), "{rule}: {notes}");
+            ctl(peer, &["deny", "rm", &rule]);
+        }
         // Earlier versions stored this rule for the argument `a%20b`.
         ctl(peer, &["deny", "add", &paths[1]]);
         let checked = ctl(peer, &["deny", "check", &paths[0]]);

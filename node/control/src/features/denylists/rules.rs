@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_ipfs::{
     IpfsError,
     denylist::{ENTRY_BY_POSITION, SIBLING_SUFFIX, Subject, former_rules, is_page, parse_rule},
@@ -16,21 +16,26 @@ use ipfs_cluster_protocol::{
         link::site_path,
         site::split_name,
     },
+    content::{path::ContentPath, resolver::PathResolver},
     deny::{DenyChange, DenyRule, RuleHash},
     limits::DENY_NOTE_BYTES_MAX,
     state::query,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     cluster::{Cluster, ClusterError, RequestError},
-    features::Features,
+    features::{Features, names::SearchScope},
 };
 
 /// Number of CIDs per read of the state, and of concurrent unpins.
 const CIDS_PER_STEP: usize = 256;
 /// Maximum time to resolve the names and directories of a checked path.
 const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time by which the search for missing paths delays the rules of a request.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of paths that this search follows concurrently.
+const CONCURRENT_SEARCHES: usize = 16;
 
 /// Returns the rules of the cluster and the lists of this peer.
 pub async fn list(cluster: &Cluster) -> Result<DenylistInfo, ClusterError> {
@@ -161,6 +166,38 @@ async fn check_read(cluster: &Cluster, path: &str) -> Result<(), ClusterError> {
     Ok(denylist.check_content(&*source, &path).await?)
 }
 
+/// Returns whether a directory of the cluster lacks a name in a path, or `None` if that is unknown.
+async fn is_missing(cluster: &Cluster, path: &str) -> Option<bool> {
+    let names = &Features::of(cluster).names.resolver;
+    let resolved = Box::pin(names.resolve(path, SearchScope::Cluster)).await;
+    let path = (resolved.ok()?).map_or_else(|| path.to_owned(), |resolved| resolved.path);
+    let source = cluster.ipfs().member_source();
+    let mut resolver = PathResolver::new(ContentPath::parse(&path).ok()?).with_fields();
+    while let Some(cid) = resolver.next_block() {
+        if let Err(error) = resolver.push_block(&source.get(&cid).await.ok()?) {
+            return Some(matches!(error.into(), IpfsError::NotFound(_)));
+        }
+    }
+    Some(false)
+}
+
+/// Returns the paths of rules that lead to nothing, also not as the address of a page without `.html`.
+async fn missing_paths(cluster: &Cluster, rules: &[String]) -> Vec<String> {
+    let search = |at: usize| async move {
+        let subject = Subject::parse_link(&rules[at]).ok()?;
+        let path = subject.to_path();
+        let page = format!("{path}.html");
+        (is_missing(cluster, &path).await? && is_missing(cluster, &page).await?)
+            .then(|| subject.to_string())
+    };
+    let found = stream::iter(0..rules.len())
+        .map(search)
+        .buffer_unordered(CONCURRENT_SEARCHES)
+        .take_until(sleep(SEARCH_TIMEOUT));
+    let found: Vec<Option<String>> = Box::pin(found.collect()).await;
+    Vec::from_iter(BTreeSet::from_iter(found.into_iter().flatten()))
+}
+
 /// Adds or removes rules. Returns when this peer applies the change.
 pub async fn set(
     cluster: &Cluster,
@@ -206,6 +243,11 @@ pub async fn set(
     }
     let hashes = Vec::from_iter(hashes);
     let changed = hashes.iter().filter(|h| is_listed(h) != denied).count() as u64;
+    // Afterwards, the peer refuses to follow these paths.
+    let missing_paths = match denied {
+        true => missing_paths(cluster, &request.rules).await,
+        false => Vec::new(),
+    };
     let note = denied.then_some(request.note);
     // Former rules can make the hashes more than the rules of a request.
     let (first, rest) = hashes.split_at(hashes.len().min(RULES_PER_REQUEST_MAX));
@@ -216,8 +258,11 @@ pub async fn set(
         let change = DenyChange::new(hashes.to_vec(), note.clone());
         cluster.change::<DenyRule>(change).await?;
     }
-    let unpinned = None;
-    Ok(DenyResult { changed, unpinned })
+    Ok(DenyResult {
+        changed,
+        unpinned: None,
+        missing_paths,
+    })
 }
 
 /// Adds rules, and removes the pins of their CIDs with all claims, and their rows in the trash.
