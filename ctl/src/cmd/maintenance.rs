@@ -292,7 +292,14 @@ impl CommandContext {
                 DrainState::Left(peer) => peer,
             };
             has_started = true;
-            progress.update(drain_progress(left));
+            let is_down = (overview.peers.iter())
+                .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
+            let cause = match (is_down, left.pins) {
+                (true, _) => "; the peer is down, and may have last copies; start it to end sooner",
+                (false, 0) => "; the leader checks the copies on the other peers",
+                (false, _) => "",
+            };
+            progress.update(format!("{}{cause}", drain_progress(left)));
             if left.pins == 0 || left.no_target < left.pins {
                 moved_at = Instant::now();
             } else if !left.obstacle.is_empty() && moved_at.elapsed() >= OBSTACLE_TIMEOUT {

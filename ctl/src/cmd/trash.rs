@@ -37,7 +37,7 @@ Examples:
   ipfs-cluster-ctl trash restore --since 1h
   ipfs-cluster-ctl trash restore --name 'photos*'
 
-Exits with 4 if no peer confirms the content of a restored pin.";
+Exits with 4 if a CID is not in the trash, or if no peer confirms the content of a restored pin.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashArgs {
@@ -142,6 +142,17 @@ impl Text for TrashReport {
 }
 
 const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
+
+/// Names the selected CIDs that a change has not found.
+fn report_unknown(report: &TrashReport) -> ExitReason {
+    for cid in &report.unknown_cids {
+        eprintln!("warning: {cid} is not in the trash, or does not meet the other conditions");
+    }
+    match report.unknown_cids.is_empty() {
+        true => ExitReason::Success,
+        false => ExitReason::ProblemFound,
+    }
+}
 
 /// Shows the progress of a change, and returns its result.
 async fn follow(
@@ -269,10 +280,11 @@ impl CommandContext {
                 "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; add collected content again"
             );
         }
+        let exit = report_unknown(&report);
         Ok(match report {
             TrashReport { failed: 1.., .. } => ExitReason::ServerError,
             TrashReport { missing: 1.., .. } => ExitReason::ProblemFound,
-            _ => ExitReason::Success,
+            _ => exit,
         })
     }
 
@@ -310,8 +322,9 @@ impl CommandContext {
         if !report.warning.is_empty() {
             eprintln!("warning: {}", printable(&report.warning));
         }
+        let exit = report_unknown(&report);
         self.note_tenants().await;
-        Ok(ExitReason::Success)
+        Ok(exit)
     }
 
     /// Names the trash that leaves with a peer, and asks on a terminal. Scripts continue, as with older peers.

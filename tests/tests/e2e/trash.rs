@@ -121,7 +121,16 @@ fn tenant_restores_its_own_pins_within_quota() {
         alice.add(peer, "", "second").await;
         alice.refused(peer, "trash restore --all", "quota exceeded");
         operator.ctl(peer, "tenant set alice --max-pins 2");
-        alice.ctl(peer, "trash restore --name photo");
+        let unknown = ipfs_cluster_tests::random_cid();
+        for command in [
+            format!("trash empty --yes {unknown}"),
+            format!("trash restore --name photo {first} {unknown}"),
+        ] {
+            let (code, text) = alice.run(peer, &command);
+            assert_eq!(code, 4, "{text}");
+            assert!(text.contains(&format!("{unknown} is not in")), "{text}");
+            assert!(!text.contains(&format!("{first} is not in")), "{text}");
+        }
         assert!(alice.ctl(peer, "pin ls").contains("| photo |"));
         operator.ctl(peer, "tenant rm --purge --yes alice");
         assert!(operator.ctl(peer, "trash ls").contains("| tenant by "));

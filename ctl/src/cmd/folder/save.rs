@@ -162,7 +162,7 @@ fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
         && message.contains("quota exceeded")
     {
         *hint = Some(format!(
-            "old versions end only after the new one is stored; keep fewer with `ipfs-cluster-ctl folder set --keep N {name}`"
+            "ask for a larger quota, or save less; `ipfs-cluster-ctl folder set --keep N {name}` frees only what old versions do not share with the newest"
         ));
     }
     error

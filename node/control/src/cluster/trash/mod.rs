@@ -51,6 +51,8 @@ fn rows_of_all_owners(state: &dyn StateRead) -> Result<u64, StoreError> {
 struct Rows {
     selection: TrashSelection,
     scans: VecDeque<Scan>,
+    /// Selected CIDs without a row so far.
+    unseen: BTreeSet<Cid>,
 }
 
 impl Rows {
@@ -59,7 +61,12 @@ impl Rows {
             [] => [Scan::newest_first(tenant)].into(),
             cids => cids.iter().map(|cid| Scan::of_cid(tenant, cid)).collect(),
         };
-        Self { selection, scans }
+        let unseen = selection.cids.iter().copied().collect();
+        Self {
+            selection,
+            scans,
+            unseen,
+        }
     }
 
     /// Returns the next rows, or `None` at the end.
@@ -94,6 +101,9 @@ impl Rows {
             self.scans.clear();
         }
         rows.retain(|row| self.selection.matches(row));
+        for row in rows.iter().filter(|row| row.part_of().is_none()) {
+            self.unseen.remove(&row.claim.spec.cid);
+        }
         Ok(rows)
     }
 
@@ -229,6 +239,9 @@ impl Cluster {
             }
             let page = rows.next(&cluster).await?;
             report.done = page.is_none();
+            if report.done {
+                report.unknown_cids.extend(&rows.unseen);
+            }
             let mut page = page.unwrap_or_default();
             if rows.selection != TrashSelection::default() {
                 page.retain(|row| row.part_of().is_none());
