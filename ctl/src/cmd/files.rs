@@ -1,12 +1,13 @@
 //! `files`: sets the root of the mutable files. Clients of the IPFS API edit them.
 
 use clap::Subcommand;
-use ipfs_cluster_protocol::tree::TREE_NAME;
+use ipfs_cluster_protocol::{api::folder::PlacedFiles, tree::TREE_NAME};
 
 use super::CommandContext;
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
+    output::table::printable,
 };
 
 #[derive(Debug, Subcommand)]
@@ -27,6 +28,17 @@ pub(crate) enum FilesArgs {
     },
 }
 
+/// Tells if an import had no effect, because clients have changed an earlier one. Returns whether that is so.
+pub(super) fn warn_of_changes(placed: &PlacedFiles) -> bool {
+    if placed.is_changed {
+        eprintln!(
+            "warning: an earlier import created {} in `ipfs files`, and it has changed since; to get the original, rename it and import again",
+            printable(&placed.path)
+        );
+    }
+    placed.is_changed
+}
+
 impl CommandContext {
     pub(super) async fn files(
         &self,
@@ -40,6 +52,9 @@ impl CommandContext {
         let (path, _) = self.content_path(&content).await?;
         eprintln!("waiting until the holders of the files have {path}");
         let placed = self.client.place_files(&path, replaces).await?;
+        if warn_of_changes(&placed) {
+            return Ok(ExitReason::ProblemFound);
+        }
         eprintln!(
             "it is now {} in `ipfs files`; see `folder history {TREE_NAME}`",
             placed.path

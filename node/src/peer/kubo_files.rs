@@ -30,7 +30,9 @@ impl KuboFiles {
         let Some(root) = self.1 else { return };
         loop {
             match Files(cluster).import(root).await {
-                Ok(path) => break tracing::info!(%path, "imported mutable files of Kubo"),
+                Ok(placed) => {
+                    break tracing::info!(path = placed.path, "imported mutable files of Kubo");
+                }
                 Err(error) => {
                     tracing::warn!(%root, %error, "failed to import mutable files of Kubo")
                 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 #[doc(inline)]
 pub use ipfs_cluster_core::records::folder::{Retention, VersionOptions};
 use ipfs_cluster_core::{
-    records::folder::{MESSAGE_BYTES_MAX, label},
+    records::folder::{check_message, label},
     site::Site,
 };
 use schemars::JsonSchema;
@@ -123,12 +123,8 @@ pub fn read_options(query: &Query) -> Result<VersionOptions, String> {
     )?;
     options.is_incomplete = query.bool("incomplete", false).map_err(|e| e.to_string())?;
     query.get("message").clone_into(&mut options.message);
-    match options.message.len() {
-        ..=MESSAGE_BYTES_MAX => Ok(options),
-        _ => Err(format!(
-            "message too long: the limit is {MESSAGE_BYTES_MAX} bytes"
-        )),
-    }
+    check_message(&options.message)?;
+    Ok(options)
 }
 
 /// Adds the parameters for [`read_options`] to a query.
@@ -161,11 +157,17 @@ pub fn write_retention(retention: Retention, query: &mut Query) {
 pub struct PlacedFiles {
     /// Path in `ipfs files`.
     pub path: String,
+    /// Whether the path is from an earlier import, and clients have changed it since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_changed: bool,
 }
 
 impl PlacedFiles {
     #[must_use]
     pub fn new(path: String) -> Self {
-        Self { path }
+        Self {
+            path,
+            is_changed: false,
+        }
     }
 }

@@ -192,8 +192,10 @@ impl Sample {
         PinAttempts {
             phase: self.maybe(PinPhase::PinError),
             running_ms: self.maybe(self.number),
+            as_of: None,
             failed: 7,
             blocks: self.number,
+            bytes: 0,
             error: self.text.clone(),
             retry_in_ms: self.maybe(self.number),
             pins_ahead: self.maybe(self.number),

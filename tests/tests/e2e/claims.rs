@@ -221,7 +221,11 @@ fn old_content_stays_until_its_successor_has_copies() {
 
         let (successor, block) = missing_block();
         let update = format!("/api/v0/pin/update?arg={updated}&arg={successor}");
-        http::ok(http::request(peer.proxy_port(), "POST", &update).await).unwrap();
+        let waited = http::request(peer.proxy_port(), "POST", &update)
+            .await
+            .unwrap()
+            .text();
+        assert!(waited.contains("the old content stays pinned"), "{waited}");
         request_pin(peer, &request, &successor).await;
         assert_eq!(owners(peer, &successor).await, "operator request");
 

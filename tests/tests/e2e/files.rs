@@ -241,6 +241,15 @@ fn versions_and_exports_bring_files_back() {
         write(peer.proxy_port(), "/third", b"third").await.unwrap();
         assert_eq!(read(peer, "/later").await.unwrap(), b"second");
         assert_eq!(get(peer, "/folders/ipfs-files").await["versions"], 4);
+
+        let other = ctl(peer, &["add", "-r", "-Q", local.to_str().unwrap()]);
+        let import = ["files", "import", other.trim()];
+        let notes = peer.ctl(&import).2;
+        let path = notes.split(' ').find(|word| word.starts_with("/imported-"));
+        let removal = format!("files/rm?arg={}/file", path.unwrap());
+        call(peer.proxy_port(), &removal, &[]).await.unwrap();
+        let (code, _, notes) = peer.ctl(&import);
+        assert!(code == 4 && notes.contains("has changed since"), "{notes}");
     });
 }
 
@@ -312,6 +321,32 @@ fn links_share_their_claim_and_end_it_when_the_client_leaves() {
             () = wait_until("the claim", LIMIT, || has_pin(true)) => {}
         }
         wait_until("the end of the claim", LIMIT, || has_pin(false)).await;
+    });
+}
+
+#[test]
+fn write_fails_if_only_one_holder_stores_it() {
+    run_test(async {
+        let mut cluster = Cluster::start(setup(2, "-1")).await;
+        assert_eq!(cluster.peers[1].stop().await, Some(0));
+        cluster.peers[1].set_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "3000000");
+        cluster.restart(1).await;
+        let (port, last) = (cluster.peers[0].proxy_port(), Cell::new(0));
+        wait_until("a first write", LIMIT, || write(port, "/0", b"0")).await;
+        while write(
+            port,
+            &format!("/{}", last.get() + 1),
+            &random_bytes(100_000),
+        )
+        .await
+        .is_ok()
+        {
+            assert!(
+                last.replace(last.get() + 1) < 40,
+                "acknowledged without space on the second peer"
+            );
+        }
+        assert_eq!(call(port, "files/rm?arg=/1", &[]).await, Ok(Vec::new()));
     });
 }
 

@@ -141,7 +141,8 @@ fn update_hashes_only_the_difference() {
 #[test]
 fn update_to_damaged_earlier_pin_keeps_old_content() {
     run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let setup = Setup::with_peers(1).with_env("CLUSTER_IPFSAPI_PINADDWAITS", "false");
+        let cluster = Cluster::start(setup).await;
         let (peer, (old, _)) = (&cluster.peers[0], store(&cluster, "", 1).await);
         let (new, data) = store(&cluster, "cid-version=1", 1).await;
         damage(peer, &data);

@@ -214,6 +214,7 @@ impl CommandContext {
                 false => "no peer has their content yet".to_owned(),
                 true => match self.client.place_files(&root, false).await {
                     Ok(placed) => {
+                        super::files::warn_of_changes(&placed);
                         eprintln!(
                             "the mutable files of Kubo are at {} in `ipfs files`",
                             printable(&placed.path)

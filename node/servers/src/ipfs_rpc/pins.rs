@@ -50,7 +50,7 @@ pub(crate) struct PinOutput {
     #[serde(skip_serializing_if = "is_zero")]
     bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 impl PinOutput {

@@ -115,8 +115,13 @@ pub(super) async fn add(
     let work = |progress: Arc<Mutex<PinProgress>>| async move {
         let mut warning = None;
         for cid in cids {
-            let before = progress.lock().blocks;
-            let report = |blocks: u64| progress.lock().blocks = before.saturating_add(blocks);
+            let before = *progress.lock();
+            let report = |own: PinProgress| {
+                *progress.lock() = PinProgress {
+                    blocks: before.blocks.saturating_add(own.blocks),
+                    bytes: before.bytes.saturating_add(own.bytes),
+                }
+            };
             warning = cluster.wait_until_stored(cid, &report).await?.or(warning);
         }
         Ok(warning)
@@ -251,7 +256,11 @@ pub(super) async fn update(
         cluster.pin(to, options).await.map(drop)
     };
     updated.map_err(missing_pin(NOT_RECURSIVE))?;
-    kubo_ok(&PinOutput::done(&[from, to], request.cid_encoder()?))
+    let mut output = PinOutput::done(&[from, to], request.cid_encoder()?);
+    if cluster.pin_add_waits() {
+        output.warning = cluster.wait_until_updated(to).await?;
+    }
+    kubo_ok(&output)
 }
 
 /// Returns the sizes of all peers, and the number of blocks of the embedded node.

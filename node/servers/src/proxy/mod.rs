@@ -304,10 +304,17 @@ impl ProxyService {
         if let ProxyTarget::Http(client) = &self.node
             && uses_files
             && limited.is_none()
-            && files::keeps_own_files(&self.cluster, client).await
         {
-            let forwarded = self.forward_files(request, node_command, caller).await;
-            return forwarded.unwrap_or_else(|error| error.kubo());
+            let row = ipfs_commands::by_path(request.uri().path());
+            let is_change = row.is_some_and(|row| row.effect != Effect::Nothing);
+            match files::keeps_own_files(&self.cluster, client, is_change).await {
+                Ok(true) => {
+                    let forwarded = self.forward_files(request, node_command, caller).await;
+                    return forwarded.unwrap_or_else(|error| error.kubo());
+                }
+                Ok(false) => {}
+                Err(error) => return error.kubo(),
+            }
         }
         let user = caller.as_ref().and_then(|caller| caller.name.as_deref());
         match (ClusterRow::of(&request), limited) {

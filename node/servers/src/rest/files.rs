@@ -31,9 +31,9 @@ pub(super) async fn restore(request: ApiRequest) -> Result<Response, ApiError> {
 pub(super) async fn import(request: ApiRequest) -> Result<Response, ApiError> {
     let root = resolve_cid(&request.cluster, request.query.get("arg")).await;
     let root = root.map_err(ApiError::with_client_status)?;
-    let path = Files(&request.cluster)
+    let placed = Files(&request.cluster)
         .import(root)
         .await
         .map_err(refusal)?;
-    ok(&PlacedFiles::new(path.to_string()))
+    ok(&placed)
 }

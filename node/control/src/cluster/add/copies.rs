@@ -16,13 +16,13 @@ use futures::{
     future::{BoxFuture, join_all},
     stream::FuturesUnordered,
 };
-use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_ipfs::{IpfsError, PinProgress};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, CopiesState, PinCopies},
         tally::Tally,
     },
-    id::{Cid, PeerId},
+    id::{Cid, PeerId, Rev},
     pin::{Holders, Pin, PinPhase, PinSpec},
     placement::Obstacle,
     rpc::{PinAttempts, RpcRequest, RpcResponse},
@@ -78,6 +78,12 @@ pub(super) fn is_selected(pin: &Pin, peer: &PeerId) -> bool {
     pin.spec.holders() == Holders::Everywhere || pin.allocations.contains(peer)
 }
 
+/// Returns whether a peer has a copy that it will keep. A pin that returns keeps its number, so a peer that has not seen
+/// its last change may still be about to remove it.
+fn confirms(attempts: &PinAttempts, rev: Rev) -> bool {
+    attempts.phase == Some(PinPhase::Pinned) && attempts.as_of.is_none_or(|as_of| as_of >= rev)
+}
+
 impl Cluster {
     /// Returns the number of copies that an upload waits for.
     pub(super) async fn awaited_copies(&self, spec: &PinSpec) -> usize {
@@ -113,7 +119,7 @@ impl Cluster {
         self.0.ipfs_api.get_or_init(|| api.clone());
     }
 
-    /// Waits until a pin is as durable as an acknowledged upload, and reports the number of fetched blocks meanwhile.
+    /// Waits until a pin is as durable as an acknowledged upload, and reports the progress meanwhile.
     /// Returns a warning if only one peer has stored the content.
     ///
     /// # Errors
@@ -122,11 +128,36 @@ impl Cluster {
     pub fn wait_until_stored<'a>(
         &'a self,
         cid: Cid,
-        on_progress: &'a (dyn Fn(u64) + Sync),
+        on_progress: &'a (dyn Fn(PinProgress) + Sync),
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!("the peers keep trying until you run `ipfs pin rm {cid}`");
+            // This peer may not have applied the pin yet.
+            self.wait_for_latest_writes().await?;
             self.wait_for_fetch(cid, on_progress, &next).await
+        })
+    }
+
+    /// Like [`Self::wait_until_stored`], for the new pin of an update. Its client sees no progress, so the wait
+    /// already fails when the holders stall, as that of an upload does.
+    #[doc(hidden)]
+    pub fn wait_until_updated(
+        &self,
+        cid: Cid,
+    ) -> BoxFuture<'_, Result<Option<String>, ClusterError>> {
+        Box::pin(async move {
+            let next = format!(
+                "the old content stays pinned, and the peers keep trying; follow them with `ipfs-cluster-ctl pin explain {cid}`"
+            );
+            self.wait_for_latest_writes().await?;
+            let pin = self.current_pin(cid).await?;
+            if pin.spec.holders() != Holders::NoPeer
+                && CopyCheck::new(self).wait(&pin, &[], 1).await.is_err()
+            {
+                let text = format!("no peer has stored {cid} yet; {next}");
+                return Err(IpfsError::Rejected(text).into());
+            }
+            self.wait_for_fetch(cid, &|_| (), &next).await
         })
     }
 
@@ -134,7 +165,7 @@ impl Cluster {
     pub(super) fn wait_for_fetch<'a>(
         &'a self,
         cid: Cid,
-        on_progress: &'a (dyn Fn(u64) + Sync),
+        on_progress: &'a (dyn Fn(PinProgress) + Sync),
         next: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
@@ -169,7 +200,7 @@ impl Cluster {
                             found.error
                         )));
                     }
-                    _ => on_progress(check.fetched_blocks(&pin).await?),
+                    _ => on_progress(check.progress(&pin).await?),
                 }
                 sleep_until(next_report).await;
             }
@@ -218,7 +249,7 @@ impl<'a> CopyCheck<'a> {
             return Err(ClusterError::Unknown(format!(
                 "upload is incomplete: no selected peer confirms the blocks of {cid}, for example \
                  after a restart or a garbage collection, or if the upload links to blocks that no \
-                 peer has; upload the whole content again"
+                 peer has or that exceed a quota; remove such a cause, and upload the whole content again"
             )));
         };
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
@@ -267,7 +298,7 @@ impl<'a> CopyCheck<'a> {
         Ok(holders)
     }
 
-    async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
+    pub(super) async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
         match pin.spec.holders() {
             Holders::Everywhere => self.cluster.available_members().await,
             _ => Ok(pin.allocations.clone()),
@@ -287,16 +318,16 @@ impl<'a> CopyCheck<'a> {
             .await
     }
 
-    /// Returns the number of blocks on the fastest holder.
-    async fn fetched_blocks(&self, pin: &Pin) -> Result<u64, ClusterError> {
+    /// Returns the progress of the fastest holder.
+    async fn progress(&self, pin: &Pin) -> Result<PinProgress, ClusterError> {
         let peers = self.selected_peers(pin).await?;
         let attempts = join_all(peers.iter().map(|peer| self.attempts(pin, peer))).await;
         Ok(attempts
             .into_iter()
             .flatten()
-            .map(|attempts| attempts.blocks)
-            .max()
-            .unwrap_or(0))
+            .map(|PinAttempts { blocks, bytes, .. }| PinProgress { blocks, bytes })
+            .max_by_key(|progress| progress.blocks)
+            .unwrap_or_default())
     }
 
     /// Returns the peer after it has pinned the content. If another peer has a copy, the first error
@@ -325,7 +356,7 @@ impl<'a> CopyCheck<'a> {
                 (blocks, pins_ahead) = (blocks.max(attempts.blocks), attempts.pins_ahead);
             }
             let limit = match attempts {
-                Some(attempts) if attempts.phase == Some(PinPhase::Pinned) => return Some(peer),
+                Some(attempts) if confirms(&attempts, pin.rev) => return Some(peer),
                 _ if !is_needed && self.failed.lock().contains(&peer) => Duration::ZERO,
                 Some(attempts) if is_needed && attempts.pins_ahead.is_some() => QUEUE_TIMEOUT,
                 Some(attempts) if !is_needed && attempts.retry_in_ms.is_some() => APPLY_TIME,
@@ -358,5 +389,22 @@ impl<'a> CopyCheck<'a> {
             Ok(RpcResponse::PinAttempts(attempts)) => Some(*attempts),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_from_before_last_change_does_not_count() {
+        let pinned = |as_of| PinAttempts {
+            phase: Some(PinPhase::Pinned),
+            as_of,
+            ..PinAttempts::default()
+        };
+        let counts =
+            [Some(Rev(6)), Some(Rev(7)), None].map(|as_of| confirms(&pinned(as_of), Rev(7)));
+        assert_eq!(counts, [false, true, true]);
     }
 }

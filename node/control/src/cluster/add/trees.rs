@@ -41,6 +41,8 @@ pub(in crate::cluster) struct NextRoot {
 pub(in crate::cluster) enum Copies {
     /// A holder has not received the blocks.
     Missing,
+    /// The root has no second holder that stays.
+    Single,
     /// A collection can take the blocks. Kubo protects only what it has pinned.
     Unprotected,
     Protected,
@@ -48,7 +50,7 @@ pub(in crate::cluster) enum Copies {
 }
 
 impl Cluster {
-    async fn current_pin(&self, cid: Cid) -> Result<Pin, ClusterError> {
+    pub(super) async fn current_pin(&self, cid: Cid) -> Result<Pin, ClusterError> {
         let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
         let removed =
             || ClusterError::unavailable(format!("{cid} was unpinned before it was stored"));
@@ -204,7 +206,14 @@ impl Cluster {
             (true, ..) => Copies::Pinned,
             (_, true, _) => Copies::Protected,
             (.., true) => Copies::Unprotected,
-            _ => Copies::Missing,
+            _ => {
+                let mut staying = check.selected_peers(&pin).await?;
+                staying.retain(|peer| !check.ignored.contains(peer));
+                match staying.len() < copies {
+                    true => Copies::Single,
+                    false => Copies::Missing,
+                }
+            }
         };
         Ok(NextRoot {
             pin,

@@ -187,7 +187,7 @@ impl Cluster {
         view: &View,
         applied: Applied,
         known: &mut Confirmations,
-        needs_copies: bool,
+        is_first_attempt: bool,
     ) -> Result<(), WriteError> {
         let (root, blocks) = (view.editor.root(), view.editor.new_blocks());
         let sizes = blocks.iter().map(|block| block.data.len() as u64);
@@ -199,8 +199,13 @@ impl Cluster {
         let leaving = roots.holders_among(&self.draining_members().await.map_err(without_effect)?);
         let next = self.pin_next_root(key, (root, base), (blocks, applied.needs_room), &lagging);
         let next = Box::pin(next).await.map_err(without_effect)?;
-        if needs_copies && next.copies == Copies::Missing {
+        if is_first_attempt && next.copies <= Copies::Single {
             return Err(WriteError::Conflict);
+        }
+        // The response has no place for the warning of an upload. A removal adds no content, and frees a full holder.
+        if next.copies == Copies::Missing && applied.needs_room {
+            let text = "only one holder of the files can store the change; run `ipfs-cluster-ctl overview`";
+            return Err(WriteError::Unavailable(text.to_owned()));
         }
         if next.copies < Copies::Protected {
             tracing::warn!(key, "acknowledged change of files with one copy");

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use ipfs_cluster_ipfs::{IpfsError, size::check_link_sizes};
 use ipfs_cluster_protocol::{
-    api::hint::Reason,
+    api::{folder::PlacedFiles, hint::Reason},
     claim::ClaimCommand,
     command::LEVEL_FILES,
     content::{
@@ -142,9 +142,10 @@ impl<'a> Files<'a> {
             .contains_key(&self.key())
     }
 
-    /// Like [`Self::has_tree`], and first waits for the writes through other peers if there is a quorum.
-    pub async fn has_latest_tree(self) -> bool {
-        self.0.wait_for_latest_writes().await.is_ok() && self.has_tree()
+    /// Like [`Self::has_tree`], and first waits for the writes through other peers.
+    pub async fn has_latest_tree(self) -> Result<bool, ClusterError> {
+        self.0.wait_for_latest_writes().await?;
+        Ok(self.has_tree())
     }
 
     /// Returns the tree with all acknowledged edits.
@@ -257,13 +258,17 @@ impl<'a> Files<'a> {
         self.link(root, Edit::Restore).await
     }
 
-    /// Brings the tree of another node along, and removes no file. Returns its path.
-    pub async fn import(self, root: Cid) -> Result<TreePath, FilesError> {
+    /// Brings the tree of another node along, and removes no file. A repeated import keeps the changes of clients.
+    pub async fn import(self, root: Cid) -> Result<PlacedFiles, FilesError> {
         self.link(root, Edit::Import).await?;
         let beside = TreePath::of_import(&root);
         match self.view().await?.find(&beside).await {
-            Err(FilesError::Edit(_)) => Ok(TreePath::default()),
-            found => found.map(|_| beside),
+            Err(FilesError::Edit(_)) => Ok(PlacedFiles::new(TreePath::default().to_string())),
+            found => {
+                let mut placed = PlacedFiles::new(beside.to_string());
+                placed.is_changed = found?.cid != root;
+                Ok(placed)
+            }
         }
     }
 }

@@ -88,9 +88,11 @@ impl Reconciler {
         let info = shown.as_ref().and_then(|(_, info)| info.as_ref());
         PinAttempts {
             phase: shown.as_ref().map(|(phase, _)| *phase),
+            as_of: Some(self.processed_rev),
             running_ms: running.map(|job| millis(job.started_at.elapsed())),
             failed: task.map_or_else(|| info.map_or(0, |info| info.attempts), |t| t.failures),
             blocks: received.map_or(0, |received| received.blocks()),
+            bytes: received.map_or(0, |received| received.bytes()),
             error: info.map_or_else(String::new, |info| info.error.clone()),
             retry_in_ms: match place {
                 Some(Place::DelayedUntil(at)) => Some(at.saturating_sub(self.now_ms())),

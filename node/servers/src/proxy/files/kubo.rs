@@ -37,15 +37,27 @@ pub(in crate::proxy) async fn files_root(client: &HttpClient) -> Option<(Cid, bo
 }
 
 /// Returns whether the commands of the operator go to Kubo: it may have files, and the cluster has none.
-pub(in crate::proxy) async fn keeps_own_files(cluster: &Cluster, client: &HttpClient) -> bool {
+///
+/// # Errors
+/// Fails for a change without a quorum, because another peer may have started the tree, which would hide the change.
+pub(in crate::proxy) async fn keeps_own_files(
+    cluster: &Cluster,
+    client: &HttpClient,
+    is_change: bool,
+) -> Result<bool, ApiError> {
     let files = Files(cluster);
     if files.has_tree() {
-        return false;
+        return Ok(false);
     }
-    let is_empty = files_root(client)
-        .await
-        .is_some_and(|(_, is_empty)| is_empty);
-    !(is_empty && files.is_available().await || files.has_latest_tree().await)
+    let root = files_root(client).await;
+    let is_available = files.is_available().await;
+    if is_available && root.is_some_and(|(_, is_empty)| is_empty) {
+        return Ok(false);
+    }
+    match files.has_latest_tree().await {
+        Err(error) if is_change && is_available => Err(error.into()),
+        has_tree => Ok(!has_tree.unwrap_or(false)),
+    }
 }
 
 /// Lets Kubo fetch all that `files cp` has linked. Its collections spare only the blocks that it has, and the peers that
