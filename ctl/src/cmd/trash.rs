@@ -37,7 +37,7 @@ Examples:
   ipfs-cluster-ctl trash restore --since 1h
   ipfs-cluster-ctl trash restore --name 'photos*'
 
-Exits with 4 if a CID is not in the trash, or if no peer confirms the content of a restored pin.";
+Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashArgs {
@@ -146,7 +146,9 @@ const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit th
 /// Names the selected CIDs that a change has not found.
 fn report_unknown(report: &TrashReport) -> ExitReason {
     for cid in &report.unknown_cids {
-        eprintln!("warning: {cid} is not in the trash, or does not meet the other conditions");
+        eprintln!(
+            "warning: {cid} is not in the trash: it was never there, has left it, or fails the other conditions"
+        );
     }
     match report.unknown_cids.is_empty() {
         true => ExitReason::Success,

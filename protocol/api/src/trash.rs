@@ -74,7 +74,7 @@ pub struct TrashReport {
     pub missing: u64,
     /// First 100 of these pins.
     pub missing_cids: Vec<Cid>,
-    /// Selected CIDs without a matching row. A restore omits those that the caller has pinned.
+    /// Selected CIDs without a matching row.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_cids: Vec<Cid>,
     /// Reason why some peers keep the deleted content of a tenant.

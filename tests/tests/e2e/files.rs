@@ -346,7 +346,14 @@ fn write_fails_if_only_one_holder_stores_it() {
                 "acknowledged without space on the second peer"
             );
         }
-        assert_eq!(call(port, "files/rm?arg=/1", &[]).await, Ok(Vec::new()));
+        // A removal also passes in one batch with a refused write.
+        let large = random_bytes(100_000);
+        let (first, second, removed) = tokio::join!(
+            write(port, "/a", &large),
+            write(port, "/b", &large),
+            call(port, "files/rm?arg=/1", &[])
+        );
+        assert_eq!(removed, Ok(Vec::new()), "{first:?} {second:?}");
     });
 }
 

@@ -25,12 +25,14 @@ pub(crate) fn linked_upload_survives_collection() {
         nodes[0].run(&["files", "mkdir", "/own"]);
         let mut cluster = start(&nodes).await;
         // Without a quorum, the other peer may have started the tree.
-        cluster.peers[1].kill();
-        let port = cluster.peers[0].proxy_port();
+        nodes[1].run(&["files", "mkdir", "/own"]);
+        cluster.peers[0].kill();
+        let port = cluster.peers[1].proxy_port();
         let refused = http::request(port, "POST", "/api/v0/files/mkdir?arg=/alone").await;
         assert!(http::ok(refused).is_err());
-        assert_eq!(nodes[0].run(&["files", "ls"]), "own");
-        cluster.restart(1).await;
+        assert_eq!(nodes[1].run(&["files", "ls"]), "own");
+        nodes[1].run(&["files", "rm", "-r", "/own"]);
+        cluster.restart(0).await;
         cluster.wait_until_connected().await;
         let ports = [0, 1].map(|n| cluster.peers[n].proxy_port());
         let contents = [(); 2].map(|()| random_bytes(600_000));

@@ -344,6 +344,8 @@ impl Client {
             // An older peer would ignore the folder, and pin the content.
             if let UploadGoal::Folder(name, _) = &job.goal {
                 self.folder(name).await?;
+                // One request cannot mark its version as incomplete afterwards.
+                job.entries.iter_mut().for_each(ExactEntry::fail_on_change);
             }
             let (bytes, query, mut results, mut root) = (job.bytes(), job.query(), 0, None);
             let mut lines = self.add_with_query(job.entries, query).await?;

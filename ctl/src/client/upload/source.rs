@@ -128,6 +128,15 @@ impl ExactEntry {
         }
     }
 
+    /// Makes the read of a file fail if the file changes meanwhile.
+    pub(super) fn fail_on_change(&mut self) {
+        if let Some(Source::File(path, stamp)) = &self.source {
+            let mut file = LazyFile::new(path.clone(), stamp.size);
+            file.must_stay = true;
+            self.entry.content = EntryContent::File(Box::pin(file));
+        }
+    }
+
     /// Describes a file in memory. A cache takes the same name and revision for the same content.
     #[must_use]
     pub fn in_memory(name: &str, bytes: Bytes, revision: u64) -> Self {
@@ -148,7 +157,8 @@ impl ExactEntry {
 /// Its reads block the thread. For a small file, switching to another thread would take longer.
 struct LazyFile {
     path: PathBuf,
-    file: Option<fs::File>,
+    file: Option<(fs::File, Stamp)>,
+    must_stay: bool,
     /// Maximum number of bytes per read, which are zeroed first.
     read_bytes: usize,
 }
@@ -158,6 +168,7 @@ impl LazyFile {
         Self {
             path,
             file: None,
+            must_stay: false,
             // Files in `/proc` have the size 0.
             read_bytes: usize::try_from(size.max(4096)).unwrap_or(usize::MAX),
         }
@@ -171,12 +182,46 @@ impl AsyncRead for LazyFile {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let file = match &mut this.file {
-            Some(file) => file,
-            None => this.file.insert(fs::File::open(&this.path)?),
+        let (file, stamp) = match &mut this.file {
+            Some(open) => open,
+            None => {
+                let file = fs::File::open(&this.path)?;
+                let stamp = Stamp::of(&file.metadata()?);
+                this.file.insert((file, stamp))
+            }
         };
         let read = file.read(out.initialize_unfilled_to(out.remaining().min(this.read_bytes)))?;
+        if read == 0 && this.must_stay && Stamp::of(&file.metadata()?) != *stamp {
+            let text = "the file changed while it was read; save again";
+            return Poll::Ready(Err(io::Error::other(text)));
+        }
         out.advance(read);
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn changed_file_fails_only_on_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        for must_stay in [false, true] {
+            fs::write(&path, "old").unwrap();
+            let mut exact = ExactEntry::file("log", path.clone(), &fs::metadata(&path).unwrap());
+            if must_stay {
+                exact.fail_on_change();
+            }
+            let EntryContent::File(mut file) = exact.entry.content else {
+                panic!("no file");
+            };
+            file.read_u8().await.unwrap();
+            fs::write(&path, "longer").unwrap();
+            assert_eq!(file.read_to_end(&mut Vec::new()).await.is_err(), must_stay);
+        }
     }
 }

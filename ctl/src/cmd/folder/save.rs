@@ -278,6 +278,13 @@ impl CommandContext {
             read_bytes: report.read_bytes,
             sent_bytes: report.sent_bytes,
         })?;
+        let options = args.params(None)?.options;
+        if unchanged && !args.message.is_empty() && args.message != own.message {
+            eprintln!("note: the message is not stored, because there is no new version");
+        }
+        if unchanged && (args.replication != 0 || !options.metadata.is_empty()) {
+            eprintln!("note: without a new version, the options can only add copies and metadata");
+        }
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");

@@ -230,6 +230,15 @@ pub(super) fn purpose(request: &ApiRequest) -> Result<Purpose, ApiError> {
                 read_options(query).map_err(ApiError::bad_request)?,
             ),
             (Some(_), ..) => return Err(ApiError::bad_request("use either folder or deploy")),
+            (None, ..)
+                if ["keep", "keep-within", "message"]
+                    .iter()
+                    .any(|key| !query.get(key).is_empty()) =>
+            {
+                return Err(ApiError::bad_request(
+                    "keep, keep-within and message need a folder; a site takes keep and message in POST /sites/{host}",
+                ));
+            }
             (None, "", true) => Purpose::Pin(Existing::RaiseByUpload { relabels: false }),
             (None, "", false) if flag("replace")? => Purpose::Pin(Existing::Replace),
             (None, "", false) => Purpose::default(),

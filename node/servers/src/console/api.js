@@ -215,10 +215,11 @@ export async function restoreTrash({ cids, ...times }, onProgress) {
   const groups = Array.from({ length: Math.ceil(cids.length / QUERY_CIDS) }, (_, i) => cids.slice(i * QUERY_CIDS, (i + 1) * QUERY_CIDS).join());
   const { done, error } = await each(groups, (group) => changeTrash('/trash/restore', { ...times, cids: group }));
   if (error) throw error;
-  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
+  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'unknown_cids' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
   return {
     rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'),
     errors: done.flatMap((report) => report.errors), missing_cids: done.flatMap((report) => report.missing_cids),
+    unknown_cids: done.flatMap((report) => report.unknown_cids ?? []),
   };
 }
 
@@ -271,7 +272,7 @@ export const folderVersions = (name, tenant, before, limit) => object('GET', at`
 export const sites = () => get('/sites');
 /** @type {(host: string) => Promise<Site>} */
 export const site = (host) => get(at`/sites/${host}`);
-/** @type {(host: string, target: string, force?: boolean) => Promise<Site>} */
+/** @type {(host: string, target: string, force?: boolean, message?: string) => Promise<Site>} */
 export const setSite = (host, target, force = false, message = '') => post(at`/sites/${host}`, { target, force }, { message });
 /** @param {string} host */
 export const removeSite = (host) => remove(at`/sites/${host}`);
@@ -331,7 +332,7 @@ export const removeTenant = (name, purge) => remove(at`/tenants/${name}`, { purg
 export const denylist = () => get('/denylist');
 /** @type {(content: string) => Promise<{path: string, denied_by: string | null}>} */
 export const checkDenied = (content) => object('GET', '/denylist/check', { query: { arg: content }, signal: new AbortController().signal });
-/** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number}>} */
+/** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number, missing_paths?: string[]}>} */
 export const deny = (rules, note, unpin) => post('/denylist/add', { rules, note }, { unpin });
 /** @param {string} rule */
 export const allow = (rule) => post('/denylist/remove', { rules: [rule] });

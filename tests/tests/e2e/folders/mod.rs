@@ -143,6 +143,45 @@ fn nightly_versions_cost_their_changes_and_bring_a_file_back() {
 }
 
 #[test]
+fn options_of_versions_are_kept_or_refused() {
+    run_test(async {
+        let setup = Setup::with_peers(2)
+            .with_env("CLUSTER_REPLICATIONFACTORMIN", "1")
+            .with_env("CLUSTER_REPLICATIONFACTORMAX", "1");
+        let (cluster, operator) = start_with_login(setup).await;
+        let peer = &cluster.peers[0];
+        for (content, flags) in [("1", "--replication 2 "), ("22", "--on group=default ")] {
+            write(peer, "data/file", content);
+            let cid = save(&operator, peer, flags)["cid"].clone();
+            let path = format!(
+                "/allocations/{}?consistency=linearizable",
+                cid.as_str().unwrap()
+            );
+            assert_eq!(
+                operator.get(peer, &path).await[0]["replication_factor_min"],
+                2
+            );
+        }
+        let notes = operator.ctl(peer, "folder save -m again data photos");
+        assert!(notes.contains("the message is not stored"), "{notes}");
+        for query in [
+            "folder=photos&expire-in=1h",
+            "deploy=a.test&message=m",
+            "keep=3",
+        ] {
+            let refused = operator
+                .call(peer.rest_port(), &format!("POST /add?{query}"), "x")
+                .await;
+            assert!(
+                refused.status >= 400 && refused.text().contains("folder"),
+                "{query}: {}",
+                refused.text()
+            );
+        }
+    });
+}
+
+#[test]
 fn missing_files_are_named_and_end_no_version() {
     run_test(async {
         let (cluster, user) = start_with_login(Setup::with_peers(1)).await;

@@ -151,9 +151,12 @@ impl Cluster {
             );
             self.wait_for_latest_writes().await?;
             let pin = self.current_pin(cid).await?;
-            if pin.spec.holders() != Holders::NoPeer
-                && CopyCheck::new(self).wait(&pin, &[], 1).await.is_err()
-            {
+            let check = CopyCheck::new(self);
+            // Kubo reports no progress of an update, and shards have their own holders.
+            let is_silent = |peer: &PeerId| self.0.monitor.report_of(peer).has_kubo;
+            let holders = check.selected_peers(&pin).await?;
+            let has_progress = !holders.is_empty() && !holders.iter().any(is_silent);
+            if has_progress && check.wait(&pin, &[], 1).await.is_err() {
                 let text = format!("no peer has stored {cid} yet; {next}");
                 return Err(IpfsError::Rejected(text).into());
             }
@@ -298,7 +301,7 @@ impl<'a> CopyCheck<'a> {
         Ok(holders)
     }
 
-    pub(super) async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
+    async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
         match pin.spec.holders() {
             Holders::Everywhere => self.cluster.available_members().await,
             _ => Ok(pin.allocations.clone()),

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 
 use futures::future::join_all;
 use ipfs_cluster_protocol::{
-    api::add::AddParams,
+    api::{add::AddParams, tally::Tally},
     claim::{Owner, TEMPORARY_CLAIM_MS},
     content::{Block, edit::Entry},
     id::{Cid, PeerId},
@@ -41,7 +41,7 @@ pub(in crate::cluster) struct NextRoot {
 pub(in crate::cluster) enum Copies {
     /// A holder has not received the blocks.
     Missing,
-    /// The root has no second holder that stays.
+    /// Likewise, but one copy meets the minimum of the tree.
     Single,
     /// A collection can take the blocks. Kubo protects only what it has pinned.
     Unprotected,
@@ -207,9 +207,10 @@ impl Cluster {
             (_, true, _) => Copies::Protected,
             (.., true) => Copies::Unprotected,
             _ => {
-                let mut staying = check.selected_peers(&pin).await?;
-                staying.retain(|peer| !check.ignored.contains(peer));
-                match staying.len() < copies {
+                let mut staying = self.members().await?;
+                staying.retain(|member| !member.is_draining());
+                let minimum = Tally::new(pin.spec.holders(), staying.len(), []).minimum();
+                match minimum < 2 || staying.len() < 2 {
                     true => Copies::Single,
                     false => Copies::Missing,
                 }

@@ -6,6 +6,7 @@ use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
     id::Cid,
+    pin::Replication,
     placement::RULES_KEY,
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
@@ -55,6 +56,13 @@ impl Cluster {
             if params.no_pin {
                 return Err(ClusterError::invalid("a version needs a pin; omit no-pin"));
             }
+            if matches!(purpose, Purpose::Folder(..))
+                && (params.shard || options.expire_at.is_some())
+            {
+                let text =
+                    "a version of a folder has neither shards nor an expiry; use keep-within";
+                return Err(ClusterError::invalid(text));
+            }
             label(host).clone_into(&mut options.name);
             // A forgotten flag must not weaken a folder, or take it out of a catalog.
             if let Some(mut former) = base.and_then(|base| base.claimed.clone()) {
@@ -64,7 +72,8 @@ impl Cluster {
                     options.replication_factor_min,
                     options.replication_factor_max,
                 ) == (0, 0)
-                    && !options.metadata.contains_key(RULES_KEY)
+                    && (former.replication != Replication::Everywhere
+                        || !options.metadata.contains_key(RULES_KEY))
                 {
                     (
                         options.replication_factor_min,

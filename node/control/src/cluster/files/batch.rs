@@ -16,7 +16,7 @@ use super::{FilesError, Linked, Outcome, View, former::Confirmations, queue::Wai
 use crate::cluster::{Cluster, ClusterError, add::Copies};
 
 /// Number of attempts after a holder has failed, or after another command has replaced the root.
-const ATTEMPTS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 4;
 
 /// Results of the edits before the commit.
 #[derive(Default)]
@@ -61,6 +61,7 @@ impl Cluster {
         batch: &[Waiting],
         known: &mut Confirmations,
     ) -> Result<Vec<Outcome>, WriteError> {
+        let mut has_copies = true;
         for attempt in 1..=ATTEMPTS_MAX {
             if !self.is_leader() {
                 return Err(WriteError::NotLeader { leader: None });
@@ -74,7 +75,7 @@ impl Cluster {
                 .map_err(without_effect)?;
             let before = view.editor.root();
             let mut applied = self
-                .apply_edits(&mut view, batch)
+                .apply_edits(&mut view, batch, has_copies)
                 .await
                 .map_err(without_effect)?;
             let outcomes = std::mem::take(&mut applied.outcomes);
@@ -91,17 +92,20 @@ impl Cluster {
                 .await
             {
                 Err(WriteError::Conflict | WriteError::Rejected(Rejection::RecordConflict(_))) => {}
-                committed => return committed.map(|()| outcomes),
+                Ok(false) => has_copies = false,
+                committed => return committed.map(|_| outcomes),
             }
         }
         let text = "other commands replace the root of the files continuously";
         Err(WriteError::Unavailable(text.to_owned()))
     }
 
+    /// Without enough copies, only removals and moves pass. They add no content, and free a full holder.
     async fn apply_edits(
         &self,
         view: &mut View,
         batch: &[Waiting],
+        has_copies: bool,
     ) -> Result<Applied, ClusterError> {
         let (mut applied, mut quota) = (Applied::default(), self.remaining_quota().await?);
         for waiting in batch {
@@ -113,6 +117,11 @@ impl Cluster {
             let needs_room = !matches!(edit, Edit::Remove { .. } | Edit::Move(..));
             let drafted = async {
                 let draft = view.run(|editor| editor.draft(edit)).await?;
+                if needs_room && !has_copies {
+                    // The response has no place for the warning of an upload.
+                    let text = "only one holder of the files can store the change; run `ipfs-cluster-ctl overview`";
+                    return Err(ClusterError::unavailable(text).into());
+                }
                 if needs_room {
                     self.leader().check_disk().map_err(ClusterError::from)?;
                     let growth = draft.root.size.saturating_sub(view.editor.root().size);
@@ -180,7 +189,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fails with a conflict if another attempt can do better.
+    /// Returns `false` if new content lacks its copies. Fails with a conflict if another attempt can do better.
     async fn commit_root(
         &self,
         key: &str,
@@ -188,7 +197,7 @@ impl Cluster {
         applied: Applied,
         known: &mut Confirmations,
         is_first_attempt: bool,
-    ) -> Result<(), WriteError> {
+    ) -> Result<bool, WriteError> {
         let (root, blocks) = (view.editor.root(), view.editor.new_blocks());
         let sizes = blocks.iter().map(|block| block.data.len() as u64);
         let added = sizes.fold(applied.linked_bytes, u64::saturating_add);
@@ -202,10 +211,8 @@ impl Cluster {
         if is_first_attempt && next.copies <= Copies::Single {
             return Err(WriteError::Conflict);
         }
-        // The response has no place for the warning of an upload. A removal adds no content, and frees a full holder.
         if next.copies == Copies::Missing && applied.needs_room {
-            let text = "only one holder of the files can store the change; run `ipfs-cluster-ctl overview`";
-            return Err(WriteError::Unavailable(text.to_owned()));
+            return Ok(false);
         }
         if next.copies < Copies::Protected {
             tracing::warn!(key, "acknowledged change of files with one copy");
@@ -228,6 +235,6 @@ impl Cluster {
         self.propose_for_tree(key, TreeCommand::SetRoot(new.into()))
             .await?;
         known.leaving = leaving;
-        Ok(())
+        Ok(true)
     }
 }

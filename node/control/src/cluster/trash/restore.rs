@@ -364,14 +364,7 @@ impl Restore {
                 .chain(roots)
                 .take(LISTED_MAX)
                 .collect();
-            // A repeated restore finds no rows of the pins that have returned.
-            for cid in &self.rows.unseen {
-                match cluster.allocation(*cid).await {
-                    Ok(_) => {}
-                    Err(ClusterError::NotPinned) => self.report.unknown_cids.push(*cid),
-                    Err(error) => return Err(error),
-                }
-            }
+            self.report.unknown_cids.extend(&self.rows.unseen);
             self.report.done = true;
         }
         Ok(())

@@ -86,9 +86,14 @@ impl Reconciler {
             Some((phase, info.cloned()))
         });
         let info = shown.as_ref().and_then(|(_, info)| info.as_ref());
+        // After a snapshot, the former phases stay until the scan has ended. A new table has none.
+        let awaits_scan = (self.scan.as_ref())
+            .is_some_and(|scan| scan.rebuilds_table && !scan.changed_pins.contains(seq.0));
+        let former = Some(tables.read(|all| all.as_of(&self.context.parts.local_peer)));
+        let former = former.filter(|rev| awaits_scan && rev.0 > 0);
         PinAttempts {
             phase: shown.as_ref().map(|(phase, _)| *phase),
-            as_of: Some(self.processed_rev),
+            as_of: former.or(Some(self.processed_rev)),
             running_ms: running.map(|job| millis(job.started_at.elapsed())),
             failed: task.map_or_else(|| info.map_or(0, |info| info.attempts), |t| t.failures),
             blocks: received.map_or(0, |received| received.blocks()),
