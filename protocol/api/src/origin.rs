@@ -39,6 +39,9 @@ pub(crate) fn gateway_multiaddr(url: &str) -> Result<String, &'static str> {
     };
     let port = port.filter(|port| *port > 0);
     let port = port.ok_or("invalid port; use a number from 1 to 65535")?;
+    // Kubo redirects requests for `localhost` to subdomains, which many resolvers do not know. A certificate needs its name.
+    let is_local = scheme == "http" && host.eq_ignore_ascii_case("localhost");
+    let host = if is_local { "127.0.0.1" } else { host };
     let (protocol, host) = parse_host(host).ok_or("invalid host; use a name or an IP address")?;
     let hash = HashFunction::SHA2_256.digest(format!("{scheme}://{host}:{port}").as_bytes());
     let id = PeerId::from_bytes(&hash.to_bytes()).map_err(|_| "failed to derive a peer ID")?;
@@ -52,10 +55,6 @@ fn parse_host(host: &str) -> Option<(&'static str, String)> {
         return Some(("ip6", ip.to_string()));
     }
     let host = idna::domain_to_ascii(host).ok()?;
-    // Kubo redirects requests for `localhost` to subdomains, which many resolvers do not know.
-    if host == "localhost" {
-        return Some(("ip4", Ipv4Addr::LOCALHOST.to_string()));
-    }
     if host.parse::<Ipv4Addr>().is_ok() {
         return Some(("ip4", host));
     }
@@ -74,6 +73,7 @@ mod tests {
             ("https://a.example", "/dns/a.example/tcp/443/https"),
             ("http://a.example/ipfs/", "/dns/a.example/tcp/80/http"),
             ("http://localhost:8080/", "/ip4/127.0.0.1/tcp/8080/http"),
+            ("https://localhost", "/dns/localhost/tcp/443/https"),
             ("https://[2001:db8::1]", "/ip6/2001:db8::1/tcp/443/https"),
             ("http://[::1]:81/ipfs", "/ip6/::1/tcp/81/http"),
         ] {

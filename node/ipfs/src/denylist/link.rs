@@ -34,6 +34,8 @@ pub fn is_page(text: &str) -> bool {
 
 /// Returns the path of a CID, a path or a link, without escapes and without the query.
 pub(super) fn to_path(text: &str) -> Result<String, String> {
+    let inner = handled_url(text);
+    let text = inner.as_deref().unwrap_or(text);
     let text = if is_link(text) {
         text
     } else {

@@ -94,6 +94,8 @@ fn commands_and_lists_read_text_alike() {
         ("/ipfs@", "@"),
         ("dweb:@", "@"),
         ("https://gw.test/ipfs/?uri=ipfs:@/a%2520b", "@/a b"),
+        ("gw.test/ipfs/?uri=ipfs:@/a%2520b", "@/a b"),
+        ("/ipfs/?uri=ipfs:@/a%2520b", "@/a b"),
         (&on_key, &below_key),
         ("https://my--a-test.ipns.gw.test/p", "/ipns/my-a.test/p"),
         (

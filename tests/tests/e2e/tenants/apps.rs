@@ -13,7 +13,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{run_test, sites::LIMIT};
+use crate::{
+    run_test,
+    sites::{LIMIT, visit, with_gateways},
+};
 
 const PAGE: &str = "Origin: http://app.test\r\n";
 
@@ -341,5 +344,49 @@ fn deleted_content_leaves_stores_and_other_trash_stays() {
             bob.ctl(&cluster.peers[0], &format!("cat {trashed}")),
             "recipe"
         );
+    });
+}
+
+#[test]
+fn gateway_without_a_copy_forgets_deleted_file() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(with_gateways(2)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--rmin 1 --rmax 1");
+        let cid = alice.add(peer, "", "passport").await;
+        let url = format!("127.0.0.1/ipfs/{cid}");
+        // A range avoids the cache of whole responses, which takes a minute longer.
+        let until_all = async |status: u16| {
+            for peer in &cluster.peers {
+                wait_until("the status", 3 * LIMIT, || async {
+                    let found = visit(peer, &url, "Range: bytes=0-3\r\n").await.status;
+                    (found == status).then_some(()).ok_or(found)
+                })
+                .await;
+            }
+        };
+        until_all(206).await;
+        alice.ctl(peer, &format!("pin rm {cid}"));
+        alice.ctl(peer, "trash empty --yes");
+        until_all(404).await;
+    });
+}
+
+#[test]
+fn restored_cluster_accepts_no_earlier_link() {
+    run_test(async {
+        let (old, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &old.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        let path = link(&alice, peer, json!({"max_size": 5})).await;
+        assert_eq!(upload(peer, &path, b"first").await.status, 200);
+        let backup = peer.dir.join("backup");
+        operator.ctl(peer, &format!("backup {}", backup.display()));
+
+        let (new, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &new.peers[0];
+        operator.run(peer, &format!("restore {}", backup.display()));
+        let refusal = upload(peer, &path, b"other").await.text();
+        assert!(refusal.contains("from another cluster"), "{refusal}");
     });
 }

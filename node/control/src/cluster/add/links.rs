@@ -1,7 +1,8 @@
 //! Signs and checks upload links.
 //!
-//! A link contains its options, so its creation writes nothing. Its key derives from the hash of a token and from the
-//! cluster secret. So the link ends with the token, and the hashes in a backup do not suffice to sign one.
+//! A link contains its options, so its creation writes nothing. Its key derives from the hash of a token, the
+//! cluster secret and the ID of the cluster. So the link ends with the token, and the hashes in a backup do not suffice to sign one.
+//! A cluster that is restored from a backup lacks the records of used links, and accepts no earlier link.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ipfs_cluster_protocol::{
@@ -16,7 +17,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limited_token::LimitedToken,
     list::ListId,
-    state::query,
+    state::{StateHeader, query},
     tenant::{LinkUse, Refusal},
     time::Timestamp,
 };
@@ -137,7 +138,10 @@ impl Cluster {
                 "name and metadata are too long for a link: the limit is about 2,900 bytes",
             ));
         }
-        let signature = BASE64.encode(hmac::sign(&self.link_key(&token.digest), text.as_bytes()));
+        let signature = BASE64.encode(hmac::sign(
+            &self.link_key(&token.digest).await?,
+            text.as_bytes(),
+        ));
         let path = format!("{LINK_PATH}?grant={text}&signature={signature}");
         Ok(UploadLink {
             url: format!("{origin}{path}"),
@@ -168,26 +172,20 @@ impl Cluster {
         let signer = self.signer(&grant)?;
         let signature = BASE64.decode(signature).unwrap_or_default();
         hmac::verify(
-            &self.link_key(&signer.token.digest),
+            &self.link_key(&signer.token.digest).await?,
             text.as_bytes(),
             &signature,
         )
-        .map_err(|_| denied("was changed"))?;
+        .map_err(|_| denied("was changed, or is from another cluster"))?;
         if grant.end <= self.now() {
             return Err(denied("has expired").into());
         }
-        let tenant = signer
-            .tenant
-            .as_deref()
-            .and_then(|name| self.find_tenant(name));
-        let tenant = tenant.ok_or_else(|| denied("has no tenant"))?;
-        tenant.check_active()?;
         // Holders of links must not use up the requests of the backend.
         let place = |key: String, max| {
-            let busy = || Refusal::Pending("too many uploads with links run at a time".to_owned());
+            let busy = || Refusal::Pending("other uploads with links are still running".to_owned());
             self.start_request_of(&key, max).ok_or_else(busy)
         };
-        let name = tenant.name;
+        let name = signer.tenant.clone().unwrap_or_default();
         let (link, owner) = (self.link_use(&grant)?, name.clone());
         let used = self
             .read_state(move |state| query::pin_of_link(state, &owner, link))
@@ -212,9 +210,13 @@ impl Cluster {
         })
     }
 
-    /// Returns the record for the pin, unless the link has ended during the upload.
+    /// Returns the record for the pin, unless the link or its tenant has ended during the upload.
     pub(super) fn link_use(&self, grant: &Grant) -> Result<LinkUse, Refusal> {
-        self.signer(grant)?;
+        let tenant = self.signer(grant)?.tenant;
+        let tenant = tenant.and_then(|name| self.find_tenant(&name));
+        tenant
+            .ok_or_else(|| denied("has no tenant"))?
+            .check_active()?;
         if grant.end.plus_ms(UPLOAD_MS) <= self.now() {
             return Err(denied("has expired"));
         }
@@ -240,9 +242,12 @@ impl Cluster {
             .ok_or_else(|| denied("has ended with its token"))
     }
 
-    fn link_key(&self, digest: &[u8; 32]) -> hmac::Key {
-        let key = [*digest, self.0.net.derived_key("upload links")];
-        hmac::Key::new(hmac::HMAC_SHA256, key.as_flattened())
+    async fn link_key(&self, digest: &[u8; 32]) -> Result<hmac::Key, ClusterError> {
+        let cluster = self.read_state(StateHeader::load).await?.cluster;
+        let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+        let secret = self.0.net.derived_key("upload links");
+        let key = [digest, &secret[..], cluster.as_bytes()].concat();
+        Ok(hmac::Key::new(hmac::HMAC_SHA256, &key))
     }
 
     fn link_params(&self, options: &UploadLinkRequest) -> AddParams {
