@@ -295,7 +295,9 @@ impl CommandContext {
             let is_down = (overview.peers.iter())
                 .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
             let cause = match (is_down, left.pins) {
-                (true, _) => "; the peer is down, and may have last copies; start it to end sooner",
+                (true, _) => {
+                    "; the peer is down, and may have last copies of pins or of the trash; start it to end sooner"
+                }
                 (false, 0) => "; the leader checks the copies on the other peers",
                 (false, _) => "",
             };

@@ -454,3 +454,25 @@ fn tenants_have_their_own_trees_within_their_quotas() {
         );
     });
 }
+
+#[test]
+fn removal_frees_the_quota_for_the_next_write() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 1MB");
+        for letter in ["a", "b", "c"] {
+            let content = letter.repeat(600_000);
+            for command in ["files/write?arg=/f&create=true", "files/rm?arg=/f"] {
+                let body = if command.contains("write") {
+                    &*content
+                } else {
+                    ""
+                };
+                let request = format!("POST /api/v0/{command}");
+                let response = alice.call(peer.proxy_port(), &request, body).await;
+                assert_eq!((response.status, response.text()), (200, String::new()));
+            }
+        }
+    });
+}

@@ -21,7 +21,10 @@ use ipfs_cluster_protocol::{
     },
     id::{Boot, Incarnation, MemberNo, PeerId, PinSeq, Rev},
     pin::{Holders, PinPhase},
-    state::{PinSet, StateRead, StoreError, query::Replicas},
+    state::{
+        PinSet, StateRead, StoreError,
+        query::{Replicas, live_pins},
+    },
     time::Timestamp,
 };
 use parking_lot::Mutex;
@@ -497,6 +500,13 @@ impl ReplicaIndex {
         let mut of_removed = RoaringBitmap::new();
         for number in &members.removed {
             of_removed |= state.set_segment(PinSet::Allocated(*number), segment)?;
+        }
+        // The index lags behind the state. There, a removed pin has no holders, and would thus count as lost.
+        let allocated = blocks.iter().map(|block| &block.allocated);
+        for low in allocated.fold(&history.sized - &of_removed, |rest, pins| rest - pins) {
+            if live_pins(state, &[PinSeq::from_segment(segment, low)])?.is_empty() {
+                history.sized.remove(low);
+            }
         }
         let mut count = classify(&by_minimum, &blocks, &of_removed, &history);
         let changed = state.set_segment(PinSet::WrongCopyCount, segment)?;

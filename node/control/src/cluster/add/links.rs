@@ -138,10 +138,8 @@ impl Cluster {
                 "name and metadata are too long for a link: the limit is about 2,900 bytes",
             ));
         }
-        let signature = BASE64.encode(hmac::sign(
-            &self.link_key(&token.digest).await?,
-            text.as_bytes(),
-        ));
+        let key = self.link_key(&token.digest).await?;
+        let signature = BASE64.encode(hmac::sign(&key, text.as_bytes()));
         let path = format!("{LINK_PATH}?grant={text}&signature={signature}");
         Ok(UploadLink {
             url: format!("{origin}{path}"),

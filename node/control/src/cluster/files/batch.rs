@@ -100,7 +100,7 @@ impl Cluster {
         Err(WriteError::Unavailable(text.to_owned()))
     }
 
-    /// Without enough copies, only removals and moves pass. They add no content, and free a full holder.
+    /// Passes only removals and moves unless `has_copies` is set. They add no content, and free a full holder.
     async fn apply_edits(
         &self,
         view: &mut View,

@@ -162,20 +162,24 @@ impl Cluster {
     }
 
     /// Unpins the needless roots of a tree without a batch in flight, and the root of a failed batch.
+    /// Returns the number of former roots that stay.
     pub(super) async fn release_roots(
         &self,
         key: &str,
         known: &Confirmations,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<usize, ClusterError> {
         let (mut released, own) = (self.roots(key, known).await?.needless(), key.to_owned());
         let passing = self.read_state(move |state| query::passing_roots(state, &own));
-        let failed = passing.await?.pop().filter(|(n, _)| *n == NEXT_ROOT);
+        let mut passing = passing.await?;
+        let count = passing.len();
+        let failed = passing.pop().filter(|(n, _)| *n == NEXT_ROOT);
         released.extend(failed.map(|(number, claim)| (claim.spec.cid, number)));
+        let staying = count.saturating_sub(released.len());
         if !released.is_empty() {
             self.propose_for_tree(key, TreeCommand::Release(released))
                 .await?;
         }
-        Ok(())
+        Ok(staying)
     }
 
     /// Lets holders compare each version that has stopped to change with its base. Never returns.

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{Outcome, Submission, former::Confirmations};
@@ -139,6 +139,17 @@ impl Cluster {
             Ok(outcomes) => outcomes,
             Err(error) => vec![Err(error); batch.len()],
         };
+        let is_removal = |edit: &Waiting| matches!(edit.submission.edit, Edit::Remove { .. });
+        let tenant = cluster.tenant().and_then(|name| cluster.find_tenant(name));
+        if tenant.is_some_and(|tenant| tenant.max_size.is_some()) && batch.iter().any(is_removal) {
+            // The former root counts for the quota, and the next write may need its space.
+            let until = Instant::now() + RELEASE_INTERVAL;
+            while matches!(cluster.release_roots(&key, &known).await, Ok(1..))
+                && Instant::now() < until
+            {
+                sleep(RELEASE_INTERVAL / 20).await;
+            }
+        }
         for (edit, outcome) in batch.into_iter().zip(outcomes) {
             let _ = edit.reply.send(outcome);
         }

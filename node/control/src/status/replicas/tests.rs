@@ -195,3 +195,24 @@ fn pin_is_lost_once_no_holder_can_have_it() {
         assert!(!is_lost || (classes.unavailable, classes.without_copy) == (1, 0));
     }
 }
+
+#[test]
+fn removed_pin_of_a_lagging_index_is_not_lost() {
+    use ipfs_cluster_protocol::{state::MemoryState, status::TableId};
+    let tables = StatusTables::new(TableId {
+        peer: ipfs_cluster_runtime::net::KeyPair::generate().peer_id(),
+        incarnation: Incarnation(1),
+        boot: Boot(1),
+    });
+    let index = ReplicaIndex::default();
+    index.update([(
+        PinSeq(5),
+        Some((Holders::Allocated { min: 1, max: 1 }, true)),
+    )]);
+    let members = ReplicaMembers {
+        present: Vec::new(),
+        removed: Vec::new(),
+    };
+    let classes = index.classes_with(&MemoryState::default(), &tables, &members, 0);
+    assert_eq!(classes.unwrap().lost, 0);
+}
