@@ -158,6 +158,7 @@ impl ExactEntry {
 struct LazyFile {
     path: PathBuf,
     file: Option<(fs::File, Stamp)>,
+    /// Whether a change during the reads is an error.
     must_stay: bool,
     /// Maximum number of bytes per read, which are zeroed first.
     read_bytes: usize,

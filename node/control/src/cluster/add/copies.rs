@@ -147,7 +147,7 @@ impl Cluster {
     ) -> BoxFuture<'_, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!(
-                "the old content stays pinned, and the peers keep trying; follow them with `ipfs-cluster-ctl pin explain {cid}`, or cancel with `ipfs pin rm {cid}`"
+                "the old content stays pinned, and the peers keep trying; follow them with `ipfs-cluster-ctl pin explain {cid}`"
             );
             self.wait_for_latest_writes().await?;
             let pin = self.current_pin(cid).await?;

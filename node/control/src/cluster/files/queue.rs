@@ -1,4 +1,4 @@
-//! Orders the edits of each tree on the leader. A tree has one batch in flight, and no edit waits for a timer.
+//! Orders the edits of each tree on the leader. A tree has one batch in flight, and no batch waits for a timer to start.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -139,12 +139,18 @@ impl Cluster {
             Ok(outcomes) => outcomes,
             Err(error) => vec![Err(error); batch.len()],
         };
-        let is_removal = |edit: &Waiting| matches!(edit.submission.edit, Edit::Remove { .. });
+        let has_removed = batch.iter().zip(&outcomes).any(|(edit, outcome)| {
+            matches!(
+                (&edit.submission.edit, outcome),
+                (Edit::Remove { .. }, Ok(Ok(())))
+            )
+        });
         let tenant = cluster.tenant().and_then(|name| cluster.find_tenant(name));
-        if tenant.is_some_and(|tenant| tenant.max_size.is_some()) && batch.iter().any(is_removal) {
-            // The former root counts for the quota, and the next write may need its space.
+        if tenant.is_some_and(|tenant| tenant.max_size.is_some()) && has_removed {
+            // The former root counts for the quota, and the next write may need its space. More former roots
+            // mean that a holder lags, which takes longer.
             let until = Instant::now() + RELEASE_INTERVAL;
-            while matches!(cluster.release_roots(&key, &known).await, Ok(1..))
+            while matches!(cluster.release_roots(&key, &known).await, Ok(1))
                 && Instant::now() < until
             {
                 sleep(RELEASE_INTERVAL / 20).await;
