@@ -194,6 +194,9 @@ impl CommandContext {
             }
             return Ok(ExitReason::ProblemFound);
         }
+        if impact.if_drained.trash > 0 && !self.is_up(id).await? {
+            return Ok(ExitReason::ProblemFound);
+        }
         Ok(
             match impact.if_drained.no_target + impact.if_drained.denied {
                 0 => ExitReason::Success,

@@ -329,7 +329,7 @@ impl CommandContext {
         Ok(exit)
     }
 
-    /// Names the trash that leaves with a peer, and asks on a terminal. Scripts continue, as with older peers.
+    /// Names the trash that `--no-drain` gives up, and asks on a terminal.
     pub(super) async fn confirm_loss_of_trash(&self, peer: &PeerId) -> Result<bool, CommandError> {
         let rows = match self.client.peer_impact(peer).await {
             Ok(impact) => impact.if_drained.trash,

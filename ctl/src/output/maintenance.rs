@@ -149,7 +149,7 @@ pub(crate) fn leaving_trash(rows: u64) -> String {
         0 => String::new(),
         rows => format!(
             "The trash has {} whose content only this peer may have.\n\
-             `peers rm` moves it if the peer runs. Otherwise, or with --no-drain, keep its disk for 7 days.\n",
+             `peers rm` moves it, and needs the running peer for that. With --no-drain, keep its disk for 7 days.\n",
             counted(rows, "pin")
         ),
     }

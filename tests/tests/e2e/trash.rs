@@ -266,3 +266,33 @@ fn trash_outlasts_its_holders() {
         assert_eq!(cat(peer, &late).await, data);
     });
 }
+
+#[test]
+fn stopped_peer_stays_for_the_only_copy_of_trash() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let third = id(&cluster, 2);
+        let on_third = format!("replication=1&user-allocations={third}");
+        let only = add(&cluster.peers[0], &on_third, b"only").await;
+        let shared = add(&cluster.peers[0], "replication=3", b"shared").await;
+        run(&cluster.peers[0], 0, &format!("pin rm {only} {shared}"));
+        cluster.peers[2].kill();
+        let peer = &cluster.peers[0];
+        // The first runs may start a drain, before the peer counts as down.
+        wait_until("the refusal", LIMIT, || async {
+            let (code, _, error) = peer.ctl(&["peers", "rm", &third]);
+            let is_refused = code != 0 && error.contains("only copy of 1 of the pins in the trash");
+            is_refused.then_some(()).ok_or(error)
+        })
+        .await;
+        run(peer, 4, &format!("peers rm --dry-run {third}"));
+        assert_prints(
+            peer,
+            0,
+            &format!("trash empty --yes {only}"),
+            &["next collection"],
+        );
+        run(peer, 0, &format!("peers rm --wait {third}"));
+        assert_prints(peer, 0, "trash restore --all", &["1 stored"]);
+    });
+}

@@ -24,16 +24,17 @@ const choice = (title, lines, ...all) => html`<li><h3>${title}</h3><ul>${lines.m
 function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
   const { id } = peer, postpone = act('postpone', 'Postpone repair for 30 min', id, 'admin'), remove = act('removePeer', 'Remove…', id, 'admin');
   const uncounted = stopped.unavailable === null && 'The copies on other peers are not counted yet.';
-  const trash = drained.trash > 0 && bad(`The content of ${count(drained.trash, 'pin')} in the trash may leave with it: keep its disk for 7 days.`);
+  const lost = stopped.unavailable ? `${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`
+    : drained.trash > 0 && `It may have the only copy of ${count(drained.trash, 'pin')} in the trash.`;
   if (is(peer, 'down')) {
     const waits = state.cluster.repair?.peers.some((other) => other.peer === id && other.state === 'grace');
     return html`<section><h2>What to do</h2><ul class="choices">
       ${choice('Start it', ['Its copies count again as soon as it responds.',
         waits ? 'Postpone the repair if that takes longer.' : 'Surplus copies on other peers are then removed.'], waits && postpone)}
-      ${choice('Remove it, if it is lost for good', stopped.unavailable
-        ? [bad(`${count(stopped.unavailable, 'pin has its', 'pins have their')} only copy here and would be lost.`),
+      ${choice('Remove it, if it is lost for good', lost
+        ? [bad(lost),
           html`To accept the loss, run <code>ipfs-cluster-ctl peers rm --no-drain ${id}</code>.`]
-        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.', trash], !stopped.unavailable && remove)}</ul></section>`;
+        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !lost && remove)}</ul></section>`;
   }
   return html`<section><h2>Maintenance</h2><ul class="choices">
     ${choice('Restart or update', [stopped.quorum ? 'The cluster stays writable meanwhile.' : bad('Nothing can be changed meanwhile: too few voting peers remain.'),

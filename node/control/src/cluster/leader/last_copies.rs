@@ -345,7 +345,7 @@ impl Leader {
         Box::pin(self.last_trash(check)).await
     }
 
-    /// Returns the trash that the member has not handed over yet. A lost member or store cannot.
+    /// Returns the trash that the member has not handed over yet. For a lost member or store, returns the trash without another holder.
     async fn last_trash(
         &self,
         check: &mut LastCopyCheck,
@@ -361,23 +361,35 @@ impl Leader {
             _ if fault == Some(StoreFault::Loading) => false,
             _ => fault.is_some() && !is_silent,
         };
-        if is_lost {
-            return Ok(None);
-        }
         let cluster = self.cluster().map_err(WriteError::Unavailable)?;
+        let found = |rows: u64, unconfirmed, reason| {
+            (rows > 0).then(|| LastCopies {
+                count: usize::try_from(rows).unwrap_or(usize::MAX),
+                first: Vec::new(),
+                unconfirmed,
+                trash: Some(reason),
+            })
+        };
+        if is_lost {
+            if matches!(fault, Some(StoreFault::Shared(_))) {
+                return Ok(None);
+            }
+            let rows = cluster.trash_only_on(check.member.number).await;
+            let rows = rows.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+            let reason = format!(
+                "it may have the only copy of {rows} of the pins in the trash; start it and its IPFS node, or give these up \
+                 with `ipfs-cluster-ctl trash empty` or `peers rm --no-drain`"
+            );
+            return Ok(found(rows, false, reason));
+        }
         let left = cluster.trash_left_on(peer, &mut check.trash_up_to).await;
         let (rows, error) = left.map_err(|e| WriteError::Unavailable(e.to_string()))?;
         let unconfirmed = error.is_none() || is_silent;
-        let trash = Some(match error {
+        let reason = match error {
             None => "the peer still sends content of the trash to other peers".to_owned(),
             Some(error) => format!("content of the trash cannot move: {error}"),
-        });
-        Ok((rows > 0).then(|| LastCopies {
-            count: usize::try_from(rows).unwrap_or(usize::MAX),
-            first: Vec::new(),
-            unconfirmed,
-            trash,
-        }))
+        };
+        Ok(found(rows, unconfirmed, reason))
     }
 
     pub(super) fn cluster(&self) -> Result<Cluster, String> {

@@ -63,19 +63,16 @@ impl Leader {
                 // The repair completes the removal.
                 Err(found) if found.unconfirmed => {}
                 Err(found) => {
-                    if let Some(step) = self
-                        .0
-                        .monitor
-                        .shared_store_step(&peer, &self.read_state(query::members).await?)
-                    {
-                        return Err(WriteError::invalid(format!(
-                            "cannot remove unavailable peer {peer}: {step}"
-                        )));
-                    }
+                    let members = self.read_state(query::members).await?;
+                    let step = self.0.monitor.shared_store_step(&peer, &members);
+                    let reason = step.or(found.trash.clone()).unwrap_or_else(|| {
+                        format!(
+                            "{}; start the peer, or lose the pins with drain=false (ipfs-cluster-ctl: --no-drain)",
+                            found.reason()
+                        )
+                    });
                     return Err(WriteError::invalid(format!(
-                        "cannot remove unavailable peer {peer}: {}; start the peer, or lose the \
-                         pins with drain=false (ipfs-cluster-ctl: --no-drain)",
-                        found.reason()
+                        "cannot remove unavailable peer {peer}: {reason}"
                     )));
                 }
             }

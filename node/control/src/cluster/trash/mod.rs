@@ -232,44 +232,52 @@ impl Cluster {
             self.clone(),
             Rows::new(self.tenant(), selection),
             TrashReport::default(),
+            self.tenant().is_some(),
         );
-        let reports = stream::try_unfold(start, |(cluster, mut rows, mut report)| async move {
-            if report.done {
-                return Ok(None);
-            }
-            let page = rows.next(&cluster).await?;
-            report.done = page.is_none();
-            if report.done {
-                report.unknown_cids.extend(&rows.unseen);
-            }
-            let mut page = page.unwrap_or_default();
-            if rows.selection != TrashSelection::default() {
-                page.retain(|row| row.part_of().is_none());
-            }
-            cluster.dispose(&page, Disposal::Emptied).await?;
-            for root in &page {
-                cluster.empty_parts(root).await?;
-            }
-            let is_of_tenant =
-                cluster.tenant().is_some() || page.iter().any(|row| row.claim.tenant().is_some());
-            if is_of_tenant && report.warning.is_empty() {
-                report.warning = cluster.obstacle_to_erasure().await?;
-            }
-            // The content of expired rows is still in the stores.
-            if report.done && report.rows == 0 && is_of_tenant {
-                let tenant = cluster.tenant().map(str::to_owned);
-                cluster
-                    .dispose_ids(tenant, Vec::new(), Disposal::Emptied)
-                    .await?;
-            }
-            report.rows += page.iter().filter(|row| row.part_of().is_none()).count() as u64;
-            Ok(Some((report.clone(), (cluster, rows, report))))
-        });
+        let reports = stream::try_unfold(
+            start,
+            |(cluster, mut rows, mut report, erases)| async move {
+                if report.done {
+                    return Ok(None);
+                }
+                let page = rows.next(&cluster).await?;
+                report.done = page.is_none();
+                if report.done {
+                    report.unknown_cids.extend(&rows.unseen);
+                }
+                let mut page = page.unwrap_or_default();
+                if rows.selection != TrashSelection::default() {
+                    page.retain(|row| row.part_of().is_none());
+                }
+                cluster.dispose(&page, Disposal::Emptied).await?;
+                for root in &page {
+                    cluster.empty_parts(root).await?;
+                }
+                let erases = erases || page.iter().any(|row| row.claim.tenant().is_some());
+                if report.done && (erases || report.rows > 0) {
+                    report.warning = cluster.obstacle_to_erasure(erases).await?;
+                }
+                // The content of expired rows is still in the stores.
+                if report.done && report.rows == 0 && erases {
+                    let tenant = cluster.tenant().map(str::to_owned);
+                    cluster
+                        .dispose_ids(tenant, Vec::new(), Disposal::Emptied)
+                        .await?;
+                }
+                report.rows += page.iter().filter(|row| row.part_of().is_none()).count() as u64;
+                Ok(Some((report.clone(), (cluster, rows, report, erases))))
+            },
+        );
         Ok(reports.boxed())
     }
 
-    /// Returns why some peers will not collect the deleted content of a tenant, or an empty text.
-    async fn obstacle_to_erasure(&self) -> Result<String, ClusterError> {
+    /// Returns why some peers will not collect deleted content now, or an empty text. Only that of tenants starts a collection.
+    async fn obstacle_to_erasure(&self, is_of_tenant: bool) -> Result<String, ClusterError> {
+        if !is_of_tenant {
+            let text = "the peers serve deleted content until their next collection; `ipfs-cluster-ctl ipfs gc` starts one, \
+                        and also deletes the content of the remaining trash";
+            return Ok(text.to_owned());
+        }
         let members = self.members().await?;
         let has_kubo = members
             .iter()
@@ -285,7 +293,10 @@ impl Cluster {
     }
 
     /// Counts the rows of all owners whose content may leave the cluster with a member. Unexamined rows count.
-    pub(super) async fn trash_only_on(&self, leaving: MemberNo) -> Result<u64, ClusterError> {
+    pub(in crate::cluster) async fn trash_only_on(
+        &self,
+        leaving: MemberNo,
+    ) -> Result<u64, ClusterError> {
         let mut staying = self.members().await?;
         staying.retain(|member| member.number != leaving && !member.is_removing());
         let mut count = self.read_state(rows_of_all_owners).await?;
@@ -297,10 +308,10 @@ impl Cluster {
             let Some(page) = rows.next(self).await? else {
                 break;
             };
-            // The holders of an interrupted write are unknown.
+            // The holders of an interrupted write are unknown. Those that have left may have sent their content to any member.
             let leaves = |row: &&TrashRow| {
                 row.reason == Removal::Interrupted
-                    || row.holders.contains(&leaving)
+                    || row.keeps_blocks()
                         && !staying
                             .iter()
                             .any(|member| row.holders.contains(&member.number))
