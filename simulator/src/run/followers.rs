@@ -187,7 +187,11 @@ impl Follower {
                     held.contains(cid) && !incomplete.contains(cid) && used <= budget
                 }
                 PinState::OtherShare => self.program.share != "1/1",
-                PinState::OverBudget => status.pins.selected_bytes + size(cid) > budget,
+                PinState::OverBudget => {
+                    // A single block of unknown size counts as a whole chunk.
+                    let cost = Some(size(cid)).filter(|size| *size > 0);
+                    status.pins.selected_bytes + cost.unwrap_or(256 << 10) > budget
+                }
                 _ => false,
             };
             if !is_right && !lost.contains(cid) {

@@ -193,7 +193,8 @@ impl AsyncRead for LazyFile {
         };
         let read = file.read(out.initialize_unfilled_to(out.remaining().min(this.read_bytes)))?;
         if read == 0 && this.must_stay && Stamp::of(&file.metadata()?) != *stamp {
-            let text = "the file changed while it was read; save again";
+            let text =
+                "the file changed while it was read; save again, or leave it out with --ignore";
             return Poll::Ready(Err(io::Error::other(text)));
         }
         out.advance(read);

@@ -234,7 +234,10 @@ impl CommandContext {
             );
         }
         let [all, read, sent] = [tree.bytes, report.read_bytes, report.sent_bytes].map(format_size);
-        eprintln!("read {read} of {all}, sent {sent}");
+        match report.read_bytes > tree.bytes {
+            true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
+            false => eprintln!("read {read} of {all}, sent {sent}"),
+        }
         self.print_saved(args, &report, before).await?;
         if display.problems == 0 {
             return Ok(ExitReason::Success);

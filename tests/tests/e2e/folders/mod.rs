@@ -483,3 +483,43 @@ fn overwriting_restore_keeps_the_present_retention() {
         );
     });
 }
+
+#[test]
+fn full_holder_confirms_an_unchanged_folder() {
+    run_test(async {
+        let setup = Setup::with_peers(1)
+            .with_env("CLUSTER_REPLICATIONFACTORMIN", "1")
+            .with_env("CLUSTER_REPLICATIONFACTORMAX", "1");
+        let (mut cluster, operator) = start_with_login(setup).await;
+        let peer = &cluster.peers[0];
+        write_data(peer);
+        let first = save_until_cached(&operator, peer, "").await;
+        let command = "folder save --replication 3 data photos";
+        operator.refused(
+            peer,
+            command,
+            "2 more than the present 1 must store the 3 copies",
+        );
+
+        assert_eq!(cluster.peers[0].stop().await, Some(0));
+        cluster.peers[0].set_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "1000000");
+        cluster.restart(0).await;
+        let peer = &cluster.peers[0];
+        write(peer, "other", "other");
+        wait_until("a full peer", LIMIT, || async {
+            let (_, printed) = operator.run(peer, "add other");
+            printed
+                .contains("not enough peers")
+                .then_some(())
+                .ok_or(printed)
+        })
+        .await;
+        for flags in ["", "--read-all "] {
+            let saved = save(&operator, peer, flags);
+            assert_eq!(
+                (&saved["cid"], &saved["unchanged"]),
+                (&first["cid"], &true.into())
+            );
+        }
+    });
+}

@@ -51,6 +51,8 @@ pub(super) struct Nearby {
     pub(super) new_bytes: u64,
     /// Whether a full peer stays, because the new version only removes or moves content.
     pub(super) fits_anywhere: bool,
+    /// Whether a full peer stays unless others can replace it, because the version seems to add nothing.
+    pub(super) seems_unchanged: bool,
 }
 
 impl Nearby {
@@ -63,7 +65,7 @@ impl Nearby {
             base,
             peers,
             new_bytes: bytes.saturating_sub(size),
-            fits_anywhere: false,
+            ..Self::default()
         }
     }
 }
@@ -171,6 +173,7 @@ impl Cluster {
         }
         nearby.new_bytes = start.bytes.saturating_sub(start.unchanged_bytes) / all.max(1) as u64
             * (all - most) as u64;
+        nearby.seems_unchanged = is_version && nearby.new_bytes == 0;
         Ok((nearby, most == 0 && all > 0 && !is_version))
     }
 
@@ -273,6 +276,7 @@ impl Cluster {
         nearby: &Nearby,
         spec: &PinSpec,
         is_version: bool,
+        keeps_full: bool,
     ) -> Result<Vec<PeerId>, ClusterError> {
         let mut peers = nearby.peers.clone();
         if !peers.is_empty() {
@@ -281,7 +285,7 @@ impl Cluster {
                 match obstacle {
                     None | Some(Obstacle::NoMetrics) => {}
                     Some(Obstacle::Cordoned) if is_version && nearby.base.is_some() => {}
-                    Some(Obstacle::NoFreeSpace) if nearby.fits_anywhere => {}
+                    Some(Obstacle::NoFreeSpace) if keeps_full => {}
                     Some(_) => peers.retain(|other| other != peer),
                 }
             }

@@ -265,8 +265,18 @@ impl Cluster {
         is_version: bool,
         bytes: u64,
     ) -> Result<Vec<PeerId>, ClusterError> {
-        let preferred = Box::pin(self.usable_peers(nearby, spec, is_version)).await?;
-        let selected = Box::pin(self.select_receivers(spec, &preferred, bytes)).await?;
+        let select = |keeps_full| {
+            Box::pin(async move {
+                let preferred = self
+                    .usable_peers(nearby, spec, is_version, keeps_full)
+                    .await?;
+                self.select_receivers(spec, &preferred, bytes).await
+            })
+        };
+        let selected = match select(nearby.fits_anywhere).await {
+            Err(error) if nearby.seems_unchanged => select(true).await.map_err(|_| error)?,
+            selected => selected?,
+        };
         let silent = self.0.silent_peers.current(&self.0.net);
         Ok(self.replace_peers(spec, selected, &silent, bytes).await)
     }

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     api::hint::Reason,
     command::LEVEL_PLACEMENT,
     id::{LogIndex, PeerId},
-    pin::{Pin, PinSpec},
+    pin::{Holders, Pin, PinSpec},
     placement::{
         Availability, Candidate, Candidates, FREE_SPACE, Families, Obstacle, PlacementError,
         PlacementRequest, Reserved, place,
@@ -255,8 +255,18 @@ impl Leader {
                         &inner.candidate_cache.lock().candidates,
                         &members,
                     ),
-                    PlacementError::NotEnoughPeers { .. } => {
-                        placement_hint(&spec.cid, &obstacles, &members)
+                    PlacementError::NotEnoughPeers { needed, .. } => {
+                        let hint = placement_hint(&spec.cid, &obstacles, &members);
+                        // The numbers in the message of Go IPFS Cluster leave out the holders.
+                        match spec.holders() {
+                            Holders::Allocated { min, .. } if min as usize > *needed => {
+                                let held = min as usize - needed;
+                                format!(
+                                    "{needed} more than the present {held} must store the {min} copies; {hint}"
+                                )
+                            }
+                            _ => hint,
+                        }
                     }
                 };
                 // The error of a streamed upload has no hint.
