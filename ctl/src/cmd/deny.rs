@@ -27,6 +27,7 @@ use crate::{
     output::{
         Text, format_time,
         table::{Align, Table, printable},
+        units::counted,
     },
 };
 
@@ -38,7 +39,7 @@ pub(crate) enum DenyArgs {
     /// Refuse to serve, fetch, pin and announce content
     ///
     /// A rule also covers the paths below the content. The files there stay available by their own
-    /// CIDs. The cluster stores only a hash of each rule.
+    /// CIDs. The cluster stores only a hash of each rule. Exits with 4 if a path does not exist.
     Add {
         #[command(flatten)]
         rules: RuleArgs,
@@ -121,6 +122,52 @@ fn warn_of_addresses(rules: &Rules) {
     }
 }
 
+/// Tells what added rules have not achieved. A missing path is a problem, because its content may still be served.
+fn report_effect(result: &DenyResult) -> ExitReason {
+    for path in &result.missing_paths {
+        eprintln!(
+            "warning: {} does not exist, so its rule denies no file; look up the name with `ipfs-cluster-ctl ls`",
+            printable(path)
+        );
+    }
+    if result.unchecked_paths > 0 {
+        eprintln!(
+            "warning: failed to look up {} in the content of the cluster; a rule with a typo denies no file",
+            counted(result.unchecked_paths, "path")
+        );
+    }
+    match result.unpinned {
+        None => {}
+        Some(0) => {
+            eprintln!("pins removed: 0\nnote: --unpin removes only a pin whose own CID is a rule")
+        }
+        Some(removed) => eprintln!(
+            "pins removed: {removed}\nnext: delete their blocks: `ipfs-cluster-ctl ipfs gc`"
+        ),
+    }
+    match result.missing_paths.is_empty() {
+        true => ExitReason::Success,
+        false => ExitReason::ProblemFound,
+    }
+}
+
+/// Returns the result of several requests.
+fn total(results: Vec<DenyResult>) -> DenyResult {
+    let sum = |count: fn(&DenyResult) -> u64| results.iter().map(count).sum();
+    DenyResult {
+        changed: sum(|result| result.changed),
+        unpinned: results
+            .iter()
+            .filter_map(|result| result.unpinned)
+            .reduce(|a, b| a + b),
+        unchecked_paths: sum(|result| result.unchecked_paths),
+        missing_paths: results
+            .into_iter()
+            .flat_map(|result| result.missing_paths)
+            .collect(),
+    }
+}
+
 impl RuleArgs {
     fn read(self, note: &str) -> Result<Rules, CommandError> {
         let file = self.from.map(|path| read_rules(&path, note));
@@ -148,16 +195,7 @@ impl CommandContext {
                 };
                 self.encoding.print(&result)?;
                 warn_of_addresses(&rules);
-                for path in &result.missing_paths {
-                    eprintln!(
-                        "warning: {} does not exist, so its rule denies no file; look up the name with `ipfs-cluster-ctl ls`",
-                        printable(path)
-                    );
-                }
-                if let Some(removed) = result.unpinned {
-                    eprintln!("pins removed: {removed}");
-                    eprintln!("next: delete their blocks: `ipfs-cluster-ctl ipfs gc`");
-                }
+                return Ok(report_effect(&result));
             }
             Some(DenyArgs::Ls) => self.print(self.client.denylist().await)?,
             Some(DenyArgs::Check { contents }) => {
@@ -187,40 +225,26 @@ impl CommandContext {
         rules: &Rules,
         denied: bool,
     ) -> Result<DenyResult, Error> {
-        let (mut changed, mut missing_paths) = (0, Vec::new());
+        let mut results = Vec::new();
         for request in requests(rules) {
-            let result = match denied {
+            results.push(match denied {
                 true => self.client.deny(&request).await?,
                 false => self.client.remove_deny_rules(&request).await?,
-            };
-            changed += result.changed;
-            missing_paths.extend(result.missing_paths);
+            });
         }
-        let unpinned = None;
-        Ok(DenyResult {
-            changed,
-            unpinned,
-            missing_paths,
-        })
+        Ok(total(results))
     }
 
     async fn deny_and_unpin(&self, rules: &Rules) -> Result<DenyResult, Error> {
-        let (mut changed, mut removed, mut missing_paths) = (0, 0, Vec::new());
+        let mut results = Vec::new();
         for request in requests(rules) {
-            let result = self.client.deny_and_unpin(&request).await?;
-            changed += result.changed;
-            missing_paths.extend(result.missing_paths);
-            removed += match result.unpinned {
-                Some(count) => count,
-                None => self.unpin_denied(&request.rules).await?,
-            };
+            let mut result = self.client.deny_and_unpin(&request).await?;
+            if result.unpinned.is_none() {
+                result.unpinned = Some(self.unpin_denied(&request.rules).await?);
+            }
+            results.push(result);
         }
-        let unpinned = Some(removed);
-        Ok(DenyResult {
-            changed,
-            unpinned,
-            missing_paths,
-        })
+        Ok(total(results))
     }
 
     /// Removes the pins through an older peer, whose cluster has no claims. Returns their number.

@@ -103,6 +103,9 @@ pub struct DenyResult {
     /// Paths of the added rules that lead to no file or directory. Only content of the cluster is checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_paths: Vec<String>,
+    /// Number of paths that were not checked, because the cluster lacks their content or the search took too long.
+    #[serde(default, skip_serializing_if = "super::json::is_zero")]
+    pub unchecked_paths: u64,
 }
 
 /// Returns the CIDs under which denied content can be pinned: both versions of the CID of a rule.

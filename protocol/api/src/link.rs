@@ -44,11 +44,7 @@ impl FromStr for ContentLink {
         let text = inner.as_deref().unwrap_or(text).trim();
         let Some((scheme, rest)) = split_scheme(text) else {
             // Browsers show addresses without their scheme.
-            let has_host = text
-                .split('/')
-                .next()
-                .is_some_and(|host| host.contains(['.', ':']));
-            let is_link = has_host
+            let is_link = has_host(text)
                 && ["/ipfs/", "/ipns/", ".ipfs.", ".ipns."]
                     .iter()
                     .any(|mark| text.contains(mark));
@@ -87,9 +83,52 @@ pub fn unescape_path(path: &str) -> String {
     String::from_utf8_lossy(bytes.as_deref().unwrap_or(path.as_bytes())).into()
 }
 
+/// Returns whether a text starts with a scheme or a host.
+fn has_host(text: &str) -> bool {
+    let first = text.split('/').next();
+    first.is_some_and(|first| first.contains(['.', ':']))
+}
+
+/// Removes the query and the fragment. Names of files also contain `?` and `#`, so only `?KEY=…` ends a bare path.
+fn without_query(text: &str, is_link: bool) -> &str {
+    if is_link {
+        return text.split(['?', '#']).next().unwrap_or_default();
+    }
+    let is_key = |key: &str| !key.is_empty() && !key.contains(['/', ' ']);
+    let is_query = |query: &str| query.split_once('=').is_some_and(|(key, _)| is_key(key));
+    let parts = text.split_once('?').filter(|(_, query)| is_query(query));
+    parts.map_or(text, |(path, _)| path)
+}
+
 /// Removes the query, the fragment and the escapes.
 fn decode(link: &str) -> String {
-    unescape_path(link.split(['?', '#']).next().unwrap_or_default())
+    unescape_path(without_query(link, true))
+}
+
+/// Returns the path that a gateway reads for a link or for a copied path, without escapes and without the query.
+/// A link without a root names a website. The result of a bare path is not checked.
+#[doc(hidden)]
+pub fn requested_path(text: &str) -> Result<String, CidError> {
+    let inner = handled_url(text);
+    let text = inner.as_deref().unwrap_or(text);
+    if split_scheme(text).is_some() {
+        let content = || text.parse().map(|link: ContentLink| link.to_string());
+        return plain_site_path(text).map_or_else(content, Ok);
+    }
+    let text = without_query(text, false);
+    let link = text.parse::<ContentLink>().ok().filter(|_| has_host(text));
+    Ok(link.map_or_else(|| unescape_path(text), |link| link.to_string()))
+}
+
+/// Returns whether a gateway shows `index.html` for a path or a link.
+#[doc(hidden)]
+#[must_use]
+pub fn is_page(text: &str) -> bool {
+    let inner = handled_url(text);
+    let text = inner.as_deref().unwrap_or(text);
+    let is_link = split_scheme(text).is_some();
+    let text = without_query(text, is_link);
+    text.ends_with('/') || (is_link && text.matches('/').count() == 2)
 }
 
 /// Returns the URL in a link or a path `/ipfs/?uri=URL`, with which browsers pass `ipfs://` URLs to a gateway.

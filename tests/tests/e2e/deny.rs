@@ -155,8 +155,14 @@ fn copied_urls_deny_what_the_gateway_serves() {
             (format!("{}/a", random_cid()), false),
         ] {
             let (code, _, notes) = peer.ctl(&["deny", "add", &rule]);
-            let has_warning = notes.contains("does not exist");
-            assert_eq!((code, has_warning), (0, is_missing), "{rule}: {notes}");
+            let found = (
+                code,
+                notes.contains("does not exist"),
+                notes.contains("failed to look up 1 path"),
+            );
+            let is_foreign = !rule.starts_with('/') && !rule.starts_with(&root);
+            let expected = (if is_missing { 4 } else { 0 }, is_missing, is_foreign);
+            assert_eq!(found, expected, "{rule}: {notes}");
             ctl(peer, &["deny", "rm", &rule]);
         }
         // Earlier versions stored this rule for the argument `a%20b`.

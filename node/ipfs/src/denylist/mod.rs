@@ -7,7 +7,6 @@
 //! [`Denylist::denied_by`] makes every decision. A read asks it about the path under each name that
 //! leads to the content, about the path below the CID, and about each block on the way.
 
-mod link;
 mod rules;
 mod subject;
 #[cfg(test)]
@@ -27,9 +26,8 @@ use tokio::sync::watch;
 use crate::{BlockSource, IpfsError, read};
 
 pub use self::{
-    link::is_page,
     rules::RuleList,
-    subject::{Subject, clean_path, format_rule, former_rules, parse_rule},
+    subject::{Subject, clean_path, format_rule, former_rules, is_page, parse_rule},
 };
 
 /// Text of the error for a path that selects an entry of a directory by its position.

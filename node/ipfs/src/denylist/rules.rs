@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
     api::{
         deny::{EXCEPTION_MARKS, RuleLine, lenient_rule_lines},
         input::decode_file,
-        link::{site_path, unescape_path},
+        link::{site_path, split_scheme, unescape_path},
     },
     content::hash::HashFunction,
     deny::RuleHash,
@@ -19,10 +19,7 @@ use ipfs_cluster_protocol::{
 };
 use multibase::Base;
 
-use super::{
-    link,
-    subject::{Subject, join, sha256},
-};
+use super::subject::{Subject, join, rule_path, sha256};
 
 /// Maximum number of rules in a file.
 const RULES_MAX: usize = 5_000_000;
@@ -94,8 +91,8 @@ fn is_rootless_path(rule: &str) -> bool {
 fn decode(rule: &str) -> Result<(Vec<String>, bool), String> {
     let prefix = rule.strip_suffix('*');
     let rule = prefix.unwrap_or(rule);
-    let mut paths = vec![link::to_path(rule)?];
-    if rule.contains('?') && !link::is_link(rule) {
+    let mut paths = vec![rule_path(rule)?];
+    if rule.contains('?') && split_scheme(rule).is_none() {
         paths.push(unescape_path(rule));
     }
     // Without its query, a prefix would match unrelated names.
@@ -164,13 +161,13 @@ impl RuleList {
     /// Adds each reading of a path. Kubo ends a path at a space, and reads `+` as a space. The author
     /// of the line may mean both literally.
     fn add_path(&mut self, rule: &str, loose_text: &[u8], verdict: Verdict) -> Result<(), String> {
-        let rootless = match Subject::parse(&link::to_path(rule.trim_end_matches('*'))?) {
+        let rootless = match Subject::parse(&rule_path(rule.trim_end_matches('*'))?) {
             Ok(_) => false,
             Err(_) if loose_text.is_empty() && is_rootless_path(rule) => true,
             Err(error) => return Err(error),
         };
         self.rootless_rules += usize::from(rootless);
-        self.links += usize::from(link::is_link(rule));
+        self.links += usize::from(split_scheme(rule).is_some());
         self.words +=
             usize::from(rootless && !rule.trim_end_matches('.').contains(['/', '.', '*']));
         let with_spaces = rule.contains('+').then(|| rule.replace('+', " "));

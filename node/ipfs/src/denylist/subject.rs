@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
         deny::EXCEPTION_MARKS,
         error::truncate_for_error,
         input::clean_value,
-        link::{ContentLink, site_path, unescape_path},
+        link::{self, ContentLink, site_path, unescape_path},
         site::parse_host,
     },
     content::{ipns, path::ContentPath},
@@ -17,8 +17,6 @@ use ipfs_cluster_protocol::{
 };
 use multibase::Base;
 use sha2::{Digest, Sha256};
-
-use super::link;
 
 /// Start of a multihash with SHA-256.
 pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
@@ -106,6 +104,24 @@ fn parse_key(text: &str) -> Result<PeerId, String> {
     key.parse().map_err(|e| format!("{e}"))
 }
 
+/// Returns whether a gateway shows `index.html` for a path or a link.
+#[must_use]
+pub fn is_page(text: &str) -> bool {
+    link::is_page(clean_value(text))
+}
+
+/// Returns the path in the text of a rule. Commands and lists share this reading.
+pub(super) fn rule_path(text: &str) -> Result<String, String> {
+    let path = link::requested_path(text).map_err(|error| error.to_string())?;
+    Ok(match Subject::parse(&path) {
+        // The path may have a second namespace.
+        Err(_) => path
+            .parse()
+            .map_or(path, |link: ContentLink| link.to_string()),
+        Ok(_) => path,
+    })
+}
+
 impl Subject {
     pub(super) fn of_cid(cid: Cid) -> Self {
         let (root, path) = (Root::Cid(cid), String::new());
@@ -142,7 +158,7 @@ impl Subject {
 
     /// Parses a path or a link as a gateway does: decodes the escapes, and ignores the query.
     pub fn parse_link(text: &str) -> Result<Self, String> {
-        let path = link::to_path(clean_value(text));
+        let path = rule_path(clean_value(text));
         let parsed = path.and_then(|path| Self::parse(&path).or_else(|_| Self::parse_copy(&path)));
         parsed.map_err(|cause| {
             let text = truncate_for_error(text);

@@ -332,7 +332,7 @@ export const removeTenant = (name, purge) => remove(at`/tenants/${name}`, { purg
 export const denylist = () => get('/denylist');
 /** @type {(content: string) => Promise<{path: string, denied_by: string | null}>} */
 export const checkDenied = (content) => object('GET', '/denylist/check', { query: { arg: content }, signal: new AbortController().signal });
-/** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number, missing_paths?: string[]}>} */
+/** @type {(rules: string[], note: string, unpin: boolean) => Promise<{changed: number, unpinned?: number, missing_paths?: string[], unchecked_paths?: number}>} */
 export const deny = (rules, note, unpin) => post('/denylist/add', { rules, note }, { unpin });
 /** @param {string} rule */
 export const allow = (rule) => post('/denylist/remove', { rules: [rule] });

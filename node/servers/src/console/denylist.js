@@ -40,9 +40,10 @@ export const actions = {
       <label class="check"><input type="checkbox" name="unpin">Also unpin these CIDs for all owners, including sites and tenants</label>
       <p class="quiet">Live sites stop showing denied content at once. An unpin from here has no undo: it leaves nothing in the trash.</p>`,
     async send({ rules, note, unpin }) {
-      const { changed, unpinned, missing_paths: [missing, ...others] = [] } = await api.deny(rules.split('\n').map((line) => line.trim()).filter(Boolean), note, Boolean(unpin));
+      const { changed, unpinned, unchecked_paths: unchecked, missing_paths: [missing, ...others] = [] } = await api.deny(rules.split('\n').map((line) => line.trim()).filter(Boolean), note, Boolean(unpin));
       notify(`${count(changed, 'rule')} added${unpinned === undefined ? '' : `, ${count(unpinned, 'pin')} unpinned`}.${
-        missing ? ` No file exists at ${missing}${others.length ? ` and ${count(others.length, 'other path')}` : ''}. Check the spelling.` : ''}`, false, Boolean(missing));
+        missing ? ` No file exists at ${missing}${others.length ? ` and ${count(others.length, 'other path')}` : ''}. Check the spelling.` : ''}${
+        unchecked ? ` ${count(unchecked, 'path was', 'paths were')} not checked for typos.` : ''}`, false, Boolean(missing || unchecked));
     },
   }),
   allow: (rule) => ask({

@@ -1,6 +1,9 @@
 //! Rules that all peers of the cluster apply.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_ipfs::{
@@ -181,21 +184,27 @@ async fn is_missing(cluster: &Cluster, path: &str) -> Option<bool> {
     Some(false)
 }
 
-/// Returns the paths of rules that lead to nothing, also not as the address of a page without `.html`.
-async fn missing_paths(cluster: &Cluster, rules: &[String]) -> Vec<String> {
-    let search = |at: usize| async move {
-        let subject = Subject::parse_link(&rules[at]).ok()?;
-        let path = subject.to_path();
+/// Returns the paths of rules that lead to nothing, also not as the address of a page without `.html`, and the
+/// number of paths for which that is unknown.
+async fn missing_paths(cluster: &Cluster, rules: &[String]) -> (Vec<String>, u64) {
+    let subjects = rules.iter().flat_map(|rule| Subject::parse_link(rule));
+    let paths = BTreeMap::from_iter(subjects.map(|rule| (rule.to_path(), rule.to_string())));
+    let has_names = |(path, _): &(String, String)| path.matches('/').count() > 2;
+    let paths = Vec::from_iter(paths.into_iter().filter(has_names));
+    let count = paths.len();
+    let search = |(path, shown): (String, String)| async move {
         let page = format!("{path}.html");
-        (is_missing(cluster, &path).await? && is_missing(cluster, &page).await?)
-            .then(|| subject.to_string())
+        let is_missing = is_missing(cluster, &path).await? && is_missing(cluster, &page).await?;
+        Some(is_missing.then_some(shown))
     };
-    let found = stream::iter(0..rules.len())
+    let found = stream::iter(paths)
         .map(search)
         .buffer_unordered(CONCURRENT_SEARCHES)
         .take_until(sleep(SEARCH_TIMEOUT));
-    let found: Vec<Option<String>> = Box::pin(found.collect()).await;
-    Vec::from_iter(BTreeSet::from_iter(found.into_iter().flatten()))
+    let found: Vec<Option<Option<String>>> = Box::pin(found.collect()).await;
+    let unchecked = count - found.iter().flatten().count();
+    let missing = BTreeSet::from_iter(found.into_iter().flatten().flatten());
+    (Vec::from_iter(missing), unchecked as u64)
 }
 
 /// Adds or removes rules. Returns when this peer applies the change.
@@ -244,9 +253,9 @@ pub async fn set(
     let hashes = Vec::from_iter(hashes);
     let changed = hashes.iter().filter(|h| is_listed(h) != denied).count() as u64;
     // Afterwards, the peer refuses to follow these paths.
-    let missing_paths = match denied {
+    let (missing_paths, unchecked_paths) = match denied {
         true => missing_paths(cluster, &request.rules).await,
-        false => Vec::new(),
+        false => (Vec::new(), 0),
     };
     let note = denied.then_some(request.note);
     // Former rules can make the hashes more than the rules of a request.
@@ -262,6 +271,7 @@ pub async fn set(
         changed,
         unpinned: None,
         missing_paths,
+        unchecked_paths,
     })
 }
 

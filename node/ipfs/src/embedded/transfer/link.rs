@@ -129,6 +129,24 @@ impl LinkState {
         blocks
     }
 
+    /// Forgets all requests if the member still fetches blocks, and no caller waits for any block. Returns whether it does.
+    fn give_up_relays(&mut self) -> bool {
+        let mut awaited = self.awaited.iter();
+        let is_needless = self
+            .awaited
+            .values()
+            .flat_map(|block| &block.waiters)
+            .all(Waiter::is_closed)
+            && awaited.any(|(cid, block)| block.relayed.is_some() && self.unanswered.contains(cid));
+        if is_needless {
+            self.awaited.clear();
+            self.unsent.clear();
+            self.unanswered.clear();
+            self.waits_since = None;
+        }
+        is_needless
+    }
+
     fn has_waited(&self, time: Duration) -> bool {
         self.waits_since.is_some_and(|at| at.elapsed() >= time)
     }
@@ -276,7 +294,7 @@ impl Link {
         })
     }
 
-    /// Runs until the stream fails. Receives further blocks while the disk is busy.
+    /// Runs until the stream fails, or until its end has to stop the fetches of the member. Receives further blocks while the disk is busy.
     async fn receive_blocks(&self, reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let may_wait = |_| !self.state.lock().has_waited(SILENCE_TIMEOUT);
         let mut replies = pin!(read_messages::<Reply>(reader, may_wait));
@@ -287,6 +305,9 @@ impl Link {
                 Some(()) = writes.next() => is_full &= !writes.is_empty(),
                 Some(reply) = replies.next(), if !is_full => {
                     let blocks = self.accept(reply?)?;
+                    if self.state.lock().give_up_relays() {
+                        return Ok(());
+                    }
                     let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
                     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
                     let permit = self.parts.unwritten.try_acquire_many(bytes).ok();

@@ -11,11 +11,12 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::{import_file, random_bytes, stubs::peer};
 use tempfile::TempDir;
+use tokio::io::AsyncReadExt;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
     super::{Embedded, EmbeddedConfig, Members, PinDepth, PinSources, WantedPins},
-    message::{Group, RelayedPin, Request, UNANSWERED_MAX, write_frame},
+    message::{Group, RelayedPin, Reply, Request, UNANSWERED_MAX, write_frame},
     *,
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, Reach, embedded};
@@ -298,9 +299,7 @@ impl Network for Frozen {
     }
 }
 
-#[tokio::test]
-async fn silent_member_is_skipped_by_later_pins() {
-    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
+fn transfers_over(member: &Member, network: &Arc<Frozen>) -> Transfers {
     let Embedded {
         store,
         bitswap,
@@ -317,6 +316,43 @@ async fn silent_member_is_skipped_by_later_pins() {
         membership,
     );
     transfers.set_members(&[peer(1)]);
+    transfers
+}
+
+#[tokio::test]
+async fn stream_ends_when_nobody_waits_for_relayed_blocks() {
+    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
+    let transfers = transfers_over(&member, &network);
+    let (link, root) = (transfers.link(&peer(1), false).unwrap(), file(1).0);
+    let origins = Vec::new();
+    let relayed = Some(Arc::new(RelayedPin { root, origins }));
+    let requested = async {
+        let mut far = loop {
+            tokio::task::yield_now().await;
+            if let Some(far) = network.0.lock().pop() {
+                break far;
+            }
+        };
+        far.read_u8().await.unwrap();
+        far
+    };
+    let mut far = tokio::select! {
+        biased;
+        block = link.get(root, relayed, false) => panic!("{block:?}"),
+        far = requested => far,
+    };
+    let heartbeat = ipfs_cluster_protocol::codec::encode(&Reply::default());
+    write_frame(&mut (&mut far).compat(), &heartbeat)
+        .await
+        .unwrap();
+    far.read_to_end(&mut Vec::new()).await.unwrap();
+    assert!(link.is_usable(), "the stream ended with a timeout");
+}
+
+#[tokio::test]
+async fn silent_member_is_skipped_by_later_pins() {
+    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
+    let transfers = transfers_over(&member, &network);
     member.cluster.0.lock().holders = vec![peer(1)];
     tokio::time::pause();
     for (cid, _) in [file(1), file(2)] {
