@@ -3,7 +3,8 @@
 use std::{fs, time::Duration};
 
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, http, import_file, random_bytes, random_cid, wait_until,
+    Cluster, Peer, Setup, http, import_file, random_bytes, random_cid, tenants::start_with_login,
+    wait_until,
 };
 use serde_json::{Value, json};
 
@@ -225,7 +226,7 @@ fn old_content_stays_until_its_successor_has_copies() {
             .await
             .unwrap()
             .text();
-        assert!(waited.contains("the old content stays pinned"), "{waited}");
+        assert!(waited.contains("the old content stays"), "{waited}");
         request_pin(peer, &request, &successor).await;
         assert_eq!(owners(peer, &successor).await, "operator request");
 
@@ -478,5 +479,41 @@ fn raising_upload_restores_the_content_of_a_dead_holder() {
             cluster.wait_for_status(0, &cid, "pinned", 1).await["name"],
             "a"
         );
+    });
+}
+
+#[test]
+fn unfinished_update_can_be_repeated_or_cancelled_but_not_redirected() {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_IPFSAPI_PINADDWAITS", "false");
+        let (cluster, operator) = start_with_login(setup).await;
+        let peer = &cluster.peers[0];
+        for (name, user) in [("a", &operator.tenant(peer, "alice", "")), ("b", &operator)] {
+            let (old, typo) = (user.add(peer, "name=kept", name).await, missing_block().0);
+            let new = user.add(peer, "", &name.repeat(2)).await;
+            let pin = async |command: String| {
+                let request = format!("POST /api/v0/pin/{command}");
+                let response = user.call(peer.proxy_port(), &request, "").await;
+                (response.status == 200, response.text())
+            };
+            for _ in 0..2 {
+                let (is_ok, text) = pin(format!("update?arg={old}&arg={typo}")).await;
+                assert!(is_ok, "{text}");
+            }
+            let pending = user.get(peer, &format!("/allocations/{typo}")).await;
+            assert_eq!(pending[0]["name"], "kept");
+            let (is_ok, text) = pin(format!("update?arg={old}&arg={new}")).await;
+            assert!(
+                !is_ok && text.contains(&format!("ipfs pin rm {typo}")),
+                "{text}"
+            );
+            assert!(pin(format!("rm?arg={typo}")).await.0);
+            assert!(pin(format!("update?arg={old}&arg={new}")).await.0);
+            wait_until("the end of the old pin", LIMIT, || async {
+                let (is_pinned, text) = pin(format!("ls?arg={old}")).await;
+                (!is_pinned).then_some(()).ok_or(text)
+            })
+            .await;
+        }
     });
 }

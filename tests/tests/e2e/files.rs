@@ -353,7 +353,59 @@ fn write_fails_if_only_one_holder_stores_it() {
             write(port, "/b", &large),
             call(port, "files/rm?arg=/1", &[])
         );
-        assert_eq!(removed, Ok(Vec::new()), "{first:?} {second:?}");
+        let is_made = removed
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.contains("the change is made"));
+        assert!(is_made, "{removed:?} {first:?} {second:?}");
+        assert!(read(&cluster.peers[0], "/1").await.is_err());
+    });
+}
+
+#[test]
+fn no_command_hides_that_it_is_below_the_minimum_of_copies() {
+    run_test(async {
+        let mut cluster = Cluster::start(setup(2, "-1")).await;
+        let port = cluster.peers[0].proxy_port();
+        write(port, "/file", b"file").await.unwrap();
+        assert_eq!(cluster.peers[1].stop().await, Some(0));
+        let error = call(port, "files/rm?arg=/file", &[]).await.unwrap_err();
+        assert!(error.contains("the change is made"), "{error}");
+        assert!(read(&cluster.peers[0], "/file").await.is_err());
+        let cid = http::ipfs_add(port, "pin=false", b"loose").await;
+        for command in ["add".to_owned(), format!("pin/add?arg={cid}")] {
+            let error = call(port, &command, b"added").await.unwrap_err();
+            assert!(
+                error.contains("only one peer has stored"),
+                "{command}: {error}"
+            );
+        }
+        let response = http::upload(port, "/api/v0/block/put?pin=true", b"block").await;
+        assert!(http::ok(response).is_err_and(|error| error.contains("only one peer")));
+    });
+}
+
+#[test]
+fn claim_of_a_file_with_one_copy_ends_soon() {
+    run_test(async {
+        let setup = setup(2, "2").with_env("CLUSTER_REPLICATIONFACTORMIN", "1");
+        let mut cluster = Cluster::start(setup).await;
+        let port = cluster.peers[0].proxy_port();
+        write(port, "/first", b"first").await.unwrap();
+        cluster.peers[1].kill();
+        write(port, "/large", &random_bytes(1_000_000))
+            .await
+            .unwrap();
+        let peer = &cluster.peers[0];
+        let stat = json(peer, "files/stat?arg=/large").await;
+        let path = format!("/allocations/{}", stat["Hash"].as_str().unwrap());
+        wait_until("the end of the claim", LIMIT, || async {
+            let response = http::request(peer.rest_port(), "GET", &path).await.unwrap();
+            (response.status == 404)
+                .then_some(())
+                .ok_or(response.text())
+        })
+        .await;
     });
 }
 

@@ -38,6 +38,26 @@ fn pin_add_returns_after_two_peers_stored_the_content() {
 }
 
 #[test]
+fn progress_of_pin_add_has_the_bytes_of_its_blocks() {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "3s");
+        let cluster = Cluster::start(setup).await;
+        let port = cluster.peers[0].proxy_port();
+        let leaf = http::ipfs_add(port, "pin=false&cid-version=1", &random_bytes(100_000)).await;
+        let links = serde_json::json!([{"/": leaf}, {"/": random_cid()}]).to_string();
+        let root = http::upload(port, "/api/v0/dag/put", links.as_bytes()).await;
+        let root = root.unwrap().items().unwrap()[0]["Cid"]["/"].clone();
+        let pin = format!("pin/add?progress=true&arg={}", root.as_str().unwrap());
+        let lines = command(port, &pin).await.items().unwrap();
+        let most = lines.iter().filter_map(|line| line["Bytes"].as_u64()).max();
+        assert!(
+            most.is_some_and(|bytes| (100_000..100_200).contains(&bytes)),
+            "{lines:?}"
+        );
+    });
+}
+
+#[test]
 fn pin_add_fails_without_content_unless_configured() {
     run_test(async {
         let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "1s");

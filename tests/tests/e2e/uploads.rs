@@ -147,8 +147,13 @@ fn upload_with_one_reachable_peer_warns() {
         let peers = format!("{},{}", id(&cluster, first), id(&cluster, dead));
         let query = format!("replication=2&user-allocations={peers}");
         let warning = "only one peer has stored the upload";
-        for (path, key) in [("/add", "warning"), ("/api/v0/add", "Warning")] {
-            let path = format!("{path}?{query}");
+        // Below the minimum, the IPFS API fails instead.
+        let within_minimum =
+            format!("replication-min=1&replication-max=2&user-allocations={peers}");
+        for (path, key) in [
+            (format!("/add?{query}"), "warning"),
+            (format!("/api/v0/add?{within_minimum}"), "Warning"),
+        ] {
             let response = http::upload(peer.rest_port(), &path, &random_bytes(1000)).await;
             let last = response.unwrap().items().unwrap().pop().unwrap();
             assert!(last[key].as_str().unwrap().starts_with(warning));

@@ -301,7 +301,7 @@ section! {
     /// Commands of the IPFS API, on the IPFS proxy and on the REST API.
     @non_exhaustive
     pub struct IpfsApi {
-        /// Whether `pin add` and `pin update` respond only after the content is stored, as in Kubo. `init --ipfs embedded` writes `true`.
+        /// Whether `pin add` and `pin update` respond only after the content is stored, as in Kubo, and uploads fail if their pin needs two copies and gets one. `init --ipfs embedded` writes `true`.
         pin_add_waits: bool = false,
         /// Options of uploads that name no others, in all APIs: `unixfs-v1-2025` or `unixfs-v0-2015`.
         cid_profile: Option<CidProfile> = "",

@@ -66,11 +66,14 @@ enum DagImportOutput {
 impl DagImportOutput {
     /// Returns the result of a root. It contains the error, so that the other roots are still pinned.
     fn root(cid: Cid, pinned: Result<Uploaded, String>) -> Self {
-        let single_copy = pinned.as_ref().ok().and_then(|u| u.single_copy.as_ref());
+        let warning = pinned.and_then(|uploaded| {
+            let warning = uploaded.single_copy.map(|single| single.ipfs_warning());
+            warning.transpose().map_err(|error| error.to_string())
+        });
         Self::Root {
             cid: CidLink { cid },
-            warning: single_copy.map(ToString::to_string),
-            pin_error_msg: pinned.err().unwrap_or_default(),
+            warning: warning.clone().unwrap_or_default(),
+            pin_error_msg: warning.err().unwrap_or_default(),
         }
     }
 }

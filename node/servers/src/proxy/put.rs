@@ -107,7 +107,7 @@ async fn pin(
     }
     let uploaded = session.complete(roots).await?;
     if let Some((single_copy, last)) = uploaded.single_copy.zip(lines.last_mut()) {
-        *last = with_warning(last, single_copy.to_string()).map_err(ApiError::internal)?;
+        *last = with_warning(last, single_copy.ipfs_warning()?).map_err(ApiError::internal)?;
     }
     let response = streamed(JSON, stream::iter(lines).map(Ok).boxed());
     Ok(with_position(response, uploaded.commit))

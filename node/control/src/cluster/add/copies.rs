@@ -58,6 +58,29 @@ pub struct SingleCopy {
     pub peer: PeerId,
     /// CID of the pin. `None` if the client requested no pin.
     pub pin: Option<Cid>,
+    fails_ipfs_command: bool,
+}
+
+impl SingleCopy {
+    pub(super) fn without_pin(peer: PeerId) -> Self {
+        Self {
+            peer,
+            pin: None,
+            fails_ipfs_command: false,
+        }
+    }
+
+    /// Returns the warning for a client of the IPFS API.
+    ///
+    /// # Errors
+    /// Such clients show no warnings. With `pin_add_waits`, a pin below its minimum is therefore an error.
+    #[doc(hidden)]
+    pub fn ipfs_warning(&self) -> Result<String, ClusterError> {
+        match self.fails_ipfs_command {
+            true => Err(IpfsError::Rejected(self.to_string()).into()),
+            false => Ok(self.to_string()),
+        }
+    }
 }
 
 impl fmt::Display for SingleCopy {
@@ -100,6 +123,13 @@ impl Cluster {
         (Tally::new(spec.holders(), members, []).maximum() as usize).clamp(1, AWAITED_COPIES_MAX)
     }
 
+    /// Returns whether one copy is below the minimum of a pin, although two members stay.
+    pub(super) async fn needs_second_copy(&self, spec: &PinSpec) -> Result<bool, ClusterError> {
+        let mut staying = self.members().await?;
+        staying.retain(|member| !member.is_draining());
+        Ok(staying.len() >= 2 && Tally::new(spec.holders(), staying.len(), []).minimum() >= 2)
+    }
+
     /// Returns whether the IPFS API acknowledges a pin only after [`Self::wait_until_stored`].
     #[doc(hidden)]
     #[must_use]
@@ -120,10 +150,10 @@ impl Cluster {
     }
 
     /// Waits until a pin is as durable as an acknowledged upload, and reports the progress meanwhile.
-    /// Returns a warning if only one peer has stored the content.
+    /// Returns a warning if only one peer has stored the content, and that meets the minimum.
     ///
     /// # Errors
-    /// Fails if the pin ends, or if each holder has tried in vain.
+    /// Fails if the pin ends, or if the holders that it needs have tried in vain.
     #[doc(hidden)]
     pub fn wait_until_stored<'a>(
         &'a self,
@@ -147,7 +177,8 @@ impl Cluster {
     ) -> BoxFuture<'_, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!(
-                "the old content stays pinned, and the peers keep trying; follow them with `ipfs-cluster-ctl pin explain {cid}`"
+                "the old content stays, and the update continues; {}",
+                self.end_of_update(cid).await?
             );
             self.wait_for_latest_writes().await?;
             let pin = self.current_pin(cid).await?;
@@ -191,10 +222,18 @@ impl Cluster {
                     }
                     CopiesState::Enough => {
                         let found = check.wait_for_further_copy(&pin).await?;
-                        if found.copies > 0 {
-                            return Ok((found.copies < found.required).then(|| {
-                                format!("only one peer has stored {cid}; keep the source until `ipfs-cluster-ctl verify {cid}` finds a second copy")
-                            }));
+                        let single = format!(
+                            "only one peer has stored {cid}; keep the source until `ipfs-cluster-ctl verify {cid}` finds a second copy"
+                        );
+                        match found.copies {
+                            0 => {}
+                            copies if copies >= found.required => return Ok(None),
+                            _ if !self.needs_second_copy(&pin.spec).await? => {
+                                return Ok(Some(single));
+                            }
+                            _ if started_at.elapsed() < RETRY_TIME
+                                || check.has_two_working_holders(&pin).await? => {}
+                            _ => return Err(not_stored(single)),
                         }
                     }
                     CopiesState::Missing if started_at.elapsed() >= RETRY_TIME => {
@@ -256,8 +295,13 @@ impl<'a> CopyCheck<'a> {
             )));
         };
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
-        let pin = Some(cid);
-        Ok(Some(SingleCopy { peer, pin }))
+        let cluster = self.cluster;
+        Ok(Some(SingleCopy {
+            peer,
+            pin: Some(cid),
+            fails_ipfs_command: cluster.pin_add_waits()
+                && cluster.needs_second_copy(&pin.spec).await?,
+        }))
     }
 
     /// Returns the peers with a copy after [`Self::wait`]. For a peer that is not awaited, it waits only until there is one.
@@ -321,13 +365,26 @@ impl<'a> CopyCheck<'a> {
             .await
     }
 
-    /// Returns the progress of the fastest holder.
-    async fn progress(&self, pin: &Pin) -> Result<PinProgress, ClusterError> {
+    /// Returns the attempts of the holders that respond.
+    async fn all_attempts(&self, pin: &Pin) -> Result<Vec<PinAttempts>, ClusterError> {
         let peers = self.selected_peers(pin).await?;
         let attempts = join_all(peers.iter().map(|peer| self.attempts(pin, peer))).await;
-        Ok(attempts
+        Ok(attempts.into_iter().flatten().collect())
+    }
+
+    /// Returns whether two holders have a pin, fetch it, or have it in their queue.
+    async fn has_two_working_holders(&self, pin: &Pin) -> Result<bool, ClusterError> {
+        let attempts = self.all_attempts(pin).await?;
+        let works = |own: &&PinAttempts| own.failed == 0 && own.phase.is_some();
+        Ok(attempts.iter().filter(works).count() >= 2)
+    }
+
+    /// Returns the progress of the fastest holder.
+    async fn progress(&self, pin: &Pin) -> Result<PinProgress, ClusterError> {
+        Ok(self
+            .all_attempts(pin)
+            .await?
             .into_iter()
-            .flatten()
             .map(|PinAttempts { blocks, bytes, .. }| PinProgress { blocks, bytes })
             .max_by_key(|progress| progress.blocks)
             .unwrap_or_default())

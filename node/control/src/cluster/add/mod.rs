@@ -459,10 +459,7 @@ impl ReplicatedUpload {
     async fn end_without_pin(&self) -> Uploaded {
         let stored = take(&mut *self.stored.lock());
         let single_copy = match &stored[..] {
-            [only] if self.copies > 1 => Some(SingleCopy {
-                peer: only.peer.clone(),
-                pin: None,
-            }),
+            [only] if self.copies > 1 => Some(SingleCopy::without_pin(only.peer.clone())),
             _ => None,
         };
         join_all(stored.into_iter().map(|c| c.end(&self.cluster, false))).await;

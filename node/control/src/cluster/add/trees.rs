@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 
 use futures::future::join_all;
 use ipfs_cluster_protocol::{
-    api::{add::AddParams, tally::Tally},
+    api::add::AddParams,
     claim::{Owner, TEMPORARY_CLAIM_MS},
     content::{Block, edit::Entry},
     id::{Cid, PeerId},
@@ -206,15 +206,8 @@ impl Cluster {
             (true, ..) => Copies::Pinned,
             (_, true, _) => Copies::Protected,
             (.., true) => Copies::Unprotected,
-            _ => {
-                let mut staying = self.members().await?;
-                staying.retain(|member| !member.is_draining());
-                let minimum = Tally::new(pin.spec.holders(), staying.len(), []).minimum();
-                match minimum < 2 || staying.len() < 2 {
-                    true => Copies::Single,
-                    false => Copies::Missing,
-                }
-            }
+            _ if self.needs_second_copy(&pin.spec).await? => Copies::Missing,
+            _ => Copies::Single,
         };
         Ok(NextRoot {
             pin,

@@ -44,6 +44,15 @@ fn without_effect(error: ClusterError) -> WriteError {
     }
 }
 
+/// Returns the outcome of a removal or a move that only one holder has stored. Its response has no place for a warning.
+fn with_one_copy(outcome: Outcome) -> Outcome {
+    let text = "the change is made, but only one holder of the files has stored it; run `ipfs-cluster-ctl overview`";
+    match outcome? {
+        Ok(()) => Err(WriteError::invalid(text)),
+        refused => Ok(refused),
+    }
+}
+
 impl Cluster {
     pub(in crate::cluster) async fn propose_for_tree(
         &self,
@@ -52,6 +61,14 @@ impl Cluster {
     ) -> Result<(), WriteError> {
         let command = Command::Claim(ClaimCommand::Tree(key.to_owned(), command));
         self.leader().propose_internal(command).await.map(drop)
+    }
+
+    /// Ends the temporary claims on linked content. After an error, they expire.
+    pub(super) async fn end_links(&self, key: &str, claimed: Vec<Cid>) {
+        for cid in claimed {
+            let end = ClaimCommand::RefuseDeployment(key.to_owned(), cid);
+            let _ = self.leader().propose_internal(Command::Claim(end)).await;
+        }
     }
 
     /// Returns an outcome for each edit, or one error for all.
@@ -80,19 +97,17 @@ impl Cluster {
                 .map_err(without_effect)?;
             let outcomes = std::mem::take(&mut applied.outcomes);
             if view.editor.root() == before {
-                for cid in applied.claimed {
-                    let end = ClaimCommand::RefuseDeployment(key.to_owned(), cid);
-                    // Otherwise the claim expires.
-                    let _ = self.leader().propose_internal(Command::Claim(end)).await;
-                }
+                self.end_links(key, applied.claimed).await;
                 return Ok(outcomes);
             }
+            let needs_room = applied.needs_room;
             match self
                 .commit_root(key, &view, applied, known, attempt == 1)
                 .await
             {
                 Err(WriteError::Conflict | WriteError::Rejected(Rejection::RecordConflict(_))) => {}
-                Ok(false) => has_copies = false,
+                Ok(false) if needs_room => has_copies = false,
+                Ok(false) => return Ok(outcomes.into_iter().map(with_one_copy).collect()),
                 committed => return committed.map(|_| outcomes),
             }
         }
@@ -189,7 +204,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns `false` if new content lacks its copies. Fails with a conflict if another attempt can do better.
+    /// Returns whether the root has its copies. Without them, commits only removals and moves. Fails with a conflict if another attempt can do better.
     async fn commit_root(
         &self,
         key: &str,
@@ -220,21 +235,27 @@ impl Cluster {
         known.insert(root.cid, next.pinned.clone());
         roots.push(self, &next.pin, known);
         known.retain(&roots);
+        // The content keeps its own copies until a root with it has them.
+        let (linked, kept) = match next.copies {
+            Copies::Pinned => (
+                [applied.claimed, self.0.edits.take_links(key)].concat(),
+                Vec::new(),
+            ),
+            _ => (Vec::new(), applied.claimed),
+        };
         let new = NewRoot {
             root: root.cid,
             if_root: view.root,
             by: applied.by,
             starts_version: applied.starts_version || !leaving.is_subset(&known.leaving),
-            // Otherwise the content keeps its own copies, until its claim expires.
-            linked: Some(applied.claimed)
-                .filter(|_| next.copies == Copies::Pinned)
-                .unwrap_or_default(),
+            linked,
             released: roots.needless(),
             now: self.monitor().earliest_time().unwrap_or_default(),
         };
         self.propose_for_tree(key, TreeCommand::SetRoot(new.into()))
             .await?;
         known.leaving = leaving;
-        Ok(true)
+        self.0.edits.keep_links(key, kept);
+        Ok(next.copies != Copies::Missing)
     }
 }

@@ -92,6 +92,11 @@ impl Roots {
         });
     }
 
+    /// Returns `None` if the tree has no root.
+    pub(super) fn latest_has_copies(&self) -> Option<bool> {
+        self.0.last().map(|root| root.has_copies)
+    }
+
     /// Returns those of these peers that hold the latest root.
     pub(super) fn holders_among(&self, peers: &BTreeSet<PeerId>) -> BTreeSet<PeerId> {
         self.0

@@ -7,7 +7,8 @@ use std::{
 
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use ipfs_cluster_protocol::{
-    content::edit::Edit, records::folder::split_key, rpc::WriteError, state::query, tree::tree_key,
+    content::edit::Edit, id::Cid, records::folder::split_key, rpc::WriteError, state::query,
+    tree::tree_key,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -22,6 +23,8 @@ use crate::cluster::{Cluster, Limits};
 const BATCH_EDITS_MAX: usize = 256;
 /// Maximum number of waiting edits of a tree.
 const WAITING_EDITS_MAX: usize = 4 * BATCH_EDITS_MAX;
+/// Maximum number of links of a tree that wait for the end of their claims. Further claims expire.
+const KEPT_LINKS_MAX: usize = 64 * BATCH_EDITS_MAX;
 /// Maximum time for an edit. Its batch may wait for the copy of a whole tree.
 const EDIT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Interval between two searches for roots that no holder needs.
@@ -40,6 +43,8 @@ pub(super) struct Waiting {
 pub(in crate::cluster) struct Queues {
     waiting: Mutex<BTreeMap<String, VecDeque<Waiting>>>,
     changed: Notify,
+    /// Linked content that still has its temporary claim, because the root lacked a copy.
+    links: Mutex<BTreeMap<String, Vec<Cid>>>,
 }
 
 /// Returns the number of edits in the next batch. A restore starts a batch, because only a committed root can stay a version.
@@ -51,6 +56,22 @@ fn batch_len<'a>(edits: impl Iterator<Item = &'a Edit>) -> usize {
 }
 
 impl Queues {
+    pub(super) fn keep_links(&self, key: &str, mut kept: Vec<Cid>) {
+        if !kept.is_empty() {
+            let mut links = self.links.lock();
+            let links = links.entry(key.to_owned()).or_default();
+            kept.truncate(KEPT_LINKS_MAX.saturating_sub(links.len()));
+            links.append(&mut kept);
+        }
+    }
+
+    /// Takes as many kept links as one command may end.
+    pub(super) fn take_links(&self, key: &str) -> Vec<Cid> {
+        let mut taken = self.links.lock().remove(key).unwrap_or_default();
+        self.keep_links(key, taken.split_off(taken.len().min(BATCH_EDITS_MAX)));
+        taken
+    }
+
     /// Takes the next batch of each tree that has none in flight.
     fn take_batches(&self, busy: &BTreeSet<String>) -> Vec<(String, Vec<Waiting>)> {
         let mut batches = Vec::new();
@@ -94,7 +115,7 @@ impl Cluster {
     #[doc(hidden)]
     pub fn run_trees(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::join!(biased; self.run_batches(), self.request_releases(), self.measure_roots());
+            tokio::join!(biased; self.run_batches(), self.request_releases(), self.end_kept_links(), self.measure_roots());
         })
     }
 
@@ -160,6 +181,29 @@ impl Cluster {
             let _ = edit.reply.send(outcome);
         }
         (key, known)
+    }
+
+    /// Ends the claims of kept links when the root of their tree has its copies. Under another leader, they expire.
+    async fn end_kept_links(&self) {
+        let edits = &self.0.edits;
+        loop {
+            sleep(RELEASE_INTERVAL).await;
+            let keys = Vec::from_iter(edits.links.lock().keys().cloned());
+            for key in keys {
+                // Later links may not be in the examined root.
+                let links = edits.take_links(&key);
+                let roots = self.roots(&key, &Confirmations::default()).await;
+                match roots
+                    .ok()
+                    .filter(|_| self.is_leader())
+                    .and_then(|roots| roots.latest_has_copies())
+                {
+                    Some(true) => self.end_links(&key, links).await,
+                    Some(false) => edits.keep_links(&key, links),
+                    None => {}
+                }
+            }
+        }
     }
 
     async fn request_releases(&self) {

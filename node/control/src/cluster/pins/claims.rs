@@ -56,21 +56,42 @@ impl Cluster {
     }
 
     /// Pins `to` with the options of `from`, and unpins `from` when `to` has its copies. While a
-    /// member lacks claims, unpins it at once.
+    /// member lacks claims, unpins it at once. Fails while an update of `from` to another CID is unfinished.
     pub async fn replace_pin(&self, from: Cid, to: Cid) -> Result<(Pin, Commit), ClusterError> {
-        if from != to && self.has_claims().await? {
-            let replace = ClaimRequest::Replace { from, to };
-            return self.committed_pin(self.write_claims(replace).await?);
-        }
         let options = PinOptions {
             pin_update: Some(from),
             ..PinOptions::default()
         };
+        if from != to && self.has_claims().await? {
+            self.wait_for_latest_writes().await?;
+            let tenant = self.tenant().map(str::to_owned);
+            let read =
+                move |state: &dyn StateRead| query::successor(state, tenant.as_deref(), &from);
+            return match self.read_state(read).await? {
+                None => {
+                    let replace = ClaimRequest::Replace { from, to };
+                    self.committed_pin(self.write_claims(replace).await?)
+                }
+                Some(successor) if successor == to => self.pin(to, options).await,
+                Some(other) => Err(ClusterError::Claimed(format!(
+                    "cannot update {from}: its update to {other} is unfinished; {}",
+                    self.end_of_update(other).await?
+                ))),
+            };
+        }
         let pinned = self.pin(to, options).await?;
         if from != to {
             self.unpin(from).await?;
         }
         Ok(pinned)
+    }
+
+    /// Returns how a user ends an unfinished update. Without the trash, an unpin would also end the old content.
+    pub(in crate::cluster) async fn end_of_update(&self, to: Cid) -> Result<String, ClusterError> {
+        Ok(match self.has_trash().await? {
+            true => format!("wait for it, or cancel it with `ipfs pin rm {to}`"),
+            false => format!("follow it with `ipfs-cluster-ctl pin explain {to}`"),
+        })
     }
 
     /// Removes a pin with all its claims, also those of live websites and names.

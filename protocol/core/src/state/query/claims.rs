@@ -527,6 +527,32 @@ pub fn replaced_by(read: &dyn StateRead, to: Cid) -> Result<Vec<Cid>, StoreError
         .collect())
 }
 
+/// Returns the CID of the unfinished update that has ended the pin of the operator or of a tenant.
+#[doc(hidden)]
+pub fn successor(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+) -> Result<Option<Cid>, StoreError> {
+    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(None);
+    };
+    let has_own = match tenant {
+        Some(tenant) => !super::tenants::requests_on(read, tenant, seq)?.is_empty(),
+        None => row.operator_spec().is_some(),
+    };
+    if has_own {
+        return Ok(None);
+    }
+    let updates = store::of_pin(read, seq, &[kind::UPDATE])?.into_iter();
+    Ok(updates
+        .filter(|claim| claim.tenant() == tenant)
+        .find_map(|claim| match claim.owner {
+            Owner::Update(to) | Owner::TenantUpdate(_, to) => Some(to),
+            _ => None,
+        }))
+}
+
 /// Returns whether a version of a website claims a pin.
 pub fn is_version_of(read: &dyn StateRead, seq: PinSeq, host: &str) -> Result<bool, StoreError> {
     Ok(version_claim(read, seq, host)?.is_some())

@@ -24,8 +24,8 @@ pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
-    pending_updates, planned_spec, replaced_by, site_claim, unclaimed_requests, unpin_plan,
-    version, version_claim,
+    pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests,
+    unpin_plan, version, version_claim,
 };
 #[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
