@@ -112,7 +112,7 @@ impl Client {
         if keep.is_none() && message.is_none() {
             return self.set_site(host, request).await;
         }
-        self.require_site_versions(host).await?;
+        self.check_site_options(host, keep, message).await?;
         let mut query = Query::default();
         if let Some(keep) = keep {
             query.push("keep", keep);
@@ -122,6 +122,28 @@ impl Client {
         }
         let path = format!("/sites/{}?{query}", escape_component(host));
         self.post_json(&path, request).await?.json().await
+    }
+
+    /// Returns an error if the peer would ignore an option of [`Client::set_site_version`].
+    #[doc(hidden)]
+    pub async fn check_site_options(
+        &self,
+        host: &str,
+        keep: Option<NonZeroU64>,
+        message: Option<&str>,
+    ) -> Result<(), Error> {
+        if keep.is_some() {
+            self.require_site_versions(host).await?;
+        }
+        // Messages came with the trash.
+        if message.is_some() && self.trash_info().await.is_ok_and(|info| info.is_none()) {
+            return Err(Error::Api {
+                code: 405,
+                message: "the peer is too old for messages of deployments".to_owned(),
+                hint: Some(UPGRADE_HINT.to_owned()),
+            });
+        }
+        Ok(())
     }
 
     /// Returns an error unless the cluster has versions of websites. Older peers ignore the

@@ -90,7 +90,19 @@ impl CommandContext {
             Some(TokenArgs::Ls) => {
                 self.print(self.client.tokens().await.map(TokenTable))?;
             }
-            Some(TokenArgs::Revoke { name }) => self.client.revoke_token(&name).await?,
+            Some(TokenArgs::Revoke { name }) => {
+                // The token may be the login of this command.
+                let tokens = self.client.tokens().await.unwrap_or_default();
+                self.client.revoke_token(&name).await?;
+                if tokens
+                    .iter()
+                    .any(|token| token.name == name && token.scope == TokenScope::Admin)
+                {
+                    eprintln!(
+                        "note: tokens that this token has created stay valid; after a leak, check `ipfs-cluster-ctl token ls`, also with --tenant"
+                    );
+                }
+            }
         }
         Ok(ExitReason::Success)
     }

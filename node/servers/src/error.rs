@@ -95,7 +95,9 @@ impl ApiError {
             Self::Cluster(error) => match error {
                 ClusterError::NotPinned => StatusCode::NOT_FOUND,
                 ClusterError::Tenant(Refusal::Quota(_)) => StatusCode::CONFLICT,
-                ClusterError::Tenant(Refusal::Pending(_)) => StatusCode::TOO_MANY_REQUESTS,
+                ClusterError::Tenant(Refusal::Pending(_) | Refusal::Busy(_)) => {
+                    StatusCode::TOO_MANY_REQUESTS
+                }
                 ClusterError::Tenant(Refusal::Option(_)) => StatusCode::BAD_REQUEST,
                 ClusterError::Tenant(_) => StatusCode::FORBIDDEN,
                 ClusterError::Ipfs(IpfsError::Denied { .. }) => StatusCode::GONE,

@@ -62,7 +62,7 @@ pub struct SiteHealth {
     pub problems: Vec<SiteProblem>,
     /// Whether the peer has read the front page and the rules. Peers with Kubo do not.
     pub checked: bool,
-    /// Lines of `_redirects` that have no effect, or another one than they seem to have. Absent if empty.
+    /// Lines of `_redirects` that have no effect, or another one than they seem to have. After a deployment, also a message that is not stored. Absent if empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

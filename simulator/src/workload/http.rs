@@ -24,7 +24,7 @@ impl Body {
 
     /// Returns a form with one file.
     pub(super) fn file(bytes: &[u8]) -> Self {
-        let part = "--cut\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n";
+        let part = "--cut\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\n";
         let form = [part.as_bytes(), bytes, b"\r\n--cut--\r\n"].concat();
         Self("multipart/form-data; boundary=cut", form)
     }

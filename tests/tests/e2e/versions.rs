@@ -121,6 +121,14 @@ fn history_shows_messages_of_deployments() {
             [Some("Undo"), None, Some(message)]
         );
         assert!(ctl(peer, &["site", "history", HOST]).contains(message));
+        for (message, is_lost) in [("Undo", false), ("Again", true)] {
+            let (code, _, notes) = peer.ctl(&["site", "set", "-m", message, HOST, &first]);
+            assert_eq!(
+                (code, notes.contains("the message is not stored")),
+                (0, is_lost),
+                "{notes}"
+            );
+        }
 
         let long = "x".repeat(1025);
         assert_refused(

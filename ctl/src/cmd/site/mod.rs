@@ -366,9 +366,8 @@ impl CommandContext {
         let tree = args.read_files()?;
         let host = host_argument(&args.host)?;
         args.switch.timeout()?;
-        if args.switch.keep.is_some() || args.switch.message.is_some() {
-            self.client.require_site_versions(&host).await?;
-        }
+        let (keep, message) = (args.switch.keep, args.switch.message.as_deref());
+        self.client.check_site_options(&host, keep, message).await?;
         if args.preview.is_some() {
             self.require_site(&host).await?;
         }

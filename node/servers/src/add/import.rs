@@ -91,7 +91,9 @@ pub(crate) enum AddError {
     NoCopy,
     #[error("the upload link permits at most {}", format_size(*.0))]
     AboveLink(u64),
-    #[error("an upload link permits one file, without a directory; send no other fields")]
+    #[error(
+        "an upload link needs a form with one file, which has a name and no directory; send no other fields"
+    )]
     LinkParts,
     #[error("upload has no parts")]
     NoParts,

@@ -9,8 +9,8 @@ use ipfs_cluster_protocol::{api::add::AddedOutput, tenant::LinkUse};
 use ipfs_cluster_runtime::http::access_log::User;
 
 use super::{
-    AddError, FORM_BYTES_MAX, MultipartEvent, OutputSink, OutputTarget, UploadApi, UploadParts,
-    UploadTarget, import,
+    AddError, FORM_BYTES_MAX, MultipartError, MultipartEvent, Names, OutputSink, OutputTarget,
+    UploadApi, UploadParts, UploadTarget, import,
 };
 use crate::{
     error::ApiError,
@@ -42,11 +42,13 @@ impl OneFile {
                     ["application/x-directory", "application/symlink"].contains(&&*head.media_type);
                 if std::mem::replace(&mut self.has_started, true)
                     || is_other
+                    || head.path.is_empty()
                     || head.path.contains(&b'/')
                 {
                     return Err(AddError::LinkParts);
                 }
             }
+            MultipartEvent::End if !self.has_started => return Err(AddError::LinkParts),
             MultipartEvent::PartEnd | MultipartEvent::End => {}
         }
         self.check(self.body)
@@ -111,7 +113,11 @@ pub(crate) async fn add(mut request: ApiRequest) -> Result<Response, ApiError> {
         UploadApi::Rest,
     )
     .await;
+    let is_empty = parts.limit.is_some_and(|limit| !limit.has_started);
     let position = position.map_err(|error| match error {
+        AddError::Multipart(MultipartError::Truncated) if is_empty => {
+            ApiError::bad_request(AddError::LinkParts)
+        }
         AddError::Multipart(_) | AddError::LinkParts | AddError::Body(_) => {
             ApiError::bad_request(error)
         }
@@ -139,6 +145,7 @@ async fn admit(
         max: link.grant.options.max_size,
         ..OneFile::default()
     };
+    parts.parser.names = Names::Literal;
     parts.limit.insert(limit).check(parts.bytes)?;
     if link.stored.is_none() {
         link.cluster

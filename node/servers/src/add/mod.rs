@@ -60,7 +60,7 @@ pub(super) use self::{
 };
 use self::{
     import::{AddError, UploadImport},
-    multipart::{MultipartError, MultipartEvent, MultipartParser, boundary},
+    multipart::{MultipartError, MultipartEvent, MultipartParser, Names, boundary},
     node::{HashOnly, NodeUpload},
     outputs::{OutputSink, OutputTarget},
 };
@@ -371,6 +371,10 @@ async fn import(
     };
     if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {
         outputs.warn_of_single_copy(single_copy);
+        if let (UploadApi::Ipfs { .. }, Err(error)) = (api, single_copy.ipfs_warning()) {
+            outputs.flush().await?;
+            return Err(error.into());
+        }
     }
     let flushed = outputs.flush().await;
     if imported.is_err() {
@@ -423,7 +427,9 @@ impl UploadParts {
         let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
         let length = text(header::CONTENT_LENGTH).and_then(|text| text.parse().ok());
         let mut parser = MultipartParser::new(&boundary(content_type)?);
-        parser.keeps_plus = frames::is_form(headers);
+        if frames::is_form(headers) {
+            parser.names = Names::Escaped;
+        }
         Ok(Self {
             body,
             parser,
@@ -431,6 +437,10 @@ impl UploadParts {
             peeked: None,
             bytes: length.unwrap_or(0),
         })
+    }
+
+    fn is_form(&self) -> bool {
+        self.parser.names != Names::Query
     }
 
     async fn has_parts(&mut self) -> Result<bool, AddError> {
@@ -448,7 +458,7 @@ impl UploadParts {
     fn least_content(&self) -> u64 {
         let is_directory =
             matches!(&self.peeked, Some(MultipartEvent::Part(head)) if head.path.contains(&b'/'));
-        match self.parser.keeps_plus && !is_directory {
+        match self.is_form() && !is_directory {
             true => self.bytes.saturating_sub(FORM_BYTES_MAX + self.bytes / 32),
             false => 0,
         }
@@ -456,7 +466,7 @@ impl UploadParts {
 
     /// Prepares the refusal of an upload that has not started. The sender of a form gets it at once.
     async fn refuse(mut self) {
-        match self.parser.keeps_plus {
+        match self.is_form() {
             true => drop(tokio::spawn(async move { self.drain().await })),
             false => self.drain().await,
         }

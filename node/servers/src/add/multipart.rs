@@ -101,11 +101,13 @@ fn value(text: &str) -> Option<(String, &str)> {
         return Some((value.trim_end().to_owned(), rest));
     };
     let mut out = String::new();
-    let mut chars = quoted.char_indices();
+    let mut chars = quoted.char_indices().peekable();
+    // As in Go, a backslash before another character stays. Browsers do not escape it.
+    let is_escaped = |(_, c): &(usize, char)| "()<>@,;:\\\"/[]?=".contains(*c);
     while let Some((at, c)) = chars.next() {
         match c {
             '"' => return Some((out, &quoted[at + 1..])),
-            '\\' => out.push(chars.next()?.1),
+            '\\' => out.push(chars.next_if(is_escaped).map_or('\\', |(_, c)| c)),
             c => out.push(c),
         }
     }
@@ -131,8 +133,18 @@ pub(crate) struct MultipartParser {
     buffer: BytesMut,
     state: State,
     complete: bool,
-    /// Whether `+` in a name stands for itself, as in the forms of browsers. Clients of Go send it for a space.
-    pub(super) keeps_plus: bool,
+    pub(super) names: Names,
+}
+
+/// Encoding of the file names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Names {
+    /// As in a query, with `+` for a space. Clients of Go send such names.
+    Query,
+    /// With `%` escapes, which scripts in pages use for paths.
+    Escaped,
+    /// As a browser sends them: only quotes and line ends are escaped.
+    Literal,
 }
 
 impl MultipartParser {
@@ -143,7 +155,7 @@ impl MultipartParser {
             buffer: BytesMut::from(&b"\r\n"[..]),
             state: State::Preamble,
             complete: false,
-            keeps_plus: false,
+            names: Names::Query,
         }
     }
 
@@ -232,8 +244,7 @@ impl MultipartParser {
                 let head = self.buffer.split_to(end);
                 self.state = State::Data;
                 Ok(Step::Event(MultipartEvent::Part(parse_part_headers(
-                    &head,
-                    self.keeps_plus,
+                    &head, self.names,
                 )?)))
             }
             None if self.buffer.len() <= MULTIPART_PART_HEAD_BYTES_MAX => Ok(Step::NeedsInput),
@@ -263,7 +274,7 @@ enum Step {
     NeedsInput,
 }
 
-fn parse_part_headers(bytes: &[u8], keeps_plus: bool) -> Result<PartHeaders, MultipartError> {
+fn parse_part_headers(bytes: &[u8], names: Names) -> Result<PartHeaders, MultipartError> {
     // File names can have any encoding, so each character stands for one byte.
     let text: String = bytes.iter().copied().map(char::from).collect();
     let mut head = PartHeaders::default();
@@ -271,7 +282,7 @@ fn parse_part_headers(bytes: &[u8], keeps_plus: bool) -> Result<PartHeaders, Mul
         let (name, value) = line.split_once(':').ok_or(MultipartError::Headers)?;
         let (name, value) = (name.trim(), value.trim());
         if name.eq_ignore_ascii_case("content-disposition") {
-            head.path = clean_file_name(&file_name(value), keeps_plus);
+            head.path = clean_file_name(&file_name(value), names);
             if let Some((_, query)) = parameter(value, "name").unwrap_or_default().split_once('?') {
                 head.attributes = attributes(&Query::parse(query));
             }
@@ -317,11 +328,16 @@ fn decode_extended(value: &str) -> Option<Vec<u8>> {
 }
 
 /// Decodes a file name and removes `.` and `..`. The result is always a relative path.
-fn clean_file_name(file_name: &[u8], keeps_plus: bool) -> Vec<u8> {
-    let with_spaces = file_name
-        .iter()
-        .map(|b| if *b == b'+' && !keeps_plus { b' ' } else { *b });
-    let decoded = unescape_bytes(&with_spaces.collect::<Vec<u8>>());
+fn clean_file_name(file_name: &[u8], names: Names) -> Vec<u8> {
+    let with_space = |b: &u8| if *b == b'+' { b' ' } else { *b };
+    let decoded = match names {
+        Names::Query => unescape_bytes(&Vec::from_iter(file_name.iter().map(with_space))),
+        Names::Escaped => unescape_bytes(file_name),
+        Names::Literal => str::from_utf8(file_name).ok().map(|name| {
+            let name = name.replace("%22", "\"").replace("%0D", "\r");
+            name.replace("%0A", "\n").into()
+        }),
+    };
     let decoded = decoded.unwrap_or_else(|| file_name.to_vec());
     let mut kept: Vec<&[u8]> = Vec::new();
     for name in decoded.split(|byte| *byte == b'/') {
@@ -455,7 +471,10 @@ mod tests {
             ("a+b%2B", "a b+"),
             ("100%", "100%"),
         ] {
-            assert_eq!(clean_file_name(name.as_bytes(), false), expected.as_bytes());
+            assert_eq!(
+                clean_file_name(name.as_bytes(), Names::Query),
+                expected.as_bytes()
+            );
         }
     }
 
@@ -476,7 +495,7 @@ mod tests {
         ];
         for (parameters, expected) in cases {
             let head = [b"Content-Disposition: form-data; ", parameters, b"\r\n"].concat();
-            let path = parse_part_headers(&head, false).unwrap().path;
+            let path = parse_part_headers(&head, Names::Query).unwrap().path;
             assert_eq!(path, expected, "{}", head.escape_ascii());
         }
     }
@@ -490,7 +509,7 @@ mod tests {
             let _ = (
                 boundary(text),
                 file_name(text),
-                clean_file_name(bytes, false),
+                clean_file_name(bytes, Names::Query),
             );
         });
     }
@@ -507,7 +526,7 @@ mod tests {
 
         #[test]
         fn garbage_headers_never_panic(text in ".{0,60}") {
-            let _ = (boundary(&text), file_name(&text), clean_file_name(text.as_bytes(), false));
+            let _ = (boundary(&text), file_name(&text), clean_file_name(text.as_bytes(), Names::Query));
         }
     }
 }

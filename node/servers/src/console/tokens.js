@@ -50,7 +50,7 @@ export const actions = {
     if (secret) await ask({ title: 'Copy the token now', content: html`<p class="viewer secret">${copyable(secret, secret, 'the token')}</p><p>The cluster cannot show it again.</p>` });
   },
   async revokeToken(name) {
-    const tenant = shownTenant(), content = html`<p>Clients with this token lose their access at once. If you signed in with it, so do you.</p>`;
+    const tenant = shownTenant(), content = html`<p>Clients with this token lose their access at once. If you signed in with it, so do you. Tokens that it has created stay valid.</p>`;
     if (await ask({ title: `Revoke ${name}?`, content, label: 'Revoke', danger: true, send: () => api.revokeToken(tenant, name) })) notify(`${name} revoked.`);
   },
 };

@@ -205,6 +205,10 @@ pub enum Refusal {
     /// Only the operator can use an option.
     #[error("invalid option: {0}")]
     Option(String),
+    /// Too many requests run at the same time. The log never contains this refusal.
+    #[doc(hidden)]
+    #[error("too many requests: {0}; try again later")]
+    Busy(String),
 }
 
 impl From<Refusal> for CommandError {

@@ -77,8 +77,13 @@ fn link_permits_one_upload_on_any_peer() {
         let options = json!({"max_size": 5, "name": "photo", "metadata": {"user": "7"}});
         let path = link(&backend, peer, options.clone()).await;
         assert_eq!(upload(other, &path, b"123456").await.status, 413);
-        for files in [&["a", "b"][..], &["d/a"]] {
-            assert_eq!(send_form(other, &path, PAGE, files).await.status, 400);
+        for files in [&["a", "b"][..], &["d/a"], &[""], &[]] {
+            let refused = send_form(other, &path, PAGE, files).await;
+            assert_eq!(
+                (refused.status, refused.text().contains("one file")),
+                (400, true),
+                "{files:?}"
+            );
         }
         for (peer, content, status) in [
             (other, "12345", 200),
@@ -125,6 +130,41 @@ fn link_permits_one_upload_on_any_peer() {
                 .text()
                 .contains("ended with its token")
         );
+    });
+}
+
+#[test]
+fn link_keeps_the_name_of_its_file_and_fails_after_a_suspension() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        let path = link(&alice, peer, json!({"max_size": 99})).await;
+        let added = send_form(peer, &path, PAGE, &[r"a%20b+%2F\c%22"]).await;
+        assert_eq!(added.json::<Value>().unwrap()["name"], r#"a%20b+%2F\c""#);
+
+        let (path, body) = (
+            link(&alice, peer, json!({"max_size": 99})).await,
+            form(&["late"]),
+        );
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\nExpect: 100-continue\r\n\
+             Content-Type: multipart/form-data; boundary=B\r\n\r\n",
+            body.len()
+        );
+        let mut stream = TcpStream::connect(("127.0.0.1", peer.rest_port()))
+            .await
+            .unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        // The peer asks for the body after it has admitted the link.
+        let (mut admitted, mut status) = ([0; 25], [0; 12]);
+        stream.read_exact(&mut admitted).await.unwrap();
+        assert_eq!(&admitted, b"HTTP/1.1 100 Continue\r\n\r\n");
+        operator.ctl(peer, "tenant set alice --suspended");
+        stream.write_all(body.as_bytes()).await.unwrap();
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 403");
+        assert_eq!(operator.get(peer, "/allocations").await.len(), 1);
     });
 }
 
@@ -271,6 +311,10 @@ fn token_ends_with_its_creator_and_frees_its_place() {
         .await;
         for name in ["short-0", "c"] {
             alice.token(peer, &format!("{name} --scope pin"));
+        }
+        for (name, has_note) in [("c", false), ("a", true)] {
+            let notes = alice.ctl(peer, &format!("token revoke {name}"));
+            assert_eq!(notes.contains("stay valid"), has_note, "{notes}");
         }
     });
 }

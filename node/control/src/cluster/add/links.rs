@@ -180,7 +180,7 @@ impl Cluster {
         }
         // Holders of links must not use up the requests of the backend.
         let place = |key: String, max| {
-            let busy = || Refusal::Pending("other uploads with links are still running".to_owned());
+            let busy = || Refusal::Busy("other uploads with links are still running".to_owned());
             self.start_request_of(&key, max).ok_or_else(busy)
         };
         let name = signer.tenant.clone().unwrap_or_default();

@@ -30,12 +30,24 @@ impl Sites {
         Err(not_yet("sites have no versions"))
     }
 
-    /// Returns an error while a leader may be unable to decode the message of a deployment.
-    pub(super) async fn require_messages(&self) -> Result<(), RequestError> {
-        match self.0.read_state(StateHeader::load).await?.feature_level {
-            LEVEL_LINKS.. => Ok(()),
-            _ => Err(not_yet("deployments have no messages")),
+    /// Returns whether each leader can decode the message of a deployment.
+    pub(super) async fn has_messages(&self) -> Result<bool, RequestError> {
+        Ok(self.0.read_state(StateHeader::load).await?.feature_level >= LEVEL_LINKS)
+    }
+
+    /// Returns a warning unless the live version has the message of its deployment.
+    pub(super) async fn lost_message(&self, site: &Site, message: &str) -> Option<String> {
+        let (host, number) = (site.host.clone(), site.history.live);
+        if message.is_empty() {
+            return None;
         }
+        let read = move |state: &dyn StateRead| query::version(state, &host, number);
+        let cause = match self.has_messages().await.ok()? {
+            false => "a peer is unreachable or has an older version",
+            true if self.0.read_state(read).await.ok()??.message == message => return None,
+            true => "unchanged content makes no version",
+        };
+        Some(format!("the message is not stored: {cause}"))
     }
 
     /// Returns up to `limit` versions with numbers below `before`, the newest first. Needs no quorum.

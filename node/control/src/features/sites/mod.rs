@@ -290,6 +290,7 @@ impl Sites {
             Box::pin(self.wait_for_recount(&site)).await;
         }
         let _ = timeout(FIRST_CHECK_TIMEOUT, self.check_health(&site)).await;
+        let lost_message = Box::pin(self.lost_message(&site, &change.message)).await;
         let described = Box::pin(self.describe_one(site.clone())).await;
         let mut described =
             described.unwrap_or_else(|_| self.describe_row(&site, Faults::default()));
@@ -297,6 +298,7 @@ impl Sites {
         if described.health.warnings.is_empty() {
             described.health.warnings = warnings;
         }
+        described.health.warnings.extend(lost_message);
         Ok(described)
     }
 
@@ -306,9 +308,7 @@ impl Sites {
             let command = ClaimCommand::RollBack { host, version };
             return self.0.change_owner(command).await;
         }
-        if !change.message.is_empty() {
-            self.require_messages().await?;
-        } else if change.keep.is_some() || change.preview.is_some() {
+        if change.keep.is_some() || change.preview.is_some() {
             self.require_versions().await?;
         } else if !self.0.has_claims().await? {
             let set = SiteTarget::new(host, Some(target));
@@ -316,7 +316,9 @@ impl Sites {
         }
         let mut deployment = Deployment::new(host, target);
         deployment.by.clone_from(&change.by);
-        deployment.message.clone_from(&change.message);
+        if self.has_messages().await? {
+            deployment.message.clone_from(&change.message);
+        }
         deployment.preview.clone_from(&change.preview);
         (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
         self.0.change_owner(ClaimCommand::Deploy(deployment)).await
