@@ -142,7 +142,7 @@ impl CommandContext {
         let timeout = flags.timeout()?;
         let id = resolve_peer(&self.client, peer).await?;
         if flags.dry_run {
-            return self.preview_drain(&id).await;
+            return self.preview_drain(&id, DrainGoal::Empty).await;
         }
         let member = self.client.peer_drain(&id).await?;
         self.print_member(
@@ -171,7 +171,11 @@ impl CommandContext {
     }
 
     /// Shows the effects of a drain. Exits with 4 if pins cannot move, also because their only holder is down.
-    pub(super) async fn preview_drain(&self, id: &PeerId) -> Result<ExitReason, CommandError> {
+    pub(super) async fn preview_drain(
+        &self,
+        id: &PeerId,
+        goal: DrainGoal,
+    ) -> Result<ExitReason, CommandError> {
         let impact = self.client.peer_impact(id).await?;
         let name = self.name_of(id).await;
         self.encoding.print(&DrainPreview {
@@ -194,7 +198,11 @@ impl CommandContext {
             }
             return Ok(ExitReason::ProblemFound);
         }
-        if impact.if_drained.trash > 0 && !self.is_up(id).await? {
+        if goal == DrainGoal::Removed && impact.if_drained.trash > 0 && !self.is_up(id).await? {
+            eprintln!(
+                "next: start {}, or accept the loss with `peers rm --no-drain`",
+                printable(&name)
+            );
             return Ok(ExitReason::ProblemFound);
         }
         Ok(

@@ -54,7 +54,7 @@ impl Run {
         Ok(())
     }
 
-    /// A peer takes its trash along if it leaves while it counts as down.
+    /// A peer that counts as down leaves if its trash has another holder, which may never have fetched the content.
     fn may_free_trash(&self) -> bool {
         let may_be_down = |id: PeerId| {
             let state = self.newest_snapshot();

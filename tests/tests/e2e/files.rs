@@ -367,11 +367,15 @@ fn no_command_hides_that_it_is_below_the_minimum_of_copies() {
     run_test(async {
         let mut cluster = Cluster::start(setup(2, "-1")).await;
         let port = cluster.peers[0].proxy_port();
-        write(port, "/file", b"file").await.unwrap();
+        for path in ["/file", "/deep/file"] {
+            write(port, path, b"file").await.unwrap();
+        }
         assert_eq!(cluster.peers[1].stop().await, Some(0));
-        let error = call(port, "files/rm?arg=/file", &[]).await.unwrap_err();
+        let error = call(port, "files/rm?arg=/file&arg=/deep/file", &[])
+            .await
+            .unwrap_err();
         assert!(error.contains("the change is made"), "{error}");
-        assert!(read(&cluster.peers[0], "/file").await.is_err());
+        assert!(read(&cluster.peers[0], "/deep/file").await.is_err());
         let cid = http::ipfs_add(port, "pin=false", b"loose").await;
         for command in ["add".to_owned(), format!("pin/add?arg={cid}")] {
             let error = call(port, &command, b"added").await.unwrap_err();

@@ -281,7 +281,7 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
         // The first runs may start a drain, before the peer counts as down.
         wait_until("the refusal", LIMIT, || async {
             let (code, _, error) = peer.ctl(&["peers", "rm", &third]);
-            let is_refused = code != 0 && error.contains("only copy of 1 of the pins in the trash");
+            let is_refused = code != 0 && error.contains(&format!("trash empty {only}"));
             is_refused.then_some(()).ok_or(error)
         })
         .await;

@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Maximum number of copies that an upload waits for.
-const AWAITED_COPIES_MAX: usize = 2;
+pub(in crate::cluster) const AWAITED_COPIES_MAX: usize = 2;
 /// Time without progress after which a peer does not count.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time that the first copy may wait in a queue that does not move.
@@ -232,7 +232,10 @@ impl Cluster {
                                 return Ok(Some(single));
                             }
                             _ if started_at.elapsed() < RETRY_TIME
-                                || check.has_two_working_holders(&pin).await? => {}
+                                || check.has_two_working_holders(&pin).await? =>
+                            {
+                                on_progress(check.progress(&pin).await?)
+                            }
                             _ => return Err(not_stored(single)),
                         }
                     }
@@ -365,9 +368,10 @@ impl<'a> CopyCheck<'a> {
             .await
     }
 
-    /// Returns the attempts of the holders that respond.
+    /// Returns the attempts of the holders that respond, and whose copies count.
     async fn all_attempts(&self, pin: &Pin) -> Result<Vec<PinAttempts>, ClusterError> {
-        let peers = self.selected_peers(pin).await?;
+        let mut peers = self.selected_peers(pin).await?;
+        peers.retain(|peer| self.cluster.monitor().uncounted_store(peer).is_none());
         let attempts = join_all(peers.iter().map(|peer| self.attempts(pin, peer))).await;
         Ok(attempts.into_iter().flatten().collect())
     }
@@ -375,7 +379,8 @@ impl<'a> CopyCheck<'a> {
     /// Returns whether two holders have a pin, fetch it, or have it in their queue.
     async fn has_two_working_holders(&self, pin: &Pin) -> Result<bool, ClusterError> {
         let attempts = self.all_attempts(pin).await?;
-        let works = |own: &&PinAttempts| own.failed == 0 && own.phase.is_some();
+        let works =
+            |own: &&PinAttempts| own.failed == 0 && own.error.is_empty() && own.phase.is_some();
         Ok(attempts.iter().filter(works).count() >= 2)
     }
 

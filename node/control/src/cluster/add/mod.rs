@@ -43,6 +43,7 @@ use ipfs_cluster_protocol::{
 };
 use parking_lot::Mutex;
 
+pub(super) use self::copies::AWAITED_COPIES_MAX;
 pub use self::copies::SingleCopy;
 #[doc(hidden)]
 pub use self::start::Purpose;

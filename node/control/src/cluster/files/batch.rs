@@ -4,7 +4,7 @@ use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     claim::ClaimCommand,
     command::{Command, Rejection},
-    content::edit::Edit,
+    content::edit::{Edit, EditError},
     id::Cid,
     rpc::WriteError,
     state::query,
@@ -12,7 +12,9 @@ use ipfs_cluster_protocol::{
     tree::{NewRoot, TreeCommand},
 };
 
-use super::{FilesError, Linked, Outcome, View, former::Confirmations, queue::Waiting};
+use super::{
+    FilesError, Linked, MADE_WITH_ONE_COPY, Outcome, View, former::Confirmations, queue::Waiting,
+};
 use crate::cluster::{Cluster, ClusterError, add::Copies};
 
 /// Number of attempts after a holder has failed, or after another command has replaced the root.
@@ -44,13 +46,9 @@ fn without_effect(error: ClusterError) -> WriteError {
     }
 }
 
-/// Returns the outcome of a removal or a move that only one holder has stored. Its response has no place for a warning.
+/// Returns the outcome of a removal or a move that only one holder has stored. The command continues with its other paths.
 fn with_one_copy(outcome: Outcome) -> Outcome {
-    let text = "the change is made, but only one holder of the files has stored it; run `ipfs-cluster-ctl overview`";
-    match outcome? {
-        Ok(()) => Err(WriteError::invalid(text)),
-        refused => Ok(refused),
-    }
+    Ok(outcome?.and(Err(EditError::Other(MADE_WITH_ONE_COPY.to_owned()))))
 }
 
 impl Cluster {

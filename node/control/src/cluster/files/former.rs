@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{Cluster, ClusterError, add::AWAITED_COPIES_MAX};
 
 /// Time after which the status tables show what a holder has confirmed.
 const GOSSIP_TIME: Duration = Duration::from_secs(5);
@@ -92,9 +92,11 @@ impl Roots {
         });
     }
 
-    /// Returns `None` if the tree has no root.
-    pub(super) fn latest_has_copies(&self) -> Option<bool> {
-        self.0.last().map(|root| root.has_copies)
+    /// Returns whether the latest root has its minimum, and two copies if two holders are up. `None` without a root.
+    pub(super) fn is_latest_settled(&self, down: impl Fn(&PeerId) -> bool) -> Option<bool> {
+        let root = self.0.last()?;
+        let up = |peers: &BTreeSet<PeerId>| peers.iter().filter(|peer| !down(peer)).count();
+        Some(root.has_copies && up(&root.pinned) >= up(&root.holders).min(AWAITED_COPIES_MAX))
     }
 
     /// Returns those of these peers that hold the latest root.

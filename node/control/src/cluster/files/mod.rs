@@ -42,6 +42,8 @@ use super::{Cluster, ClusterError, add::Purpose};
 
 /// Maximum size in bytes of the blocks that travel with an edit. Larger content needs an upload.
 pub const ATTACHED_BYTES_MAX: usize = 128 * 1024;
+/// Error of a removal or a move that has taken effect. Their responses have no place for a warning.
+pub const MADE_WITH_ONE_COPY: &str = "the change is made, but only one holder of the files has stored it; run `ipfs-cluster-ctl overview`";
 /// Pause before an edit without effect goes to the leader again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Time in which a former leader can still report the outcome of an edit.

@@ -190,13 +190,14 @@ impl Cluster {
             sleep(RELEASE_INTERVAL).await;
             let keys = Vec::from_iter(edits.links.lock().keys().cloned());
             for key in keys {
+                let down = self.monitor().expired_pings();
                 // Later links may not be in the examined root.
                 let links = edits.take_links(&key);
                 let roots = self.roots(&key, &Confirmations::default()).await;
                 match roots
                     .ok()
                     .filter(|_| self.is_leader())
-                    .and_then(|roots| roots.latest_has_copies())
+                    .and_then(|roots| roots.is_latest_settled(|peer| down.contains(peer)))
                 {
                     Some(true) => self.end_links(&key, links).await,
                     Some(false) => edits.keep_links(&key, links),

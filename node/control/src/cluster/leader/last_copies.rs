@@ -303,13 +303,7 @@ impl Leader {
         check: &mut LastCopyCheck,
         deadline: Instant,
     ) -> Result<Option<LastCopies>, WriteError> {
-        let mut others = self.read_state(query::members).await?;
-        others.retain(|other| {
-            self.0
-                .monitor
-                .has_other_store(&other.peer, &check.member.peer)
-                && self.0.monitor.availability(other) != Availability::Down
-        });
+        let others = self.other_stores(&check.member.peer).await?;
         // Queries are useless while a pin has no other copy at all.
         for unconfirmed in [false, true] {
             let mut found = LastCopies {
@@ -345,6 +339,16 @@ impl Leader {
         Box::pin(self.last_trash(check)).await
     }
 
+    /// Returns the members whose copies count when a peer leaves.
+    pub(crate) async fn other_stores(&self, leaving: &PeerId) -> Result<Vec<Member>, WriteError> {
+        let (mut others, monitor) = (self.read_state(query::members).await?, &self.0.monitor);
+        others.retain(|other| {
+            monitor.has_other_store(&other.peer, leaving)
+                && monitor.availability(other) != Availability::Down
+        });
+        Ok(others)
+    }
+
     /// Returns the trash that the member has not handed over yet. For a lost member or store, returns the trash without another holder.
     async fn last_trash(
         &self,
@@ -374,11 +378,14 @@ impl Leader {
             if matches!(fault, Some(StoreFault::Shared(_))) {
                 return Ok(None);
             }
-            let rows = cluster.trash_only_on(check.member.number).await;
-            let rows = rows.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+            let sole = cluster.trash_only_on(peer).await;
+            let (rows, give_up) = sole.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+            let first = give_up
+                .map(|command| format!(", or the first one with `ipfs-cluster-ctl {command}`"));
             let reason = format!(
-                "it may have the only copy of {rows} of the pins in the trash; start it and its IPFS node, or give these up \
-                 with `ipfs-cluster-ctl trash empty` or `peers rm --no-drain`"
+                "it may have the only copy of {rows} of the pins in the trash; start it and its IPFS node, or give up all \
+                 of them with `peers rm --no-drain`{}",
+                first.unwrap_or_default()
             );
             return Ok(found(rows, false, reason));
         }

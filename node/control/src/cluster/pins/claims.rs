@@ -68,15 +68,16 @@ impl Cluster {
             let read =
                 move |state: &dyn StateRead| query::successor(state, tenant.as_deref(), &from);
             return match self.read_state(read).await? {
-                None => {
-                    let replace = ClaimRequest::Replace { from, to };
-                    self.committed_pin(self.write_claims(replace).await?)
-                }
-                Some(successor) if successor == to => self.pin(to, options).await,
-                Some(other) => Err(ClusterError::Claimed(format!(
+                Some(other) if other != to => Err(ClusterError::Claimed(format!(
                     "cannot update {from}: its update to {other} is unfinished; {}",
                     self.end_of_update(other).await?
                 ))),
+                // A tenant can only replace a request, and the first attempt has ended it.
+                Some(_) if self.tenant().is_some() => self.pin(to, options).await,
+                _ => {
+                    let replace = ClaimRequest::Replace { from, to };
+                    self.committed_pin(self.write_claims(replace).await?)
+                }
             };
         }
         let pinned = self.pin(to, options).await?;

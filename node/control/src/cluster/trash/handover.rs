@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Members, rows_of_all_owners};
+use super::{Members, command_to_give_up, rows_of_all_owners};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Time that a request waits for the end of the handover.
@@ -115,16 +115,10 @@ struct Content {
 
 impl Content {
     fn of_row(row: &TrashRow, members: &Members) -> Self {
-        let tenant = row
-            .tenant
-            .as_ref()
-            .map(|name| format!("--tenant {name} "))
-            .unwrap_or_default();
-        let root = row.part_of().unwrap_or(row.claim.spec.cid);
         Self {
             spec: row.claim.spec.clone(),
             holders: members.holders(row),
-            give_up: format!("{tenant}trash empty {root}"),
+            give_up: command_to_give_up(row),
         }
     }
 }

@@ -161,6 +161,13 @@ impl Members {
 }
 
 #[doc(hidden)]
+/// Returns the arguments of `ipfs-cluster-ctl` that delete a row.
+fn command_to_give_up(row: &TrashRow) -> String {
+    let tenant = row.tenant.as_ref().map(|name| format!("--tenant {name} "));
+    let root = row.part_of().unwrap_or(row.claim.spec.cid);
+    format!("{}trash empty {root}", tenant.unwrap_or_default())
+}
+
 impl Cluster {
     pub(crate) async fn has_trash(&self) -> Result<bool, ClusterError> {
         Ok(self.0.leader.has_level(LEVEL_TRASH).await?)
@@ -293,12 +300,13 @@ impl Cluster {
     }
 
     /// Counts the rows of all owners whose content may leave the cluster with a member. Unexamined rows count.
+    /// Also returns the command that gives up the first of the examined ones.
     pub(in crate::cluster) async fn trash_only_on(
         &self,
-        leaving: MemberNo,
-    ) -> Result<u64, ClusterError> {
-        let mut staying = self.members().await?;
-        staying.retain(|member| member.number != leaving && !member.is_removing());
+        leaving: &PeerId,
+    ) -> Result<(u64, Option<String>), ClusterError> {
+        let (mut staying, mut give_up) = (self.0.leader.other_stores(leaving).await?, None);
+        staying.retain(|member| !member.is_removing());
         let mut count = self.read_state(rows_of_all_owners).await?;
         let mut rows = Rows {
             scans: [Scan::all()].into(),
@@ -316,18 +324,19 @@ impl Cluster {
                             .iter()
                             .any(|member| row.holders.contains(&member.number))
             };
-            let cids = page
-                .iter()
-                .filter(leaves)
-                .map(|row| row.part_of().unwrap_or(row.claim.spec.cid));
-            let cids = Vec::from_iter(BTreeSet::from_iter(cids));
+            let root = |row: &TrashRow| row.part_of().unwrap_or(row.claim.spec.cid);
+            let leaving =
+                BTreeMap::from_iter(page.iter().filter(leaves).map(|row| (root(row), row)));
+            let cids = Vec::from_iter(leaving.keys().copied());
             let pins = self
                 .read_state(move |state| query::pins_by_cid(state, &cids))
                 .await?;
-            let unpinned = pins.iter().filter(|pin| pin.is_none()).count();
-            count = count.saturating_sub((page.len() - unpinned) as u64);
+            let unpinned = leaving.values().zip(pins).filter(|(_, pin)| pin.is_none());
+            let unpinned = Vec::from_iter(unpinned.map(|(row, _)| *row));
+            give_up = give_up.or(unpinned.first().copied().map(command_to_give_up));
+            count = count.saturating_sub((page.len() - unpinned.len()) as u64);
         }
-        Ok(count)
+        Ok((count, give_up))
     }
 
     /// Deletes the rows of some CIDs from the trash of all owners.

@@ -7,7 +7,7 @@ mod write;
 use futures::{StreamExt, future::BoxFuture, stream};
 use ipfs_cluster_control::cluster::{
     Cluster, ClusterError,
-    files::{Files, FilesError, Linked},
+    files::{Files, FilesError, Linked, MADE_WITH_ONE_COPY},
 };
 use ipfs_cluster_protocol::{
     content::{
@@ -218,8 +218,11 @@ async fn remove(files: Files<'_>, request: &IpfsRequest) -> Result<Response, Api
     while let Some(result) = results.next().await {
         lines.extend(result?.map(Ok));
     }
-    if !lines.is_empty() {
+    let is_made = |line: &String| line.ends_with(MADE_WITH_ONE_COPY);
+    if !lines.iter().flatten().all(is_made) {
         lines.push(Err("can't remove some files"));
+    } else if !lines.is_empty() {
+        lines = vec![Err(MADE_WITH_ONE_COPY)];
     }
     Ok(streamed(JSON, encode_lines(stream::iter(lines).boxed())))
 }
