@@ -139,11 +139,11 @@ pub(crate) struct MultipartParser {
 /// Encoding of the file names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Names {
-    /// As in a query, with `+` for a space. Clients of Go send such names.
+    /// Escapes of a query, with `+` for a space. Clients of Go send such names.
     Query,
-    /// With `%` escapes, which scripts in pages use for paths.
+    /// Escapes with `%`, which scripts in pages use for paths.
     Escaped,
-    /// As a browser sends them: only quotes and line ends are escaped.
+    /// Names of a plain form, in which browsers escape only quotes and line ends.
     Literal,
 }
 

@@ -320,7 +320,7 @@ fn transfers_over(member: &Member, network: &Arc<Frozen>) -> Transfers {
 }
 
 #[tokio::test]
-async fn stream_ends_when_nobody_waits_for_relayed_blocks() {
+async fn stream_ends_without_waiters_for_relays() {
     let (member, network) = (Member::start().await, Arc::<Frozen>::default());
     let transfers = transfers_over(&member, &network);
     let (link, root) = (transfers.link(&peer(1), false).unwrap(), file(1).0);
