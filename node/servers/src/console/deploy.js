@@ -1,6 +1,6 @@
 // Dialogs that upload a directory as a new site, a new version or a preview.
 import * as api from './api.js';
-import { ask } from './dialog.js';
+import { ask, notify } from './dialog.js';
 import { bytes, count } from './format.js';
 import { $, fill, html, valuesOf } from './html.js';
 import { Failure, except } from './http.js';
@@ -102,7 +102,9 @@ export async function deploy(host, dropped = []) {
       }
       uploadSite(target, { host: target, replication: values.copies }, files(), async (cid) => {
         if (await wasCreated()) throw new Failure(409, 'the site is unchanged: another deployment created it during the upload');
-        return [(await api.setSite(target, cid, false, values.message)).url, 'Open site'];
+        const { url, warnings } = await api.setSite(target, cid, false, values.message);
+        if (warnings) notify(`${target}: ${warnings.join('; ')}.`, false, true);
+        return [url, 'Open site'];
       });
     },
   });
