@@ -125,8 +125,12 @@ fn warn_of_addresses(rules: &Rules) {
 /// Tells what added rules have not achieved. A missing path is a problem, because its content may still be served.
 fn report_effect(result: &DenyResult) -> ExitReason {
     for path in &result.missing_paths {
+        let effect = match path.starts_with("/ipns/") {
+            true => "its rule only covers other versions and rewrites",
+            false => "its rule denies no file",
+        };
         eprintln!(
-            "warning: {} does not exist, so its rule denies no file; look up the name with `ipfs-cluster-ctl ls`",
+            "warning: {} does not exist, so {effect}; look up the name with `ipfs-cluster-ctl ls`",
             printable(path)
         );
     }
@@ -227,15 +231,28 @@ impl CommandContext {
     ) -> Result<DenyResult, Error> {
         let mut results = Vec::new();
         for request in requests(rules) {
-            results.push(match denied {
-                true => self.client.deny(&request).await?,
-                false => self.client.remove_deny_rules(&request).await?,
-            });
+            let result = match denied {
+                true => self.client.deny(&request).await,
+                false => self.client.remove_deny_rules(&request).await,
+            };
+            if result.is_err() && !results.is_empty() {
+                let changed = counted(total(results).changed, "rule");
+                eprintln!(
+                    "note: {changed} changed before the error; remove its cause, and repeat the command"
+                );
+                return result;
+            }
+            results.push(result?);
         }
         Ok(total(results))
     }
 
     async fn deny_and_unpin(&self, rules: &Rules) -> Result<DenyResult, Error> {
+        // The unpins have no undo, so the peer first has to accept all rules.
+        let added = match requests(rules).count() {
+            1 => None,
+            _ => Some(self.set_denied(rules, true).await?),
+        };
         let mut results = Vec::new();
         for request in requests(rules) {
             let mut result = self.client.deny_and_unpin(&request).await?;
@@ -244,7 +261,12 @@ impl CommandContext {
             }
             results.push(result);
         }
-        Ok(total(results))
+        let result = total(results);
+        let unpinned = result.unpinned;
+        Ok(DenyResult {
+            unpinned,
+            ..added.unwrap_or(result)
+        })
     }
 
     /// Removes the pins through an older peer, whose cluster has no claims. Returns their number.

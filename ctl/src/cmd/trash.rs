@@ -343,7 +343,13 @@ impl CommandContext {
                 0
             }
         };
-        eprint!("{}", leaving_trash(rows));
+        eprint!(
+            "{}",
+            leaving_trash(
+                rows,
+                "With --no-drain, it leaves the cluster. Keep the disk of the peer for 7 days."
+            )
+        );
         Ok(rows == 0 || !std::io::stdin().is_terminal() || confirm()?)
     }
 

@@ -139,17 +139,19 @@ impl Text for DrainPreview<'_> {
             );
         }
         out + &unmovable_pins(&self.impact.if_drained)
-            + &leaving_trash(self.impact.if_drained.trash)
+            + &leaving_trash(
+                self.impact.if_drained.trash,
+                "`peers rm` moves it, and needs the running peer for that.",
+            )
     }
 }
 
-/// Describes the rows of the trash whose content only a leaving peer has.
-pub(crate) fn leaving_trash(rows: u64) -> String {
+/// Describes the rows of the trash whose content only a leaving peer has, and what the removal does with it.
+pub(crate) fn leaving_trash(rows: u64, effect: &str) -> String {
     match rows {
         0 => String::new(),
         rows => format!(
-            "The trash has {} whose content only this peer may have.\n\
-             `peers rm` moves it, and needs the running peer for that. With --no-drain, keep its disk for 7 days.\n",
+            "The trash has {} whose content only this peer may have.\n{effect}\n",
             counted(rows, "pin")
         ),
     }

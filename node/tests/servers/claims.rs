@@ -98,6 +98,9 @@ async fn denial_ends_all_claims_of_both_versions() {
     let unpinned = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
     let rules = json!({ "rules": [other, unpinned, format!("/ipfs/{kept}/a")] });
     let result = post(&peer, "/denylist/add?unpin=true", &rules).await;
-    assert_eq!(result, json!({ "changed": 3, "unpinned": 2 }));
+    assert_eq!(
+        result,
+        json!({ "changed": 3, "unpinned": 2, "unchecked_paths": 1 })
+    );
     assert_eq!(peer.pins().await, [kept]);
 }

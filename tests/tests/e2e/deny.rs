@@ -174,6 +174,28 @@ fn copied_urls_deny_what_the_gateway_serves() {
 }
 
 #[test]
+fn invalid_rule_in_long_file_unpins_nothing() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let peer = &cluster.peers[0];
+        let (cid, file) = (add(peer, "", b"denied").await, peer.dir.join("rules"));
+        let others = String::from_iter((0..1100).map(|_| format!("{}\n", random_cid())));
+        let deny = ["deny", "add", "--unpin", "--from", file.to_str().unwrap()];
+        fs::write(&file, format!("{cid}\n{others}garbage\n")).unwrap();
+        let (code, _, notes) = peer.ctl(&deny);
+        assert!(
+            code != 0 && notes.contains("1,024 rules changed"),
+            "{notes}"
+        );
+        ctl(peer, &["pin", "ls", &cid]);
+        fs::write(&file, format!("{cid}\n{others}")).unwrap();
+        let (code, out, notes) = peer.ctl(&deny);
+        assert_eq!((code, &*out), (0, "rules changed: 77\n"), "{notes}");
+        assert!(notes.contains("pins removed: 1"), "{notes}");
+    });
+}
+
+#[test]
 fn positions_and_listings_avoid_no_rule() {
     run_test(async {
         let dir = tempfile::tempdir().unwrap();
@@ -275,7 +297,9 @@ fn gateway_check_cat_and_proxy_agree() {
              {site}/by-site {site}/docs/a {site}/docs/index.html {site}/old.js {site}/404.html"
         );
         let arguments = ["deny", "add"].into_iter().chain(rules.split(' '));
-        ctl(peer, &Vec::from_iter(arguments));
+        let (code, _, notes) = peer.ctl(&Vec::from_iter(arguments));
+        assert_eq!((code, notes.lines().count()), (4, 1), "{notes}");
+        assert!(notes.contains("old.js does not exist"), "{notes}");
         assert_refused(peer, &["deny", "add", &empty], "empty block");
         let list = format!("{root}/exact\nany.exe\n/ipfs/{empty}\n{site}/listed a=b\n");
         let list = format!("{list}{root}/all/*\n+{root}/all/b\n");

@@ -280,7 +280,8 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
         let peer = &cluster.peers[0];
         // The first runs may start a drain, before the peer counts as down.
         wait_until("the refusal", LIMIT, || async {
-            let (code, _, error) = peer.ctl(&["peers", "rm", &third]);
+            let (code, out, error) = peer.ctl(&["peers", "rm", &third]);
+            let error = out + &error;
             let is_refused = code != 0 && error.contains(&format!("trash empty {only}"));
             is_refused.then_some(()).ok_or(error)
         })

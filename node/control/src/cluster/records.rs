@@ -19,7 +19,9 @@ impl From<Rejection> for RequestError {
             Rejection::TokenExists(_) => {
                 "use another name, or revoke the token first: `ipfs-cluster-ctl token revoke NAME`"
             }
-            Rejection::UnknownToken(_) => "list the tokens: `ipfs-cluster-ctl token ls`",
+            Rejection::UnknownToken(_) => {
+                "list the tokens: `ipfs-cluster-ctl token ls`; those of a tenant need --tenant"
+            }
             Rejection::UnknownName => "list the names: `ipfs-cluster-ctl name ls`",
             Rejection::KeyExists(_) => {
                 "use another label, or rename the key: `ipfs-cluster-ctl key rename`"

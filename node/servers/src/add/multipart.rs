@@ -72,19 +72,19 @@ pub(crate) fn boundary(content_type: &str) -> Result<String, MultipartError> {
     {
         return Err(MultipartError::NotMultipart);
     }
-    match parameter(content_type, "boundary") {
+    match parameter(content_type, "boundary", true) {
         Some(b) if !b.is_empty() && b.len() <= MULTIPART_BOUNDARY_MAX => Ok(b),
         _ => Err(MultipartError::NoBoundary),
     }
 }
 
 /// Returns a parameter of a header such as `form-data; name="a"; filename="b"`.
-fn parameter(header: &str, name: &str) -> Option<String> {
+fn parameter(header: &str, name: &str, has_escapes: bool) -> Option<String> {
     let mut rest = header.split_once(';')?.1;
     loop {
         rest = rest.trim_start_matches([' ', '\t', ';']);
         let (key, after) = rest.split_once('=')?;
-        let (value, after) = value(after)?;
+        let (value, after) = value(after, has_escapes)?;
         if key.trim().eq_ignore_ascii_case(name) {
             return Some(value);
         }
@@ -93,7 +93,7 @@ fn parameter(header: &str, name: &str) -> Option<String> {
 }
 
 /// Splits off a plain or quoted value.
-fn value(text: &str) -> Option<(String, &str)> {
+fn value(text: &str, has_escapes: bool) -> Option<(String, &str)> {
     let text = text.trim_start();
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find(';').unwrap_or(text.len());
@@ -102,8 +102,8 @@ fn value(text: &str) -> Option<(String, &str)> {
     };
     let mut out = String::new();
     let mut chars = quoted.char_indices().peekable();
-    // As in Go, a backslash before another character stays. Browsers do not escape it.
-    let is_escaped = |(_, c): &(usize, char)| "()<>@,;:\\\"/[]?=".contains(*c);
+    // As in Go, a backslash before another character stays.
+    let is_escaped = |(_, c): &(usize, char)| has_escapes && "()<>@,;:\\\"/[]?=".contains(*c);
     while let Some((at, c)) = chars.next() {
         match c {
             '"' => return Some((out, &quoted[at + 1..])),
@@ -282,8 +282,11 @@ fn parse_part_headers(bytes: &[u8], names: Names) -> Result<PartHeaders, Multipa
         let (name, value) = line.split_once(':').ok_or(MultipartError::Headers)?;
         let (name, value) = (name.trim(), value.trim());
         if name.eq_ignore_ascii_case("content-disposition") {
-            head.path = clean_file_name(&file_name(value), names);
-            if let Some((_, query)) = parameter(value, "name").unwrap_or_default().split_once('?') {
+            head.path = clean_file_name(&file_name(value, names), names);
+            if let Some((_, query)) = parameter(value, "name", true)
+                .unwrap_or_default()
+                .split_once('?')
+            {
                 head.attributes = attributes(&Query::parse(query));
             }
         } else if name.eq_ignore_ascii_case("content-type") {
@@ -309,10 +312,10 @@ fn attributes(query: &Query) -> Attributes {
 
 /// Returns the bytes of the parameter `filename*` or `filename`. Each character of the header
 /// stands for one byte.
-fn file_name(header: &str) -> Vec<u8> {
-    let extended = parameter(header, "filename*").and_then(|value| decode_extended(&value));
+fn file_name(header: &str, names: Names) -> Vec<u8> {
+    let extended = parameter(header, "filename*", true).and_then(|value| decode_extended(&value));
     extended.unwrap_or_else(|| {
-        let plain = parameter(header, "filename").unwrap_or_default();
+        let plain = parameter(header, "filename", names != Names::Literal).unwrap_or_default();
         plain.chars().map(|c| c as u8).collect()
     })
 }
@@ -508,7 +511,7 @@ mod tests {
             let _ = read(bytes, 1 + bytes.len() % 61);
             let _ = (
                 boundary(text),
-                file_name(text),
+                file_name(text, Names::Query),
                 clean_file_name(bytes, Names::Query),
             );
         });
@@ -526,7 +529,7 @@ mod tests {
 
         #[test]
         fn garbage_headers_never_panic(text in ".{0,60}") {
-            let _ = (boundary(&text), file_name(&text), clean_file_name(text.as_bytes(), Names::Query));
+            let _ = (boundary(&text), file_name(&text, Names::Query), clean_file_name(text.as_bytes(), Names::Query));
         }
     }
 }

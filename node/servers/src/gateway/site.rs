@@ -355,6 +355,8 @@ impl GatewayService {
             return Ok(rules);
         }
         let (source, base) = (self.source(), unescape(base).unwrap_or_default());
+        // The error names the site instead of its file of rules.
+        self.node.denylist().check_path(&base)?;
         let rules = Arc::new(Files::new(&source, &base).rules(dialect).await?);
         self.rules.insert(key, rules.clone(), rules.memory());
         Ok(rules)

@@ -485,7 +485,7 @@ fn overwriting_restore_keeps_the_present_retention() {
 }
 
 #[test]
-fn full_peer_accepts_unchanged_folder() {
+fn full_peer_accepts_unchanged_save() {
     run_test(async {
         let setup = Setup::with_peers(1)
             .with_env("CLUSTER_REPLICATIONFACTORMIN", "1")

@@ -140,8 +140,8 @@ fn link_keeps_the_name_of_its_file_and_fails_after_a_suspension() {
         let peer = &cluster.peers[0];
         let alice = operator.tenant(peer, "alice", "");
         let path = link(&alice, peer, json!({"max_size": 99})).await;
-        let added = send_form(peer, &path, PAGE, &[r"a%20b+%2F\c%22"]).await;
-        assert_eq!(added.json::<Value>().unwrap()["name"], r#"a%20b+%2F\c""#);
+        let added = send_form(peer, &path, PAGE, &[r"a%20b+%2F\\c%22\"]).await;
+        assert_eq!(added.json::<Value>().unwrap()["name"], r#"a%20b+%2F\\c"\"#);
 
         let (path, body) = (
             link(&alice, peer, json!({"max_size": 99})).await,

@@ -246,8 +246,16 @@ impl Leader {
                 inner.placement_time.record(started_at);
                 Ok(selected)
             }
-            Err((error, obstacles)) => {
+            Err((error, mut obstacles)) => {
                 let members = self.read_state(query::members).await.unwrap_or_default();
+                let min = match spec.holders() {
+                    Holders::Allocated { min, .. } => min as usize,
+                    _ => 0,
+                };
+                if min > members.len() {
+                    // Removing the obstacles would not help.
+                    obstacles.clear();
+                }
                 let hint = match &error {
                     PlacementError::Rule(rule) => rule_hint(
                         rule,
@@ -258,14 +266,11 @@ impl Leader {
                     PlacementError::NotEnoughPeers { needed, .. } => {
                         let hint = placement_hint(&spec.cid, &obstacles, &members);
                         // The numbers in the message of Go IPFS Cluster leave out the holders.
-                        match spec.holders() {
-                            Holders::Allocated { min, .. } if min as usize > *needed => {
-                                let held = min as usize - needed;
-                                format!(
-                                    "{needed} more than the present {held} must store the {min} copies; {hint}"
-                                )
-                            }
-                            _ => hint,
+                        match min.saturating_sub(*needed) {
+                            0 => hint,
+                            held => format!(
+                                "{needed} more than the present {held} must store the {min} copies; {hint}"
+                            ),
                         }
                     }
                 };

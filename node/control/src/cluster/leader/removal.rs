@@ -67,7 +67,7 @@ impl Leader {
                     let step = self.0.monitor.shared_store_step(&peer, &members);
                     let reason = step.or(found.trash.clone()).unwrap_or_else(|| {
                         format!(
-                            "{}; start the peer, or lose the pins with drain=false (ipfs-cluster-ctl: --no-drain)",
+                            "{}; start the peer, unpin them, or lose them with drain=false (ipfs-cluster-ctl: --no-drain)",
                             found.reason()
                         )
                     });

@@ -54,7 +54,7 @@ pub(crate) fn explain_quota(error: ApiError) -> ApiError {
     };
     let text = format!(
         "quota exceeded: {usage}; each copy of a file counts, as do its pin, its older versions, and its old content during a \
-         write; add with --pin=false, run `ipfs files rm`, or unpin versions from `ipfs-cluster-ctl folder history {TREE_NAME}`"
+         write; try again if a peer has just failed, add with --pin=false, run `ipfs files rm`, or unpin versions from `ipfs-cluster-ctl folder history {TREE_NAME}`"
     );
     ApiError::new(status, text)
 }
