@@ -123,7 +123,7 @@ fn warn_of_addresses(rules: &Rules) {
 }
 
 /// Tells what added rules have not achieved. A missing path is a problem, because its content may still be served.
-fn report_effect(result: &DenyResult) -> ExitReason {
+fn report_effect(rules: &Rules, result: &DenyResult) -> ExitReason {
     for path in &result.missing_paths {
         let effect = match path.starts_with("/ipns/") {
             true => "its rule only covers other versions and rewrites",
@@ -140,14 +140,15 @@ fn report_effect(result: &DenyResult) -> ExitReason {
             counted(result.unchecked_paths, "path")
         );
     }
-    match result.unpinned {
-        None => {}
-        Some(0) => {
-            eprintln!("pins removed: 0\nnote: --unpin removes only a pin whose own CID is a rule")
+    if let Some(removed) = result.unpinned {
+        eprintln!("pins removed: {removed}");
+        let mut rules = rules.values().flatten();
+        match removed > 0 || rules.any(|rule| !denied_cids(rule).is_empty()) {
+            true => eprintln!(
+                "next: delete the blocks, which the trash no longer keeps: `ipfs-cluster-ctl ipfs gc`"
+            ),
+            false => eprintln!("note: --unpin removes only a pin whose own CID is a rule"),
         }
-        Some(removed) => eprintln!(
-            "pins removed: {removed}\nnext: delete their blocks: `ipfs-cluster-ctl ipfs gc`"
-        ),
     }
     match result.missing_paths.is_empty() {
         true => ExitReason::Success,
@@ -199,7 +200,7 @@ impl CommandContext {
                 };
                 self.encoding.print(&result)?;
                 warn_of_addresses(&rules);
-                return Ok(report_effect(&result));
+                return Ok(report_effect(&rules, &result));
             }
             Some(DenyArgs::Ls) => self.print(self.client.denylist().await)?,
             Some(DenyArgs::Check { contents }) => {
@@ -238,7 +239,7 @@ impl CommandContext {
             if result.is_err() && !results.is_empty() {
                 let changed = counted(total(results).changed, "rule");
                 eprintln!(
-                    "note: {changed} changed before the error; remove its cause, and repeat the command"
+                    "note: only {changed} changed, and no pin; remove the cause of the error, and repeat the command"
                 );
                 return result;
             }

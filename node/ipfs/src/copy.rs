@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use futures::{
-    FutureExt, StreamExt,
+    FutureExt, StreamExt, TryStreamExt,
+    future::ready,
     stream::{self, BoxStream, FuturesUnordered},
 };
 use ipfs_cluster_protocol::{
@@ -126,6 +127,21 @@ pub fn read_stored(
     node: &dyn IpfsNode,
     part: DagPart,
 ) -> BoxStream<'_, Result<Vec<Block>, IpfsError>> {
+    walk_stored(node, part).map_ok(|(blocks, _)| blocks).boxed()
+}
+
+/// Returns whether [`read_stored`] finds all blocks of a DAG that the node does not deny.
+#[doc(hidden)]
+pub async fn is_stored(node: &dyn IpfsNode, part: DagPart) -> Result<bool, IpfsError> {
+    let batches = walk_stored(node, part);
+    batches.try_all(|(_, is_whole)| ready(is_whole)).await
+}
+
+/// Returns batches of blocks, and whether they lack none.
+fn walk_stored(
+    node: &dyn IpfsNode,
+    part: DagPart,
+) -> BoxStream<'_, Result<(Vec<Block>, bool), IpfsError>> {
     let batches = stream::try_unfold(
         Frontier::new(part.root, part.depth),
         move |mut frontier| async move {
@@ -142,6 +158,7 @@ pub fn read_stored(
                 .drain(states.len().clamp(1, cids.len())..)
                 .rev()
                 .for_each(|unread| frontier.put_back(unread));
+            let count = batch.len();
             for ((cid, place), state) in batch.into_iter().zip(states) {
                 let block = match state {
                     BlockState::Whole(data) => Block { cid, data },
@@ -162,7 +179,8 @@ pub fn read_stored(
                 frontier.push_links(place, children)?;
                 blocks.push(block);
             }
-            Ok(Some((blocks, frontier)))
+            let is_whole = blocks.len() == count;
+            Ok(Some(((blocks, is_whole), frontier)))
         },
     );
     batches.boxed()

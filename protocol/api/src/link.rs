@@ -3,7 +3,7 @@
 //! Commands, denylists and the gateway share this reader. A part of a link counts as the root only if it has the form of
 //! one, so the name of a host, such as `gateway.ipfs.io`, decides nothing.
 
-use std::{fmt, str::FromStr};
+use std::{borrow::Cow, fmt, str::FromStr};
 
 use ipfs_cluster_core::id::{Cid, PeerId};
 
@@ -40,8 +40,8 @@ impl FromStr for ContentLink {
     type Err = CidError;
 
     fn from_str(text: &str) -> Result<Self, CidError> {
-        let inner = handled_url(text.trim());
-        let text = inner.as_deref().unwrap_or(text).trim();
+        let text = unwrap_link(text.trim());
+        let text = text.trim();
         let Some((scheme, rest)) = split_scheme(text) else {
             // Browsers show addresses without their scheme.
             let is_link = has_host(text)
@@ -53,9 +53,16 @@ impl FromStr for ContentLink {
                 false => Err(error),
             });
         };
+        // Web applications, such as the WebUI of Kubo, have the path in the fragment.
+        let fragment = rest.split_once("#/").map(|(_, path)| path);
         let rest = decode(rest);
         match &*scheme {
-            "http" | "https" => parse_web_link(&rest),
+            "http" | "https" => match (parse_web_link(&rest), fragment) {
+                (Err(error), Some(path)) if error == no_root() => {
+                    parse_web_link(&format!("/{}", decode(path))).map_err(|_| error)
+                }
+                (link, _) => link,
+            },
             known if NAMESPACES.contains(&known) => parse_path(&format!("/{known}/{rest}")),
             known if PATH_SCHEMES.contains(&known) => parse_path(&format!("/{rest}")),
             _ => Err(CidError(format!("unknown scheme {scheme:?}"))),
@@ -81,6 +88,15 @@ pub fn split_scheme(text: &str) -> Option<(String, &str)> {
 pub fn unescape_path(path: &str) -> String {
     let bytes = unescape_bytes(path.as_bytes());
     String::from_utf8_lossy(bytes.as_deref().unwrap_or(path.as_bytes())).into()
+}
+
+/// Removes the brackets that mails put around a link, and the address of a protocol handler.
+fn unwrap_link(text: &str) -> Cow<'_, str> {
+    let inner = text
+        .strip_prefix('<')
+        .and_then(|rest| rest.strip_suffix('>'));
+    let text = inner.unwrap_or(text);
+    handled_url(text).map_or(text.into(), Cow::Owned)
 }
 
 /// Returns whether a text starts with a scheme or a host.
@@ -109,8 +125,7 @@ fn decode(link: &str) -> String {
 /// A link without a root names a website. The result of a bare path is not checked.
 #[doc(hidden)]
 pub fn requested_path(text: &str) -> Result<String, CidError> {
-    let inner = handled_url(text);
-    let text = inner.as_deref().unwrap_or(text);
+    let text = &*unwrap_link(text);
     if split_scheme(text).is_some() {
         let content = || text.parse().map(|link: ContentLink| link.to_string());
         return plain_site_path(text).map_or_else(content, Ok);
@@ -124,8 +139,7 @@ pub fn requested_path(text: &str) -> Result<String, CidError> {
 #[doc(hidden)]
 #[must_use]
 pub fn is_page(text: &str) -> bool {
-    let inner = handled_url(text);
-    let text = inner.as_deref().unwrap_or(text);
+    let text = &*unwrap_link(text);
     let is_link = split_scheme(text).is_some();
     let text = without_query(text, is_link);
     text.ends_with('/') || (is_link && text.matches('/').count() == 2)
@@ -338,6 +352,8 @@ mod tests {
             format!("http://[::1]:8080/ipfs/{V1}"),
             format!("ipfs.io/ipfs/{V1}?filename=a"),
             format!("{V1}.ipfs.dweb.link"),
+            format!("<https://ipfs.io/ipfs/{V1}>"),
+            format!("https://webui.example/#/ipfs/{V1}"),
             format!("https://dweb.link/ipfs/?uri=ipfs%3A%2F%2F{V1}%3Fa%3Db&c=d"),
         ] {
             let cid = V1.parse().unwrap();

@@ -108,6 +108,7 @@ impl Sample {
             },
             RpcRequest::HandOverTrash(Rev(self.number), vec![MemberNo(1)]),
             RpcRequest::HasUpdated(PinSeq(self.number), self.cid()),
+            RpcRequest::HasDag(self.cid(), crate::pin::PinMode::Direct, true),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),
@@ -406,7 +407,10 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Metrics | RpcRequest::PinAttempts { .. } | RpcRequest::Alerts => {}
         RpcRequest::Announcement { .. } | RpcRequest::Acme(_) | RpcRequest::Balance => {}
         RpcRequest::NameSecrets(_) | RpcRequest::Verify { .. } | RpcRequest::Damage { .. } => {}
-        RpcRequest::Announcements | RpcRequest::DhtServers | RpcRequest::HasUpdated(..) => {}
+        RpcRequest::Announcements
+        | RpcRequest::DhtServers
+        | RpcRequest::HasUpdated(..)
+        | RpcRequest::HasDag(..) => {}
         RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) | RpcRequest::HandOverTrash(..) => {}
     }
     match response {

@@ -3,14 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
-use ipfs_cluster_protocol::id::PeerId;
 use tokio::time::sleep;
 
 use super::{Run, violated};
 use crate::{
     invariants::Violation,
     observe::Observation,
-    scenario::{FULL_STORE_BYTES, Fault, Scenario, TrashConfig},
+    scenario::{FULL_STORE_BYTES, Scenario, TrashConfig},
     workload::{self, BALLAST, Stage, TrashFiles},
     world::HostId,
 };
@@ -21,7 +20,6 @@ const FILL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct TrashWatch {
     config: TrashConfig,
-    has_store_faults: bool,
     /// Peers and process runs with a task that fills the store.
     filled: BTreeSet<(HostId, u64)>,
 }
@@ -30,10 +28,6 @@ impl TrashWatch {
     pub(super) fn new(scenario: &Scenario) -> Self {
         Self {
             config: scenario.peer_config.trash.clone(),
-            has_store_faults: scenario
-                .faults
-                .iter()
-                .any(|timed| matches!(timed.fault, Fault::Ipfs { .. } | Fault::Rollback { .. })),
             filled: BTreeSet::new(),
         }
     }
@@ -48,45 +42,10 @@ impl Run {
             if !file.is_finished {
                 file.may_be_lost |= file.started_at <= self.data_lost_at
                     || !self.undrained.is_empty()
-                    || file.stage < Stage::Stored && self.may_free_trash();
+                    || file.stage < Stage::Stored && self.workload.is_collecting();
             }
         }
         Ok(())
-    }
-
-    /// A peer that counts as down leaves if its trash has another holder, which may never have fetched the content.
-    fn may_free_trash(&self) -> bool {
-        let may_be_down = |id: PeerId| {
-            let state = self.newest_snapshot();
-            let mut members = state.iter().flat_map(|view| &view.members);
-            let mut running = self
-                .observer
-                .peers()
-                .iter()
-                .filter_map(|peer| peer.handles());
-            self.trash.has_store_faults
-                || members.any(|member| member.peer == id && member.down_since.is_some())
-                || running.any(|handles| {
-                    handles.consensus.status().borrow().is_leader()
-                        && handles
-                            .consensus
-                            .members()
-                            .borrow()
-                            .members
-                            .contains_key(&id)
-                        && !handles
-                            .cluster
-                            .metrics("ping")
-                            .iter()
-                            .any(|ping| ping.peer == id)
-                })
-        };
-        self.workload.is_collecting()
-            || self
-                .leaving_members()
-                .into_iter()
-                .filter_map(|peer| self.cluster.id(peer))
-                .any(may_be_down)
     }
 
     /// Fills the stores of started peers, and tells the invariants which claims change.

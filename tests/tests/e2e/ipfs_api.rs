@@ -38,6 +38,21 @@ fn pin_add_returns_after_two_peers_stored_the_content() {
 }
 
 #[test]
+fn pin_add_replaces_a_holder_that_has_just_crashed() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let port = cluster.peers[0].proxy_port();
+        let cid = http::ipfs_add(port, "pin=false", b"content").await;
+        let holders = [0, 2].map(|n| crate::id(&cluster, n)).join(",");
+        cluster.peers[2].kill();
+        let pin = format!("pin/add?arg={cid}&replication=2&user-allocations={holders}");
+        let response = command(port, &pin).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+    });
+}
+
+#[test]
 fn progress_of_pin_add_has_the_bytes_of_its_blocks() {
     run_test(async {
         let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "3s");

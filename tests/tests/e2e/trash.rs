@@ -274,7 +274,23 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
         let third = id(&cluster, 2);
         let on_third = format!("replication=1&user-allocations={third}");
         let only = add(&cluster.peers[0], &on_third, b"only").await;
-        let shared = add(&cluster.peers[0], "replication=3", b"shared").await;
+        let shared = add(
+            &cluster.peers[0],
+            "replication-min=2&replication-max=3",
+            b"shared",
+        )
+        .await;
+        // The other holder of this pin lacks the content.
+        let pair = format!("replication=2&user-allocations={third},{}", id(&cluster, 1));
+        let collected = add(&cluster.peers[0], &pair, b"collected").await;
+        run(&cluster.peers[0], 0, &format!("pin rm {collected}"));
+        wait_until("the collection", LIMIT, || async {
+            let printed = run(&cluster.peers[1], 0, "ipfs gc --local");
+            (!has_blocks(&cluster.peers[1], &collected))
+                .then_some(())
+                .ok_or(printed)
+        })
+        .await;
         run(&cluster.peers[0], 0, &format!("pin rm {only} {shared}"));
         cluster.peers[2].kill();
         let peer = &cluster.peers[0];
@@ -282,7 +298,7 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
         wait_until("the refusal", LIMIT, || async {
             let (code, out, error) = peer.ctl(&["peers", "rm", &third]);
             let error = out + &error;
-            let is_refused = code != 0 && error.contains(&format!("trash empty {only}"));
+            let is_refused = code != 0 && error.contains("no running peer has 2 of the pins");
             is_refused.then_some(()).ok_or(error)
         })
         .await;
@@ -293,7 +309,42 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
             &format!("trash empty --yes {only}"),
             &["next collection"],
         );
-        run(peer, 0, &format!("peers rm --wait {third}"));
+        let (remove, give_up) = (
+            format!("peers rm --wait {third}"),
+            format!("trash empty {collected}"),
+        );
+        assert_prints(peer, 2, &remove, &[&give_up]);
+        run(peer, 0, &format!("{give_up} --yes"));
+        run(peer, 0, &remove);
+        assert_prints(peer, 0, "trash restore --all", &["1 stored"]);
+    });
+}
+
+#[test]
+fn moved_trash_does_not_keep_a_stopped_peer() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(4)).await;
+        let last = id(&cluster, 3);
+        let cid = add(
+            &cluster.peers[0],
+            &format!("replication=1&user-allocations={last}"),
+            b"moved",
+        )
+        .await;
+        run(&cluster.peers[0], 0, &format!("pin rm {cid}"));
+        run(&cluster.peers[0], 0, &format!("peers rm --wait {last}"));
+        let empty = 1 + usize::from(has_blocks(&cluster.peers[1], &cid));
+        let remove = format!("peers rm {}", id(&cluster, empty));
+        cluster.peers[empty].kill();
+        let peer = &cluster.peers[0];
+        wait_until("the removal", LIMIT, || async {
+            let printed = run(peer, 0, &remove);
+            printed
+                .contains("is not a member")
+                .then_some(())
+                .ok_or(printed)
+        })
+        .await;
         assert_prints(peer, 0, "trash restore --all", &["1 stored"]);
     });
 }

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
+use ipfs_cluster_ipfs::embedded::PinDepth;
 use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{RpcRequest, RpcResponse},
@@ -60,6 +61,7 @@ impl Cluster {
         response.unwrap_or_else(|e| RpcResponse::Error(e.to_string()))
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm per request")]
     async fn try_respond(&self, request: RpcRequest) -> Result<RpcResponse, ClusterError> {
         Ok(match request {
             RpcRequest::Id => RpcResponse::Id(Box::new(self.id().await)),
@@ -126,6 +128,10 @@ impl Cluster {
                 RpcResponse::Bool(true)
             }
             RpcRequest::HandOverTrash(rev, members) => self.0.handover.respond(rev, members).await,
+            RpcRequest::HasDag(cid, mode, is_shard) => {
+                let dag = (cid, PinDepth::new(mode, is_shard));
+                self.0.trash_walks.respond(&self.0.ipfs, dag).await
+            }
             RpcRequest::Notices(notices) => self.0.notifier.respond(*notices),
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         })

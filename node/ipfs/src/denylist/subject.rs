@@ -162,7 +162,7 @@ impl Subject {
         let parsed = path.and_then(|path| Self::parse(&path).or_else(|_| Self::parse_copy(&path)));
         parsed.map_err(|cause| {
             let text = truncate_for_error(text);
-            format!("invalid rule {text:?}: {cause}; use a CID, /ipfs/CID/PATH or /ipns/NAME")
+            format!("invalid rule {text:?}: {cause}; use a CID, /ipfs/CID/PATH, /ipns/NAME or a link with https://")
         })
     }
 

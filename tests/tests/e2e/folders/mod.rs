@@ -495,11 +495,7 @@ fn full_peer_accepts_unchanged_save() {
         write_data(peer);
         let first = save_until_cached(&operator, peer, "").await;
         let command = "folder save --replication 3 data photos";
-        operator.refused(
-            peer,
-            command,
-            "2 more than the present 1 must store the 3 copies",
-        );
+        operator.refused(peer, command, "needs 3 peers, and only 1 can store it");
 
         assert_eq!(cluster.peers[0].stop().await, Some(0));
         cluster.peers[0].set_env("CLUSTER_EMBEDDED_STORAGEMAXBYTES", "1000000");

@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     },
     id::{Cid, PeerId, Rev},
     pin::{Holders, Pin, PinPhase, PinSpec},
-    placement::Obstacle,
+    placement::{Availability, Obstacle},
     rpc::{PinAttempts, RpcRequest, RpcResponse},
     state::query,
 };
@@ -47,8 +47,13 @@ const QUERY_INTERVALS: (Duration, Duration) =
 
 /// Time in which the holders try again before an earlier failure of a pin counts.
 const RETRY_TIME: Duration = Duration::from_secs(15);
+/// Time in which a holder that does not respond counts as down, and another peer replaces it.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(60);
 /// Interval between two reports about the progress of a pin.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Function that sends the request for a pin again, which replaces its holders that are down. Returns whether that succeeds.
+type Repeat<'a> = &'a (dyn Fn() -> BoxFuture<'a, bool> + Sync);
 
 /// Uploaded content that only one peer has stored. Displays as the warning for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,22 +164,25 @@ impl Cluster {
         &'a self,
         cid: Cid,
         on_progress: &'a (dyn Fn(PinProgress) + Sync),
+        repeat: Repeat<'a>,
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!("the peers keep trying until you run `ipfs pin rm {cid}`");
             // This peer may not have applied the pin yet.
             self.wait_for_latest_writes().await?;
-            self.wait_for_fetch(cid, on_progress, &next).await
+            self.wait_for_fetch(cid, on_progress, Some(repeat), next)
+                .await
         })
     }
 
     /// Like [`Self::wait_until_stored`], for the new pin of an update. Its client sees no progress, so the wait
     /// already fails when the holders stall, as that of an upload does.
     #[doc(hidden)]
-    pub fn wait_until_updated(
-        &self,
+    pub fn wait_until_updated<'a>(
+        &'a self,
         cid: Cid,
-    ) -> BoxFuture<'_, Result<Option<String>, ClusterError>> {
+        repeat: Repeat<'a>,
+    ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!(
                 "the old content stays, and the update continues; {}",
@@ -191,7 +199,7 @@ impl Cluster {
                 let text = format!("no peer has stored {cid} yet; {next}");
                 return Err(IpfsError::Rejected(text).into());
             }
-            self.wait_for_fetch(cid, &|_| (), &next).await
+            self.wait_for_fetch(cid, &|_| (), Some(repeat), next).await
         })
     }
 
@@ -200,7 +208,8 @@ impl Cluster {
         &'a self,
         cid: Cid,
         on_progress: &'a (dyn Fn(PinProgress) + Sync),
-        next: &'a str,
+        repeat: Option<Repeat<'a>>,
+        next: String,
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let (check, started_at) = (CopyCheck::new(self), Instant::now());
@@ -231,9 +240,7 @@ impl Cluster {
                             _ if !self.needs_second_copy(&pin.spec).await? => {
                                 return Ok(Some(single));
                             }
-                            _ if started_at.elapsed() < RETRY_TIME
-                                || check.has_two_working_holders(&pin).await? =>
-                            {
+                            _ if check.expects_second_copy(&pin, started_at, repeat).await? => {
                                 on_progress(check.progress(&pin).await?)
                             }
                             _ => return Err(not_stored(single)),
@@ -376,12 +383,28 @@ impl<'a> CopyCheck<'a> {
         Ok(attempts.into_iter().flatten().collect())
     }
 
-    /// Returns whether two holders have a pin, fetch it, or have it in their queue.
-    async fn has_two_working_holders(&self, pin: &Pin) -> Result<bool, ClusterError> {
+    /// Returns whether a pin with one copy may still get another one. Replaces a holder that is down.
+    async fn expects_second_copy(
+        &self,
+        pin: &Pin,
+        started_at: Instant,
+        repeat: Option<Repeat<'_>>,
+    ) -> Result<bool, ClusterError> {
         let attempts = self.all_attempts(pin).await?;
         let works =
             |own: &&PinAttempts| own.failed == 0 && own.error.is_empty() && own.phase.is_some();
-        Ok(attempts.iter().filter(works).count() >= 2)
+        if attempts.iter().filter(works).count() >= 2 {
+            return Ok(true);
+        }
+        let Some(repeat) = repeat.filter(|_| attempts.len() < pin.allocations.len()) else {
+            return Ok(started_at.elapsed() < RETRY_TIME);
+        };
+        let (members, monitor) = (self.cluster.members().await?, self.cluster.monitor());
+        let mut holders = members
+            .iter()
+            .filter(|member| pin.allocations.contains(&member.peer));
+        let has_lost_one = holders.any(|member| monitor.availability(member) == Availability::Down);
+        Ok(started_at.elapsed() < REPLACEMENT_TIME && (!has_lost_one || repeat().await))
     }
 
     /// Returns the progress of the fastest holder.

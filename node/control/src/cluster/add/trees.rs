@@ -123,7 +123,8 @@ impl Cluster {
                 self.wait_for_fetch(
                     cid,
                     &|_| (),
-                    "add the content, or pin it with an origin first",
+                    None,
+                    "add the content, or pin it with an origin first".to_owned(),
                 )
                 .await?;
             }

@@ -2,6 +2,7 @@
 
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
+    api::hint::Reason,
     claim::ClaimCommand,
     command::{Command, Rejection},
     content::edit::{Edit, EditError},
@@ -39,6 +40,11 @@ fn without_effect(error: ClusterError) -> WriteError {
     match error {
         ClusterError::Ipfs(denied @ IpfsError::Denied { .. }) => WriteError::invalid(denied),
         ClusterError::NoLeader => WriteError::NotLeader { leader: None },
+        // Clients of the IPFS API show no hints.
+        ClusterError::Invalid(Reason {
+            message,
+            hint: Some(hint),
+        }) => WriteError::invalid(format!("{message} ({hint})")),
         ClusterError::Invalid(reason) => WriteError::Invalid(reason),
         ClusterError::Tenant(refusal) => WriteError::Rejected(Rejection::Tenant(refusal)),
         ClusterError::Unknown(text) => WriteError::Unavailable(text),

@@ -29,7 +29,11 @@ use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leader;
-use crate::{cluster::Cluster, monitor::StoreFault, status::StatusTables};
+use crate::{
+    cluster::{Cluster, trash::lost::Search},
+    monitor::StoreFault,
+    status::StatusTables,
+};
 
 /// Maximum number of CIDs in the description of last copies.
 const LISTED_CIDS_MAX: usize = 3;
@@ -104,6 +108,7 @@ pub(crate) struct LastCopyCheck {
     absent: SeqSet,
     /// Revision at which all pins had other copies. Later rows of the trash do not need the member.
     trash_up_to: Option<Rev>,
+    lost_trash: Box<Search>,
     /// Time for which the trash of a drained member waits for its IPFS node.
     store_grace: Option<Duration>,
     store_failed_at: Option<Instant>,
@@ -139,7 +144,7 @@ impl LastCopyCheck {
     pub(crate) fn renew(&mut self) -> bool {
         let old = self.started_at.take_if(|at| at.elapsed() >= RENEWAL_AGE);
         if old.is_some() {
-            self.confirmed = Arc::default();
+            (self.confirmed, self.lost_trash) = Default::default();
         }
         old.is_some()
     }
@@ -263,6 +268,7 @@ impl Leader {
             started_at: Some(Instant::now()),
             absent: SeqSet::default(),
             trash_up_to: None,
+            lost_trash: Box::default(),
             store_grace: None,
             store_failed_at: None,
         })
@@ -332,11 +338,11 @@ impl Leader {
                 tokio::task::yield_now().await;
             }
             if found.count > 0 {
-                check.trash_up_to = None;
+                (check.trash_up_to, check.lost_trash) = Default::default();
                 return Ok(Some(found));
             }
         }
-        Box::pin(self.last_trash(check)).await
+        Box::pin(self.last_trash(check, deadline)).await
     }
 
     /// Returns the members whose copies count when a peer leaves.
@@ -349,10 +355,11 @@ impl Leader {
         Ok(others)
     }
 
-    /// Returns the trash that the member has not handed over yet. For a lost member or store, returns the trash without another holder.
+    /// Returns the trash that the member has not handed over yet. For a lost member or store, returns the trash that no other peer has.
     async fn last_trash(
         &self,
         check: &mut LastCopyCheck,
+        deadline: Instant,
     ) -> Result<Option<LastCopies>, WriteError> {
         let peer = &check.member.peer;
         let fault = self.0.monitor.uncounted_store(peer);
@@ -378,16 +385,20 @@ impl Leader {
             if matches!(fault, Some(StoreFault::Shared(_))) {
                 return Ok(None);
             }
-            let sole = cluster.trash_only_on(peer).await;
-            let (rows, give_up) = sole.map_err(|e| WriteError::Unavailable(e.to_string()))?;
-            let first = give_up
-                .map(|command| format!(", or the first one with `ipfs-cluster-ctl {command}`"));
+            let search = &mut check.lost_trash;
+            let has_ended = cluster
+                .search_lost_trash(&check.member, search, deadline)
+                .await;
+            let has_ended = has_ended.map_err(|e| WriteError::Unavailable(e.to_string()))?;
+            let Some((rows, give_up)) = &search.lacking else {
+                let reason = "the other peers still hash the content of the trash";
+                return Ok(found((!has_ended).into(), true, reason.to_owned()));
+            };
             let reason = format!(
-                "it may have the only copy of {rows} of the pins in the trash; start it and its IPFS node, or give up all \
-                 of them with `peers rm --no-drain`{}",
-                first.unwrap_or_default()
+                "no running peer has {rows} of the pins in the trash, and this peer may have them; start it and its IPFS node, or give up all \
+                 of them with `peers rm --no-drain`, or the first one with `ipfs-cluster-ctl {give_up}`"
             );
-            return Ok(found(rows, false, reason));
+            return Ok(found(*rows, false, reason));
         }
         let left = cluster.trash_left_on(peer, &mut check.trash_up_to).await;
         let (rows, error) = left.map_err(|e| WriteError::Unavailable(e.to_string()))?;

@@ -263,13 +263,16 @@ impl Leader {
                         &inner.candidate_cache.lock().candidates,
                         &members,
                     ),
-                    PlacementError::NotEnoughPeers { needed, .. } => {
+                    PlacementError::NotEnoughPeers {
+                        needed, available, ..
+                    } => {
                         let hint = placement_hint(&spec.cid, &obstacles, &members);
                         // The numbers in the message of Go IPFS Cluster leave out the holders.
                         match min.saturating_sub(*needed) {
                             0 => hint,
                             held => format!(
-                                "{needed} more than the present {held} must store the {min} copies; {hint}"
+                                "the pin needs {min} peers, and only {} can store it; {hint}",
+                                held + available
                             ),
                         }
                     }

@@ -1,6 +1,7 @@
 //! Lists and empties the trash. All operations read it page by page.
 
 pub(super) mod handover;
+pub(super) mod lost;
 mod restore;
 pub(super) mod salvage;
 
@@ -20,17 +21,14 @@ use ipfs_cluster_protocol::{
     placement::RULES_KEY,
     rpc::{ClaimRequest, WriteRequest},
     state::{
-        StateRead, StoreError, query,
+        StateRead, StoreError,
         trash::{self, Scan},
     },
-    trash::{Disposal, ROWS_PER_COMMAND, Removal, RowId, TrashRow},
+    trash::{Disposal, ROWS_PER_COMMAND, RowId, TrashRow},
 };
 
 use super::{Cluster, ClusterError, ItemStream};
 use crate::monitor::CLOCK_OFFSET_MAX_MS;
-
-/// Maximum number of pages that an estimate reads. The console repeats it every few seconds.
-const EXAMINED_PAGES_MAX: usize = 100;
 
 pub(super) fn needs_upgrade() -> ClusterError {
     ClusterError::Invalid(Reason::new(
@@ -47,7 +45,7 @@ fn rows_of_all_owners(state: &dyn StateRead) -> Result<u64, StoreError> {
 }
 
 /// Selected rows that a reader has not seen yet.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Rows {
     selection: TrashSelection,
     scans: VecDeque<Scan>,
@@ -281,7 +279,7 @@ impl Cluster {
     /// Returns why some peers will not collect deleted content now, or an empty text. Only that of tenants starts a collection.
     async fn obstacle_to_erasure(&self, is_of_tenant: bool) -> Result<String, ClusterError> {
         if !is_of_tenant {
-            let text = "the peers serve deleted content until their next collection; `ipfs-cluster-ctl ipfs gc` starts one, \
+            let text = "the peers serve deleted content at least until their next collection; `ipfs-cluster-ctl ipfs gc` starts one, \
                         and also deletes the content of the remaining trash";
             return Ok(text.to_owned());
         }
@@ -297,46 +295,6 @@ impl Cluster {
         Ok(format!(
             "{peers} keep and serve deleted content, unless the operator runs `ipfs-cluster-ctl ipfs gc`"
         ))
-    }
-
-    /// Counts the rows of all owners whose content may leave the cluster with a member. Unexamined rows count.
-    /// Also returns the command that gives up the first of the examined ones.
-    pub(in crate::cluster) async fn trash_only_on(
-        &self,
-        leaving: &PeerId,
-    ) -> Result<(u64, Option<String>), ClusterError> {
-        let (mut staying, mut give_up) = (self.0.leader.other_stores(leaving).await?, None);
-        staying.retain(|member| !member.is_removing());
-        let mut count = self.read_state(rows_of_all_owners).await?;
-        let mut rows = Rows {
-            scans: [Scan::all()].into(),
-            ..Rows::default()
-        };
-        for _ in 0..EXAMINED_PAGES_MAX {
-            let Some(page) = rows.next(self).await? else {
-                break;
-            };
-            // The holders of an interrupted write are unknown. Those that have left may have sent their content to any member.
-            let leaves = |row: &&TrashRow| {
-                row.reason == Removal::Interrupted
-                    || row.keeps_blocks()
-                        && !staying
-                            .iter()
-                            .any(|member| row.holders.contains(&member.number))
-            };
-            let root = |row: &TrashRow| row.part_of().unwrap_or(row.claim.spec.cid);
-            let leaving =
-                BTreeMap::from_iter(page.iter().filter(leaves).map(|row| (root(row), row)));
-            let cids = Vec::from_iter(leaving.keys().copied());
-            let pins = self
-                .read_state(move |state| query::pins_by_cid(state, &cids))
-                .await?;
-            let unpinned = leaving.values().zip(pins).filter(|(_, pin)| pin.is_none());
-            let unpinned = Vec::from_iter(unpinned.map(|(row, _)| *row));
-            give_up = give_up.or(unpinned.first().copied().map(command_to_give_up));
-            count = count.saturating_sub((page.len() - unpinned.len()) as u64);
-        }
-        Ok((count, give_up))
     }
 
     /// Deletes the rows of some CIDs from the trash of all owners.

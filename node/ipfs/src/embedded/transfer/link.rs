@@ -35,6 +35,8 @@ use super::{
 const ORIGIN_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of requests for a block that one caller waits for.
 const JOINED_REQUESTS_MAX: usize = 3;
+/// Minimum time between two searches for abandoned blocks. Each reply and each heartbeat can start one.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a member gets no requests after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// Time after which the node checks again whether a member has the protocol.
@@ -67,6 +69,8 @@ struct LinkState {
     /// Time of the last answer, or of the first request after it. `None` without open requests.
     waits_since: Option<Instant>,
     corrupt: Vec<Cid>,
+    /// Time of the last search for abandoned blocks.
+    swept_at: Option<Instant>,
     paused_until: Option<Instant>,
     /// Time until which the member cannot relay blocks.
     full_until: Option<Instant>,
@@ -129,22 +133,26 @@ impl LinkState {
         blocks
     }
 
-    /// Forgets all requests if the member still fetches blocks, and no caller waits for any block. Returns whether it does.
-    fn give_up_relays(&mut self) -> bool {
-        let mut awaited = self.awaited.iter();
-        let is_needless = self
-            .awaited
-            .values()
-            .flat_map(|block| &block.waiters)
-            .all(Waiter::is_closed)
-            && awaited.any(|(cid, block)| block.relayed.is_some() && self.unanswered.contains(cid));
-        if is_needless {
-            self.awaited.clear();
-            self.unsent.clear();
-            self.unanswered.clear();
-            self.waits_since = None;
+    /// Returns the relayed blocks for which no caller waits anymore. Each one is returned once.
+    fn take_abandoned(&mut self) -> Vec<Cid> {
+        if self
+            .swept_at
+            .is_some_and(|at| at.elapsed() < SWEEP_INTERVAL)
+        {
+            return Vec::new();
         }
-        is_needless
+        self.swept_at = Some(Instant::now());
+        let is_abandoned = |cid: &&Cid| {
+            // A later caller then repeats the request with its sources.
+            self.awaited.get_mut(cid).is_some_and(|block| {
+                block.waiters.iter().all(Waiter::is_closed) && block.relayed.take().is_some()
+            })
+        };
+        self.unanswered
+            .iter()
+            .filter(is_abandoned)
+            .copied()
+            .collect()
     }
 
     fn has_waited(&self, time: Duration) -> bool {
@@ -286,15 +294,17 @@ impl Link {
     fn next_request(&self) -> Option<Request> {
         let mut state = self.state.lock();
         let (groups, corrupt) = (state.next_groups(), mem::take(&mut state.corrupt));
-        (!groups.is_empty() || !corrupt.is_empty()).then(|| Request {
+        let abandoned = state.take_abandoned();
+        (!groups.is_empty() || !corrupt.is_empty() || !abandoned.is_empty()).then(|| Request {
             groups,
             corrupt,
+            abandoned,
             is_background: self.is_background,
             has_clients: self.parts.yielding.has_clients(),
         })
     }
 
-    /// Runs until the stream fails, or until its end has to stop the fetches of the member. Receives further blocks while the disk is busy.
+    /// Runs until the stream fails. Receives further blocks while the disk is busy.
     async fn receive_blocks(&self, reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let may_wait = |_| !self.state.lock().has_waited(SILENCE_TIMEOUT);
         let mut replies = pin!(read_messages::<Reply>(reader, may_wait));
@@ -305,9 +315,6 @@ impl Link {
                 Some(()) = writes.next() => is_full &= !writes.is_empty(),
                 Some(reply) = replies.next(), if !is_full => {
                     let blocks = self.accept(reply?)?;
-                    if self.state.lock().give_up_relays() {
-                        return Ok(());
-                    }
                     let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
                     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
                     let permit = self.parts.unwritten.try_acquire_many(bytes).ok();

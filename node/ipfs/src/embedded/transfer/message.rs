@@ -24,6 +24,9 @@ pub(super) struct Request {
     /// Earlier blocks that did not match their hashes.
     #[serde(rename = "x")]
     pub(super) corrupt: Vec<Cid>,
+    /// Earlier blocks that the sender need not fetch anymore. They still get their replies. Older members ignore them.
+    #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) abandoned: Vec<Cid>,
     /// Whether the blocks are further copies of stored pins.
     #[serde(rename = "b")]
     pub(super) is_background: bool,

@@ -16,7 +16,7 @@ use futures::{
 };
 use ipfs_cluster_protocol::id::Cid;
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, oneshot},
     time::{Instant, timeout},
 };
 
@@ -61,8 +61,12 @@ impl Relay {
     }
 
     /// Stores the blocks that members, connected peers and origins offer. Reports each block when it
-    /// is stored or given up. The member then searches for the latter itself.
-    pub(super) async fn fetch(self: Arc<Self>, cids: Vec<Cid>, done: mpsc::Sender<Cid>) {
+    /// is stored or given up. The member then searches for the latter itself. The end of its channel gives a block up.
+    pub(super) async fn fetch(
+        self: Arc<Self>,
+        cids: Vec<(Cid, oneshot::Receiver<()>)>,
+        done: mpsc::Sender<Cid>,
+    ) {
         let (started_at, needs_origins) = (Instant::now(), Notify::new());
         let connect = async {
             needs_origins.notified().await;
@@ -78,19 +82,23 @@ impl Relay {
                 || progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
                     && started_at.elapsed() < OWN_FETCH_TIMEOUT
         };
-        let fetches = cids.iter().map(async |cid| {
-            let fetched = match self.supply.get(cid).await {
+        let fetch = async |cid: Cid| {
+            let fetched = match self.supply.get(&cid).await {
                 Ok(None) => {
                     needs_origins.notify_one();
-                    let offered = self.session.fetch_if_offered(cid, is_expected);
-                    either(offered, self.supply.relay_from_gateways(cid)).await
+                    let offered = self.session.fetch_if_offered(&cid, is_expected);
+                    either(offered, self.supply.relay_from_gateways(&cid)).await
                 }
                 copied => copied.map(drop),
             };
             if let Err(error) = fetched {
                 tracing::debug!(%cid, %error, "failed to fetch block for member");
             }
-            let _ = done.send(*cid).await;
+        };
+        let (fetch, done) = (&fetch, &done);
+        let fetches = cids.into_iter().map(|(cid, abandoned)| async move {
+            select(abandoned, pin!(fetch(cid))).await;
+            let _ = done.send(cid).await;
         });
         tokio::select! {
             biased;

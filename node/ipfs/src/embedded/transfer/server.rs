@@ -1,6 +1,12 @@
 //! Sends the blocks that a member requests.
 
-use std::{collections::VecDeque, io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    io,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{AsyncReadExt, FutureExt, Stream, StreamExt, future::try_join};
 use ipfs_cluster_protocol::{
@@ -11,7 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::FuturesByteStream;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, oneshot},
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
@@ -46,6 +52,8 @@ struct Exchange {
     relays: VecDeque<Arc<Relay>>,
     /// Fetches of relays, and checks of corrupt blocks.
     tasks: JoinSet<()>,
+    /// Blocks that relays fetch. Dropping a value ends the fetch.
+    wanted: BTreeMap<Cid, oneshot::Sender<()>>,
     /// Blocks that a relay has stored or given up.
     relayed: (mpsc::Sender<Cid>, mpsc::Receiver<Cid>),
     is_background: bool,
@@ -71,6 +79,7 @@ pub(super) async fn serve(
         unanswered: 0,
         relays: VecDeque::new(),
         tasks: JoinSet::new(),
+        wanted: BTreeMap::new(),
         relayed: mpsc::channel(UNANSWERED_MAX),
         is_background: false,
         receiver_has_clients: false,
@@ -142,6 +151,15 @@ impl Exchange {
             let blocks = group.cids.into_iter().map(|cid| (cid, relayed.clone()));
             self.queue.extend(blocks);
         }
+        if !request.abandoned.is_empty() {
+            let abandoned = BTreeSet::from_iter(request.abandoned);
+            self.wanted.retain(|cid, _| !abandoned.contains(cid));
+            let queued = self
+                .queue
+                .iter_mut()
+                .filter(|(cid, _)| abandoned.contains(cid));
+            queued.for_each(|(_, relayed)| *relayed = None);
+        }
         if !request.corrupt.is_empty() && self.tasks.len() < 2 * UNANSWERED_MAX {
             let store = self.transfers.parts.store.clone();
             self.tasks.spawn(async move {
@@ -183,6 +201,7 @@ impl Exchange {
         let found = found.await;
         let (mut reply, mut relays) = (Reply::default(), Vec::<(Arc<_>, Vec<_>)>::new());
         for ((cid, relayed), data) in self.queue.drain(..found.len()).zip(found) {
+            self.wanted.remove(&cid);
             match (data, relayed) {
                 _ if self.transfers.parts.denylist.check_cid(&cid).is_err() => {
                     reply.missing.push(cid)
@@ -197,6 +216,11 @@ impl Exchange {
         }
         for (pin, cids) in relays {
             let relay = self.relay(pin);
+            let cids = Vec::from_iter(cids.into_iter().map(|cid| {
+                let (wanted, abandoned) = oneshot::channel();
+                self.wanted.insert(cid, wanted);
+                (cid, abandoned)
+            }));
             self.tasks.spawn(relay.fetch(cids, self.relayed.0.clone()));
         }
         self.unanswered -= reply.blocks.len() + reply.missing.len();

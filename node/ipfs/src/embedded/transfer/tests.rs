@@ -16,7 +16,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
     super::{Embedded, EmbeddedConfig, Members, PinDepth, PinSources, WantedPins},
-    message::{Group, RelayedPin, Reply, Request, UNANSWERED_MAX, write_frame},
+    message::{Group, RelayedPin, Request, UNANSWERED_MAX, write_frame},
     *,
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, Reach, embedded};
@@ -185,6 +185,25 @@ async fn request_with_origins_follows_a_running_one_without() {
 }
 
 #[tokio::test]
+async fn relay_ends_its_request_without_a_waiter() {
+    let [first, second] = members().await;
+    let gateway = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = gateway.local_addr().unwrap().port();
+    let (root, origins) = (file(1).0, vec![format!("/ip4/127.0.0.1/tcp/{port}/http")]);
+    let link = second.node.transfers.link(&first.id(), false).unwrap();
+    let relayed = Some(Arc::new(RelayedPin { root, origins }));
+    let (mut request, _) = tokio::select! {
+        biased;
+        block = link.get(root, relayed, false) => panic!("{block:?}"),
+        accepted = gateway.accept() => accepted.unwrap(),
+    };
+    // A timeout of the gateway would take 30 seconds.
+    let mut head = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(20), request.read_to_end(&mut head));
+    assert!(closed.await.is_ok() && link.is_usable());
+}
+
+#[tokio::test]
 async fn new_first_holder_takes_what_the_others_have_fetched() {
     let [earlier, new] = members().await;
     let (root, blocks) = file(1 << 20);
@@ -299,7 +318,9 @@ impl Network for Frozen {
     }
 }
 
-fn transfers_over(member: &Member, network: &Arc<Frozen>) -> Transfers {
+#[tokio::test]
+async fn silent_member_is_skipped_by_later_pins() {
+    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
     let Embedded {
         store,
         bitswap,
@@ -316,43 +337,6 @@ fn transfers_over(member: &Member, network: &Arc<Frozen>) -> Transfers {
         membership,
     );
     transfers.set_members(&[peer(1)]);
-    transfers
-}
-
-#[tokio::test]
-async fn stream_ends_without_waiters_for_relays() {
-    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
-    let transfers = transfers_over(&member, &network);
-    let (link, root) = (transfers.link(&peer(1), false).unwrap(), file(1).0);
-    let origins = Vec::new();
-    let relayed = Some(Arc::new(RelayedPin { root, origins }));
-    let requested = async {
-        let mut far = loop {
-            tokio::task::yield_now().await;
-            if let Some(far) = network.0.lock().pop() {
-                break far;
-            }
-        };
-        far.read_u8().await.unwrap();
-        far
-    };
-    let mut far = tokio::select! {
-        biased;
-        block = link.get(root, relayed, false) => panic!("{block:?}"),
-        far = requested => far,
-    };
-    let heartbeat = ipfs_cluster_protocol::codec::encode(&Reply::default());
-    write_frame(&mut (&mut far).compat(), &heartbeat)
-        .await
-        .unwrap();
-    far.read_to_end(&mut Vec::new()).await.unwrap();
-    assert!(link.is_usable(), "the stream ended with a timeout");
-}
-
-#[tokio::test]
-async fn silent_member_is_skipped_by_later_pins() {
-    let (member, network) = (Member::start().await, Arc::<Frozen>::default());
-    let transfers = transfers_over(&member, &network);
     member.cluster.0.lock().holders = vec![peer(1)];
     tokio::time::pause();
     for (cid, _) in [file(1), file(2)] {
