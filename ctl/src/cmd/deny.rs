@@ -239,7 +239,7 @@ impl CommandContext {
             if result.is_err() && !results.is_empty() {
                 let changed = counted(total(results).changed, "rule");
                 eprintln!(
-                    "note: only {changed} changed, and no pin; remove the cause of the error, and repeat the command"
+                    "note: only {changed} changed, and nothing else; remove the cause of the error, and repeat the command"
                 );
                 return result;
             }

@@ -130,9 +130,12 @@ pub fn read_stored(
     walk_stored(node, part).map_ok(|(blocks, _)| blocks).boxed()
 }
 
-/// Returns whether [`read_stored`] finds all blocks of a DAG that the node does not deny.
+/// Returns whether [`read_stored`] finds the root of a DAG, and all other blocks that the node does not deny.
 #[doc(hidden)]
 pub async fn is_stored(node: &dyn IpfsNode, part: DagPart) -> Result<bool, IpfsError> {
+    if node.denylist().check_cid(&part.root).is_err() {
+        return Ok(false);
+    }
     let batches = walk_stored(node, part);
     batches.try_all(|(_, is_whole)| ready(is_whole)).await
 }

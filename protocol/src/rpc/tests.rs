@@ -109,6 +109,7 @@ impl Sample {
             RpcRequest::HandOverTrash(Rev(self.number), vec![MemberNo(1)]),
             RpcRequest::HasUpdated(PinSeq(self.number), self.cid()),
             RpcRequest::HasDag(self.cid(), crate::pin::PinMode::Direct, true),
+            RpcRequest::ReplaceHolders(PinSeq(self.number)),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),
@@ -410,7 +411,8 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         RpcRequest::Announcements
         | RpcRequest::DhtServers
         | RpcRequest::HasUpdated(..)
-        | RpcRequest::HasDag(..) => {}
+        | RpcRequest::HasDag(..)
+        | RpcRequest::ReplaceHolders(_) => {}
         RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) | RpcRequest::HandOverTrash(..) => {}
     }
     match response {

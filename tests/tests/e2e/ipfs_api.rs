@@ -38,17 +38,29 @@ fn pin_add_returns_after_two_peers_stored_the_content() {
 }
 
 #[test]
-fn pin_add_replaces_a_holder_that_has_just_crashed() {
+fn waiting_pin_replaces_a_crashed_holder() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;
         let port = cluster.peers[0].proxy_port();
         let cid = http::ipfs_add(port, "pin=false", b"content").await;
         let holders = [0, 2].map(|n| crate::id(&cluster, n)).join(",");
+        let old = add(
+            &cluster.peers[0],
+            &format!("replication=2&user-allocations={holders}"),
+            b"old",
+        )
+        .await;
+        let new = http::ipfs_add(port, "pin=false", b"new").await;
         cluster.peers[2].kill();
         let pin = format!("pin/add?arg={cid}&replication=2&user-allocations={holders}");
-        let response = command(port, &pin).await;
-        assert_eq!(response.status, 200, "{}", response.text());
-        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        for (request, cid) in [
+            (pin, &cid),
+            (format!("pin/update?arg={old}&arg={new}"), &new),
+        ] {
+            let response = command(port, &request).await;
+            assert_eq!(response.status, 200, "{}", response.text());
+            cluster.wait_for_status(0, cid, "pinned", 2).await;
+        }
     });
 }
 

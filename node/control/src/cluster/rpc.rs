@@ -132,6 +132,9 @@ impl Cluster {
                 let dag = (cid, PinDepth::new(mode, is_shard));
                 self.0.trash_walks.respond(&self.0.ipfs, dag).await
             }
+            RpcRequest::ReplaceHolders(seq) => {
+                RpcResponse::Bool(Box::pin(self.0.leader.replace_holders(seq)).await?)
+            }
             RpcRequest::Notices(notices) => self.0.notifier.respond(*notices),
             RpcRequest::DhtServers => RpcResponse::DhtServers(self.0.ipfs.dht_servers()),
         })

@@ -34,7 +34,7 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       ${choice('Remove it, if it is lost for good', lost
         ? [bad(lost),
           html`To accept the loss, run <code>ipfs-cluster-ctl peers rm --no-drain ${id}</code>.`]
-        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !lost && remove)}</ul></section>`;
+        : uncounted ? [uncounted] : ['All its pins have a copy on another peer.', 'The cluster makes new copies of them.'], !stopped.unavailable && remove)}</ul></section>`;
   }
   return html`<section><h2>Maintenance</h2><ul class="choices">
     ${choice('Restart or update', [stopped.quorum ? 'The cluster stays writable meanwhile.' : bad('Nothing can be changed meanwhile: too few voting peers remain.'),

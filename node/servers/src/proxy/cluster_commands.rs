@@ -122,16 +122,7 @@ pub(super) async fn add(
                     bytes: before.bytes.saturating_add(own.bytes),
                 }
             };
-            let repeat = || {
-                cluster
-                    .pin_keeping_rules(cid, options.clone())
-                    .map(|pinned| pinned.is_ok())
-                    .boxed()
-            };
-            warning = cluster
-                .wait_until_stored(cid, &report, &repeat)
-                .await?
-                .or(warning);
+            warning = cluster.wait_until_stored(cid, &report).await?.or(warning);
         }
         Ok(warning)
     };
@@ -253,24 +244,21 @@ pub(super) async fn update(
         )));
     }
     check_links(node, to).await?;
-    let update = || async {
-        if from == to {
-            cluster.allocation(from).await.map(drop)
-        } else if request.flag("unpin") {
-            cluster.replace_pin(from, to).await.map(drop)
-        } else {
-            let options = PinOptions {
-                pin_update: Some(from),
-                ..PinOptions::default()
-            };
-            cluster.pin(to, options).await.map(drop)
-        }
+    let updated = if from == to {
+        cluster.allocation(from).await.map(drop)
+    } else if request.flag("unpin") {
+        cluster.replace_pin(from, to).await.map(drop)
+    } else {
+        let options = PinOptions {
+            pin_update: Some(from),
+            ..PinOptions::default()
+        };
+        cluster.pin(to, options).await.map(drop)
     };
-    update().await.map_err(missing_pin(NOT_RECURSIVE))?;
+    updated.map_err(missing_pin(NOT_RECURSIVE))?;
     let mut output = PinOutput::done(&[from, to], request.cid_encoder()?);
     if cluster.pin_add_waits() {
-        let repeat = || update().map(|updated| updated.is_ok()).boxed();
-        output.warning = cluster.wait_until_updated(to, &repeat).await?;
+        output.warning = cluster.wait_until_updated(to).await?;
     }
     kubo_ok(&output)
 }

@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     },
     id::{Cid, PeerId, Rev},
     pin::{Holders, Pin, PinPhase, PinSpec},
-    placement::{Availability, Obstacle},
+    placement::Obstacle,
     rpc::{PinAttempts, RpcRequest, RpcResponse},
     state::query,
 };
@@ -51,9 +51,6 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 const REPLACEMENT_TIME: Duration = Duration::from_secs(60);
 /// Interval between two reports about the progress of a pin.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Function that sends the request for a pin again, which replaces its holders that are down. Returns whether that succeeds.
-type Repeat<'a> = &'a (dyn Fn() -> BoxFuture<'a, bool> + Sync);
 
 /// Uploaded content that only one peer has stored. Displays as the warning for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,25 +161,22 @@ impl Cluster {
         &'a self,
         cid: Cid,
         on_progress: &'a (dyn Fn(PinProgress) + Sync),
-        repeat: Repeat<'a>,
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!("the peers keep trying until you run `ipfs pin rm {cid}`");
             // This peer may not have applied the pin yet.
             self.wait_for_latest_writes().await?;
-            self.wait_for_fetch(cid, on_progress, Some(repeat), next)
-                .await
+            self.wait_for_fetch(cid, on_progress, &next).await
         })
     }
 
     /// Like [`Self::wait_until_stored`], for the new pin of an update. Its client sees no progress, so the wait
     /// already fails when the holders stall, as that of an upload does.
     #[doc(hidden)]
-    pub fn wait_until_updated<'a>(
-        &'a self,
+    pub fn wait_until_updated(
+        &self,
         cid: Cid,
-        repeat: Repeat<'a>,
-    ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
+    ) -> BoxFuture<'_, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let next = format!(
                 "the old content stays, and the update continues; {}",
@@ -199,7 +193,7 @@ impl Cluster {
                 let text = format!("no peer has stored {cid} yet; {next}");
                 return Err(IpfsError::Rejected(text).into());
             }
-            self.wait_for_fetch(cid, &|_| (), Some(repeat), next).await
+            self.wait_for_fetch(cid, &|_| (), &next).await
         })
     }
 
@@ -208,13 +202,12 @@ impl Cluster {
         &'a self,
         cid: Cid,
         on_progress: &'a (dyn Fn(PinProgress) + Sync),
-        repeat: Option<Repeat<'a>>,
-        next: String,
+        next: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, ClusterError>> {
         Box::pin(async move {
             let (check, started_at) = (CopyCheck::new(self), Instant::now());
             let not_stored = |text| ClusterError::Ipfs(IpfsError::Rejected(text));
-            let first = CopiesGoal::Count(NonZeroU32::MIN);
+            let (first, mut lacking_since) = (CopiesGoal::Count(NonZeroU32::MIN), None);
             loop {
                 let next_report = Instant::now() + PROGRESS_INTERVAL;
                 let found = self.wait_for_copies(cid, first, next_report).await?;
@@ -240,7 +233,7 @@ impl Cluster {
                             _ if !self.needs_second_copy(&pin.spec).await? => {
                                 return Ok(Some(single));
                             }
-                            _ if check.expects_second_copy(&pin, started_at, repeat).await? => {
+                            _ if check.expects_second_copy(&pin, &mut lacking_since).await? => {
                                 on_progress(check.progress(&pin).await?)
                             }
                             _ => return Err(not_stored(single)),
@@ -387,24 +380,27 @@ impl<'a> CopyCheck<'a> {
     async fn expects_second_copy(
         &self,
         pin: &Pin,
-        started_at: Instant,
-        repeat: Option<Repeat<'_>>,
+        lacking_since: &mut Option<Instant>,
     ) -> Result<bool, ClusterError> {
         let attempts = self.all_attempts(pin).await?;
         let works =
             |own: &&PinAttempts| own.failed == 0 && own.error.is_empty() && own.phase.is_some();
         if attempts.iter().filter(works).count() >= 2 {
+            *lacking_since = None;
             return Ok(true);
         }
-        let Some(repeat) = repeat.filter(|_| attempts.len() < pin.allocations.len()) else {
-            return Ok(started_at.elapsed() < RETRY_TIME);
+        let waited = lacking_since.get_or_insert_with(Instant::now).elapsed();
+        if attempts.len() >= pin.allocations.len() {
+            return Ok(waited < RETRY_TIME);
+        }
+        let Some(leader) = self.cluster.0.consensus.leader().borrow().clone() else {
+            return Ok(waited < REPLACEMENT_TIME);
         };
-        let (members, monitor) = (self.cluster.members().await?, self.cluster.monitor());
-        let mut holders = members
-            .iter()
-            .filter(|member| pin.allocations.contains(&member.peer));
-        let has_lost_one = holders.any(|member| monitor.availability(member) == Availability::Down);
-        Ok(started_at.elapsed() < REPLACEMENT_TIME && (!has_lost_one || repeat().await))
+        let replaced = self
+            .cluster
+            .call(&leader, RpcRequest::ReplaceHolders(pin.seq));
+        let has_no_peer = matches!(replaced.await, Ok(RpcResponse::Bool(false)));
+        Ok(waited < REPLACEMENT_TIME && !has_no_peer)
     }
 
     /// Returns the progress of the fastest holder.

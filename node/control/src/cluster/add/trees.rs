@@ -123,8 +123,7 @@ impl Cluster {
                 self.wait_for_fetch(
                     cid,
                     &|_| (),
-                    None,
-                    "add the content, or pin it with an origin first".to_owned(),
+                    "add the content, or pin it with an origin first",
                 )
                 .await?;
             }

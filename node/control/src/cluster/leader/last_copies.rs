@@ -386,19 +386,17 @@ impl Leader {
                 return Ok(None);
             }
             let search = &mut check.lost_trash;
-            let has_ended = cluster
-                .search_lost_trash(&check.member, search, deadline)
-                .await;
+            let has_ended = cluster.search_lost_trash(peer, search, deadline).await;
             let has_ended = has_ended.map_err(|e| WriteError::Unavailable(e.to_string()))?;
-            let Some((rows, give_up)) = &search.lacking else {
+            let Some((rows, give_up)) = search.lacking() else {
                 let reason = "the other peers still hash the content of the trash";
                 return Ok(found((!has_ended).into(), true, reason.to_owned()));
             };
             let reason = format!(
                 "no running peer has {rows} of the pins in the trash, and this peer may have them; start it and its IPFS node, or give up all \
-                 of them with `peers rm --no-drain`, or the first one with `ipfs-cluster-ctl {give_up}`"
+                 of them with `peers rm --no-drain`, or one with `ipfs-cluster-ctl {give_up}`"
             );
-            return Ok(found(*rows, false, reason));
+            return Ok(found(rows as u64, false, reason));
         }
         let left = cluster.trash_left_on(peer, &mut check.trash_up_to).await;
         let (rows, error) = left.map_err(|e| WriteError::Unavailable(e.to_string()))?;

@@ -8,8 +8,8 @@ use std::{
 
 use ipfs_cluster_protocol::{
     api::hint::Reason,
-    command::LEVEL_PLACEMENT,
-    id::{LogIndex, PeerId},
+    command::{Command, LEVEL_PLACEMENT},
+    id::{LogIndex, PeerId, PinSeq},
     pin::{Holders, Pin, PinSpec},
     placement::{
         Availability, Candidate, Candidates, FREE_SPACE, Families, Obstacle, PlacementError,
@@ -210,6 +210,31 @@ impl Leader {
         size: u64,
     ) -> Result<Vec<PeerId>, WriteError> {
         self.select_other_peers(spec, current, &[], size).await
+    }
+
+    /// Adds peers for the holders of a pin that are down, for a client that cannot wait for the repair. Releases no copy.
+    /// Returns whether enough peers can store the pin.
+    pub(crate) async fn replace_holders(&self, seq: PinSeq) -> Result<bool, WriteError> {
+        let pin = self.read_state(move |state| query::live_pins(state, &[seq]));
+        let pin = pin.await?.pop().ok_or(WriteError::NotPinned)?;
+        let mut added = match self
+            .select_peers(&pin.spec, &pin.allocations, pin.spec.size)
+            .await
+        {
+            Err(WriteError::Invalid(_)) => return Ok(false),
+            selected => selected?,
+        };
+        added.retain(|peer| !pin.allocations.contains(peer));
+        if !added.is_empty() {
+            self.propose_internal(Command::SetAllocations {
+                seq,
+                if_rev: pin.rev,
+                allocations: [pin.allocations, added].concat(),
+                confirmed_holders: Vec::new(),
+            })
+            .await?;
+        }
+        Ok(true)
     }
 
     /// Selects peers like [`Self::select_peers`], but none of the `excluded` ones.

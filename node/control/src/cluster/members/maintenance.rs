@@ -173,7 +173,7 @@ impl Cluster {
             needed_peers: estimate.needed_peers,
             remaining_peers,
             denied,
-            trash: self.trash_only_on(number).await?,
+            trash: self.trash_only_on(&peer).await?,
         })
     }
 

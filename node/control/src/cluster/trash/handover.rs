@@ -11,23 +11,24 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::{StreamExt, future::select, stream};
 use ipfs_cluster_ipfs::{copy::DagPart, embedded::PinDepth};
 use ipfs_cluster_protocol::{
-    id::{Cid, MemberNo, PeerId, PinSeq, Rev},
-    pin::{PinSpec, PinType},
+    id::{Cid, MemberNo, PeerId, Rev},
     placement::Candidates,
     rpc::{RpcRequest, RpcResponse},
     state::{
-        PinSet, StateHeader, StateRead, StoreError, query,
+        StateHeader, StateRead, StoreError, query,
         trash::{self, Scan},
     },
-    trash::{ROWS_PER_COMMAND, TrashRow},
 };
-use roaring::RoaringBitmap;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::{Members, command_to_give_up, rows_of_all_owners};
+use super::{
+    Members,
+    content::{Content, Position, dag_of},
+    rows_of_all_owners,
+};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Time that a request waits for the end of the handover.
@@ -96,88 +97,6 @@ impl Handover {
     }
 }
 
-/// Next page of a pass.
-#[derive(Debug, Clone)]
-enum Position {
-    Rows(Scan),
-    /// A restored pin has left the trash, and may lack its first copy.
-    Pins(PinSeq),
-}
-
-/// Content to send.
-struct Content {
-    spec: PinSpec,
-    /// Present or former holders.
-    holders: Vec<PeerId>,
-    /// Command that gives the content up.
-    give_up: String,
-}
-
-impl Content {
-    fn of_row(row: &TrashRow, members: &Members) -> Self {
-        Self {
-            spec: row.claim.spec.clone(),
-            holders: members.holders(row),
-            give_up: command_to_give_up(row),
-        }
-    }
-}
-
-impl Position {
-    fn read(
-        self,
-        state: &dyn StateRead,
-        members: &Members,
-        after: Rev,
-    ) -> Result<(Vec<Content>, Option<Self>), StoreError> {
-        match self {
-            Self::Rows(mut scan) => {
-                let rows = scan.page(state, ROWS_PER_COMMAND)?;
-                let next = if rows.is_empty() {
-                    Self::Pins(PinSeq(0))
-                } else {
-                    Self::Rows(scan)
-                };
-                let rows = rows
-                    .iter()
-                    .filter(|row| row.id.0 > after && row.keeps_blocks());
-                Ok((
-                    rows.map(|row| Content::of_row(row, members)).collect(),
-                    Some(next),
-                ))
-            }
-            Self::Pins(_) if trash::disposals(state)?.restored <= after => Ok((Vec::new(), None)),
-            Self::Pins(from) => {
-                let sets = Vec::from_iter(
-                    members
-                        .0
-                        .keys()
-                        .copied()
-                        .map(PinSet::Allocated)
-                        .chain([PinSet::Everywhere]),
-                );
-                let without_copy = |segment, pins: RoaringBitmap| {
-                    Ok(pins - state.set_segment(PinSet::HadCopy, segment)?)
-                };
-                let page =
-                    query::filtered_seqs(state, &sets, &without_copy, from, ROWS_PER_COMMAND)?;
-                let pins = query::live_pins(state, &page.items)?
-                    .into_iter()
-                    .filter(|pin| !pin.spec.needs_size());
-                Ok((
-                    pins.map(|pin| Content {
-                        give_up: format!("pin rm {}", pin.spec.cid),
-                        spec: pin.spec,
-                        holders: pin.allocations,
-                    })
-                    .collect(),
-                    page.next.map(Self::Pins),
-                ))
-            }
-        }
-    }
-}
-
 struct Pass {
     scope: Scope,
     /// An earlier pass has sent the rows up to this revision.
@@ -185,13 +104,6 @@ struct Pass {
     position: Position,
     /// Sent pins of the page, which a further attempt skips.
     sent: BTreeSet<(Cid, PinDepth)>,
-}
-
-fn dag_of(spec: &PinSpec) -> (Cid, PinDepth) {
-    (
-        spec.cid,
-        PinDepth::new(spec.mode, spec.pin_type == PinType::Shard),
-    )
 }
 
 impl Cluster {
@@ -345,6 +257,7 @@ impl Cluster {
             spec,
             holders,
             give_up,
+            ..
         }: &Content,
         candidates: &Candidates,
     ) -> Result<(), ClusterError> {

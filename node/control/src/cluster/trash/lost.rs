@@ -3,7 +3,11 @@
 //! **Invariant:** only a running peer that has hashed all blocks of a row counts. The holders of a row may never have fetched its
 //! content, and a handover may have brought it to any member.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+    time::Duration,
+};
 
 use futures::{
     FutureExt, StreamExt,
@@ -16,19 +20,23 @@ use ipfs_cluster_ipfs::{
     embedded::PinDepth,
 };
 use ipfs_cluster_protocol::{
-    id::{Cid, MemberNo},
+    id::{Cid, PeerId, Rev},
     pin::PinType,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, query, trash::Scan},
-    trash::{Removal, TrashRow},
+    trash::TrashRow,
 };
 use parking_lot::Mutex;
 use tokio::{
-    task::JoinSet,
+    task::{JoinSet, yield_now},
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{Members, Rows, command_to_give_up, rows_of_all_owners};
+use super::{
+    Members, Rows,
+    content::{Content, Position, dag_of},
+    rows_of_all_owners,
+};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Maximum number of pages that an estimate reads. The console repeats it every few seconds.
@@ -36,24 +44,23 @@ const EXAMINED_PAGES_MAX: usize = 100;
 const CONCURRENT_ROWS: usize = 16;
 /// Time that a request waits for the end of a walk.
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
-/// Time without a request after which a walk ends.
+/// Time without a request after which a walk gives way to others.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time after which a search that has found rows starts again. They may have expired or been given up.
+/// Number of lacking pins at which a pass ends.
+const FOUND_MAX: usize = 10_000;
+/// Time after which a search examines the lacking pins again. They may have expired, been given up or been added again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-type Walk = Shared<BoxFuture<'static, Result<bool, String>>>;
+type Dag = (Cid, PinDepth);
+type Walk = Shared<BoxFuture<'static, bool>>;
 
 /// Walks through DAGs on this peer, with the times of their last requests.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Walks(Mutex<BTreeMap<(Cid, PinDepth), (Walk, Instant)>>);
+pub(in crate::cluster) struct Walks(Mutex<BTreeMap<Dag, (Walk, Instant)>>);
 
 impl Walks {
     /// Responds whether the node has all blocks of a DAG, or with an error until that is known.
-    pub(in crate::cluster) async fn respond(
-        &self,
-        node: &SharedIpfs,
-        dag: (Cid, PinDepth),
-    ) -> RpcResponse {
+    pub(in crate::cluster) async fn respond(&self, node: &SharedIpfs, dag: Dag) -> RpcResponse {
         let walk = {
             let mut walks = self.0.lock();
             walks.retain(|_, (_, asked_at)| asked_at.elapsed() < IDLE_TIMEOUT);
@@ -69,77 +76,110 @@ impl Walks {
             return RpcResponse::Error("the peer still reads the blocks".to_owned());
         };
         self.0.lock().remove(&dag);
-        result.map_or_else(RpcResponse::Error, RpcResponse::Bool)
+        RpcResponse::Bool(result)
     }
 }
 
-fn start_walk(node: SharedIpfs, (cid, depth): (Cid, PinDepth)) -> Walk {
+fn start_walk(node: SharedIpfs, (cid, depth): Dag) -> Walk {
     let mut task = JoinSet::new();
     task.spawn(async move { is_stored(&*node, DagPart::new(cid, depth)).await });
-    let result = async move {
-        match task.join_next().await {
-            Some(Ok(result)) => result.map_err(|error| error.to_string()),
-            _ => Err("the peer stops".to_owned()),
-        }
-    };
+    // A copy that the node cannot read does not count.
+    let result = async move { matches!(task.join_next().await, Some(Ok(Ok(true)))) };
     result.boxed().shared()
 }
 
 /// Search through the trash. Each step continues it.
 #[derive(Debug)]
 pub(in crate::cluster) struct Search {
-    rows: Rows,
-    /// Rows of the present page that are neither confirmed nor found to be lacking.
-    open: Vec<TrashRow>,
+    /// `None` after the last page.
+    position: Option<Position>,
+    /// Content of the present page that is neither confirmed nor found to be lacking.
+    open: Vec<Content>,
+    /// Content that no running peer has, with the commands that give it up.
+    found: BTreeMap<Dag, String>,
+    /// Result of the previous pass. This pass examines nothing else.
+    earlier: BTreeMap<Dag, String>,
+    /// Whether a pass has ended at [`FOUND_MAX`].
+    is_partial: bool,
     ended_at: Option<Instant>,
-    /// Number of the rows that no running peer has, and the command that gives up the first one.
-    pub(in crate::cluster) lacking: Option<(u64, String)>,
 }
 
 impl Default for Search {
     fn default() -> Self {
         Self {
-            rows: Rows::of_all_owners(),
+            position: Some(Position::Rows(Scan::all())),
             open: Vec::new(),
+            found: BTreeMap::new(),
+            earlier: BTreeMap::new(),
+            is_partial: false,
             ended_at: None,
-            lacking: None,
+        }
+    }
+}
+
+impl Search {
+    /// Returns the number of the pins that no running peer has, and the command that gives up one of them.
+    pub(in crate::cluster) fn lacking(&self) -> Option<(usize, &str)> {
+        let known = [&self.found, &self.earlier]
+            .into_iter()
+            .max_by_key(|all| all.len())?;
+        Some((known.len(), known.values().next()?))
+    }
+
+    fn repeat_if_due(&mut self) {
+        if !self.found.is_empty()
+            && self
+                .ended_at
+                .is_some_and(|at| at.elapsed() >= REPEAT_INTERVAL)
+        {
+            *self = Self {
+                earlier: take(&mut self.found),
+                is_partial: self.is_partial,
+                ..Self::default()
+            };
+        }
+    }
+
+    fn end_pass(&mut self) {
+        self.earlier.clear();
+        self.is_partial |= self.found.len() >= FOUND_MAX;
+        match self.found.is_empty() && self.is_partial {
+            true => *self = Self::default(),
+            false => self.ended_at = Some(Instant::now()),
         }
     }
 }
 
 impl Cluster {
-    /// Continues a search until `deadline`. Returns whether it has examined all rows.
+    /// Continues a search until `deadline`. Returns whether it has ended.
     pub(in crate::cluster) async fn search_lost_trash(
         &self,
-        leaving: &Member,
+        leaving: &PeerId,
         search: &mut Search,
         deadline: Instant,
     ) -> Result<bool, ClusterError> {
-        if search.lacking.is_some()
-            && search
-                .ended_at
-                .is_some_and(|at| at.elapsed() >= REPEAT_INTERVAL)
-        {
-            *search = Search::default();
-        }
-        let (members, others) = (
-            Members::of(self).await?,
-            &self.0.leader.other_stores(&leaving.peer).await?,
-        );
-        let may_have = |row: &TrashRow| {
-            let is_other =
-                |holder: &MemberNo| *holder != leaving.number && members.0.contains_key(holder);
-            row.holders.is_empty() || !row.holders.iter().all(is_other)
-        };
+        search.repeat_if_due();
+        let others = &self.0.leader.other_stores(leaving).await?;
         while search.ended_at.is_none() {
             if search.open.is_empty() {
-                // After an error, the next step must not skip the page.
-                let mut rows = search.rows.clone();
-                match rows.next(self).await? {
-                    Some(page) => search.open = self.unpinned_rows(page, may_have).await?,
-                    None => search.ended_at = Some(Instant::now()),
-                }
-                search.rows = rows;
+                let Some(position) = search
+                    .position
+                    .clone()
+                    .filter(|_| search.found.len() < FOUND_MAX)
+                else {
+                    search.end_pass();
+                    continue;
+                };
+                let members = Members::of(self).await?;
+                let page = self.read_state(move |state| position.read(state, &members, Rev(0)));
+                (search.open, search.position) = page.await?;
+                search.open.retain(|content| {
+                    content.may_be_on(leaving)
+                        && (search.earlier.is_empty()
+                            || search.earlier.contains_key(&dag_of(&content.spec)))
+                        && self.0.ipfs.denylist().check_cid(&content.spec.cid).is_ok()
+                });
+                yield_now().await;
             }
             let open = &search.open;
             let answers = stream::iter(0..open.len())
@@ -148,14 +188,11 @@ impl Cluster {
                 .take_until(sleep_until(deadline));
             let answers: Vec<Option<(usize, bool)>> = Box::pin(answers.collect()).await;
             let answers = BTreeMap::from_iter(answers.into_iter().flatten());
-            for (at, row) in std::mem::take(&mut search.open).into_iter().enumerate() {
+            for (at, content) in take(&mut search.open).into_iter().enumerate() {
                 match answers.get(&at) {
-                    None => search.open.push(row),
+                    None => search.open.push(content),
                     Some(false) => {
-                        search
-                            .lacking
-                            .get_or_insert_with(|| (0, command_to_give_up(&row)))
-                            .0 += 1
+                        drop(search.found.insert(dag_of(&content.spec), content.give_up))
                     }
                     Some(true) => {}
                 }
@@ -167,83 +204,57 @@ impl Cluster {
         Ok(search.ended_at.is_some())
     }
 
-    /// Returns whether one of these members has the content of a row, or `None` if that is not known yet.
-    async fn is_stored_on(&self, row: &TrashRow, members: &[Member]) -> Option<bool> {
-        let (spec, mut members) = (&row.claim.spec, Vec::from_iter(members));
-        members.sort_by_key(|member| !row.holders.contains(&member.number));
+    /// Returns whether one of these members has some content, or `None` if that is not known yet.
+    async fn is_stored_on(&self, content: &Content, members: &[Member]) -> Option<bool> {
+        let (spec, mut members) = (&content.spec, Vec::from_iter(members));
+        members.sort_by_key(|member| !content.holders.contains(&member.peer));
         let mut result = Some(false);
         for member in members {
             let request = RpcRequest::HasDag(spec.cid, spec.mode, spec.pin_type == PinType::Shard);
             match self.call(&member.peer, request).await {
                 Ok(RpcResponse::Bool(true)) => return Some(true),
                 Ok(RpcResponse::Bool(false)) => {}
-                _ if self.0.monitor.uncounted_store(&member.peer).is_some() => {}
                 _ => result = None,
             }
         }
         result
     }
 
-    /// Returns the selected rows whose blocks peers keep only for the trash.
-    async fn unpinned_rows(
-        &self,
-        mut rows: Vec<TrashRow>,
-        is_selected: impl Fn(&TrashRow) -> bool,
-    ) -> Result<Vec<TrashRow>, ClusterError> {
-        let is_allowed = |row: &TrashRow| {
-            self.0
-                .ipfs
-                .denylist()
-                .check_cid(&row.claim.spec.cid)
-                .is_ok()
-        };
-        rows.retain(|row| row.keeps_blocks() && is_selected(row) && is_allowed(row));
-        let cids = Vec::from_iter(rows.iter().map(|row| row.claim.spec.cid));
-        let pins = self.read_state(move |state| query::pins_by_cid(state, &cids));
-        let rows = rows.into_iter().zip(pins.await?).filter(|(row, pin)| {
-            pin.as_ref()
-                .is_none_or(|pin| !pin.spec.mode.covers(row.claim.spec.mode))
-        });
-        Ok(rows.map(|(row, _)| row).collect())
-    }
-
     /// Estimates the rows of all owners that only one member has, without asking the peers. Unexamined rows count.
     pub(in crate::cluster) async fn trash_only_on(
         &self,
-        leaving: MemberNo,
+        leaving: &PeerId,
     ) -> Result<u64, ClusterError> {
-        let mut staying = self.members().await?;
-        staying.retain(|member| {
-            member.number != leaving && !member.is_removing() && member.down_since.is_none()
-        });
-        let (mut count, mut rows) = (
-            self.read_state(rows_of_all_owners).await?,
-            Rows::of_all_owners(),
+        let (members, mut staying) = (
+            Members::of(self).await?,
+            self.0.leader.other_stores(leaving).await?,
         );
-        // The holders of an interrupted write are unknown.
-        let leaves = |row: &TrashRow| {
-            row.reason == Removal::Interrupted
-                || row.holders.contains(&leaving)
-                    && !staying
-                        .iter()
-                        .any(|member| row.holders.contains(&member.number))
+        staying.retain(|member| !member.is_removing());
+        let leaves = |row: &&TrashRow| {
+            row.keeps_blocks()
+                && Content::of_row(row, &members).may_be_on(leaving)
+                && !staying
+                    .iter()
+                    .any(|member| row.holders.contains(&member.number))
+        };
+        let mut count = self.read_state(rows_of_all_owners).await?;
+        let mut rows = Rows {
+            scans: [Scan::all()].into(),
+            ..Rows::default()
         };
         for _ in 0..EXAMINED_PAGES_MAX {
             let Some(page) = rows.next(self).await? else {
                 break;
             };
-            let others = page.len() - self.unpinned_rows(page, leaves).await?.len();
-            count = count.saturating_sub(others as u64);
+            let cids = page
+                .iter()
+                .filter(leaves)
+                .map(|row| row.part_of().unwrap_or(row.claim.spec.cid));
+            let cids = Vec::from_iter(BTreeSet::from_iter(cids));
+            let pins = self.read_state(move |state| query::pins_by_cid(state, &cids));
+            let unpinned = pins.await?.iter().filter(|pin| pin.is_none()).count();
+            count = count.saturating_sub((page.len() - unpinned) as u64);
         }
         Ok(count)
-    }
-}
-
-impl Rows {
-    fn of_all_owners() -> Self {
-        Self {
-            scans: [Scan::all()].into(),
-            ..Self::default()
-        }
     }
 }

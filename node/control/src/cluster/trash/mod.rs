@@ -1,5 +1,6 @@
 //! Lists and empties the trash. All operations read it page by page.
 
+mod content;
 pub(super) mod handover;
 pub(super) mod lost;
 mod restore;
@@ -45,7 +46,7 @@ fn rows_of_all_owners(state: &dyn StateRead) -> Result<u64, StoreError> {
 }
 
 /// Selected rows that a reader has not seen yet.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 struct Rows {
     selection: TrashSelection,
     scans: VecDeque<Scan>,
@@ -159,13 +160,6 @@ impl Members {
 }
 
 #[doc(hidden)]
-/// Returns the arguments of `ipfs-cluster-ctl` that delete a row.
-fn command_to_give_up(row: &TrashRow) -> String {
-    let tenant = row.tenant.as_ref().map(|name| format!("--tenant {name} "));
-    let root = row.part_of().unwrap_or(row.claim.spec.cid);
-    format!("{}trash empty {root}", tenant.unwrap_or_default())
-}
-
 impl Cluster {
     pub(crate) async fn has_trash(&self) -> Result<bool, ClusterError> {
         Ok(self.0.leader.has_level(LEVEL_TRASH).await?)
