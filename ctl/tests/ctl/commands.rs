@@ -230,6 +230,10 @@ fn commands_send_requests_and_print_text() {
             true => {
                 "warning: this removal has no undo, because a peer is older than version 0.5.0\n"
             }
+            // The stub still lists the peer.
+            false if args.starts_with("peers rm") => {
+                "note: the peer stays until other peers have its content; repeat the command with --wait to follow that\n"
+            }
             false => "",
         };
         assert_eq!(

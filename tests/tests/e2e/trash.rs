@@ -313,6 +313,14 @@ fn stopped_peer_stays_for_the_only_copy_of_trash() {
             format!("peers rm --wait {third}"),
             format!("trash empty {collected}"),
         );
+        // Neither a new pin nor a restore shows that a peer has the content.
+        let first = id(&cluster, 0);
+        run(
+            peer,
+            0,
+            &format!("pin add --ns -r 1 --allocations {first} {collected}"),
+        );
+        run(peer, 4, &format!("trash restore {collected}"));
         assert_prints(peer, 2, &remove, &[&give_up]);
         run(peer, 0, &format!("{give_up} --yes"));
         run(peer, 0, &remove);

@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
         restore::{RestoredPin, SavedPin},
     },
     tenant::WantedPin,
-    trash::{Disposal, TrashRow},
+    trash::{Disposal, ROWS_PER_COMMAND, RowId, TrashRow},
 };
 use roaring::RoaringTreemap;
 use tokio::time::{Instant, sleep};
@@ -52,6 +52,9 @@ struct Restore {
     pins: RoaringTreemap,
     /// Pins and parts without a reported copy.
     unconfirmed: RoaringTreemap,
+    /// Rows that stay until their pins have a copy. Without a size, a pin does not show that some member has its content,
+    /// so only the row keeps that member from leaving with it.
+    kept: Vec<(PinSeq, RowId)>,
     /// Parts of the restored sharded roots.
     parts: BTreeMap<Cid, RoaringTreemap>,
     /// Last change of these pins. An earlier status may be from before their removal.
@@ -77,6 +80,7 @@ impl Cluster {
             report: TrashReport::default(),
             pins: RoaringTreemap::new(),
             unconfirmed: RoaringTreemap::new(),
+            kept: Vec::new(),
             parts: BTreeMap::new(),
             rev: Rev(0),
             progress_at: Instant::now(),
@@ -192,15 +196,16 @@ impl Restore {
                 }
             }
         }
-        self.cluster.dispose(&restored, Disposal::Restored).await?;
         self.cluster.wait_for_latest_writes().await?;
         let cids = Vec::from_iter(restored.iter().map(|row| row.claim.spec.cid));
         let pins = self
             .cluster
             .read_state(move |state| query::pins_by_cid(state, &cids))
             .await?;
-        for (row, pin) in restored.iter().zip(pins) {
+        let mut ended = Vec::new();
+        for (row, pin) in restored.into_iter().zip(pins) {
             let Some(pin) = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer) else {
+                ended.push(row);
                 continue;
             };
             match row.part_of() {
@@ -209,7 +214,12 @@ impl Restore {
             };
             self.unconfirmed.insert(pin.seq.0);
             self.rev = self.rev.max(pin.rev);
+            match pin.spec.needs_size() && row.tenant.is_none() {
+                true => self.kept.push((pin.seq, row.id)),
+                false => ended.push(row),
+            }
         }
+        self.cluster.dispose(&ended, Disposal::Restored).await?;
         self.progress_at = Instant::now();
         Ok(())
     }
@@ -340,6 +350,14 @@ impl Restore {
                     self.unconfirmed -= tables.in_phase(peer, PinPhase::Pinned, &self.unconfirmed);
                 }
             });
+        }
+        let stored = self
+            .kept
+            .extract_if(.., |(seq, _)| !self.unconfirmed.contains(seq.0));
+        for ids in Vec::from_iter(stored.map(|(_, id)| id)).chunks(ROWS_PER_COMMAND) {
+            cluster
+                .dispose_ids(None, ids.to_vec(), Disposal::Restored)
+                .await?;
         }
         let pins = &self.pins & &self.unconfirmed;
         let roots = self
