@@ -7,7 +7,7 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{id::WideCid, pin::PinMode};
-use ipfs_cluster_runtime::{env::real, net::KeyPair};
+use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::stubs::{cid, peer, until};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -29,7 +29,9 @@ struct StubDht {
 
 impl StubDht {
     fn new(servers: usize) -> Arc<Self> {
-        let ids = (0..servers).map(|_| KeyPair::generate().peer_id());
+        // The number of lookups varies with the positions of the servers, so each run has the same ones.
+        let id = |n| PeerId::from_bytes(&cid(u32::MAX - n).0.hash().to_bytes()).unwrap();
+        let ids = (0..).map(id).take(servers);
         Arc::new(Self {
             peer: peer(0),
             servers: ids.map(|id| (position(id.as_bytes()), id)).collect(),
