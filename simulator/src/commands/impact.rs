@@ -36,7 +36,7 @@ pub(super) struct ImpactArgs {
         conflicts_with = "scenario"
     )]
     lose: Vec<String>,
-    /// Read names, tags and free space of the peers from this output of `ipfs-cluster-ctl --enc json
+    /// Read names, tags and free space of the peers from this output of `ipfs-cluster-ctl --json
     /// health metrics`.
     #[arg(long, value_name = "FILE", requires = "state")]
     metrics: Option<PathBuf>,
@@ -46,7 +46,7 @@ pub(super) struct ImpactArgs {
     /// Assume this size in MiB for pins without a known size.
     #[arg(long, value_name = "MIB", default_value_t = 1, requires = "state")]
     pin_mib: u64,
-    /// Repair this many pins per second, as in `repair.pins_per_second`.
+    /// Assume that the repair copies at most this many pins per second.
     #[arg(long, value_name = "N", default_value_t = 100.0, value_parser = positive, requires = "state")]
     pins_per_second: f64,
     /// Keep the pins of a lost peer for this time, as in `repair.grace` [default: 5m, or that of the
@@ -200,7 +200,9 @@ fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &Repair
         println!("names of peers unknown: showing their IDs; use --metrics");
     }
     if cluster.peers.iter().any(|peer| peer.free_bytes.is_none()) {
-        println!("free space unknown: assuming that all copies fit; use --metrics");
+        println!(
+            "free space unknown: assuming that all copies fit; add the metric freespace to --metrics"
+        );
     }
     println!(
         "repair starts after {}, copies {} pins/s, and each peer sends and receives {} Mbit/s\n",

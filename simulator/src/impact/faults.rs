@@ -140,7 +140,7 @@ impl ExportedCluster {
                     true => "",
                     false => {
                         "an export contains no names, so add --metrics with the output of \
-                         \"ipfs-cluster-ctl --enc json health metrics ping\", or "
+                         \"ipfs-cluster-ctl --json health metrics ping\", or "
                     }
                 };
                 let known = known.join(", ");
@@ -174,7 +174,7 @@ impl ExportedCluster {
 
 fn unknown_tag(text: &str) -> String {
     format!(
-        "no peer has {text}; use --metrics with the output of \"ipfs-cluster-ctl --enc json health \
+        "no peer has {text}; use --metrics with the output of \"ipfs-cluster-ctl --json health \
          metrics tag:KEY\""
     )
 }
