@@ -32,7 +32,7 @@
 //! ```
 //!
 //! This crate is the only dependency that a program needs: [`protocol::api`] contains the types of
-//! requests and responses. `examples/embed.rs` runs three peers, and `docs/library.md` is the guide.
+//! requests and responses. `examples/embed.rs` runs three peers, and `docs/develop/library.md` is the guide.
 //!
 //! [`peer::start()`] is the layer below, for programs that replace network and disk, such as the
 //! simulator.

@@ -2,7 +2,10 @@
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
-    pin::Pin, query::Query, selection::CURSOR_HEADER, status::GlobalPinInfo,
+    pin::Pin,
+    query::Query,
+    selection::{CURSOR_HEADER, ListedPin},
+    status::GlobalPinInfo,
 };
 use ipfs_cluster_runtime::http::empty_body;
 use serde::de::DeserializeOwned;
@@ -33,6 +36,14 @@ impl Client {
     /// Returns the status of the selected pins. The query is that of [`Self::select_pins`].
     pub async fn select_statuses(&self, query: &Query) -> Result<ListPage<GlobalPinInfo>, Error> {
         self.select("/pins", query).await
+    }
+
+    /// Like [`Self::select_statuses`], with the sizes and without the peers that need no copy.
+    #[doc(hidden)]
+    pub async fn select_details(&self, query: &Query) -> Result<ListPage<ListedPin>, Error> {
+        let mut query = query.clone();
+        query.set("details", true);
+        self.select("/pins", &query).await
     }
 
     async fn select<T: DeserializeOwned>(

@@ -7,7 +7,7 @@ mod records;
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, Write},
+    io::{self, BufRead, BufReader, IsTerminal, Write},
     path::{Path, PathBuf},
 };
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_ctl::files::{
-    export::export_of_backup,
+    export::{BACKUPS, MANIFEST, export_of_backup},
     partial_file::{PartialFile, with_suffix},
     pin_list::{ListError, ListWriter, Selection},
 };
@@ -30,6 +30,8 @@ pub(super) use self::records::{drop_unrestorable, read_records};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
+    export::{self, ExportFlags},
+    import::{ContentFlags, ImportArgs},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -41,9 +43,16 @@ const SUFFIXES: [&str; 5] = [".records", ".sites", ".names", ".deny", ""];
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = export::NOTES)]
 pub(crate) struct BackupArgs {
-    /// Write the pins to this file or pipe, or to standard output (-)
+    /// Write to this directory with --content, and otherwise to this file, pipe or standard output (-)
+    #[arg(value_name = "PATH")]
     file: PathBuf,
+    /// Save the content, too, as CAR files; a later run adds what is new
+    #[arg(long, conflicts_with_all = ["records", "sites", "names", "deny"])]
+    content: bool,
+    #[command(flatten)]
+    export: ExportFlags,
     /// Write the tokens, websites, names and rules to this file [default: FILE.records]
     #[arg(long)]
     records: Option<PathBuf>,
@@ -72,9 +81,15 @@ impl BackupArgs {
 
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
+#[command(
+    after_help = "With content, the exit code is 0 only if the cluster has stored all of it. To continue after an interruption, repeat the command."
+)]
 pub(crate) struct RestoreArgs {
-    /// Read the pins from this file, or from standard input (-)
+    /// Read this directory or file of `backup`, this CAR file, or standard input (-)
+    #[arg(value_name = "PATH")]
     file: PathBuf,
+    #[command(flatten)]
+    content: ContentFlags,
     /// Read the tokens, websites, names and rules from this file [default: FILE.records]
     #[arg(long)]
     records: Option<PathBuf>,
@@ -141,8 +156,37 @@ fn is_stream(path: &Path) -> bool {
     path == Path::new("-") || std::fs::symlink_metadata(path).is_ok_and(|found| !found.is_file())
 }
 
+/// Returns the backup to which a manifest or a file of records belongs.
+fn whole_backup(file: &Path) -> Option<PathBuf> {
+    if file.file_name()? == MANIFEST && file.with_file_name(BACKUPS).is_dir() {
+        return Some(file.with_file_name(".").components().collect());
+    }
+    let suffix = format!(".{}", file.extension()?.to_str()?);
+    let pins = file.with_extension("");
+    (SUFFIXES.contains(&&*suffix) && pins.is_file()).then_some(pins)
+}
+
 impl CommandContext {
-    pub(super) async fn backup(&self, args: BackupArgs) -> Result<(), CommandError> {
+    pub(super) async fn backup(&self, args: BackupArgs) -> Result<ExitReason, CommandError> {
+        if args.content || args.export.check {
+            return self.export(&args.file, &args.export).await;
+        }
+        if args.export != ExportFlags::default() || args.file.is_dir() {
+            let text = "a directory and a selection of pins are only possible with the content";
+            return Err(CommandError::local("writing the backup", text)
+                .with_hint("add --content, or name only a file"));
+        }
+        self.check_tenant().await?;
+        self.as_operator().backup_list(args).await?;
+        if io::stderr().is_terminal() {
+            eprintln!(
+                "note: this backup has no content; `ipfs-cluster-ctl backup --content DIRECTORY` saves that, too"
+            );
+        }
+        Ok(ExitReason::Success)
+    }
+
+    async fn backup_list(&self, args: BackupArgs) -> Result<(), CommandError> {
         let files = args.files();
         let is_repeated = |path: &&PathBuf| files.iter().filter(|other| other == path).count() > 1;
         if let Some(path) = files.iter().find(is_repeated) {
@@ -291,15 +335,45 @@ impl CommandContext {
     }
 
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
-        if args.file.is_dir() {
-            let text = format!("{} is a directory", args.file.display());
-            let hint = "`ipfs-cluster-ctl import DIR` brings back an export with its content";
+        if let Some(whole) = whole_backup(&args.file) {
+            let text = format!(
+                "{} is a part of the backup {}",
+                args.file.display(),
+                whole.display()
+            );
+            // The other parts could bring back more than the user wants.
+            let hint = format!("run `ipfs-cluster-ctl restore {}`", whole.display());
             return Err(CommandError::local("reading the backup", text).with_hint(hint));
         }
+        let failed =
+            |text, hint| Err(CommandError::local("reading the backup", text).with_hint(hint));
+        if !args.file.is_dir() && args.file.extension().is_none_or(|end| end != "car") {
+            return match args.content == ContentFlags::default() {
+                true => self.as_operator().restore_list(args).await,
+                false => failed(
+                    "a flag applies only to a backup with content",
+                    "name its directory, or omit --only, --replication and --origin",
+                ),
+            };
+        }
+        let files = [&args.records, &args.sites, &args.names, &args.deny];
+        if args.overwrite || args.revoked_tokens || files.iter().any(|file| file.is_some()) {
+            let hint = "restore the content without this flag, and then the file of the pins below its directory `backups`";
+            return failed("a flag applies only to a backup without content", hint);
+        }
+        Box::pin(self.import(ImportArgs::of_backup(
+            &args.file,
+            args.content,
+            args.dry_run,
+        )?))
+        .await
+    }
+
+    async fn restore_list(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
         if let Some((backup, _)) = args.file.parent().and_then(export_of_backup) {
             eprintln!(
-                "note: this backup is part of an export; to bring back the content too, run \
-                 `ipfs-cluster-ctl import --wait {}`",
+                "note: this file belongs to a backup with content; to bring back the content too, run \
+                 `ipfs-cluster-ctl restore {}`",
                 backup.display()
             );
         }

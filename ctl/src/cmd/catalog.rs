@@ -48,13 +48,16 @@ pub(crate) struct CreateFlags {
     #[arg(value_parser = parse_name)]
     name: String,
     /// List the pins with this metadata; repeat the option for several keys
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair, group = "selection")]
+    #[arg(long = "metadata", visible_alias = "meta", value_name = "KEY=VALUE", value_parser = parse_pair, group = "selection")]
     meta: Vec<(String, String)>,
     /// List the pins whose names start with this text
     #[arg(long, value_name = "TEXT", group = "selection")]
     name_prefix: Option<String>,
+    /// List the pins whose names start like this pattern: 'TEXT*'
+    #[arg(long = "name", value_name = "PATTERN", value_parser = parse_pattern, group = "selection", conflicts_with = "name_prefix")]
+    pattern: Option<String>,
     /// List all pins
-    #[arg(long, group = "selection", conflicts_with_all = ["meta", "name_prefix"])]
+    #[arg(long, group = "selection", conflicts_with_all = ["meta", "name_prefix", "pattern"])]
     all: bool,
     /// Publish the names of the pins, too
     #[arg(long)]
@@ -166,6 +169,16 @@ fn print_warnings(catalog: &CatalogInfo) {
     }
 }
 
+/// Returns the start of the names that a pattern selects.
+fn parse_pattern(text: &str) -> Result<String, &'static str> {
+    let start = text
+        .strip_suffix('*')
+        .filter(|start| !start.is_empty() && !start.contains('*'));
+    start
+        .map(str::to_owned)
+        .ok_or("a catalog selects names by their start; use 'TEXT*'")
+}
+
 impl CommandContext {
     pub(super) async fn catalog(
         &self,
@@ -193,7 +206,7 @@ impl CommandContext {
     async fn create_catalog(&self, flags: CreateFlags) -> Result<(), CommandError> {
         let mut settings = CatalogSettings::default();
         (settings.all, settings.with_names) = (flags.all, flags.with_names);
-        settings.name_prefix = flags.name_prefix.unwrap_or_default();
+        settings.name_prefix = flags.pattern.or(flags.name_prefix).unwrap_or_default();
         settings.gateways = flags.gateway;
         for (key, value) in flags.meta {
             if settings
@@ -201,7 +214,7 @@ impl CommandContext {
                 .insert(key.clone(), value.clone())
                 .is_some_and(|old| old != value)
             {
-                let text = format!("--meta has two values for {key:?}, and a pin has only one");
+                let text = format!("--metadata has two values for {key:?}, and a pin has only one");
                 return Err(
                     CommandError::local("selecting pins", text).with_hint("create two catalogs")
                 );

@@ -13,8 +13,15 @@ use crate::{args::Global, exit::CommandError};
 /// Variable with the secret of the cluster, which peers read, too.
 const SECRET_VARIABLE: &str = "CLUSTER_SECRET";
 
-/// Returns the client, and the URL of the web console if known.
-pub(super) async fn client(global: &Global) -> Result<(Client, Option<String>), CommandError> {
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// URL of the web console, if known.
+    pub(super) console: Option<String>,
+    /// Secret of the cluster, from the flag or the variable.
+    pub(super) secret: Option<[u8; 32]>,
+}
+
+pub(super) async fn open(global: &Global) -> Result<Connection, CommandError> {
     let targets = Target::parse_list(&global.host)
         .map_err(|e| CommandError::local("parsing host", &e).with_next_step(e.hint()))?;
     let targets = resolve(targets).await;
@@ -48,7 +55,11 @@ pub(super) async fn client(global: &Global) -> Result<(Client, Option<String>), 
     }
     let console = console_url(&targets, uses_tls);
     let client = Client::with_connector(Arc::new(sockets), targets, options)?;
-    Ok((client, console))
+    Ok(Connection {
+        client,
+        console,
+        secret,
+    })
 }
 
 /// Returns the URL of the web console. Of several targets, the first one may be down.

@@ -155,7 +155,7 @@ impl CommandContext {
 
     fn print_member(&self, member: &OverviewPeer, effect: &str) -> Result<(), CommandError> {
         match self.encoding {
-            Encoding::Json => {
+            Encoding::Json | Encoding::Lines => {
                 let (impact, duration) = (None, None);
                 self.encoding.print(&Cordon {
                     peer: member,

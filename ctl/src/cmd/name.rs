@@ -11,7 +11,6 @@ use clap::{Args, Subcommand};
 use ipfs_cluster_protocol::{
     api::{
         name::{NameInfo, PublishRequest, ResolvedName, parse_name},
-        site::parse_target,
         time::Time,
     },
     content::ipns::format_name,
@@ -63,7 +62,7 @@ pub(crate) enum NameArgs {
 /// Arguments of `name publish`.
 #[derive(Debug, Args)]
 pub(crate) struct PublishArgs {
-    /// Publish this CID, /ipfs/CID/PATH or /ipns/NAME
+    /// Publish this pin, CID, /ipfs/CID/PATH or /ipns/NAME
     target: String,
     /// Sign with the key that has this label
     #[arg(short, long)]
@@ -148,9 +147,8 @@ impl CommandContext {
         match command {
             None => return Ok(help(&["name"])),
             Some(NameArgs::Publish(args)) => {
-                let invalid = |e| CommandError::local("parsing target", e);
                 let request = PublishRequest {
-                    target: parse_target(&args.target).map_err(invalid)?,
+                    target: self.target(&args.target, None).await?,
                     ttl: args.ttl,
                     lifetime: args.lifetime,
                     sequence: args.sequence,

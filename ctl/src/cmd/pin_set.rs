@@ -24,15 +24,9 @@ use crate::{
 /// Number of pins that change at a time.
 const CONCURRENT_EDITS: usize = 32;
 const ACTION: &str = "changing pins";
-const EXAMPLES: &str = "\
-Examples:
-  ipfs-cluster-ctl pin set --replication 3 CID
-  ipfs-cluster-ctl pin set --no-expiry --metadata year=2026 CID
-  ipfs-cluster-ctl pin set --replication 2 --where-name example.org    All versions of a site";
-
 /// Arguments of `pin set`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, allow_negative_numbers = true)]
+#[command(allow_negative_numbers = true)]
 pub(crate) struct SetArgs {
     /// Change these CIDs, paths (CID/…) or links of gateways
     #[arg(value_name = "TARGET", required_unless_present_any = ["where_name", "where_meta"], conflicts_with_all = ["where_name", "where_meta"])]
@@ -41,7 +35,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     where_name: Option<String>,
     /// Change the pins with this metadata; can be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[arg(long = "where-metadata", visible_alias = "where-meta", value_name = "KEY=VALUE", value_parser = parse_pair)]
     where_meta: Vec<(String, String)>,
     /// Change selected pins without asking
     #[arg(short, long)]

@@ -18,7 +18,7 @@ pub(crate) struct ConditionFlags {
     #[arg(long)]
     name: Option<String>,
     /// Select pins with this metadata; repeat the option for several keys
-    #[arg(long, value_name = "KEY=VALUE")]
+    #[arg(long = "metadata", visible_alias = "meta", value_name = "KEY=VALUE")]
     meta: Vec<String>,
     /// Select pins that the peer with this name or ID should hold
     #[arg(long)]
@@ -36,7 +36,7 @@ pub(crate) struct ConditionFlags {
 pub(crate) struct SelectionFlags {
     #[command(flatten)]
     conditions: ConditionFlags,
-    /// List at most this many pins, the newest first
+    /// List only the newest N pins, the newest first
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
     /// Continue a list after its last page
@@ -63,7 +63,7 @@ impl ConditionFlags {
     }
 }
 
-/// Parses the value of `--meta`.
+/// Parses the value of `--metadata`.
 pub(super) fn parse_pair(pair: &str) -> Result<(String, String), String> {
     match pair.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),

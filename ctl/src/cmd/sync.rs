@@ -47,17 +47,13 @@ use crate::{
 /// Maximum number of changes of each kind in the text output.
 const PRINTED_CHANGES_MAX: usize = 10;
 
-const EXAMPLES: &str = "\
-Examples:
-  ipfs-cluster-ctl pin sync pins.txt                  Show the changes, and ask before making them
-  ipfs-cluster-ctl pin sync --prune --yes pins.txt    Also unpin removed lines, without asking
-
+const NOTES: &str = "\
 Each list has its own claim on its pins, and --prune ends only these claims. Without --list, a
 list also depends on the path of its file. Options that a line lacks keep their values.";
 
 /// Arguments of `pin sync`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 #[allow(
     clippy::struct_excessive_bools,
     reason = "each is a flag of the command line"

@@ -35,7 +35,12 @@ pub(crate) enum TokenArgs {
         #[arg(long, value_parser = PossibleValuesParser::new(["read", "pin", "admin"]))]
         scope: String,
         /// Accept the token for this time, such as 12h or 90d, or `never` let it expire
-        #[arg(long, default_value = "90d")]
+        #[arg(
+            long = "expire-in",
+            visible_alias = "expires",
+            value_name = "DURATION",
+            default_value = "90d"
+        )]
         expires: String,
         /// Allow only deployments to this site, with the scope pin
         #[arg(long, value_name = "HOST", value_parser = parse_host)]

@@ -26,17 +26,18 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{self, Encoding, Text, maintenance::leaving_trash, table::printable, units::counted},
+    output::{
+        self, Encoding, Text, format_time,
+        maintenance::leaving_trash,
+        table::{Align, printable},
+        terminal,
+        units::counted,
+    },
 };
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
 const CLOCK_OFFSET_MS: u64 = 10_000;
-const EXAMPLES: &str = "\
-Examples:
-  ipfs-cluster-ctl trash restore CID
-  ipfs-cluster-ctl trash restore --since 1h
-  ipfs-cluster-ctl trash restore --name 'photos*'
-
+const NOTES: &str = "\
 Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
 #[derive(Debug, Subcommand)]
@@ -53,7 +54,7 @@ pub(crate) enum TrashArgs {
         quiet: bool,
     },
     /// Bring back removed pins with their options
-    #[command(after_help = EXAMPLES)]
+    #[command(after_help = NOTES)]
     Restore {
         #[command(flatten)]
         rows: RowFlags,
@@ -74,14 +75,14 @@ pub(crate) enum TrashArgs {
 /// Conditions of rows.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct RowFlags {
-    /// Select these CIDs
+    /// Select the pins with these CIDs or unique names
     #[arg(value_name = "CID")]
     cids: Vec<String>,
     /// Select pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part in any case
     #[arg(long)]
     name: Option<String>,
     /// Select pins with this metadata; repeat the option for several keys
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[arg(long = "metadata", visible_alias = "meta", value_name = "KEY=VALUE", value_parser = parse_pair)]
     meta: Vec<(String, String)>,
     /// Select pins that were removed since this time, such as 2h, 2026-12-31 or 2026-12-31T09:00:00Z
     #[arg(long, value_name = "TIME")]
@@ -98,32 +99,65 @@ fn name_of(reason: Removal) -> String {
     format!("{reason:?}").to_lowercase()
 }
 
+/// Returns the CID, name, size, owner, time and cause of a row.
+fn fields(row: &TrashEntry) -> [String; 6] {
+    let size = match row.size {
+        0 => "-".to_owned(),
+        bytes => format_size(bytes),
+    };
+    let owner = &row.claim.owner;
+    let owner = match (&*owner.kind, &owner.tenant) {
+        ("tenant", Some(tenant)) => format!("tenant {tenant}"),
+        (kind, _) => format!("{kind} {}", owner.id),
+    };
+    let cause = match &*row.removed_by {
+        "" => name_of(row.reason),
+        user => format!("{} by {user}", name_of(row.reason)),
+    };
+    let at = row.removed_at.whole_seconds().to_string();
+    let (cid, name) = (row.cid.to_string(), row.claim.name.clone());
+    [cid, name, size, owner.trim_end().to_owned(), at, cause].map(|text| printable(&text))
+}
+
 impl Text for TrashEntry {
     fn text(&self) -> String {
-        let size = if self.size == 0 {
-            "-".to_owned()
-        } else {
-            format_size(self.size)
-        };
-        let by = if self.removed_by.is_empty() {
-            String::new()
-        } else {
-            format!(" by {}", self.removed_by)
-        };
-        let owner = &self.claim.owner;
-        let owner = match (&*owner.kind, &owner.tenant) {
-            ("tenant", Some(tenant)) => format!("tenant {tenant}"),
-            (kind, _) => format!("{kind} {}", owner.id),
-        };
-        let (reason, at) = (name_of(self.reason), self.removed_at.whole_seconds());
-        let line = format!(
-            "{} | {} | {size} | {} | {at} | {reason}{by}",
-            self.cid,
-            self.claim.name,
-            owner.trim_end()
-        );
-        format!("{}\n", printable(&line))
+        fields(self).join(" | ") + "\n"
     }
+}
+
+/// Prints rows for a terminal.
+async fn print_table(
+    mut rows: impl Stream<Item = Result<TrashEntry, Error>> + Unpin,
+    width: usize,
+) -> Result<(), CommandError> {
+    const COLUMNS: &[terminal::Column] = &[
+        terminal::NAME,
+        terminal::SIZE,
+        ("REMOVED (UTC)", Align::Left, &[]),
+        ("CAUSE", Align::Left, &[(4, 6)]),
+        ("OWNER", Align::Left, &[(1, 0)]),
+        terminal::CID,
+    ];
+    let (mut table, mut count) = (terminal::Table::new(COLUMNS, width), 0);
+    while let Some(row) = rows.try_next().await? {
+        let [cid, name, size, owner, _, cause] = fields(&row);
+        let name = if name.is_empty() { cid.clone() } else { name };
+        output::write(&table.row(vec![
+            name,
+            size,
+            format_time(row.removed_at),
+            cause,
+            owner,
+            cid,
+        ]))?;
+        count += 1;
+    }
+    let lines = if count == 0 {
+        String::new()
+    } else {
+        table.render() + "\n"
+    };
+    output::write(&format!("{lines}{} in the trash\n", counted(count, "pin")))
 }
 
 impl Text for TrashReport {
@@ -201,10 +235,14 @@ impl CommandContext {
                     query.push("limit", limit);
                 }
                 let mut rows = self.client.trash(&query).await?;
-                while let Some(row) = rows.try_next().await? {
-                    match quiet {
-                        true => output::write(&format!("{}\n", row.cid))?,
-                        false => self.encoding.print(&row)?,
+                if let Some(width) = self.encoding.table_width().filter(|_| !quiet) {
+                    print_table(rows, width).await?;
+                } else {
+                    while let Some(row) = rows.try_next().await? {
+                        match quiet {
+                            true => output::write(&format!("{}\n", row.cid))?,
+                            false => self.encoding.print(&row)?,
+                        }
                     }
                 }
                 self.note_tenants().await;
@@ -229,7 +267,7 @@ impl CommandContext {
         let mut query = Query::default();
         query.push("all", true);
         for cid in &rows.cids {
-            query.push("cids", self.cid(cid).await?);
+            query.push("cids", self.removed_cid(cid).await?);
         }
         let mut conditions = rows
             .name

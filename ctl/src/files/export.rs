@@ -99,7 +99,7 @@ pub enum ExportError {
         cause: String,
         hint: &'static str,
     },
-    #[error("{} contains the export of {conflict}", dir.display())]
+    #[error("{} contains the backup of {conflict}", dir.display())]
     Occupied { dir: PathBuf, conflict: Conflict },
 }
 
@@ -211,7 +211,7 @@ pub fn lock(dir: &Path) -> Result<File, FileError> {
     let lock = File::create(dir.join("lock")).map_err(failed)?;
     // Some network file systems have no locks.
     if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-        let text = "another export is writing to the directory";
+        let text = "another backup is writing to the directory";
         return Err(failed(io::Error::new(io::ErrorKind::WouldBlock, text)));
     }
     for entry in fs::read_dir(dir).map_err(failed)? {

@@ -46,7 +46,10 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
         _ => class.replace('_', "-"),
     };
     let (replicas, minimum) = (explained.replicas, explained.minimum);
-    let _ = write!(out, ": {class}, {replicas} of {minimum} replicas");
+    let _ = match replicas > minimum {
+        true => write!(out, ": {class}, {replicas} replicas, minimum {minimum}"),
+        false => write!(out, ": {class}, {replicas} of {minimum} replicas"),
+    };
     if let Some(pinned_at) = pin.timestamp.timestamp() {
         let _ = write!(out, ", pinned {} ago", span(pinned_at, now));
     }

@@ -134,7 +134,7 @@ fn peers(peers: &[OverviewPeer], now: Duration, style: &Style) -> String {
     table.render()
 }
 
-fn state(peer: &OverviewPeer, now: Duration, style: &Style) -> String {
+pub(super) fn state(peer: &OverviewPeer, now: Duration, style: &Style) -> String {
     let states = peer.state.iter().map(|state| match state {
         PeerState::Down => match peer.down_since.and_then(|since| since.timestamp()) {
             Some(since) => {

@@ -245,7 +245,8 @@ fn commands_send_requests_and_print_text() {
         assert_eq!(run.out, out, "{args}");
         let mut made = server.requests();
         made.retain(|made| !made.contains("/trash/info"));
-        // Commands with the name of a peer read the overview first.
+        // Commands for a peer also read the members.
+        made.retain(|made| !made.contains("/overview"));
         let last = made.last().unwrap();
         assert!(last.starts_with(&request), "{args}: {made:?}");
     }
@@ -347,12 +348,11 @@ fn errors_print_the_next_step_to_stderr() {
     );
     // Go IPFS Cluster and older versions have no overview.
     let old = server.run(&["overview"]);
-    assert_eq!(
-        (old.code, old.err.as_str()),
-        (
-            2,
-            "next: upgrade the peer, or select another one with `--host`\n"
-        )
+    let hint = "\nnext: upgrade the peer, or select another one with `--host`\n";
+    assert_eq!((old.code, old.out.as_str()), (2, ""));
+    assert!(
+        old.err.starts_with("error: ") && old.err.ends_with(hint),
+        "{old:?}"
     );
     let none = run(&["--host", "127.0.0.1:1", "id"], &[]);
     assert!(
@@ -423,6 +423,16 @@ fn usage_errors_exit_with_1_or_3() {
     for (args, code, message) in [
         (&["frob"][..], 3, "No help topic for 'frob'\n"),
         (&["pin", "frob"], 3, "No help topic for 'frob'\n"),
+        (
+            &["pin", "list"],
+            3,
+            "No help topic for 'list'\nnext: try `ipfs-cluster-ctl pin ls`\n",
+        ),
+        (
+            &["overveiw"],
+            3,
+            "No help topic for 'overveiw'\nnext: try `ipfs-cluster-ctl overview`\n",
+        ),
         (
             &["status", "--filter", "frob"],
             1,

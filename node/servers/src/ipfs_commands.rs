@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_exactly_the_served_commands() {
-        let manual = include_str!("../../../docs/api.md");
+        let manual = include_str!("../../../docs/reference/ipfs-api.md");
         let (_, table) = manual.split_once("| topic | served commands |").unwrap();
         let (table, _) = table.split_once("\n\n").unwrap();
         let listed = table.split('`').skip(1).step_by(2);

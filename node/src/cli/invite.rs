@@ -5,12 +5,12 @@ use std::{path::Path, process::ExitCode};
 use ipfs_cluster_control::config::{Config, IpfsConnector};
 use multiaddr::{Multiaddr, Protocol};
 
-use super::{CommandContext, CommandError, addresses::Addresses, daemon::BOOTSTRAP_VARIABLE};
+use super::{
+    CommandContext, CommandError, PACKAGE_DIR, addresses::Addresses, daemon::BOOTSTRAP_VARIABLE,
+};
 
 /// Maximum number of addresses in the command.
 const ADDRESSES_MAX: usize = 3;
-/// Configuration directory of the Debian package.
-const PACKAGE_DIR: &str = "/var/lib/ipfs-cluster";
 
 impl CommandContext {
     pub(super) async fn invite(&self) -> Result<ExitCode, CommandError> {
@@ -116,7 +116,43 @@ fn commands(config: &Config, addresses: &[Multiaddr], has_unit: bool) -> String 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use ipfs_cluster_control::config::{
+        init::{InitOptions, IpfsKind, init},
+        load,
+    };
+    use ipfs_cluster_runtime::env::real;
+
+    use super::{super::ROUTING_VARIABLE, *};
+
+    #[tokio::test]
+    async fn manual_shows_the_invitation_of_the_package() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), real::env().disk);
+        let secret = "ab".repeat(32);
+        let vars = [
+            (ROUTING_VARIABLE, "autoclient"),
+            ("CLUSTER_SECRET", &secret),
+        ];
+        let vars = vars
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        let options = InitOptions {
+            ipfs: IpfsKind::Embedded,
+            secret: None,
+            peers: Vec::new(),
+            listen: None,
+            source: None,
+        };
+        init(dir.path(), &*disk, &vars, &options).unwrap();
+        let config = load(dir.path(), &*disk, &vars).unwrap().config;
+        let printed = commands(&config, &["/ip4/192.0.2.1/tcp/9096".parse().unwrap()], true);
+        let printed = printed
+            .replace(&secret, "SECRET")
+            .replace("/9096", "/9096/p2p/PEER_ID");
+        assert!(
+            include_str!("../../../docs/deploy/three-machines.md").contains(&printed),
+            "{printed}"
+        );
+    }
 
     #[test]
     fn addresses_of_this_machine_are_the_last_resort() {

@@ -200,6 +200,12 @@ pub struct RepoGcPeer {
     /// Number of the removed blocks that belonged to the trash. Absent without any, and for Kubo.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_blocks: Option<u64>,
+    /// Number of the removed blocks. Absent if `keys` names all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_blocks: Option<u64>,
+    /// Bytes by which the store has shrunk during the collection. Absent without any, and for Kubo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freed_bytes: Option<u64>,
 }
 
 /// Numbers of the blocks without a pin that a garbage collection has kept, by their reasons.

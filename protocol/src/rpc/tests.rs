@@ -245,6 +245,8 @@ impl Sample {
     fn repo_gc(&self) -> RepoGcPeer {
         RepoGcPeer {
             trash_blocks: None,
+            removed_blocks: None,
+            freed_bytes: None,
             spared: Default::default(),
             peer: self.peer(),
             peername: self.text.clone(),

@@ -296,7 +296,7 @@ fn new_cluster_imports_the_exports_of_two_shares() {
             followers[1]
                 .run(&["--export", &path("a")])
                 .1
-                .contains("another export")
+                .contains("another backup")
         );
         ctl(peer, &["import", "--wait", &path("a"), &path("b")]);
         for (number, (cid, bytes)) in files.iter().enumerate() {

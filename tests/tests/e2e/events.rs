@@ -94,9 +94,8 @@ fn tokens_limit_rights_until_revocation() {
         assert_eq!(code, 0, "{token}{err}");
         let token = token.trim();
         assert!(token.starts_with("ict_"), "{token}");
-        let (code, out, _) = ctl(&alice, &create);
-        assert_eq!(code, 2);
-        assert!(out.contains("Code: 409"), "{out}");
+        let (code, _, err) = ctl(&alice, &create);
+        assert!(code == 2 && err.contains("exists"), "{err}");
 
         let login = ["--token", token];
         let cid = random_cid();
@@ -104,7 +103,7 @@ fn tokens_limit_rights_until_revocation() {
         assert_eq!(code, 0, "{out}{err}");
         let (code, out, err) = ctl(&login, &["token", "ls"]);
         assert_eq!(code, 2, "{out}{err}");
-        assert!(out.contains("Code: 403"), "{out}");
+        assert!(err.contains("scope"), "{err}");
         let bearer = format!("Authorization: Bearer {token}\r\n");
         let (rest, pinning) = (peer.rest_port(), peer.pinning_port());
         let listed = http::send(pinning, "GET", "/pins", &bearer, b"")

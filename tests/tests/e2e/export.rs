@@ -198,7 +198,7 @@ fn later_runs_add_new_blocks_and_keep_removed_pins() {
             0,
             &format!("restore {}/pins.ndjson", backup.display()),
         );
-        assert!(text.contains("part of an export"), "{text}");
+        assert!(text.contains("belongs to a backup with content"), "{text}");
 
         let text = expect(peer, 1, &format!("export {dir} {second}"));
         assert!(text.contains("other pins"), "{text}");
@@ -280,7 +280,7 @@ fn export_continues_after_full_disk_and_kill() {
             "{error}"
         );
         assert_eq!(Vec::from_iter(files(temp.path()).into_keys()), ["lock"]);
-        assert!(expect(peer, 1, &format!("export --check {dir}")).contains("no finished export"));
+        assert!(expect(peer, 1, &format!("export --check {dir}")).contains("no finished backup"));
         assert!(expect(peer, 1, &format!("import {dir}")).contains("unfinished"));
 
         // The search for this block keeps the run from ending.
@@ -317,7 +317,7 @@ fn pin_removed_during_export_is_not_called_lost() {
         let export = spawn_blocking(move || binary::run_ctl(&host, &["export", &dir]));
         let (code, _, text) = export.await.unwrap();
         assert!(
-            code == 4 && text.contains("unpinned during the export"),
+            code == 4 && text.contains("unpinned during the backup"),
             "{text}"
         );
         assert!(!text.contains("explain"), "{text}");
@@ -351,7 +351,7 @@ fn hidden_directories_are_imported_and_expiry_prevents_the_verdict() {
         for source in [format!("{dir}"), format!("{dir}/export/content-000001.car")] {
             let text = expect(peer, 1, &format!("import {source}"));
             assert!(
-                text.contains(&format!("{dir}/export is an export")),
+                text.contains(&format!("{dir}/export is a backup")),
                 "{text}"
             );
         }

@@ -37,7 +37,7 @@ fn errors_name_the_next_step() {
             (
                 &["pin", "add", "--rmin", "2", &cid],
                 "cluster.replication_factor_min is larger than max",
-                "next: add `--rmax 2`: the configured maximum is -1 (every peer)\n",
+                "next: add `--replication-max 2`: the configured maximum is -1 (every peer)\n",
             ),
             (
                 &["pin", "add", "-r", "5", &cid],

@@ -262,7 +262,10 @@ fn sharded_pins_move_and_sites_are_gaps() {
         let address = format!("/ip4/127.0.0.1/tcp/{}", other.rest_port());
         let import = ["import", "--wait", &address];
         let (code, out, err) = peer.ctl(&import);
-        assert!(code == 4 && err.contains("export DIR"), "{out}{err}");
+        assert!(
+            code == 4 && err.contains("backup --content DIR"),
+            "{out}{err}"
+        );
         for text in [
             " parts of sharded pins\ncopies: 1 safe, ",
             "has sites that this cluster lacks: a.example\n",

@@ -8,6 +8,7 @@ mod capacity;
 mod catalogs;
 mod claims;
 mod client;
+mod command_line;
 mod conformance;
 mod content;
 mod copied_machines;

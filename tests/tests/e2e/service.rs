@@ -128,7 +128,7 @@ fn import_overrides_factors_and_allocations() {
         );
         assert_eq!(code, Some(1));
         assert!(
-            err.contains("pin 1 of the state file") && err.contains("--rmin"),
+            err.contains("pin 1 of the state file") && err.contains("--replication-min"),
             "{err}"
         );
         let (_, same, _) = service(peer, &["state", "export"]);

@@ -1,4 +1,4 @@
-//! `export --check`: verifies an export without a cluster.
+//! `backup --check`: verifies a backup with content without a cluster.
 
 use std::path::Path;
 
@@ -47,18 +47,18 @@ impl Text for CheckReport {
         let (index, bytes) = (self.index, format_size(self.bytes));
         let verdict = match (self.incomplete.count, self.faults.len()) {
             (0, 0) if !self.is_latest => {
-                "The export may lack the latest writes, because the peer had no quorum.".into()
+                "The backup may lack the latest writes, because the peer had no quorum.".into()
             }
             (0, 0) if !self.selection.is_empty() => format!(
-                "The selected pins are complete, and the export has no others: {}",
+                "The selected pins are complete, and the backup has no others: {}",
                 printable(&truncate_for_error(&self.selection))
             ),
-            (0, 0) => "The export is complete: each block of each pin has the right hash.".into(),
+            (0, 0) => "The backup is complete: each block of each pin has the right hash.".into(),
             (0, faults) => format!(
-                "The export is damaged in {}.",
+                "The backup is damaged in {}.",
                 counted(faults as u64, "file")
             ),
-            _ => format!("The export is incomplete: it lacks content of {incomplete}."),
+            _ => format!("The backup is incomplete: it lacks content of {incomplete}."),
         };
         let time = printable(&self.time);
         format!("{pins} as of {time} (index {index}), in {archives} ({bytes})\n{verdict}\n")
@@ -109,14 +109,14 @@ pub(in crate::cmd) async fn scan_content(
 impl CommandContext {
     pub(super) async fn check_export(&self, dir: &Path) -> Result<ExitReason, CommandError> {
         let Some(manifest) = read_manifest(dir)? else {
-            let cause = format_args!("no finished export, because {MANIFEST} is missing");
-            let hint = "check the path, or run `ipfs-cluster-ctl export DIR` to its end";
+            let cause = format_args!("no finished backup, because {MANIFEST} is missing");
+            let hint = "check the path, or run `ipfs-cluster-ctl backup --content DIR` to its end";
             return Err(read_error(dir, cause).with_hint(hint));
         };
         let backup = match Backup::of(dir, &manifest) {
             Ok(backup) => backup,
             Err(error) => {
-                report_failure(&error.into(), self.encoding);
+                report_failure(&error.into(), None);
                 return Ok(ExitReason::ProblemFound);
             }
         };
@@ -134,7 +134,9 @@ impl CommandContext {
             .any(|archive| !manifest.archives.contains(archive))
             && faults.is_empty()
         {
-            eprintln!("warning: a later run has not finished; repeat `export` to add its pins");
+            eprintln!(
+                "warning: a later run has not finished; repeat `backup --content` to add its pins"
+            );
         }
         let report = CheckReport {
             index: manifest.index,
@@ -151,9 +153,9 @@ impl CommandContext {
         remind_of_keys(&backup);
         match (report.faults.len(), report.incomplete.count) {
             (0, 0) if report.is_latest => return Ok(ExitReason::Success),
-            (0, 0) => eprintln!("next: export again through a peer with a quorum"),
-            (0, _) => eprintln!("next: export again, which names the cause for each pin"),
-            _ => eprintln!("next: if the cluster still runs, export again with --repair"),
+            (0, 0) => eprintln!("next: repeat the backup through a peer with a quorum"),
+            (0, _) => eprintln!("next: repeat the backup, which names the cause for each pin"),
+            _ => eprintln!("next: if the cluster still runs, repeat the backup with --repair"),
         }
         Ok(ExitReason::ProblemFound)
     }

@@ -10,7 +10,7 @@ impl From<FileError> for CommandError {
     fn from(error: FileError) -> Self {
         match error.is_read {
             true => read_error(&error.path, error.source),
-            false => Self::local("writing the export", &error).with_hint(error.hint()),
+            false => Self::local("writing the backup", &error).with_hint(error.hint()),
         }
     }
 }
@@ -29,5 +29,5 @@ impl From<ExportError> for CommandError {
 }
 
 pub(super) fn read_error(path: &Path, error: impl Display) -> CommandError {
-    CommandError::local("reading the export", format!("{}: {error}", path.display()))
+    CommandError::local("reading the backup", format!("{}: {error}", path.display()))
 }

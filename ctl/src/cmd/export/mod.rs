@@ -1,4 +1,4 @@
-//! `export`: writes the pins of the cluster and their content to a directory.
+//! `backup --content`: writes the pins of the cluster and their content to a directory.
 //!
 //! The command selects the pins and prints the result. [`Export`] writes the files.
 
@@ -7,7 +7,11 @@ mod errors;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, path::PathBuf, time::Instant};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Instant,
+};
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::files::{
@@ -30,32 +34,34 @@ use crate::{
 
 /// Minimum size limit of an archive in bytes. Each block must fit.
 const ARCHIVE_BYTES_MIN: u64 = 3_000_000;
+const ARCHIVE_BYTES: u64 = 256_000_000;
 
-const EXAMPLES: &str = "\
-Examples:
-  ipfs-cluster-ctl export /mnt/copy                   Export everything, or add what is new
-  ipfs-cluster-ctl export --name 'photos*' ./photos   Export some pins
-  ipfs-cluster-ctl export --check /mnt/copy           Verify an export without a cluster
-  ipfs-cluster-ctl import --wait /mnt/copy            Bring everything back
-
+pub(super) const NOTES: &str = "\
 To continue after an interruption, repeat the command. The exit code is 4 if content is missing.";
 
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub(crate) struct ExportArgs {
     /// Write to this directory
-    dir: PathBuf,
-    /// Export only these pins [default: all pins, websites, names, rules and tokens]
+    pub(super) dir: PathBuf,
+    #[command(flatten)]
+    pub(super) flags: ExportFlags,
+}
+
+/// Flags for a backup with content.
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct ExportFlags {
+    /// Save only the pins with these CIDs or names [default: all pins, websites, names, rules and tokens]
     cids: Vec<String>,
     #[command(flatten)]
     conditions: ConditionFlags,
-    /// Limit the size of each archive
-    #[arg(long, value_name = "SIZE", default_value = "256MB", value_parser = archive_size)]
-    archive_size: u64,
-    /// Hash the whole export instead, without contacting the cluster
+    /// Limit the size of each archive [default: 256MB]
+    #[arg(long, value_name = "SIZE", value_parser = archive_size)]
+    archive_size: Option<u64>,
+    /// Hash the whole directory instead, without contacting the cluster
     #[arg(long, conflicts_with_all = ["cids", "ConditionFlags", "archive_size"])]
-    check: bool,
+    pub(super) check: bool,
     /// Hash the earlier archives too, and replace the damaged ones
     #[arg(long, conflicts_with = "check")]
     repair: bool,
@@ -105,14 +111,18 @@ impl Text for ExportReport {
 }
 
 impl CommandContext {
-    pub(super) async fn export(&self, args: ExportArgs) -> Result<ExitReason, CommandError> {
+    pub(super) async fn export(
+        &self,
+        dir: &Path,
+        args: &ExportFlags,
+    ) -> Result<ExitReason, CommandError> {
         if args.check {
-            return self.check_export(&args.dir).await;
+            return self.check_export(dir).await;
         }
         self.check_tenant().await?;
         let run = async || {
-            let selection = self.select_for_export(&args).await?;
-            self.as_operator().write_export(&args, selection).await
+            let selection = self.select_for_export(args).await?;
+            self.as_operator().write_export(dir, args, selection).await
         };
         let mut exported = Box::pin(run()).await;
         // The second run is short, because the archives have nearly all blocks.
@@ -127,25 +137,25 @@ impl CommandContext {
         }
         let report = exported.map_err(|error| match error {
             CommandError::Request(error) if error.is_unsupported() => {
-                CommandError::local("exporting", "the peer is too old for an export")
+                CommandError::local("exporting", "the peer is too old for a backup with content")
                     .with_hint("upgrade the peer, or contact another one with --host")
             }
             other => other,
         })?;
         self.encoding.print(&report)?;
         if report.has_earlier_archives {
-            eprintln!("note: earlier archives were not hashed again; `export --check` does this");
+            eprintln!("note: earlier archives were not hashed again; `backup --check` does this");
         }
         if !report.is_latest {
             eprintln!("incomplete: the peer has no quorum, so the latest writes may be missing");
-            eprintln!("next: export again through a peer with a quorum");
+            eprintln!("next: repeat the backup through a peer with a quorum");
         }
         if report.incomplete.count > report.incomplete.unpinned {
             eprintln!(
-                "next: find the cause with `ipfs-cluster-ctl pin explain CID`, and export again"
+                "next: find the cause with `ipfs-cluster-ctl pin explain CID`, and repeat the backup"
             );
         } else if report.incomplete.count > 0 {
-            eprintln!("next: export again");
+            eprintln!("next: repeat the backup");
         }
         Ok(match report.is_latest && report.incomplete.count == 0 {
             true => ExitReason::Success,
@@ -155,7 +165,8 @@ impl CommandContext {
 
     async fn write_export(
         &self,
-        args: &ExportArgs,
+        dir: &Path,
+        args: &ExportFlags,
         (mut selection, mut selected): (String, Selection),
     ) -> Result<ExportReport, CommandError> {
         let started_at = Instant::now();
@@ -169,11 +180,11 @@ impl CommandContext {
         self.select_records(&mut records)?;
         let settings = Settings {
             selection,
-            archive_bytes_max: args.archive_size,
+            archive_bytes_max: args.archive_size.unwrap_or(ARCHIVE_BYTES),
             repairs: args.repair,
             bar: progress_bar("{spinner} {human_pos} of {human_len} pins, {msg} {elapsed}"),
         };
-        let export = Export::open(&args.dir, &records.summary, settings)?;
+        let export = Export::open(dir, &records.summary, settings)?;
         let (mut list, announced) = (export.list()?, Some(records.summary.pins));
         let received = list.receive(chunks, announced, &mut selected).await;
         received.map_err(|error| match error {
@@ -188,13 +199,13 @@ impl CommandContext {
         }
         let run = export.finish(list, records, &self.client).await;
         if let Err(ExportError::Source(_)) = &run {
-            eprintln!("the export is unfinished; repeat the command to continue");
+            eprintln!("the backup is unfinished; repeat the command to continue");
         }
         let run = run?;
         remind_of_keys(&run.backup);
         note_losses(&run, args.repair);
         Ok(ExportReport {
-            directory: args.dir.clone(),
+            directory: dir.to_owned(),
             index: run.manifest.index,
             pins: run.manifest.pins,
             is_latest: run.backup.records.summary.is_latest,
@@ -210,7 +221,7 @@ impl CommandContext {
     /// Returns the text of the selection, and the selected pins.
     async fn select_for_export(
         &self,
-        args: &ExportArgs,
+        args: &ExportFlags,
     ) -> Result<(String, Selection), CommandError> {
         let (mut selected, mut query) =
             (Selection::of_tenant(self.tenant.clone()), Query::default());
@@ -255,7 +266,7 @@ impl CommandContext {
 
 fn remind_of_keys(backup: &Backup) {
     if backup.records.records.iter().any(|r| r.kind == "name") {
-        eprintln!("note: the keys of names need a copy of names.key, which no export contains");
+        eprintln!("note: the keys of names need a copy of names.key, which no backup contains");
     }
 }
 
@@ -263,7 +274,7 @@ fn remind_of_keys(backup: &Backup) {
 fn note_losses(run: &Finished, has_repaired: bool) {
     let next = match has_repaired {
         true => "a new archive has its intact blocks, and the old file now ends in .damaged",
-        false => "`export --repair` replaces this file",
+        false => "`backup --content --repair` replaces this file",
     };
     for (path, fault) in &run.damaged {
         let text = printable(&format!("{}: {fault}", path.display()));

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
         folder::{Retention, parse_retention},
         site::VERSION_PAGE_MAX,
     },
+    content::path::is_file_name,
     records::folder::check_name,
     trash::Removal,
 };
@@ -87,6 +88,14 @@ fn parse_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned())
 }
 
+/// Returns a path below a root, and the name for the download of the root itself.
+fn with_names(root: String, name: &str, below: &str) -> (String, Option<PathBuf>) {
+    let names = below.split('/').filter(|name| !matches!(*name, "" | "."));
+    let below = String::from_iter(names.map(|name| format!("/{name}")));
+    let is_file = below.is_empty() && is_file_name(name);
+    (root + &below, is_file.then(|| name.into()))
+}
+
 impl CommandContext {
     pub(super) async fn folder(
         &self,
@@ -147,8 +156,13 @@ impl CommandContext {
         };
         let (first, below) = text.split_once('/').unwrap_or((text, ""));
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
+        let of_pin = async |invalid: CommandError| match self.cid_of_name(first).await? {
+            Some(cid) => Ok(with_names(format!("/ipfs/{cid}"), first, below)),
+            None => Err(invalid
+                .with_hint("no folder or pin has this name either; see `ipfs-cluster-ctl pin ls`")),
+        };
         if check_name(name).is_err() {
-            return Err(invalid);
+            return of_pin(invalid).await;
         }
         if version.is_empty() {
             return Err(CommandError::local(
@@ -157,15 +171,14 @@ impl CommandContext {
             ));
         }
         let target = match self.client.folder_version(name, version).await {
-            Err(error) if name == first && matches!(error.status(), 404 | 405) => {
-                return Err(invalid.with_hint(
-                    "no folder has this name either; see `ipfs-cluster-ctl folder ls`",
-                ));
+            Err(error) if matches!(error.status(), 404 | 405) => {
+                // The name of a pin can contain "@", too.
+                return of_pin(invalid)
+                    .await
+                    .map_err(|invalid| if name == first { invalid } else { error.into() });
             }
             found => warn_if_incomplete(name, found?).target,
         };
-        let names = below.split('/').filter(|name| !matches!(*name, "" | "."));
-        let below = String::from_iter(names.map(|name| format!("/{name}")));
-        Ok((target + &below, below.is_empty().then(|| name.into())))
+        Ok(with_names(target, name, below))
     }
 }

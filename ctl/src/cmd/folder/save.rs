@@ -43,17 +43,13 @@ use crate::{
 /// Number of versions of a folder whose caches stay, so that one directory can go to several clusters or tenants.
 const CACHES_MAX: usize = 4;
 
-const EXAMPLES: &str = "\
-Examples:
-  ipfs-cluster-ctl folder save --keep-within 30d /srv/photos photos   Store the next version
-  ipfs-cluster-ctl get photos@2026-01-27/trips/rome.jpg               Get a file of that day
-
+const NOTES: &str = "\
 To continue after an interruption, repeat the command. The exit code is 4 if a file has changed,
 vanished or was unreadable during the run.";
 
 /// Arguments of `folder save`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub(crate) struct SaveArgs {
     /// Store this directory
     directory: PathBuf,

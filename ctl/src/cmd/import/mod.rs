@@ -29,10 +29,13 @@ use std::{
 };
 
 use ipfs_cluster_ctl::client::BulkMode;
-use ipfs_cluster_protocol::api::{input::printable, status::TrackerStatus, time::Time};
+use ipfs_cluster_protocol::api::{
+    input::printable, pin::PinOptions, status::TrackerStatus, time::Time,
+};
 
 use self::{
     account::{Account, LeftOut},
+    archives::OnlyFlags,
     intake::Intake,
     report::ImportReport,
     source::{KUBO_PATH, ServerKind, Service, Source, read_token},
@@ -48,29 +51,19 @@ use crate::{
     output::units::counted,
 };
 
-const EXAMPLES: &str = "\
-Examples:
-  export IPFS_CLUSTER_IMPORT_TOKEN=TOKEN
-  ipfs-cluster-ctl import https://pins.example.org/psa  Import from a Pinning Service API
-  ipfs-cluster-ctl import http://127.0.0.1:5001         Import the pins of a Kubo node
-  ipfs-cluster-ctl import http://old.example.org:9094   Import the pins of another cluster
-  ipfs-cluster-ctl import --wait page-*.json            Import files and wait for the copies
-  ipfs-cluster-ctl import --wait *.car                  Import the content of CAR files
-  ipfs-cluster-ctl import --wait /mnt/copy              Bring back what `export` wrote
-  ipfs-cluster-ctl import --only CID /mnt/copy          Bring back one pin of an export
-
-With --wait, the exit code is 0 only if nothing of the sources would be lost. To continue after an
-interruption, repeat the command.";
+const NOTES: &str = "\
+The variable IPFS_CLUSTER_IMPORT_TOKEN has the token for the source. With --wait, the exit code is 0
+only if nothing of the sources would be lost. To continue after an interruption, repeat the command.";
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub(crate) struct ImportArgs {
     /// Import the pins of these Pinning Service APIs, clusters, Kubo nodes or files
     ///
     /// A URL is that of a Pinning Service API or of the REST API of a cluster. Kubo nodes have the
     /// port 5001, a path that ends in /api/v0 or a multiaddr. Files contain a table (CSV) or JSON,
-    /// and - is standard input. CAR files, their directories and those of `export` also
+    /// and - is standard input. CAR files and their directories also
     /// contain the content.
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<String>,
@@ -89,10 +82,60 @@ pub(crate) struct ImportArgs {
     /// Stop waiting after this time, such as 12h
     #[arg(long, default_value = "", hide_default_value = true, requires = "wait")]
     wait_timeout: String,
+    /// Store this many copies instead of those of the source; -1 for one copy on each peer
+    #[arg(long, value_name = "N", conflicts_with_all = ["replication_min", "replication_max"])]
+    replication: Option<i32>,
     #[command(flatten)]
-    only: archives::OnlyFlags,
+    only: OnlyFlags,
     #[command(flatten)]
     pin: PinFlags,
+}
+
+/// Flags of `restore` that need a backup with content.
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub(super) struct ContentFlags {
+    #[command(flatten)]
+    only: OnlyFlags,
+    /// Store this many copies instead of those in a backup with content; -1 for one copy on each peer
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    replication: Option<i32>,
+    /// Fetch what a backup with content lacks from this IPFS node or gateway; can be repeated
+    #[arg(long, value_name = "ADDRESS")]
+    origin: Vec<String>,
+}
+
+impl ImportArgs {
+    /// Returns the arguments that bring back a backup with content.
+    pub(super) fn of_backup(
+        path: &Path,
+        flags: ContentFlags,
+        dry_run: bool,
+    ) -> Result<Self, CommandError> {
+        let invalid = || CommandError::local("reading the backup", "the path is not valid UTF-8");
+        Ok(Self {
+            sources: vec![path.to_str().ok_or_else(invalid)?.to_owned()],
+            token_file: None,
+            columns: None,
+            dry_run,
+            wait: !dry_run,
+            wait_timeout: String::new(),
+            replication: flags.replication,
+            only: flags.only,
+            pin: PinFlags::with_origins(flags.origin),
+        })
+    }
+}
+
+fn import_job(options: PinOptions, dry_run: bool) -> BulkJob {
+    BulkJob {
+        action: BulkAction::Import,
+        options,
+        mode: BulkMode {
+            if_absent: true,
+            dry_run,
+            restore: false,
+        },
+    }
 }
 
 impl CommandContext {
@@ -107,7 +150,7 @@ impl CommandContext {
                 && self.is_tenant().await =>
             {
                 Err(
-                    CommandError::local("importing", "only the operator can import an export")
+                    CommandError::local("importing", "only the operator can restore a backup")
                         .with_hint("import its CAR files, or ask the operator"),
                 )
             }
@@ -121,9 +164,9 @@ impl CommandContext {
             }
             _ => Err(CommandError::local(
                 "importing",
-                "--tenant selects from an export, and takes over other sources",
+                "--tenant selects from a backup, and takes over other sources",
             )
-            .with_hint("import the export with a command of its own")),
+            .with_hint("use `ipfs-cluster-ctl restore` for the backup")),
         }
     }
 
@@ -133,17 +176,10 @@ impl CommandContext {
 
         let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
         self.read_clock().await;
-        let job = BulkJob {
-            action: BulkAction::Import,
-            options: args.pin.with_peer_ids(&self.client).await?.options(0)?,
-            mode: BulkMode {
-                if_absent: true,
-                dry_run: args.dry_run,
-                restore: false,
-            },
-        };
+        let (pin, dry_run) = (args.pin.with_peer_ids(&self.client).await?, args.dry_run);
+        let job = import_job(pin.options(args.replication.unwrap_or(0))?, dry_run);
 
-        let mut account = Account::new(args.only != archives::OnlyFlags::default());
+        let mut account = Account::new(args.only != OnlyFlags::default());
         let archives = self.import_archives(&job, &mut paths, &services, &args.only, &mut account);
         if !archives.await? {
             return Ok(ExitReason::Cancelled);

@@ -298,7 +298,7 @@ fn parse_named(cid: &str, rest: &str, has_types: bool) -> Result<Entry, InvalidL
         return Ok(entry);
     }
     if word == "|" {
-        return invalid("the text output lacks options of the pin; list pins with `--enc json`");
+        return invalid("the text output lacks options of the pin; list pins with `--json`");
     }
     if is_link(word) {
         return invalid("the line has several CIDs and a name; write one CID per line");
@@ -414,7 +414,7 @@ mod tests {
         let w3 = format!("{A}\n└─┬ shards\n  ├── bagbaiera1\n  └── bagbaiera2\n\n{B}\n└── {A}\n");
         assert_eq!(read(&w3)[..2], [format!("1 {A}"), format!("6 {B}")]);
         assert!(read(&w3)[2].starts_with("7 error"));
-        assert!(read(&format!("{A} | n | PIN"))[0].contains("--enc json"));
+        assert!(read(&format!("{A} | n | PIN"))[0].contains("--json"));
     }
 
     #[test]

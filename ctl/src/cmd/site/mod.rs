@@ -21,7 +21,7 @@ use ipfs_cluster_protocol::{
         pin::PinOptions,
         site::{
             PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
-            parse_preview_lifetime, parse_preview_name, parse_target, split_name,
+            parse_preview_lifetime, parse_preview_name, split_name,
         },
     },
     id::Cid,
@@ -66,7 +66,7 @@ pub(crate) enum SiteArgs {
     Set {
         /// Serve the content under this domain, such as example.org
         host: String,
-        /// Serve this CID, /ipfs/CID/PATH, or the content of a key or another domain: /ipns/NAME
+        /// Serve this pin, CID, /ipfs/CID/PATH, or the content of a key or another domain: /ipns/NAME
         target: String,
         #[command(flatten)]
         switch: SwitchFlags,
@@ -284,8 +284,7 @@ impl CommandContext {
                 let upload =
                     format!("upload the directory: `ipfs-cluster-ctl site deploy {target} {host}`");
                 let hint = Path::new(&target).is_dir().then_some(upload);
-                let invalid = |e| CommandError::local("parsing target", e).with_next_step(hint);
-                let target = parse_target(&target).map_err(invalid)?;
+                let target = self.target(&target, hint).await?;
                 self.switch_site(&host, target, &switch).await?;
             }
             Some(SiteArgs::Ls) => self.print(self.client.sites().await.map(SiteTable))?,

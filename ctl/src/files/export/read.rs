@@ -68,7 +68,7 @@ fn damaged(path: &Path, cause: impl ToString) -> ExportError {
     ExportError::Invalid {
         path: path.to_owned(),
         cause: cause.to_string(),
-        hint: "use another copy of the export or another directory in backups, or import only its CAR files",
+        hint: "use another copy of the backup or another directory in backups, or import only its CAR files",
     }
 }
 
@@ -95,10 +95,10 @@ pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
         cause,
         hint,
     };
-    let hint = "the archives do not need this file: import a directory in backups, or move the file away and export again";
+    let hint = "the archives do not need this file: restore a directory in backups, or move the file away and repeat the backup";
     let text = read_file(&path, MANIFEST_BYTES_MAX).map_err(|e| invalid(e.to_string(), hint))?;
     let text = decode_file(&text);
-    let damaged = |e| invalid(format!("not the manifest of an export: {e}"), hint);
+    let damaged = |e| invalid(format!("not the manifest of a backup: {e}"), hint);
     match serde_json::from_slice(&text).map_err(damaged)? {
         Versioned { format: FORMAT } => serde_json::from_slice(&text).map_err(damaged),
         Versioned { format } => Err(invalid(

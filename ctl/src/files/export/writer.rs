@@ -338,7 +338,7 @@ impl Export {
                 responds = is_pinned.is_some();
             }
             if is_pinned == Some(false) {
-                incomplete.add(&pin, &"it was unpinned during the export");
+                incomplete.add(&pin, &"it was unpinned during the backup");
                 incomplete.unpinned += 1;
                 incomplete.has_former_root |= pin.name == TREE_NAME;
             } else {

@@ -2,7 +2,7 @@
 //!
 //! The definition of a key contains its help text, type and default. The reader, the environment
 //! variables and `init` use these definitions. `tests/reference.rs` generates
-//! `docs/configuration.md` from them.
+//! `docs/reference/configuration.md` from them.
 
 use std::{
     collections::BTreeMap,
@@ -545,7 +545,7 @@ section! {
 }
 
 section! {
-    /// [Messages](operations.md#get-notifications) about problems. Use the same values on all peers.
+    /// [Messages](../operate/alerts.md) about problems. Use the same values on all peers.
     @non_exhaustive
     pub struct Notifications {
         /// URL of an ntfy topic or a Slack-compatible hook. It gets a message when a problem begins and ends.

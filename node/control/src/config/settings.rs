@@ -72,8 +72,9 @@ impl Settings {
                 return Err(ConfigError::Value {
                     key,
                     problem: "unknown key".to_owned(),
-                    instead: "use a path of docs/configuration.md, such as cluster.peername"
-                        .to_owned(),
+                    instead:
+                        "use a path of docs/reference/configuration.md, such as cluster.peername"
+                            .to_owned(),
                 });
             }
             document.set(path, value.clone());

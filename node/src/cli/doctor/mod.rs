@@ -19,13 +19,15 @@ use std::{
 
 use ipfs_cluster_control::config::Identity;
 use ipfs_cluster_protocol::api::hint::split_hint;
+use serde::Serialize;
 
 use super::{CommandContext, LOCK_FILE, addresses::Addresses};
 
 /// Exit code if a check failed.
 const CHECK_FAILED: u8 = 4;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 enum Outcome {
     Ok,
     /// The command cannot check this.
@@ -37,7 +39,7 @@ enum Outcome {
 }
 
 /// Result of a check, printed as one line.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Finding {
     check: &'static str,
     outcome: Outcome,
@@ -108,6 +110,7 @@ impl fmt::Display for Finding {
 #[derive(Debug, Default)]
 struct Report {
     failed: bool,
+    is_json: bool,
 }
 
 impl Report {
@@ -116,7 +119,10 @@ impl Report {
         for finding in findings {
             self.failed |= finding.outcome == Outcome::Failure;
             // The exit code reports the result even if the reader is gone.
-            let _ = writeln!(out, "{finding}");
+            let _ = match self.is_json {
+                true => writeln!(out, "{}", serde_json::json!(finding)),
+                false => writeln!(out, "{finding}"),
+            };
         }
     }
 
@@ -160,8 +166,11 @@ impl PeerProcess {
 }
 
 impl CommandContext {
-    pub(super) async fn doctor(&self) -> ExitCode {
-        let mut report = Report::default();
+    pub(super) async fn doctor(&self, is_json: bool) -> ExitCode {
+        let mut report = Report {
+            failed: false,
+            is_json,
+        };
         let process = PeerProcess::find(self);
         let (config, findings) = machine::check_config(self, &Identity::generate()).await;
         report.add(findings);

@@ -1,4 +1,4 @@
-//! `follow --export`: writes the stored pins in the format of `ipfs-cluster-ctl export`.
+//! `follow --export`: writes the stored pins in the format of `ipfs-cluster-ctl backup --content`.
 
 use std::{fs, path::Path, process::ExitCode};
 
@@ -58,7 +58,7 @@ impl From<ExportError> for CommandError {
             ExportError::Source(error) => failed(error),
             ExportError::Invalid { .. } => failed(format_args!("{error}; use a new directory")),
             ExportError::Occupied { dir, .. } => failed(format_args!(
-                "{} contains another export; use a new directory",
+                "{} contains another backup; use a new directory",
                 dir.display()
             )),
         }
@@ -176,7 +176,7 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
     }
     if run.previous.is_some() {
         eprintln!(
-            "note: earlier archives are not hashed again; `ipfs-cluster-ctl export --check` does this"
+            "note: earlier archives are not hashed again; `ipfs-cluster-ctl backup --check` does this"
         );
     }
     let (pins, incomplete, new) = (run.manifest.pins, run.incomplete.count, run.new);
@@ -196,7 +196,7 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
     }
     if list.lacking > 0 {
         let lacking = counted(list.lacking, "further pin");
-        eprintln!("note: the catalog lists {lacking}; import the exports of other followers, too");
+        eprintln!("note: the catalog lists {lacking}; restore the backups of other followers, too");
     }
     if list.unfetched > 0 {
         eprintln!(
@@ -204,7 +204,7 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
             counted(list.unfetched, "pin")
         );
     }
-    eprintln!("next: `ipfs-cluster-ctl import --wait {}`", dir.display());
+    eprintln!("next: `ipfs-cluster-ctl restore {}`", dir.display());
     eprintln!(
         "note: the pins have no metadata, and followers drop what a new catalog lacks; count with `catalog create --dry-run` first"
     );

@@ -108,8 +108,8 @@ fn check_options(options: &PinOptions) -> Result<(), CommandError> {
     if others == PinOptions::default() {
         return Ok(());
     }
-    let error = CommandError::local("importing", "the pins of an export keep their options");
-    Err(error.with_hint("of the flags for pins, use only --rmin, --rmax and --origin"))
+    let error = CommandError::local("importing", "the pins of a backup keep their options");
+    Err(error.with_hint("of the flags for pins, use only those for the replication and --origin"))
 }
 
 /// Import of the pins of an export.
@@ -201,7 +201,7 @@ impl PinImport<'_> {
             .inspect_err(|error| {
                 if error.to_string().contains("not enough peers") {
                     let line = format!(
-                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --rmin and --rmax replace them"
+                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them"
                     );
                     self.uploader.bar.suspend(|| eprintln!("{line}"));
                 }
@@ -310,7 +310,7 @@ impl CommandContext {
         }
         if import.incomplete > 0 {
             let (dir, count) = (export.dir.display(), counted(import.incomplete, "pin"));
-            let next = "import another copy of the export, or name a source in --origin";
+            let next = "restore another copy of the backup, or name a source in --origin";
             let problem = format!("{dir} lacks content of {count}");
             import.account.add_gap(0, problem, next);
         }
@@ -334,7 +334,8 @@ impl CommandContext {
         self.prepare_records(records)?;
         if !records.summary.is_latest {
             let problem = format!("{} was written without a quorum", export.dir.display());
-            let next = "the latest writes may be missing; export again if the old cluster recovers";
+            let next =
+                "the latest writes may be missing; repeat the backup if the old cluster recovers";
             account.add_gap(0, problem, next);
         }
         let result = self.restore_records(records, options).await?;

@@ -59,8 +59,8 @@ impl Export {
         }
         let Some(manifest) = read_manifest(path)? else {
             let text = format!("{} has no {MANIFEST}, so it is unfinished", path.display());
-            let hint = format!("finish the export, or import the latest directory in {BACKUPS}");
-            return Err(CommandError::local("reading the export", text).with_hint(hint));
+            let hint = format!("finish the backup, or restore the latest directory in {BACKUPS}");
+            return Err(CommandError::local("reading the backup", text).with_hint(hint));
         };
         Ok(Some(Self {
             dir: path.to_owned(),
@@ -111,18 +111,18 @@ fn check_not_of_export(cars: &[PathBuf], account: &mut Account) -> Result<(), Co
             Ok(None) => {}
             Ok(Some(_)) => {
                 let text =
-                    format!("{name} is an export, whose archives lack names, options and sites");
-                let hint = format!("run `ipfs-cluster-ctl import --wait {name}`");
+                    format!("{name} is a backup, whose archives lack names, options and sites");
+                let hint = format!("run `ipfs-cluster-ctl restore {name}`");
                 return Err(CommandError::local("reading the source", text).with_hint(hint));
             }
             Err(_) => {
                 let problem = format!(
-                    "the archives in {name} lack the names, options and sites of their export"
+                    "the archives in {name} lack the names, options and sites of their backup"
                 );
                 account.add_gap(
                     0,
                     problem,
-                    format!("import a directory in {name}/{BACKUPS}"),
+                    format!("restore a directory in {name}/{BACKUPS}"),
                 );
             }
         }
@@ -156,7 +156,7 @@ impl CommandContext {
                 let (mut others, before) = (Vec::new(), cars.len());
                 find_files(&path, 0, &mut cars, &mut others)?;
                 if cars.len() == before {
-                    let text = format!("{} contains no CAR files and no export", path.display());
+                    let text = format!("{} contains no CAR files and no backup", path.display());
                     let hint = "upload plain files with `ipfs-cluster-ctl add -r`";
                     return Err(CommandError::local("reading the source", text).with_hint(hint));
                 }

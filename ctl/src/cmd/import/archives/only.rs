@@ -17,14 +17,14 @@ use crate::{
 /// Pins to take from exports.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(in crate::cmd::import) struct OnlyFlags {
-    /// Take only the pins with these CIDs from an export
+    /// Take only the pins with these CIDs from a backup with content
     #[arg(long, value_name = "CID,...", value_delimiter = ',', conflicts_with_all = ["only_name", "only_meta"])]
     only: Vec<String>,
-    /// Take only the pins with this name from an export: NAME, 'NAME*' or '*TEXT*'
+    /// Take only the pins with this name from a backup with content: NAME, 'NAME*' or '*TEXT*'
     #[arg(long, value_name = "NAME")]
     only_name: Option<String>,
-    /// Take only the pins with this metadata from an export; repeat the option for several keys
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    /// Take only the pins with this metadata from a backup with content; repeat the option for several keys
+    #[arg(long = "only-metadata", visible_alias = "only-meta", value_name = "KEY=VALUE", value_parser = parse_pair)]
     only_meta: Vec<(String, String)>,
 }
 
@@ -45,7 +45,8 @@ impl OnlyFlags {
             return Ok(exports.iter().map(|export| (export, all())).collect());
         }
         if has_other_sources {
-            let error = refused("--only, --only-name and --only-meta need an export");
+            let error =
+                refused("--only, --only-name and --only-metadata need a backup with content");
             return Err(error.with_hint("import other sources with a command of their own"));
         }
         let (conditions, mut cids) = (self.conditions()?, HashSet::<Cid>::new());
@@ -72,13 +73,13 @@ impl OnlyFlags {
         }
         let hint = format!("for the pins of an earlier run, import its directory in {BACKUPS}");
         if let Some(cid) = missing.iter().map(Cid::to_string).min() {
-            return Err(refused(format!("the export has no pin {cid}")).with_hint(hint));
+            return Err(refused(format!("the backup has no pin {cid}")).with_hint(hint));
         }
         if selections.is_empty() {
-            return Err(refused("no pin of the export has these conditions").with_hint(hint));
+            return Err(refused("no pin of the backup has these conditions").with_hint(hint));
         }
         eprintln!(
-            "note: the result covers only the selected pins; keep the export for its other pins and its records"
+            "note: the result covers only the selected pins; keep the backup for its other pins and its records"
         );
         Ok(selections)
     }

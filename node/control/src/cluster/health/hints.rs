@@ -183,11 +183,11 @@ fn replication_hint(
     );
     match requested {
         (min, 0) if is_conflict && min != 0 => Some(format!(
-            "add `--rmax {min}`: the configured maximum is {}",
+            "add `--replication-max {min}`: the configured maximum is {}",
             describe(configured.1)
         )),
         (0, max) if is_conflict && max != 0 => Some(format!(
-            "add `--rmin {max}`: the configured minimum is {}",
+            "add `--replication-min {max}`: the configured minimum is {}",
             describe(configured.0)
         )),
         _ => None,
@@ -234,9 +234,9 @@ mod tests {
             let error = Replication::with_defaults(requested.0, requested.1, configured);
             replication_hint(error.unwrap_err(), requested, configured)
         };
-        let expected = "add `--rmax 2`: the configured maximum is -1 (every peer)";
+        let expected = "add `--replication-max 2`: the configured maximum is -1 (every peer)";
         assert_eq!(hint((2, 0), (-1, -1)).as_deref(), Some(expected));
-        let expected = "add `--rmin 2`: the configured minimum is 3";
+        let expected = "add `--replication-min 2`: the configured minimum is 3";
         assert_eq!(hint((0, 2), (3, 5)).as_deref(), Some(expected));
         assert_eq!(hint((3, 2), (-1, -1)), None);
     }

@@ -34,6 +34,8 @@ impl Cluster {
                     error: call_error(failed),
                     spared: SparedBlocks::default(),
                     trash_blocks: None,
+                    removed_blocks: None,
+                    freed_bytes: None,
                 },
             };
             all.peer_map.insert(member.peer, collected);
@@ -61,6 +63,12 @@ impl Cluster {
         }))
     }
 
+    /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.
+    async fn embedded_bytes(&self) -> Option<u64> {
+        let ipfs = Some(&self.0.ipfs).filter(|ipfs| ipfs.has_member_source())?;
+        Some(ipfs.repo_stat().await.ok()?.repo_size)
+    }
+
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
         // The embedded node spares such blocks itself.
@@ -73,6 +81,7 @@ impl Cluster {
                 "refused to collect garbage: the IPFS node has blocks of {content}"
             )));
         }
+        let before = self.embedded_bytes().await;
         let mut collected = self.0.ipfs.repo_gc().await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
@@ -81,8 +90,10 @@ impl Cluster {
             error: String::new(),
             spared: SparedBlocks::default(),
             trash_blocks: None,
+            removed_blocks: None,
+            freed_bytes: None,
         };
-        let mut bytes = 0;
+        let (mut bytes, mut removed) = (0, 0);
         while let Some(next) = collected.next().await {
             let key = match next {
                 Ok(GcEvent::Removed(cid)) => RepoGcKey {
@@ -96,11 +107,17 @@ impl Cluster {
                     break;
                 }
             };
+            removed += u64::from(key.key.is_some());
             if bytes < GC_KEYS_BYTES_MAX {
                 bytes += codec::encoded_len(&key);
                 own.keys.push(key);
+            } else {
+                own.removed_blocks = Some(removed);
             }
         }
+        let sizes = before.zip(self.embedded_bytes().await);
+        let freed = sizes.map(|(before, after)| before.saturating_sub(after));
+        own.freed_bytes = freed.filter(|bytes| *bytes > 0);
         own.spared = self.0.ipfs.spared_blocks();
         own.trash_blocks = Some(self.0.ipfs.collected_trash()).filter(|blocks| *blocks > 0);
         Ok(own)

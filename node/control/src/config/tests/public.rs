@@ -1,5 +1,5 @@
 //! Tests of the keys for the public network, and of their description in
-//! `docs/public-network.md`.
+//! `docs/reference/public-network.md`.
 
 use std::fs;
 
@@ -137,7 +137,7 @@ fn invalid_public_network_keys_are_rejected() {
     }
 }
 
-/// Returns the code blocks of `docs/public-network.md` in a language.
+/// Returns the code blocks of `docs/reference/public-network.md` in a language.
 fn documented_blocks(language: &str) -> Vec<String> {
     let page = documentation();
     let start = format!("```{language}\n");
@@ -147,7 +147,7 @@ fn documented_blocks(language: &str) -> Vec<String> {
 }
 
 fn documentation() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/public-network.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/public-network.md");
     fs::read_to_string(path).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Compares `docs/configuration.md` with the definitions of the keys.
+//! Compares `docs/reference/configuration.md` with the definitions of the keys.
 
 use std::{fs, path::Path};
 
@@ -16,7 +16,7 @@ the section `api.restapi`. Dots become underscores, as in `CLUSTER_EMBEDDED_ROUT
 items of a list by commas, and write objects as `KEY:VALUE,KEY:VALUE`. Both can also be JSON.
 
 An empty variable empties a list, and has no effect on other keys. The log warns about unknown variables that start with `CLUSTER_`.
-`HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select a [proxy](operations.md#reach-the-web-through-a-proxy).
+`HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select a [proxy](proxies.md).
 
 - **Durations** have the units `ms`, `s`, `m`, `h`, `d` and `w`, as in `\"1h30m\"`.
 - **Addresses** are multiaddrs, such as `/ip4/127.0.0.1/tcp/9094`, `/dns4/example.org/tcp/9094` or `/unix/run/api.sock`.
@@ -27,7 +27,7 @@ A missing section marked as optional turns its component off. Use exactly one of
 `ipfs_connector.embedded`. The peer accepts all keys of Go IPFS Cluster, and logs those without effect.
 ";
 
-/// Maximum length of a default in the tables. `docs/public-network.md` contains longer lists.
+/// Maximum length of a default in the tables. `docs/reference/public-network.md` contains longer lists.
 const DEFAULT_LENGTH_MAX: usize = 100;
 
 fn reference() -> String {
@@ -65,7 +65,7 @@ fn reference() -> String {
 /// `UPDATE_DOCS=1` writes the file.
 #[test]
 fn configuration_reference_lists_all_keys() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, reference()).unwrap();
     }

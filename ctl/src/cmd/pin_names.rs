@@ -1,0 +1,108 @@
+//! Lets the unique name of a pin stand for its CID.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, future::ready};
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{link::ContentLink, query::Query, selection::PinConditions, site::parse_target},
+    id::Cid,
+};
+
+use super::{CommandContext, parse_link};
+use crate::{exit::CommandError, output::table::printable};
+
+/// Maximum number of rows of the trash that are compared. One CID can have several.
+const ROWS_MAX: usize = 1000;
+
+fn with_name(name: &str) -> Query {
+    let (mut query, mut conditions) = (Query::default(), PinConditions::default());
+    conditions.name = Some(name.to_owned());
+    conditions.add_to(&mut query);
+    query
+}
+
+/// Returns the only CID with a name. `list` is the command that shows all of them.
+fn unique(
+    name: &str,
+    found: Result<BTreeSet<Cid>, Error>,
+    list: &str,
+) -> Result<Option<Cid>, CommandError> {
+    match found {
+        Ok(cids) if cids.len() > 1 => {
+            let name = printable(name);
+            let hint = format!("use a CID from `ipfs-cluster-ctl {list} --name '{name}'`");
+            Err(CommandError::local(
+                "selecting the pin",
+                format!("several pins have the name \"{name}\""),
+            )
+            .with_hint(hint))
+        }
+        Ok(mut cids) => Ok(cids.pop_first()),
+        Err(error) if error.status() == 401 => Err(error.into()),
+        // An invalid CID stays a local error, also without a peer.
+        Err(_) => Ok(None),
+    }
+}
+
+impl CommandContext {
+    /// Parses a CID, a path or a link, or else finds the pin with this name.
+    pub(super) async fn link(&self, text: &str) -> Result<ContentLink, CommandError> {
+        match parse_link(text) {
+            Err(invalid) => match self.cid_of_name(text).await? {
+                Some(cid) => Ok(ContentLink::Cid(cid)),
+                None => {
+                    Err(invalid.with_hint("use a CID, or a name from `ipfs-cluster-ctl pin ls`"))
+                }
+            },
+            link => link,
+        }
+    }
+
+    /// Parses the target of a site or a name, which can be the name of a pin. `hint` is the next step for other texts.
+    pub(super) async fn target(
+        &self,
+        text: &str,
+        hint: Option<String>,
+    ) -> Result<String, CommandError> {
+        match parse_target(text) {
+            Err(invalid) => match self.cid_of_name(text).await? {
+                Some(cid) => Ok(format!("/ipfs/{cid}")),
+                None => Err(CommandError::local("parsing target", invalid).with_next_step(hint)),
+            },
+            Ok(target) => Ok(target),
+        }
+    }
+
+    /// Returns `None` if no pin is known to have the name.
+    pub(super) async fn cid_of_name(&self, name: &str) -> Result<Option<Cid>, CommandError> {
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let found = async {
+            let pins = self.client.select_pins(&with_name(name)).await?.pins;
+            let cids = pins.try_filter_map(|pin| ready(Ok((pin.name == name).then_some(pin.cid))));
+            cids.take(2).try_collect().await
+        };
+        unique(name, found.await, "pin ls")
+    }
+
+    /// Like [`Self::cid`], with the names in the trash.
+    pub(super) async fn removed_cid(&self, text: &str) -> Result<Cid, CommandError> {
+        let Err(invalid) = parse_link(text) else {
+            return self.cid(text).await;
+        };
+        let found = async {
+            let mut query = with_name(text);
+            query.push("all", true);
+            let rows = self.client.trash(&query).await?;
+            let cids =
+                rows.try_filter_map(|row| ready(Ok((row.claim.name == text).then_some(row.cid))));
+            cids.take(ROWS_MAX).try_collect().await
+        };
+        let cid = unique(text, found.await, "trash ls")?.filter(|_| !text.is_empty());
+        cid.ok_or_else(|| {
+            invalid.with_hint("use a CID, or a name from `ipfs-cluster-ctl trash ls`")
+        })
+    }
+}

@@ -1,0 +1,232 @@
+//! The command line as people use it: names, tables, one form of JSON, backups and a saved connection.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, tenants::start_with_login};
+use serde_json::Value;
+
+use crate::{
+    add,
+    owners::{assert_prints, run},
+    run_test,
+};
+
+/// Returns the output of a command on a terminal with this number of columns.
+fn on_terminal(peer: &Peer, columns: usize, command: &str) -> String {
+    let (ctl, port) = (binary::ctl(), peer.rest_port());
+    let line = format!(
+        "stty cols {columns} rows 40; '{}' --host 127.0.0.1:{port} {command} 2>/dev/null",
+        ctl.display()
+    );
+    let output = Command::new("script")
+        .args(["-qec", &line, "/dev/null"])
+        .env("NO_COLOR", "1")
+        .output()
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap().replace('\r', "");
+    assert!(output.status.success(), "{command}: {text}");
+    assert!(
+        text.lines().all(|line| line.chars().count() <= columns),
+        "{text}"
+    );
+    text
+}
+
+#[test]
+fn unique_name_stands_for_its_cid() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "name=survey", b"answers").await;
+        assert_eq!(run(peer, 0, "cat survey"), "answers");
+        assert_prints(peer, 0, "status survey", &[&cid]);
+        run(peer, 0, "key gen blog");
+        run(peer, 0, "name publish --key blog survey");
+        assert_prints(peer, 0, "name ls", &[&cid]);
+        run(peer, 0, "key rm --force blog");
+        assert_prints(peer, 1, "cat other", &["no folder or pin has this name"]);
+        let second = add(peer, "name=survey", b"more answers").await;
+        for command in ["cat survey", "pin rm survey"] {
+            assert_prints(
+                peer,
+                1,
+                command,
+                &["several pins have the name", "pin ls --name"],
+            );
+        }
+        run(peer, 0, &format!("pin set --name later {second}"));
+        run(peer, 0, "pin rm survey later");
+        assert_prints(peer, 0, "trash restore survey", &["1 stored"]);
+        assert_eq!(run(peer, 0, "pin ls -q"), format!("{cid}\n"));
+    });
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
+fn terminal_gets_tables_and_json_has_one_form() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(
+            peer,
+            &format!("name={}", "long-".repeat(30)),
+            &[7; 2_000_000],
+        )
+        .await;
+        add(peer, "name=a%1B%5B2Jb", b"escape").await;
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        for (columns, command, texts) in [
+            (
+                120,
+                "pin ls",
+                &["NAME", "2.0 MB", &cid, "a [2Jb", "\n2 pins, 2.0 MB\n"][..],
+            ),
+            (
+                60,
+                "status",
+                &["long-long-", "2 pinned", "\n2 pins, 2.0 MB\n"],
+            ),
+            (80, "peers ls", &["peer2", "\n2 peers, "]),
+            (120, &format!("pin rm {cid}"), &[]),
+            (
+                80,
+                "ipfs gc",
+                &["REMOVED BLOCKS", " removed, 4.0 MB freed\n"],
+            ),
+        ] {
+            let text = on_terminal(peer, columns, command);
+            assert!(texts.iter().all(|part| text.contains(part)), "{text}");
+        }
+        run(peer, 0, "key gen blog");
+        for (command, lines) in [
+            ("pin ls", 1),
+            ("peers ls", 2),
+            ("key ls", 2),
+            ("site ls", 0),
+            ("overview", 1),
+            ("health ready", 1),
+            ("health graph", 1),
+        ] {
+            let text = run(peer, 0, &format!("{command} --json"));
+            let objects = text
+                .lines()
+                .map(|line| serde_json::from_str::<Value>(line).unwrap());
+            assert_eq!(
+                objects.filter(Value::is_object).count(),
+                lines,
+                "{command}: {text}"
+            );
+        }
+    });
+}
+
+#[test]
+fn restore_takes_each_kind_of_backup() {
+    run_test(async {
+        let (old, new) = tokio::join!(
+            Cluster::start(Setup::with_peers(1)),
+            Cluster::start(Setup::with_peers(1))
+        );
+        let (old, new) = (&old.peers[0], &new.peers[0]);
+        let (first, second) = (
+            add(old, "name=a", b"first").await,
+            add(old, "name=b", b"second").await,
+        );
+        let [copy, list] = ["copy", "list"].map(|name| old.dir.join(name).display().to_string());
+        run(old, 0, &format!("backup --content {copy}"));
+        run(old, 0, &format!("backup --check {copy}"));
+        run(old, 0, &format!("backup {list}"));
+        assert_prints(old, 1, &format!("backup {copy}"), &["add --content"]);
+        assert_prints(
+            new,
+            1,
+            &format!("restore --only-name a {list}"),
+            &["with content"],
+        );
+
+        assert_prints(
+            new,
+            1,
+            &format!("restore {copy}/manifest.json"),
+            &[&format!("restore {copy}`")],
+        );
+        assert_prints(
+            new,
+            1,
+            &format!("restore {list}.records"),
+            &[&format!("restore {list}`")],
+        );
+
+        run(new, 0, &format!("restore --dry-run {copy}"));
+        run(
+            new,
+            0,
+            &format!("restore --only-name a --replication 1 {copy}"),
+        );
+        assert_prints(new, 0, "pin ls", &["Repl. Factor: 1--1"]);
+        assert_eq!(run(new, 0, "pin ls -q"), format!("{first}\n"));
+        run(new, 0, &format!("restore {copy}"));
+        assert_eq!(run(new, 0, &format!("cat {second}")), "second");
+        run(new, 0, &format!("restore {list}"));
+    });
+}
+
+#[test]
+fn saved_login_goes_only_to_the_saved_host() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let ctl = |token: &str, command: &str| {
+            let mut program = Command::new(binary::ctl());
+            program
+                .env_clear()
+                .env("HOME", &peer.dir)
+                .env("IPFS_CLUSTER_TOKEN", token);
+            let output = program.args(command.split(' ')).output().unwrap();
+            (
+                output.status.code().unwrap(),
+                String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+            )
+        };
+        let host = format!("--host http://127.0.0.1:{}", peer.rest_port());
+        let (save, file) = (
+            format!("connection save {host}"),
+            peer.dir.join(".config/ipfs-cluster/connection.json"),
+        );
+        assert_eq!((ctl("wrong", &save).0, file.exists()), (2, false));
+        let (code, shown) = ctl(&operator.0, &save);
+        assert!(code == 0 && !shown.contains(&operator.0), "{shown}");
+        assert_eq!(
+            fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        assert_eq!(ctl("", "token ls").0, 0);
+        assert_eq!(ctl("", &format!("token ls {host}")).0, 2);
+        assert_eq!(ctl("wrong", "token ls").0, 2);
+
+        fs::write(&file, "{").unwrap();
+        assert!(ctl("", "token ls").1.contains("connection rm"));
+        assert_eq!((ctl("", "connection rm").0, file.exists()), (0, false));
+    });
+}
+
+#[test]
+fn upload_without_quorum_prints_no_cid() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let file = cluster.peers[0].dir.join("file");
+        fs::write(&file, "content").unwrap();
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "3 of 3 voters")
+            .await;
+        cluster.peers[1..].iter_mut().for_each(Peer::kill);
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "Quorum: lost")
+            .await;
+        let (code, out, error) = cluster.peers[0].ctl(&["add", file.to_str().unwrap()]);
+        assert!(
+            code == 2 && !out.contains("added") && error.contains("quorum"),
+            "{out}{error}"
+        );
+    });
+}
