@@ -8,7 +8,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Variables of all peers, as in docs/configuration.md. Example:
+# Variables of all peers, as in docs/reference/configuration.md. Example:
 #   CLUSTER_REPLICATIONFACTORMIN: 2
 #   CLUSTER_EMBEDDED_ROUTING_TYPE: none   # do not use the public IPFS network
 config: {}
@@ -18,7 +18,7 @@ config: {}
 existingSecret: ""
 
 storage:
-  # Size of the volume of each peer, in Gi or Ti. IPFS blocks can use 90 % of it. docs/kubernetes.md shows how to
+  # Size of the volume of each peer, in Gi or Ti. IPFS blocks can use 90 % of it. docs/reference/kubernetes.md shows how to
   # enlarge the volumes.
   size: 100Gi
   # Size of the first installation, which Kubernetes does not let change. Helm finds it by itself; tools that only render the

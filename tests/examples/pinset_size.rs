@@ -1,4 +1,4 @@
-//! Measures one peer with pin sets of several sizes. Prints a table for `docs/benchmarks.md`.
+//! Measures one peer with pin sets of several sizes. Prints a table for `docs/develop/benchmarks.md`.
 //!
 //! The IPFS node is a server that has all pins. The arguments are the numbers of pins. 10 million
 //! pins need about 10 GB of disk space in the temporary directory and 10 minutes.

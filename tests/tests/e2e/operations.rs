@@ -1,42 +1,31 @@
-//! Executes the procedures of `docs/operations.md` as printed, and a session with a dead peer, a
+//! Executes the procedures of the manual as printed, and a session with a dead peer, a
 //! full disk and a cordoned peer.
 
 use std::{fmt::Write as _, fs, mem, path::Path, process::Command, time::Duration};
 
 use ipfs_cluster_tests::{
-    Cluster, Setup, http, random_bytes, random_cid,
+    Cluster, Peer, Setup, http, random_bytes, random_cid,
     util::{repository, wait_until},
 };
 use serde_json::Value;
 
-use crate::{add, get, id, run_test};
+use crate::{add, documentation, get, id, run_test};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// File of the authority that signed the certificate of a peer.
 const AUTHORITY: &str = "authority.crt";
 
-/// Returns the code blocks of a section in `docs/operations.md`.
-fn code_blocks(heading: &str) -> Vec<String> {
-    let text = fs::read_to_string(repository().join("docs/operations.md")).unwrap();
-    let start = format!("\n## {heading}\n");
-    let (_, section) = text
-        .split_once(&start)
-        .unwrap_or_else(|| panic!("{heading}"));
-    let section = section.split("\n## ").next().unwrap();
-    let (mut blocks, mut open) = (Vec::new(), None);
-    for line in section.lines() {
-        let line = line.strip_prefix("   ").unwrap_or(line);
-        match (&mut open, line.starts_with("```")) {
-            (None, true) => open = Some(String::new()),
-            (Some(block), false) => writeln!(block, "{line}").unwrap(),
-            (Some(block), true) => {
-                blocks.push(mem::take(block));
-                open = None;
-            }
-            (None, false) => {}
-        }
-    }
-    blocks
+/// Returns the code blocks of a section in the manual, without the printed output.
+fn code_blocks(page: &str, heading: &str) -> Vec<String> {
+    let blocks = documentation::code_blocks(&format!("docs/{page}.md"), Some(heading));
+    let commands = blocks.iter().map(|block| match block.0.as_str() {
+        "console" => documentation::steps_of(block)
+            .iter()
+            .map(|step| step.command.clone() + "\n")
+            .collect(),
+        _ => block.1.clone(),
+    });
+    commands.collect()
 }
 
 /// Executes commands as the operator of a peer. Returns stdout, or the output of a failed command.
@@ -133,20 +122,20 @@ fn documented_maintenance_keeps_all_replicas() {
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         let before = allocations(&cluster, 0, &cid).await;
 
-        let restart = code_blocks("Restart or upgrade peers");
+        let restart = code_blocks("operate/upgrade", "Restart a peer");
         execute(&mut cluster, 1, &restart[0]).await;
         assert_eq!(allocations(&cluster, 0, &cid).await, before);
 
-        let repair = code_blocks("Control the repair");
+        let repair = code_blocks("reference/peers", "Control the repair");
         let status = execute(&mut cluster, 0, &repair[0]).await;
         assert!(status.contains("paused"), "{status}");
 
-        let free = code_blocks("Free a full disk");
+        let free = code_blocks("emergencies/disk-full", "Move pins to other peers");
         execute(&mut cluster, 0, &free[0]).await;
         let after = allocations(&cluster, 0, &cid).await;
         assert!(after.len() == 2 && !after.contains(&peer3), "{after:?}");
 
-        let backup = code_blocks("Back up and restore the pins");
+        let backup = code_blocks("reference/backups", "Backups without content");
         execute(&mut cluster, 0, &backup[0]).await;
         let remove = format!("ipfs-cluster-ctl pin rm {cid}");
         execute(&mut cluster, 0, &remove).await;
@@ -156,7 +145,7 @@ fn documented_maintenance_keeps_all_replicas() {
 
         cluster.add().await;
         cluster.wait_until_connected().await;
-        let replace = code_blocks("Replace or remove a peer");
+        let replace = code_blocks("operate/peers", "Remove a peer");
         execute(&mut cluster, 0, &replace[0]).await;
         execute(&mut cluster, 0, &replace[1]).await;
         assert_eq!(cluster.peers[1].wait_for_exit().await, Some(0));
@@ -169,7 +158,7 @@ fn documented_maintenance_keeps_all_replicas() {
 #[test]
 fn backup_founds_a_new_cluster() {
     run_test(async {
-        let backup = code_blocks("Back up and restore the pins");
+        let backup = code_blocks("reference/backups", "Backups without content");
         let saved = tempfile::tempdir().unwrap();
         let copy = |from: &Path, to: &Path| {
             let copied = Command::new("cp").arg("-a").args([from, to]).status();
@@ -200,7 +189,8 @@ fn backup_founds_a_new_cluster() {
             cluster.restart(number).await;
         }
         cluster.wait_until_connected().await;
-        execute(&mut cluster, 0, &backup[2]).await;
+        let rebuild = code_blocks("reference/backups", "Rebuild a cluster from a list of pins");
+        execute(&mut cluster, 0, &rebuild[0]).await;
         let info = cluster.wait_for_status(1, &cid, "pinned", 2).await;
         assert_eq!(info["name"], "kept");
         assert!(crate::cat(&cluster.peers[1], &cid).await == bytes);
@@ -217,7 +207,7 @@ fn documented_recovery_restores_the_quorum() {
         cluster.wait_for_status(0, &cid, "pinned", 3).await;
         let other = id(&cluster, 1);
         cluster.peers[2].kill();
-        let steps = code_blocks("Recover from a lost quorum");
+        let steps = code_blocks("emergencies/no-quorum", "Continue with several peers");
         for number in 0..2 {
             execute(&mut cluster, number, &steps[0]).await;
         }
@@ -228,6 +218,22 @@ fn documented_recovery_restores_the_quorum() {
         cluster.wait_for_status(1, &cid, "pinned", 2).await;
         let write = add(&cluster.peers[1], "", &random_bytes(1000)).await;
         cluster.wait_for_status(0, &write, "pinned", 2).await;
+    });
+}
+
+#[test]
+fn documented_recovery_continues_with_the_last_peer() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let bytes = random_bytes(1000);
+        let cid = add(&cluster.peers[0], "", &bytes).await;
+        cluster.wait_for_status(0, &cid, "pinned", 3).await;
+        cluster.peers[..2].iter_mut().for_each(Peer::kill);
+        let steps = code_blocks("emergencies/no-quorum", "Continue with the last peer");
+        execute(&mut cluster, 2, &steps[0]).await;
+        let new = cluster.add().await;
+        cluster.wait_for_status(new, &cid, "pinned", 2).await;
+        assert!(crate::cat(&cluster.peers[new], &cid).await == bytes);
     });
 }
 
@@ -247,7 +253,7 @@ fn merge(config: &mut Value, changes: &Value) {
 fn documented_api_requires_tls_and_password() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(1)).await;
-        let expose = code_blocks("Expose the API");
+        let expose = code_blocks("deploy/access", "Expose the API");
         let peer = &cluster.peers[0];
         let changes: Value = serde_json::from_str(&expose[0]).unwrap();
         peer.edit_config(|config| merge(config, &changes));
@@ -261,21 +267,24 @@ fn documented_api_requires_tls_and_password() {
         }
         let output = execute(&mut cluster, 0, &expose[1]).await;
         assert!(!output.contains("exposure  the REST API"), "{output}");
-        assert!(output.contains("Status: "), "{output}");
         let without_password = "ipfs-cluster-ctl --host https://peer1.example.org id";
         let refused = try_execute(&mut cluster, 0, without_password).await;
         assert!(refused.is_err_and(|e| e.contains("401") || e.contains("nauthorized")));
 
-        // The other procedures work with the variables of this section.
-        let variables = expose[2]
-            .lines()
-            .map(|line| line.trim_start_matches("export "));
-        let credentials = variables.filter_map(|line| line.split_once('='));
-        for (name, value) in credentials.filter(|(name, _)| *name != "IPFS_CLUSTER_HOST") {
-            cluster.peers[0].set_env(name, value);
+        // The other procedures work with the saved connection.
+        let home = cluster.peers[0].dir.display().to_string();
+        cluster.peers[0].set_env("HOME", &home);
+        let restart = code_blocks("operate/upgrade", "Restart a peer");
+        // The test changes the port with each start, so the connection is saved before each command.
+        for command in restart[0].replace("peer2", "peer1").lines() {
+            let saved = format!("{}unset CLUSTER_CREDENTIALS IPFS_CLUSTER_HOST\n", expose[2]);
+            let saved = if command.starts_with("systemctl") {
+                ""
+            } else {
+                &saved
+            };
+            execute(&mut cluster, 0, &format!("{saved}{command}")).await;
         }
-        let restart = code_blocks("Restart or upgrade peers");
-        execute(&mut cluster, 0, &restart[0].replace("peer2", "peer1")).await;
     });
 }
 
@@ -286,13 +295,14 @@ fn documented_token_is_limited_and_revocable() {
             .with_env("CLUSTER_RESTAPI_BASICAUTHCREDENTIALS", "admin:PASSWORD")
             .with_closed_api();
         let mut cluster = Cluster::start(setup).await;
-        let steps = code_blocks("Give clients a token");
+        let steps = code_blocks("deploy/access", "Give clients a token");
+        let as_operator = |step: &str| format!("export CLUSTER_CREDENTIALS=admin:PASSWORD\n{step}");
         wait_until("a peer that accepts writes", LIMIT, || async {
             let ready = "/health/ready?for=write";
             http::ok(cluster.peers[0].request("GET", ready).await)
         })
         .await;
-        let token = execute(&mut cluster, 0, &steps[0]).await;
+        let token = execute(&mut cluster, 0, &as_operator(&steps[0])).await;
         let token = token.trim();
         assert!(token.starts_with("ict_"), "{token}");
         let client = steps[1].replace("TOKEN=TOKEN", &format!("TOKEN={token}"));
@@ -300,7 +310,7 @@ fn documented_token_is_limited_and_revocable() {
         let admin = client.replace("pin ls", "token ls");
         let refused = try_execute(&mut cluster, 0, &admin).await;
         assert!(refused.is_err(), "{refused:?}");
-        let listed = execute(&mut cluster, 0, &steps[2]).await;
+        let listed = execute(&mut cluster, 0, &as_operator(&steps[2])).await;
         assert!(listed.contains("ci") && listed.contains("pin"), "{listed}");
         let revoked = try_execute(&mut cluster, 0, &client).await;
         assert!(revoked.is_err(), "{revoked:?}");
@@ -311,7 +321,7 @@ fn documented_token_is_limited_and_revocable() {
 fn documented_secret_rotation_reconnects_all_peers() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(2)).await;
-        let steps = code_blocks("Rotate the cluster secret");
+        let steps = code_blocks("reference/security", "Rotate the cluster secret");
         let secret = execute(&mut cluster, 0, &steps[0]).await;
         assert_eq!(secret.trim().len(), 64, "{secret}");
         for number in 0..2 {
@@ -336,7 +346,7 @@ fn documented_secret_rotation_reconnects_all_peers() {
 
 /// Returns whether a line matches a template. `*` stands for any text, and numbers of spaces do not
 /// count.
-fn line_matches(line: &str, template: &str) -> bool {
+pub(crate) fn line_matches(line: &str, template: &str) -> bool {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let (line, template) = (words(line), words(template));
     let mut parts = template.split('*');

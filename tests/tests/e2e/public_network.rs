@@ -1,4 +1,4 @@
-//! Checks which data a peer reveals, as `docs/public-network.md` describes.
+//! Checks which data a peer reveals, as `docs/reference/public-network.md` describes.
 
 use std::{
     fs, future,

@@ -167,7 +167,7 @@ async fn rest_routes(peer: &Peer, operator: &User) -> Vec<Endpoint> {
 
 /// Returns the served commands, and some others.
 fn commands() -> Vec<String> {
-    let manual = fs::read_to_string(repository().join("docs/api.md")).unwrap();
+    let manual = fs::read_to_string(repository().join("docs/reference/ipfs-api.md")).unwrap();
     let table = manual
         .split_once("| topic | served commands |")
         .unwrap()
