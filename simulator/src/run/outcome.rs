@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn outage_lasts_until_any_request_succeeds() {
         assert_eq!(describe(&[]), "none sent");
-        // Idle time is no outage, and neither is a failure of one peer.
+        // Neither idle time nor a failure of one peer counts.
         assert_eq!(
             describe(&[(0, Some(10)), (9000, None), (9100, Some(9110))]),
             "never unavailable for 500ms; 1 of 3 failed or got no response"

@@ -87,7 +87,7 @@ impl Terminal {
         })
     }
 
-    /// Types a command, and `y` for its question. Returns its output, which is an error unless it exits with 0.
+    /// Types a command, and `y` for its confirmation. Returns its output, which is an error unless it exits with 0.
     fn enter(&self, command: &str) -> Result<String, String> {
         let line = format!("stty cols 120 rows 50 -echo; {}", self.fill(command));
         let mut script = Command::new("script");
@@ -275,7 +275,7 @@ fn three_machines_form_a_cluster() {
 }
 
 #[test]
-fn folders_are_stored_restored_and_backed_up() {
+fn guides_for_content_and_backups_work() {
     run_test(async {
         let mut terminal = Terminal::new();
         let _cluster = terminal.start_dev("dev");
