@@ -143,6 +143,29 @@ fn tenant_restores_its_own_pins_within_quota() {
 }
 
 #[test]
+fn row_of_tenant_stays_until_a_copy_exists() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-pins 9");
+        let cid = alice.add(peer, "", "only").await;
+        alice.ctl(peer, &format!("pin rm {cid}"));
+        wait_until("the collection", LIMIT, || async {
+            let printed = operator.ctl(peer, "ipfs gc");
+            printed.contains("    - ").then_some(()).ok_or(printed)
+        })
+        .await;
+        // The new pin has no size, so only the row tells that a stopped peer could have the content.
+        alice.ctl(peer, &format!("pin add --ns {cid}"));
+        assert_eq!(alice.run(peer, &format!("trash restore {cid}")).0, 4);
+        assert!(alice.ctl(peer, "trash ls").contains(&cid));
+        alice.add(peer, "", "only").await;
+        alice.ctl(peer, &format!("trash restore {cid}"));
+        assert!(!alice.ctl(peer, "trash ls").contains(&cid));
+    });
+}
+
+#[test]
 fn full_store_takes_only_oldest_expired_trash() {
     run_test(async {
         let cluster = Cluster::start(

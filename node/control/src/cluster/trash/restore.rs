@@ -214,7 +214,7 @@ impl Restore {
             };
             self.unconfirmed.insert(pin.seq.0);
             self.rev = self.rev.max(pin.rev);
-            match pin.spec.needs_size() && row.tenant.is_none() {
+            match pin.spec.needs_size() && row.keeps_blocks() {
                 true => self.kept.push((pin.seq, row.id)),
                 false => ended.push(row),
             }
@@ -355,8 +355,9 @@ impl Restore {
             .kept
             .extract_if(.., |(seq, _)| !self.unconfirmed.contains(seq.0));
         for ids in Vec::from_iter(stored.map(|(_, id)| id)).chunks(ROWS_PER_COMMAND) {
+            let tenant = cluster.tenant().map(str::to_owned);
             cluster
-                .dispose_ids(None, ids.to_vec(), Disposal::Restored)
+                .dispose_ids(tenant, ids.to_vec(), Disposal::Restored)
                 .await?;
         }
         let pins = &self.pins & &self.unconfirmed;
