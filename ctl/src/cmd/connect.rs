@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::api::input::{clean_value, unquote};
 use crate::{args::Global, exit::CommandError};
 
 /// Variable with the secret of the cluster, which peers read, too.
-const SECRET_VARIABLE: &str = "CLUSTER_SECRET";
+pub(super) const SECRET_VARIABLE: &str = "CLUSTER_SECRET";
 
 pub(super) struct Connection {
     pub(super) client: Client,

@@ -90,7 +90,7 @@ impl Saved {
             serde_json::from_slice(&decode_file(&read_input(action, path, FILE_BYTES_MAX)?));
         saved.map(Some).map_err(|error| {
             CommandError::local(action, format!("{}: {error}", path.display()))
-                .with_hint("save it again, or run `ipfs-cluster-ctl connection rm`")
+                .with_hint("save it again with --host, or run `ipfs-cluster-ctl connection rm`")
         })
     }
 
@@ -143,7 +143,9 @@ pub(super) fn apply_saved(global: &mut Global) -> Result<(), CommandError> {
     if global.token.is_empty() && global.basic_auth.is_empty() {
         (global.token, global.basic_auth) = (saved.token, saved.basic_auth);
     }
-    if global.secret.is_empty() {
+    if global.secret.is_empty()
+        && env::var_os(connect::SECRET_VARIABLE).is_none_or(|value| value.is_empty())
+    {
         global.secret = saved.secret;
     }
     global.host = saved.host;
@@ -190,11 +192,13 @@ pub(super) async fn run(
 }
 
 /// Returns the connection of the flags if the peer accepts it.
-async fn checked(global: Global) -> Result<Saved, CommandError> {
+async fn checked(mut global: Global) -> Result<Saved, CommandError> {
     if global.tenant.is_some() {
         let error = CommandError::local("saving the connection", "--tenant is not saved");
         return Err(error.with_hint("save a token of the tenant instead"));
     }
+    // A new login is for the saved host.
+    apply_saved(&mut global)?;
     let connection = connect::open(&global).await?;
     match connection.client.version().await {
         // The login is valid, and has limits.

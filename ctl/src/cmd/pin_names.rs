@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt, future::ready};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{link::ContentLink, query::Query, selection::PinConditions, site::parse_target},
+    api::{
+        link::ContentLink, pin::Pin, query::Query, selection::PinConditions, site::parse_target,
+    },
     id::Cid,
 };
 
@@ -20,6 +22,16 @@ fn with_name(name: &str) -> Query {
     conditions.name = Some(name.to_owned());
     conditions.add_to(&mut query);
     query
+}
+
+/// Returns whether the name of a pin is certainly not that of a folder or a site.
+fn has_own_name(pin: &Pin) -> bool {
+    pin.claims.as_ref().is_none_or(|claims| {
+        let mut kinds = claims.owners.iter().map(|owner| owner.kind.as_str());
+        let knows_all = claims.owners.len() as u64 == claims.count;
+        claims.has_operator()
+            || knows_all && !kinds.any(|kind| matches!(kind, "site" | "folder" | "deployment"))
+    })
 }
 
 /// Returns the only CID with a name. `list` is the command that shows all of them.
@@ -40,8 +52,14 @@ fn unique(
         }
         Ok(mut cids) => Ok(cids.pop_first()),
         Err(error) if error.status() == 401 => Err(error.into()),
-        // An invalid CID stays a local error, also without a peer.
-        Err(_) => Ok(None),
+        Err(error) if error.is_unsupported() => Ok(None),
+        // As in Go IPFS Cluster, an invalid CID is a local error.
+        Err(error) => Err(CommandError::local(
+            "parsing cid",
+            printable(&format!(
+                "\"{name}\" is not a CID, and the search for this name has failed: {error}"
+            )),
+        )),
     }
 }
 
@@ -79,12 +97,31 @@ impl CommandContext {
         if name.is_empty() {
             return Ok(None);
         }
+        let mut query = with_name(name);
+        if !self.only_reads {
+            // A peer that lags could name a pin that has another name by now.
+            query.push("consistency", "linearizable");
+        }
+        let mut is_version = false;
         let found = async {
-            let pins = self.client.select_pins(&with_name(name)).await?.pins;
-            let cids = pins.try_filter_map(|pin| ready(Ok((pin.name == name).then_some(pin.cid))));
+            let pins = self.client.select_pins(&query).await?.pins;
+            let cids = pins.map_ok(|pin| {
+                is_version |= pin.name != name || !has_own_name(&pin);
+                pin.cid
+            });
             cids.take(2).try_collect().await
         };
-        unique(name, found.await, "pin ls")
+        match found.await {
+            Ok(_) if is_version => {
+                let text = printable(&format!(
+                    "\"{name}\" is the name of a folder or a site, which has versions"
+                ));
+                let hint =
+                    "use a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
+                Err(CommandError::local("selecting the pin", text).with_hint(hint))
+            }
+            found => unique(name, found, "pin ls"),
+        }
     }
 
     /// Like [`Self::cid`], with the names in the trash.

@@ -222,11 +222,8 @@ impl CommandContext {
     pub(super) fn as_operator(&self) -> Self {
         Self {
             client: self.client.acting_as(None),
-            console: self.console.clone(),
-            encoding: self.encoding,
-            tenant: self.tenant.clone(),
             is_tenant: false.into(),
-            started_at: self.started_at,
+            ..self.clone()
         }
     }
 

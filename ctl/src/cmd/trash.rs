@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
 use super::{
     CommandContext,
     flags::confirm,
+    parse_link,
     selection::{name_conditions, parse_pair},
     status::progress_bar,
 };
@@ -75,7 +76,7 @@ pub(crate) enum TrashArgs {
 /// Conditions of rows.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct RowFlags {
-    /// Select the pins with these CIDs or unique names
+    /// Select the pins with these CIDs, or the one with this name
     #[arg(value_name = "CID")]
     cids: Vec<String>,
     /// Select pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part in any case
@@ -239,7 +240,7 @@ impl CommandContext {
                     print_table(rows, width).await?;
                 } else {
                     while let Some(row) = rows.try_next().await? {
-                        match quiet {
+                        match quiet && self.encoding != Encoding::Lines {
                             true => output::write(&format!("{}\n", row.cid))?,
                             false => self.encoding.print(&row)?,
                         }
@@ -266,15 +267,27 @@ impl CommandContext {
     async fn select_rows(&self, rows: RowFlags) -> Result<Query, CommandError> {
         let mut query = Query::default();
         query.push("all", true);
-        for cid in &rows.cids {
-            query.push("cids", self.removed_cid(cid).await?);
-        }
         let mut conditions = rows
             .name
             .as_deref()
             .map(name_conditions)
             .transpose()?
             .unwrap_or_default();
+        for text in &rows.cids {
+            query.push("cids", self.removed_cid(text).await?);
+            if parse_link(text).is_ok() {
+                continue;
+            }
+            if rows.cids.len() > 1 || rows.name.is_some() {
+                let error = CommandError::local(
+                    "selecting pins",
+                    "a name cannot be combined with other pins or --name",
+                );
+                return Err(error.with_hint("name one pin at a time, or use CIDs"));
+            }
+            // The same CID can have rows with other names.
+            conditions.name = Some(text.clone());
+        }
         conditions.metadata.extend(rows.meta);
         conditions.add_to(&mut query);
         for (key, text) in [
@@ -317,7 +330,8 @@ impl CommandContext {
         self.encoding.print(&report)?;
         if report.missing > 0 {
             eprintln!(
-                "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; add collected content again"
+                "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; add collected content again. \
+                 Pins that stay in the trash leave it with a further restore"
             );
         }
         let exit = report_unknown(&report);

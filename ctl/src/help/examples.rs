@@ -7,11 +7,11 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
 add -r photos                    Store a directory
 pin ls                           List what is stored
 get photos -o copy               Get it back
-overview                         Show the peers, their problems and the next steps
+overview                         Show the peers and their problems
 help folder save                 Show all flags of a command"),
     ("add", "\
 add report.pdf                              Store a file
-add -r --hidden --replication 3 photos      Store a whole directory on three peers
+add -r --hidden --replication 3 photos      Store a directory on three peers
 add --expire-in 30d --metadata by=anna a.zip"),
     ("folder", "folder save /srv/photos photos\nfolder history photos"),
     ("folder save", "\
@@ -62,10 +62,10 @@ pin sync --prune --yes pins.txt    Also unpin removed lines, without asking"),
     ("backup", "\
 backup --content /mnt/copy                 Save everything, or add what is new
 backup --content --name 'photos*' photos   Save some pins with their content
-backup --check /mnt/copy                   Verify a saved directory without a cluster
+backup --check /mnt/copy                   Verify a backup without a cluster
 backup pins.ndjson                         Save the list of pins, without content"),
     ("restore", "\
-restore /mnt/copy                      Bring everything back, and wait for the copies
+restore /mnt/copy                      Bring everything back
 restore --only-name photos /mnt/copy   Bring back one pin
 restore --dry-run pins.ndjson          Show what a list of pins would add"),
     ("export", "export /mnt/copy"),

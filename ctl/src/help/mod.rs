@@ -192,6 +192,10 @@ mod tests {
             );
             assert!(lines.iter().any(|line| line.contains(&path)), "{path}");
             for line in lines {
+                assert!(
+                    NAME.len() + line.len() + 3 <= 100,
+                    "the help would wrap {line}"
+                );
                 // A description follows two spaces.
                 let words = line
                     .split("  ")

@@ -36,7 +36,6 @@ pub(crate) const SIZE: Column = ("SIZE", Align::Right, &[]);
 /// A shortened CID is useless, so it comes whole or not at all.
 pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);
 const PEER: Column = ("PEER", Align::Left, &[(4, 8)]);
-const ERROR: Column = ("ERROR", Align::Left, &[(1, 20), (6, 5)]);
 
 /// Returns the width of standard output if it is a terminal.
 pub(crate) fn width() -> Option<usize> {
@@ -220,7 +219,15 @@ impl PinTable {
             .peer_map
             .values()
             .filter(|peer| peer.status == TrackerStatus::Pinned);
+        let is_sharded = info
+            .peer_map
+            .values()
+            .any(|peer| peer.status == TrackerStatus::Sharded);
         match self.view {
+            // The shards have the copies.
+            PinView::List if is_sharded => {
+                cells.extend(["sharded".to_owned(), format_time(info.created)])
+            }
             PinView::List => cells.extend([copies.count().to_string(), format_time(info.created)]),
             PinView::Status => cells.push(summary(info)),
         }
@@ -378,9 +385,8 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
         ("REMOVED BLOCKS", Align::Right, &[]),
         ("OF THE TRASH", Align::Right, &[(2, 0)]),
         ("SPARED", Align::Right, &[(3, 0)]),
-        ERROR,
     ];
-    let (mut total, mut freed) = (0, 0_u64);
+    let (mut total, mut freed, mut failures) = (0, 0_u64, String::new());
     let rows = collected.peer_map.iter().map(|(id, peer)| {
         let named = peer.keys.iter().filter(|key| key.error.is_empty()).count();
         let removed = peer.removed_blocks.unwrap_or(named as u64);
@@ -391,18 +397,12 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
             .chain(peer.keys.iter().map(|key| &key.error));
         total += removed;
         let counts = [removed, peer.trash_blocks.unwrap_or(0), spared].map(format_count);
-        let error = or_dash(
-            errors
-                .find(|error| !error.is_empty())
-                .map(|error| printable(error)),
-        );
+        let name = peer_label(id, &peer.peername);
+        let error = errors.find(|error| !error.is_empty());
+        failures.extend(error.map(|error| format!("{name} has failed: {}\n", printable(error))));
         [
-            &[
-                peer_label(id, &peer.peername),
-                or_dash(peer.freed_bytes.map(format_size)),
-            ][..],
+            &[name, or_dash(peer.freed_bytes.map(format_size))][..],
             &counts,
-            &[error],
         ]
         .concat()
     });
@@ -411,7 +411,10 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
         0 => String::new(),
         bytes => format!(", {} freed", format_size(bytes)),
     };
-    format!("{table}\n{} removed{freed}\n", counted(total, "block"))
+    format!(
+        "{table}\n{} removed{freed}\n{failures}",
+        counted(total, "block")
+    )
 }
 
 #[cfg(test)]

@@ -56,8 +56,18 @@ fn unique_name_stands_for_its_cid() {
         }
         run(peer, 0, &format!("pin set --name later {second}"));
         run(peer, 0, "pin rm survey later");
+        // A name selects no row of the same CID with another name.
+        add(peer, "name=junk", b"answers").await;
+        run(peer, 0, "pin rm junk");
+        assert_prints(peer, 0, "trash empty --yes junk", &["1 pin deleted"]);
         assert_prints(peer, 0, "trash restore survey", &["1 stored"]);
         assert_eq!(run(peer, 0, "pin ls -q"), format!("{cid}\n"));
+
+        let dir = peer.dir.join("docs");
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("file"), "text").unwrap();
+        run(peer, 0, &format!("folder save {} docs", dir.display()));
+        assert_prints(peer, 1, "pin rm docs", &["a folder or a site"]);
     });
 }
 
@@ -91,7 +101,7 @@ fn terminal_gets_tables_and_json_has_one_form() {
             (
                 80,
                 "ipfs gc",
-                &["REMOVED BLOCKS", " removed, 4.0 MB freed\n"],
+                &["REMOVED BLOCKS", " removed, 855 kB freed\n"],
             ),
         ] {
             let text = on_terminal(peer, columns, command);
@@ -200,6 +210,7 @@ fn saved_login_goes_only_to_the_saved_host() {
             fs::metadata(&file).unwrap().permissions().mode() & 0o777,
             0o600
         );
+        assert_eq!(ctl(&operator.0, "connection save"), (0, shown));
         assert_eq!(ctl("", "token ls").0, 0);
         assert_eq!(ctl("", &format!("token ls {host}")).0, 2);
         assert_eq!(ctl("wrong", "token ls").0, 2);

@@ -68,7 +68,13 @@ pub(crate) struct SaveArgs {
     #[arg(long)]
     allow_empty: bool,
     /// Store this many copies; -1 for one copy on each peer, 0 for as many as before
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     replication: i32,
     /// Add metadata to the pins of this and later versions; can be repeated
     #[arg(long)]

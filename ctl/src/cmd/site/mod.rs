@@ -110,7 +110,13 @@ pub(crate) struct DeployArgs {
     /// Serve the directory under this domain, such as example.org
     host: String,
     /// Store this many copies; -1 for one copy on each peer, 0 for the configured default
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     replication: i32,
     /// Include hidden files; .well-known is always included
     #[arg(short = 'H', long)]

@@ -65,6 +65,11 @@ impl Terminal {
                 ),
                 ("cargo sim", "ipfs-cluster-sim".to_owned()),
                 ("/usr/bin/ipfs", "ipfs".to_owned()),
+                // A failed job of cron fails the test.
+                (
+                    "|| echo \"$out\"",
+                    "|| { echo \"$out\"; false; }".to_owned(),
+                ),
             ],
         };
         terminal.set("PATH", &format!("{programs}:/usr/bin:/bin"));
@@ -305,7 +310,9 @@ fn guides_for_content_and_backups_work() {
                 Some("Change an existing pin"),
             ))
             .await;
-        for page in ["store/delete", "store/folders", "operate/backup"] {
+        terminal.run(&steps("docs/store/delete.md", None)).await;
+        terminal.enter("ipfs-cluster-ctl pin rm photos").unwrap();
+        for page in ["store/folders", "operate/backup"] {
             terminal.run(&steps(&format!("docs/{page}.md"), None)).await;
         }
         terminal
