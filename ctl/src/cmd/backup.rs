@@ -21,6 +21,7 @@ use ipfs_cluster_ctl::files::{
 };
 use ipfs_cluster_protocol::{
     api::pin::{Pin, PinOptions},
+    export::parse_reader,
     units::{format_count, format_size},
 };
 use serde::Serialize;
@@ -68,6 +69,11 @@ pub(crate) struct BackupArgs {
 }
 
 impl BackupArgs {
+    /// Returns whether the command needs no cluster.
+    pub(super) fn is_check(&self) -> bool {
+        self.export.check
+    }
+
     /// Returns the paths of all parts, in the order of [`SUFFIXES`].
     fn files(&self) -> Vec<PathBuf> {
         let flags = [&self.records, &self.sites, &self.names, &self.deny, &None];
@@ -154,6 +160,31 @@ fn is_older_peer(error: &Error) -> bool {
 /// Returns whether a path stands for standard output, a pipe, a device or a link.
 fn is_stream(path: &Path) -> bool {
     path == Path::new("-") || std::fs::symlink_metadata(path).is_ok_and(|found| !found.is_file())
+}
+
+/// Warns of the pins of other owners in the output of `pin ls`, which pass to the operator. Fails for a missing file.
+fn check_list(args: &RestoreArgs) -> Result<(), CommandError> {
+    let path = &args.file;
+    // A pipe cannot be read again.
+    if is_stream(path) {
+        return Ok(());
+    }
+    let file = File::open(path).map_err(|error| {
+        CommandError::local("reading the backup", format!("{}: {error}", path.display()))
+    })?;
+    if records::FILE
+        .existing(args.records.as_deref(), path)
+        .is_none()
+    {
+        let pins = parse_reader(BufReader::new(file)).map_while(Result::ok);
+        let mut claims = pins.filter_map(|exported| exported.pin.claims);
+        if claims.any(|claims| claims.saved.is_empty() && !claims.has_operator()) {
+            eprintln!(
+                "warning: this list lacks the claims of tenants, sites and folders, so their pins pass to the operator; `backup` saves the claims"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns the backup to which a manifest or a file of records belongs.
@@ -370,6 +401,7 @@ impl CommandContext {
     }
 
     async fn restore_list(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
+        check_list(&args)?;
         if let Some((backup, _)) = args.file.parent().and_then(export_of_backup) {
             eprintln!(
                 "note: this file belongs to a backup with content; to bring back the content too, run \

@@ -42,7 +42,10 @@ pub(crate) enum CatalogArgs {
 
 /// Settings of a catalog.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("selection").required(true).multiple(true))]
+#[command(
+    group = ArgGroup::new("selection").required(true).multiple(true),
+    override_usage = "ipfs-cluster-ctl catalog create [OPTIONS] <--metadata KEY=VALUE|--name PATTERN|--all> <NAME>"
+)]
 pub(crate) struct CreateFlags {
     /// Use this name of a-z, 0-9, "-", "_" and "."
     #[arg(value_parser = parse_name)]

@@ -41,6 +41,9 @@ pub(super) async fn open(global: &Global) -> Result<Connection, CommandError> {
             .then(|| Arc::new(|text: &str| eprintln!("{text}")) as _),
     };
     let mut sockets = SocketConnector::new(secret);
+    if let Some(path) = &global.certificate_file {
+        sockets = sockets.with_certificate_file(path.clone());
+    }
     if global.no_check_certificate {
         sockets = sockets.with_certificate_check(CertificateCheck::AnyCertificate);
     }

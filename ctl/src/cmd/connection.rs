@@ -39,7 +39,7 @@ pub(crate) enum ConnectionArgs {
 
 /// Content of the file, with the names of the flags.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "kebab-case")]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 struct Saved {
     host: String,
     secret: String,
@@ -48,6 +48,8 @@ struct Saved {
     https: bool,
     force_http: bool,
     no_check_certificate: bool,
+    /// Value of `SSL_CERT_FILE`, which a job of cron would lack.
+    certificate_file: Option<PathBuf>,
 }
 
 /// Description of a connection without its secrets.
@@ -78,6 +80,10 @@ fn file() -> Option<PathBuf> {
     };
     let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     Some(directory?.join("ipfs-cluster/connection.json"))
+}
+
+fn certificate_variable() -> Option<PathBuf> {
+    std::path::absolute(env::var_os("SSL_CERT_FILE")?).ok()
 }
 
 impl Saved {
@@ -148,6 +154,9 @@ pub(super) fn apply_saved(global: &mut Global) -> Result<(), CommandError> {
     {
         global.secret = saved.secret;
     }
+    global.certificate_file = saved
+        .certificate_file
+        .filter(|_| certificate_variable().is_none());
     global.host = saved.host;
     global.https |= saved.https;
     global.force_http |= saved.force_http;
@@ -213,5 +222,6 @@ async fn checked(mut global: Global) -> Result<Saved, CommandError> {
         https: global.https,
         force_http: global.force_http,
         no_check_certificate: global.no_check_certificate,
+        certificate_file: certificate_variable().or(global.certificate_file),
     })
 }

@@ -16,6 +16,8 @@ use crate::{exit::CommandError, output::table::printable};
 
 /// Maximum number of rows of the trash that are compared. One CID can have several.
 const ROWS_MAX: usize = 1000;
+/// Length from which a text is probably meant as a CID.
+const CID_BYTES_MIN: usize = 40;
 
 fn with_name(name: &str) -> Query {
     let (mut query, mut conditions) = (Query::default(), PinConditions::default());
@@ -63,15 +65,37 @@ fn unique(
     }
 }
 
+/// Returns the error for a text that is neither a link nor a name. `list` is the command that shows the names.
+pub(super) fn unknown_name(
+    text: &str,
+    invalid: CommandError,
+    noun: &str,
+    list: &str,
+) -> CommandError {
+    // The cause helps only with a mistyped CID or link.
+    let is_name = text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':');
+    let named = || {
+        printable(&format!(
+            "no {noun} is named \"{text}\", and this is not a CID"
+        ))
+    };
+    let error = if is_name {
+        CommandError::local("parsing cid", named())
+    } else {
+        invalid
+    };
+    error.with_hint(format!(
+        "use a CID, or a name from `ipfs-cluster-ctl {list}`"
+    ))
+}
+
 impl CommandContext {
     /// Parses a CID, a path or a link, or else finds the pin with this name.
     pub(super) async fn link(&self, text: &str) -> Result<ContentLink, CommandError> {
         match parse_link(text) {
             Err(invalid) => match self.cid_of_name(text).await? {
                 Some(cid) => Ok(ContentLink::Cid(cid)),
-                None => {
-                    Err(invalid.with_hint("use a CID, or a name from `ipfs-cluster-ctl pin ls`"))
-                }
+                None => Err(unknown_name(text, invalid, "pin", "pin ls")),
             },
             link => link,
         }
@@ -92,8 +116,25 @@ impl CommandContext {
         }
     }
 
-    /// Returns `None` if no pin is known to have the name.
+    /// Returns `None` if no pin has the name. Fails if `cat` would read other content under this name.
     pub(super) async fn cid_of_name(&self, name: &str) -> Result<Option<Cid>, CommandError> {
+        let found = self.pin_named(name).await?;
+        if found.is_some()
+            && self
+                .named_path(name)
+                .await?
+                .is_some_and(|(path, _)| Some(path) != found.map(|cid| format!("/ipfs/{cid}")))
+        {
+            let text = printable(&format!(
+                "\"{name}\" is also a path in a folder or in another pin"
+            ));
+            return Err(CommandError::local("selecting the pin", text)
+                .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {
         if name.is_empty() {
             return Ok(None);
         }
@@ -138,8 +179,6 @@ impl CommandContext {
             cids.take(ROWS_MAX).try_collect().await
         };
         let cid = unique(text, found.await, "trash ls")?.filter(|_| !text.is_empty());
-        cid.ok_or_else(|| {
-            invalid.with_hint("use a CID, or a name from `ipfs-cluster-ctl trash ls`")
-        })
+        cid.ok_or_else(|| unknown_name(text, invalid, "pin in the trash", "trash ls"))
     }
 }

@@ -28,7 +28,7 @@ const ACTION: &str = "changing pins";
 #[derive(Debug, clap::Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct SetArgs {
-    /// Change these CIDs, paths (CID/…) or links of gateways
+    /// Change the pins with these names, CIDs, paths (CID/…) or links of gateways
     #[arg(value_name = "TARGET", required_unless_present_any = ["where_name", "where_meta"], conflicts_with_all = ["where_name", "where_meta"])]
     targets: Vec<String>,
     /// Change the pins with this name; 'NAME*' matches the beginning, '*TEXT*' any part, '*' all pins

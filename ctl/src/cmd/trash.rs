@@ -330,7 +330,7 @@ impl CommandContext {
         self.encoding.print(&report)?;
         if report.missing > 0 {
             eprintln!(
-                "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; add collected content again. \
+                "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; restore collected content from a backup, or add it again. \
                  Pins that stay in the trash leave it with a further restore"
             );
         }

@@ -28,7 +28,7 @@ get photos@2026-01-27/trips/rome.jpg               Get a file of that day"),
     ("pin", "pin ls\npin add CID\npin rm report.pdf"),
     ("pin add", "pin add --wait --name survey CID\npin add --from cids.txt --replication 2"),
     ("pin rm", "pin rm report.pdf\npin rm --from cids.txt --dry-run"),
-    ("pin update", "pin update survey NEW_CID"),
+    ("pin update", "pin update OLD_CID NEW_CID"),
     ("pin set", "\
 pin set --replication 3 report.pdf
 pin set --no-expiry --metadata year=2026 CID

@@ -31,7 +31,7 @@ const GAP: &str = "  ";
 /// Heading, alignment, and the steps in which a column gives way: each has a turn and a width. The width 0 drops the column.
 pub(crate) type Column = (&'static str, Align, &'static [(u8, usize)]);
 
-pub(crate) const NAME: Column = ("NAME", Align::Left, &[(2, 24), (5, 4)]);
+pub(crate) const NAME: Column = ("NAME", Align::Left, &[(2, 14), (5, 4)]);
 pub(crate) const SIZE: Column = ("SIZE", Align::Right, &[]);
 /// A shortened CID is useless, so it comes whole or not at all.
 pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);

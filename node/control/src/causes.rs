@@ -96,7 +96,9 @@ pub(crate) fn restore_content(is_sharded: bool) -> Step {
             "repeat the upload to /add?shard=true with the same parameters; ipfs-cluster-ctl \
              add makes no shards"
         }
-        false => "add the original again with the same options: ipfs-cluster-ctl add FILE",
+        false => {
+            "restore a backup with content, or add the original again with the same options: ipfs-cluster-ctl add FILE"
+        }
     };
     Step::either(CONNECT_PROVIDER, upload)
 }

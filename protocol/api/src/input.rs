@@ -43,10 +43,12 @@ pub fn unquote(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-/// Replaces control characters, which other machines could use to change the terminal.
+/// Replaces control characters, which other machines could use to change the terminal or the direction of its text.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    let is_control =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(is_control, " ")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Summarizes a run for an operator: how long requests failed, and whether anything was lost.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use ipfs_cluster_protocol::api::time::format_go_duration;
 
@@ -13,6 +13,8 @@ use crate::{
 
 /// Shortest time without a successful request that counts as an outage.
 const OUTAGE_US_MIN: Micros = 500_000;
+/// Shortest time for which a successful request has waited because of an outage.
+const SLOW_US_MIN: Micros = 100_000;
 
 /// Returns the time at which a request has succeeded.
 pub(super) fn succeeded_at(request: &Request) -> Option<Micros> {
@@ -23,32 +25,36 @@ pub(super) fn succeeded_at(request: &Request) -> Option<Micros> {
 }
 
 /// Returns start and length of each time from a request to the next success of any request.
-fn outages(requests: &[&Request]) -> Vec<(Micros, Micros)> {
+///
+/// Clients must have tried a majority of the peers meanwhile. Otherwise they may have missed the peers that work.
+fn outages(requests: &[&Request], peers: usize) -> Vec<(Micros, Micros)> {
     let mut successes = Vec::from_iter(requests.iter().filter_map(|request| succeeded_at(request)));
     successes.sort_unstable();
-    let (mut found, mut covered) = (Vec::new(), 0);
-    // Without a later success, the last request is the last evidence.
-    let last = requests.last().map_or(0, |request| request.from);
-    for request in requests {
-        if request.from >= covered {
-            let next = successes.partition_point(|at| *at <= request.from);
-            covered = successes.get(next).copied().unwrap_or(last);
-            found.push((request.from, covered.saturating_sub(request.from)));
-        }
-    }
-    found.retain(|(_, length)| *length >= OUTAGE_US_MIN);
-    found
+    let next_success =
+        |request: &Request| successes.get(successes.partition_point(|at| *at <= request.from));
+    let groups = requests.chunk_by(|a, b| next_success(a) == next_success(b));
+    let found = groups.filter_map(|group| {
+        let (first, last) = (group.first()?, group.last()?);
+        // Without a later success, the last request is the last evidence.
+        let length = next_success(first).unwrap_or(&last.from) - first.from;
+        let is_slow = |request: &&&Request| {
+            succeeded_at(request).is_none_or(|at| at - request.from >= SLOW_US_MIN)
+        };
+        let tried = BTreeSet::from_iter(group.iter().filter(is_slow).map(|request| request.peer));
+        (length >= OUTAGE_US_MIN && tried.len() > peers / 2).then_some((first.from, length))
+    });
+    found.collect()
 }
 
-fn availability(requests: &[&Request]) -> String {
+fn availability(requests: &[&Request], peers: usize) -> String {
     if requests.is_empty() {
         return "none sent".to_owned();
     }
     let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
-    let outages = outages(requests);
+    let outages = outages(requests, peers);
     let total = time(outages.iter().map(|(_, length)| length).sum());
     let text = match outages.iter().max_by_key(|(_, length)| *length) {
-        None => format!("never unavailable for {}", time(OUTAGE_US_MIN)),
+        None => "no outage found".to_owned(),
         Some((from, _)) if outages.len() == 1 => {
             format!("unavailable for {total}, from second {}", from / 1_000_000)
         }
@@ -90,8 +96,8 @@ impl Run {
             }
         };
         [
-            format!("writes: {}", availability(&writes)),
-            format!("reads:  {}", availability(&reads)),
+            format!("writes: {}", availability(&writes, self.active_peers.len())),
+            format!("reads:  {}", availability(&reads, self.active_peers.len())),
             format!("lost:   {lost}"),
         ]
     }
@@ -102,17 +108,19 @@ mod tests {
     use super::*;
     use crate::history::RequestKind;
 
-    /// Describes requests by the milliseconds of their start and their success.
+    /// Describes requests by the milliseconds of their start and their success. They go to three peers in turn.
     fn describe(times: &[(u64, Option<u64>)]) -> String {
-        let requests = Vec::from_iter(times.iter().map(|(from, to)| Request {
-            peer: 1,
-            cid: 1,
-            kind: RequestKind::Pin,
-            from: from * 1000,
-            may_expire: None,
-            response: to.map(|to| (to * 1000, Response::Acknowledged { index: None })),
-        }));
-        availability(&Vec::from_iter(&requests))
+        let requests = Vec::from_iter(times.iter().zip((1..=3).cycle()).map(
+            |((from, to), peer)| Request {
+                peer,
+                cid: 1,
+                kind: RequestKind::Pin,
+                from: from * 1000,
+                may_expire: None,
+                response: to.map(|to| (to * 1000, Response::Acknowledged { index: None })),
+            },
+        ));
+        availability(&Vec::from_iter(&requests), 3)
     }
 
     #[test]
@@ -120,15 +128,15 @@ mod tests {
         assert_eq!(describe(&[]), "none sent");
         // Neither idle time nor a failure of one peer counts.
         assert_eq!(
-            describe(&[(0, Some(10)), (9000, None), (9100, Some(9110))]),
-            "never unavailable for 500ms; 1 of 3 failed or got no response"
+            describe(&[(0, Some(10)), (9000, None), (11_000, Some(11_010))]),
+            "no outage found; 1 of 3 failed or got no response"
         );
         assert_eq!(
             describe(&[(2000, None), (3000, Some(5500)), (4000, Some(5400))]),
             "unavailable for 3.4s, from second 2; 1 of 3 failed or got no response"
         );
         assert_eq!(
-            describe(&[(0, Some(1000)), (7000, None), (8000, None), (9000, None)]),
+            describe(&[(0, Some(1000)), (1, None), (7000, None), (9000, None)]),
             "unavailable 2 times for 3s in total, longest for 2s from second 7; 3 of 4 failed or got no response"
         );
     }

@@ -428,34 +428,28 @@ fn raising_upload_weakens_no_pin() {
             .await;
             let cid = add(peer, query, b"content").await;
             let mut pin = get(peer, &format!("/allocations/{cid}")).await;
-            pin["allocations"]
-                .as_array_mut()
-                .unwrap()
-                .sort_by_key(Value::to_string);
             pin["timestamp"].take();
-            pin
+            let holders: Vec<String> = serde_json::from_value(pin["allocations"].take()).unwrap();
+            (pin, holders)
         };
-        let first = upload(
+        let (first, holders) = upload(
             0,
             "raise=true&name=a&meta-k=v&replication-min=1&replication-max=2",
         )
         .await;
-        assert_eq!(first["allocations"].as_array().unwrap().len(), 2);
+        assert_eq!(holders.len(), 2);
+        for (peer, query) in [
+            (2, "raise=true&replication-min=1&replication-max=2"),
+            (1, "raise=true&name=b&replication=1&expire-in=1h"),
+        ] {
+            // The free space can select a further receiver, which stays until the holders have hashed their copies.
+            let (pin, holders) = upload(peer, query).await;
+            assert!(pin == first && holders.len() >= 2, "{pin} {holders:?}");
+        }
+        let (raised, holders) = upload(2, "raise=true&name=b&replication=3").await;
+        assert!(holders.len() == 3 && raised["name"] == "a", "{raised}");
         assert_eq!(
-            upload(2, "raise=true&replication-min=1&replication-max=2").await,
-            first
-        );
-        assert_eq!(
-            upload(1, "raise=true&name=b&replication=1&expire-in=1h").await,
-            first
-        );
-        let raised = upload(2, "raise=true&name=b&replication=3").await;
-        assert!(
-            raised["allocations"][2].is_string() && raised["name"] == "a",
-            "{raised}"
-        );
-        assert_eq!(
-            upload(0, "replace=true&name=b&replication=1").await["replication_factor_max"],
+            upload(0, "replace=true&name=b&replication=1").await.0["replication_factor_max"],
             1
         );
     });

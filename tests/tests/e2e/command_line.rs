@@ -44,7 +44,12 @@ fn unique_name_stands_for_its_cid() {
         run(peer, 0, "name publish --key blog survey");
         assert_prints(peer, 0, "name ls", &[&cid]);
         run(peer, 0, "key rm --force blog");
-        assert_prints(peer, 1, "cat other", &["no folder or pin has this name"]);
+        assert_prints(
+            peer,
+            1,
+            "cat other",
+            &["no folder or pin is named \"other\""],
+        );
         let second = add(peer, "name=survey", b"more answers").await;
         for command in ["cat survey", "pin rm survey"] {
             assert_prints(
@@ -68,6 +73,13 @@ fn unique_name_stands_for_its_cid() {
         fs::write(dir.join("file"), "text").unwrap();
         run(peer, 0, &format!("folder save {} docs", dir.display()));
         assert_prints(peer, 1, "pin rm docs", &["a folder or a site"]);
+        // A name never means one thing for reads and another for writes.
+        add(peer, "name=docs/file", b"other").await;
+        assert_eq!(run(peer, 0, "cat docs/file"), "text");
+        assert_prints(peer, 1, "pin rm docs/file", &["is also a path in"]);
+        add(peer, "name=2026/report", b"report").await;
+        assert_eq!(run(peer, 0, "cat 2026/report"), "report");
+        run(peer, 0, "pin rm 2026/report");
     });
 }
 
@@ -83,13 +95,13 @@ fn terminal_gets_tables_and_json_has_one_form() {
             &[7; 2_000_000],
         )
         .await;
-        add(peer, "name=a%1B%5B2Jb", b"escape").await;
+        add(peer, "name=a%1B%5B2J%E2%80%AEb", b"escape").await;
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         for (columns, command, texts) in [
             (
                 120,
                 "pin ls",
-                &["NAME", "2.0 MB", &cid, "a [2Jb", "\n2 pins, 2.0 MB\n"][..],
+                &["NAME", "2.0 MB", &cid, "a [2J b", "\n2 pins, 2.0 MB\n"][..],
             ),
             (
                 60,
@@ -111,7 +123,8 @@ fn terminal_gets_tables_and_json_has_one_form() {
         for (command, lines) in [
             ("pin ls", 1),
             ("peers ls", 2),
-            ("key ls", 2),
+            ("key ls", 1),
+            ("health metrics", 4),
             ("site ls", 0),
             ("overview", 1),
             ("health ready", 1),
@@ -178,6 +191,15 @@ fn restore_takes_each_kind_of_backup() {
         run(new, 0, &format!("restore {copy}"));
         assert_eq!(run(new, 0, &format!("cat {second}")), "second");
         run(new, 0, &format!("restore {list}"));
+
+        let dir = old.dir.join("docs");
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("file"), "text").unwrap();
+        run(old, 0, &format!("folder save {} docs", dir.display()));
+        let listed = old.dir.join("listed");
+        fs::write(&listed, run(old, 0, "pin ls --json")).unwrap();
+        let restore = format!("restore {}", listed.display());
+        assert_prints(new, 0, &restore, &["pass to the operator"]);
     });
 }
 
@@ -215,7 +237,7 @@ fn saved_login_goes_only_to_the_saved_host() {
         assert_eq!(ctl("", &format!("token ls {host}")).0, 2);
         assert_eq!(ctl("wrong", "token ls").0, 2);
 
-        fs::write(&file, "{").unwrap();
+        fs::write(&file, r#"{"Token": "a"}"#).unwrap();
         assert!(ctl("", "token ls").1.contains("connection rm"));
         assert_eq!((ctl("", "connection rm").0, file.exists()), (0, false));
     });

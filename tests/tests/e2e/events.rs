@@ -66,7 +66,7 @@ fn peers_have_the_same_events_until_a_restart() {
         let host = cluster.peers[2].addresses().rest[0].clone();
         let (code, out, err) = binary::run_ctl(&host, &["events", "--since", "1"]);
         assert_eq!(code, 2, "{out}{err}");
-        assert!(out.contains("no events before index "), "{out}");
+        assert!(err.contains("no events before index "), "{err}");
         assert!(err.contains("next: "), "{err}");
     });
 }
@@ -135,7 +135,7 @@ fn open_api_creates_no_tokens() {
         let create = ["token", "create", "ci", "--scope", "read"];
         let (code, out, err) = binary::run_ctl(host, &create);
         assert_eq!(code, 2, "{out}");
-        assert!(out.contains("has no credentials"), "{out}");
+        assert!(err.contains("has no credentials"), "{err}");
         assert!(err.contains("basic_auth_credentials"), "{err}");
     });
 }

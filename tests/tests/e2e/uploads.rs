@@ -289,7 +289,7 @@ fn get_of_damaged_file_leaves_no_file() {
         let output = dir.path().join("output");
         // The first read moves the block out of the store.
         for _ in 0..2 {
-            let (code, error, _) = peer.ctl(&["get", &cid, "-o", output.to_str().unwrap()]);
+            let (code, _, error) = peer.ctl(&["get", &cid, "-o", output.to_str().unwrap()]);
             assert!(
                 code != 0 && error.contains("is damaged on this peer"),
                 "{error}"

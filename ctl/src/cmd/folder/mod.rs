@@ -20,7 +20,7 @@ use self::{
     save::SaveArgs,
     text::{FolderTable, VersionTable, describe_versions, warn_if_incomplete},
 };
-use super::{CommandContext, parse_link, site::all_versions};
+use super::{CommandContext, parse_link, pin_names::unknown_name, site::all_versions};
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
@@ -154,31 +154,56 @@ impl CommandContext {
             Ok(link) => return Ok((link.to_string(), None)),
             Err(invalid) => invalid,
         };
+        if let Some(found) = self.named_path(text).await? {
+            return Ok(found);
+        }
+        // The name of a pin can contain a slash, too.
+        match self.pin_named(text).await? {
+            Some(cid) => Ok(with_names(format!("/ipfs/{cid}"), text, "")),
+            None => {
+                let first = text.split('/').next().filter(|first| !first.is_empty());
+                Err(unknown_name(
+                    first.unwrap_or(text),
+                    invalid,
+                    "folder or pin",
+                    "pin ls",
+                ))
+            }
+        }
+    }
+
+    /// Like [`Self::content_path`], for a text that starts with the name of a folder or else of a pin.
+    pub(super) async fn named_path(
+        &self,
+        text: &str,
+    ) -> Result<Option<(String, Option<PathBuf>)>, CommandError> {
         let (first, below) = text.split_once('/').unwrap_or((text, ""));
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
-        let of_pin = async |invalid: CommandError| match self.cid_of_name(first).await? {
-            Some(cid) => Ok(with_names(format!("/ipfs/{cid}"), first, below)),
-            None => Err(invalid
-                .with_hint("no folder or pin has this name either; see `ipfs-cluster-ctl pin ls`")),
-        };
-        if check_name(name).is_err() {
-            return of_pin(invalid).await;
-        }
-        if version.is_empty() {
-            return Err(CommandError::local(
+        let mut unknown_version = None;
+        if check_name(name).is_ok() && !version.is_empty() {
+            match self.client.folder_version(name, version).await {
+                // The name of a pin can contain "@", too.
+                Err(error) if matches!(error.status(), 400 | 404 | 405) => {
+                    unknown_version = (name != first).then_some(error.into())
+                }
+                found => {
+                    return Ok(Some(with_names(
+                        warn_if_incomplete(name, found?).target,
+                        name,
+                        below,
+                    )));
+                }
+            }
+        } else if version.is_empty() {
+            unknown_version = Some(CommandError::local(
                 "parsing the version",
                 "add a number or a date after \"@\"",
             ));
         }
-        let target = match self.client.folder_version(name, version).await {
-            Err(error) if matches!(error.status(), 404 | 405) => {
-                // The name of a pin can contain "@", too.
-                return of_pin(invalid)
-                    .await
-                    .map_err(|invalid| if name == first { invalid } else { error.into() });
-            }
-            found => warn_if_incomplete(name, found?).target,
-        };
-        Ok(with_names(target, name, below))
+        match self.pin_named(first).await? {
+            Some(cid) => Ok(Some(with_names(format!("/ipfs/{cid}"), first, below))),
+            None if unknown_version.is_some() && self.pin_named(text).await?.is_some() => Ok(None),
+            None => unknown_version.map_or(Ok(None), Err),
+        }
     }
 }

@@ -284,17 +284,19 @@ fn guides_for_content_and_backups_work() {
     run_test(async {
         let mut terminal = Terminal::new();
         let _cluster = terminal.start_dev("dev");
-        fs::create_dir_all(terminal.path("photos/trips")).unwrap();
-        for (name, content) in [
-            (".index", b"1\n".to_vec()),
-            ("notes.txt", b"Rome, May 2026\n".to_vec()),
-            ("cat.jpg", random_bytes(1_800_000)),
-            ("trips/rome.jpg", random_bytes(2_400_000)),
-        ] {
-            fs::write(terminal.path("photos").join(name), content).unwrap();
+        for dir in ["photos", "pictures"].map(|name| terminal.path(name)) {
+            fs::create_dir_all(dir.join("trips")).unwrap();
+            for (name, content) in [
+                (".index", b"1\n".to_vec()),
+                ("notes.txt", b"Rome, May 2026\n".to_vec()),
+                ("cat.jpg", random_bytes(1_800_000)),
+                ("trips/rome.jpg", random_bytes(2_400_000)),
+            ] {
+                fs::write(dir.join(name), content).unwrap();
+            }
         }
         terminal.values.extend([
-            ("/srv/photos", "photos".to_owned()),
+            ("/srv/pictures", "pictures".to_owned()),
             ("/mnt/copy", "saved".to_owned()),
             ("@2026-01-27", "@$(date -u +%F)".to_owned()),
             // This CID contains its content.
@@ -310,13 +312,11 @@ fn guides_for_content_and_backups_work() {
                 Some("Change an existing pin"),
             ))
             .await;
-        terminal.run(&steps("docs/store/delete.md", None)).await;
-        terminal.enter("ipfs-cluster-ctl pin rm photos").unwrap();
-        for page in ["store/folders", "operate/backup"] {
+        for page in ["store/delete", "store/folders", "operate/backup"] {
             terminal.run(&steps(&format!("docs/{page}.md"), None)).await;
         }
         terminal
-            .enter("cmp rome.jpg photos/trips/rome.jpg")
+            .enter("cmp rome.jpg pictures/trips/rome.jpg")
             .unwrap();
     });
 }

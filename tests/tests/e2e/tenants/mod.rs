@@ -394,7 +394,7 @@ fn sites_and_names_belong_to_their_tenant_or_token() {
         alice.ctl(peer, &format!("pin rm {}", newest.as_str().unwrap()));
         assert_eq!(usage(&alice, peer).await["pins"], 1);
         alice.ctl(peer, "token revoke ci");
-        of_alice.refused(peer, "site deploy site alice.test", "401");
+        of_alice.refused(peer, "site deploy site alice.test", "invalid token");
 
         let cid = alice.add(peer, "", "post").await;
         for tenant in [&alice, &bob] {

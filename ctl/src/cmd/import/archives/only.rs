@@ -71,7 +71,7 @@ impl OnlyFlags {
                 selections.push((export, only));
             }
         }
-        let hint = format!("for the pins of an earlier run, import its directory in {BACKUPS}");
+        let hint = format!("for the pins of an earlier run, restore its directory in {BACKUPS}");
         if let Some(cid) = missing.iter().map(Cid::to_string).min() {
             return Err(refused(format!("the backup has no pin {cid}")).with_hint(hint));
         }

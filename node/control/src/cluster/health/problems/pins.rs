@@ -111,7 +111,7 @@ fn lost_pins(pins: u64, first: &[(String, Cid)], has_shard: bool) -> Finding {
     let mut hint = causes::restore_content(has_shard);
     if pins > named.len() as u64 {
         named.push("…".to_owned());
-        hint = "connect an IPFS node that has the content, or list the pins to add them again: \
+        hint = "connect an IPFS node that has the content, restore a backup with content, or list the pins to add them again: \
                 ipfs-cluster-ctl pin ls --replicas unavailable"
             .into();
     }
