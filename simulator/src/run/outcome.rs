@@ -53,7 +53,7 @@ fn availability(requests: &[&Request], peers: usize) -> String {
     let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
     let outages = outages(requests, peers);
     let total = time(outages.iter().map(|(_, length)| length).sum());
-    let text = match outages.iter().max_by_key(|(_, length)| *length) {
+    match outages.iter().max_by_key(|(_, length)| *length) {
         None => "no outage found".to_owned(),
         Some((from, _)) if outages.len() == 1 => {
             format!("unavailable for {total}, from second {}", from / 1_000_000)
@@ -64,21 +64,20 @@ fn availability(requests: &[&Request], peers: usize) -> String {
             time(*length),
             from / 1_000_000
         ),
-    };
-    let failed = requests
-        .iter()
-        .filter(|request| succeeded_at(request).is_none());
-    format!(
-        "{text}; {} of {} failed or got no response",
-        failed.count(),
-        requests.len()
-    )
+    }
 }
 
 impl Run {
     /// Returns the lines for writes, reads and losses.
     pub(super) fn outcome(&self, violation: Option<&Violation>) -> [String; 3] {
-        let history = self.workload.history().lock().clone();
+        let mut history = self.workload.history().lock().clone();
+        let unsent = self.workload.unsent.iter();
+        history.extend(
+            unsent
+                .filter(|request| self.active_peers.contains(&request.peer))
+                .cloned(),
+        );
+        history.sort_by_key(|request| request.from);
         let (writes, reads): (Vec<_>, Vec<_>) =
             history.iter().partition(|request| request.kind.writes());
         let excuses_files = self.data_lost_at > 0 && self.has_other_clients;
@@ -129,15 +128,15 @@ mod tests {
         // Neither idle time nor a failure of one peer counts.
         assert_eq!(
             describe(&[(0, Some(10)), (9000, None), (11_000, Some(11_010))]),
-            "no outage found; 1 of 3 failed or got no response"
+            "no outage found"
         );
         assert_eq!(
             describe(&[(2000, None), (3000, Some(5500)), (4000, Some(5400))]),
-            "unavailable for 3.4s, from second 2; 1 of 3 failed or got no response"
+            "unavailable for 3.4s, from second 2"
         );
         assert_eq!(
             describe(&[(0, Some(1000)), (1, None), (7000, None), (9000, None)]),
-            "unavailable 2 times for 3s in total, longest for 2s from second 7; 3 of 4 failed or got no response"
+            "unavailable 2 times for 3s in total, longest for 2s from second 7"
         );
     }
 }

@@ -144,3 +144,36 @@ fn report_contains_all_peers_and_keeps_the_trace() {
         assert!(page.contains(text), "{text}");
     }
 }
+
+#[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
+fn run_ends_with_outages_and_losses() {
+    let dir = tempfile::tempdir().unwrap();
+    for lost in [&[1, 2][..], &[1, 2, 3]] {
+        let crash =
+            |peer| format!("{{ at = '5s', do = 'crash', peer = '{peer}', kind = 'kill' }},");
+        let crashes = String::from_iter(lost.iter().map(crash));
+        let scenario = format!(
+            "about = 'a'\npeers = 3\nfor = '25s'\nconverge_within = '60s'\nfault = [{crashes} {{ at = '15s', do = 'restart' }}]"
+        );
+        std::fs::write(dir.path().join("a.toml"), scenario).unwrap();
+        let output = run(dir.path(), &["run", "a.toml"]);
+        let (_, writes) = output.split_once("writes: unavailable ").unwrap();
+        let seconds = writes
+            .split("for ")
+            .nth(1)
+            .unwrap()
+            .split(['.', 's'])
+            .next()
+            .unwrap();
+        assert!(
+            (9..15).contains(&seconds.parse::<u8>().unwrap()),
+            "{output}"
+        );
+        assert!(output.contains("lost:   nothing that"), "{output}");
+        assert!(
+            lost.len() == 2 || output.contains("reads:  unavailable"),
+            "{output}"
+        );
+    }
+}
