@@ -3,9 +3,11 @@
 package main
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"log"
+	"math/big"
 	"net"
 	"net/http"
 	"strings"
@@ -16,13 +18,30 @@ type object = map[string]any
 
 var pins sync.Map
 
+// Peers count the copies of nodes with the same ID once.
+var id = randomID()
+
+func randomID() string {
+	const digits = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
+	hash := append([]byte{0x12, 32}, make([]byte, 32)...)
+	if _, err := rand.Read(hash[2:]); err != nil {
+		log.Fatal(err)
+	}
+	number, digit, text := new(big.Int).SetBytes(hash), new(big.Int), ""
+	for number.Sign() > 0 {
+		number.DivMod(number, big.NewInt(58), digit)
+		text = string(digits[digit.Int64()]) + text
+	}
+	return text
+}
+
 func respond(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	send, query := json.NewEncoder(w).Encode, r.URL.Query()
 	cid := strings.TrimPrefix(query.Get("arg"), "/ipfs/")
 	switch strings.TrimPrefix(r.URL.Path, "/api/v0/") {
 	case "id":
-		send(object{"ID": "12D3KooWQnv7WRzAZsyLbEpxqSUe5CbYYkYHCUBqkg9hVyrcUJWa"})
+		send(object{"ID": id})
 	case "version":
 		send(object{"Version": "0.40.0"})
 	case "repo/stat":

@@ -152,11 +152,15 @@ impl Terminal {
     }
 
     /// Starts the cluster of a printed `dev` command.
-    fn start_dev(&mut self, command: &str) -> DevCluster {
+    async fn start_dev(&mut self, command: &str) -> DevCluster {
         let mut words = command.split_whitespace().take_while(|word| *word != "#");
         assert!(words.any(|word| word == "dev"), "{command}");
         let cluster = DevCluster::start(&Vec::from_iter(words));
         self.set("IPFS_CLUSTER_HOST", cluster.peers[0].host());
+        // A person needs longer for the next command than the peers need to become voters.
+        let has_voters =
+            || std::future::ready(self.enter("ipfs-cluster-ctl overview | grep '3 of 3 voters'"));
+        wait_until("three voters", LIMIT, has_voters).await;
         cluster
     }
 
@@ -184,7 +188,7 @@ impl Terminal {
 fn commands_of_the_readme_work() {
     run_test(async {
         let (mut terminal, mut steps) = (Terminal::new(), steps("README.md", None));
-        let cluster = terminal.start_dev(&steps.remove(0).command);
+        let cluster = terminal.start_dev(&steps.remove(0).command).await;
         // This command runs the present test.
         assert!(
             steps
@@ -214,7 +218,7 @@ fn commands_of_the_readme_work() {
 fn first_steps_survive_a_lost_peer() {
     run_test(async {
         let (mut terminal, steps) = (Terminal::new(), steps("docs/start/first-steps.md", None));
-        let cluster = terminal.start_dev(&steps[0].command);
+        let cluster = terminal.start_dev(&steps[0].command).await;
         terminal
             .values
             .push(("PID", cluster.peers[2].pid.to_string()));
@@ -283,7 +287,7 @@ fn three_machines_form_a_cluster() {
 fn guides_for_content_and_backups_work() {
     run_test(async {
         let mut terminal = Terminal::new();
-        let _cluster = terminal.start_dev("dev");
+        let _cluster = terminal.start_dev("dev").await;
         for dir in ["photos", "pictures"].map(|name| terminal.path(name)) {
             fs::create_dir_all(dir.join("trips")).unwrap();
             for (name, content) in [
