@@ -53,7 +53,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, conflicts_with_all = ["records", "sites", "names", "deny"])]
     content: bool,
     #[command(flatten)]
-    export: ExportFlags,
+    pub(super) export: ExportFlags,
     /// Write the tokens, websites, names and rules to this file [default: FILE.records]
     #[arg(long)]
     records: Option<PathBuf>,
@@ -69,11 +69,6 @@ pub(crate) struct BackupArgs {
 }
 
 impl BackupArgs {
-    /// Returns whether the command needs no cluster.
-    pub(super) fn is_check(&self) -> bool {
-        self.export.check
-    }
-
     /// Returns the paths of all parts, in the order of [`SUFFIXES`].
     fn files(&self) -> Vec<PathBuf> {
         let flags = [&self.records, &self.sites, &self.names, &self.deny, &None];

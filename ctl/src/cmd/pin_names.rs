@@ -53,8 +53,8 @@ fn unique(
             .with_hint(hint))
         }
         Ok(mut cids) => Ok(cids.pop_first()),
-        Err(error) if error.status() == 401 => Err(error.into()),
         Err(error) if error.is_unsupported() => Ok(None),
+        Err(error) if matches!(error.status(), 401 | 500..) => Err(error.into()),
         // As in Go IPFS Cluster, an invalid CID is a local error.
         Err(error) => Err(CommandError::local(
             "parsing cid",
@@ -126,7 +126,7 @@ impl CommandContext {
                 .is_some_and(|(path, _)| Some(path) != found.map(|cid| format!("/ipfs/{cid}")))
         {
             let text = printable(&format!(
-                "\"{name}\" is also a path in a folder or in another pin"
+                "\"{name}\" can also mean a path in a folder or in another pin"
             ));
             return Err(CommandError::local("selecting the pin", text)
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));

@@ -24,10 +24,15 @@ pub(super) fn succeeded_at(request: &Request) -> Option<Micros> {
         .map(|(at, _)| *at)
 }
 
-/// Returns start and length of each time from a request to the next success of any request.
-///
-/// Clients must have tried a majority of the peers meanwhile. Otherwise they may have missed the peers that work.
-fn outages(requests: &[&Request], peers: usize) -> Vec<(Micros, Micros)> {
+/// Time from a request to the next success of any request.
+struct Outage {
+    from: Micros,
+    length: Micros,
+    /// Whether clients have tried a majority of the peers. Otherwise they may have missed the peers that work.
+    is_certain: bool,
+}
+
+fn outages(requests: &[&Request], peers: usize) -> Vec<Outage> {
     let mut successes = Vec::from_iter(requests.iter().filter_map(|request| succeeded_at(request)));
     successes.sort_unstable();
     let next_success =
@@ -41,29 +46,41 @@ fn outages(requests: &[&Request], peers: usize) -> Vec<(Micros, Micros)> {
             succeeded_at(request).is_none_or(|at| at - request.from >= SLOW_US_MIN)
         };
         let tried = BTreeSet::from_iter(group.iter().filter(is_slow).map(|request| request.peer));
-        (length >= OUTAGE_US_MIN && tried.len() > peers / 2).then_some((first.from, length))
+        (length >= OUTAGE_US_MIN && !tried.is_empty()).then_some(Outage {
+            from: first.from,
+            length,
+            is_certain: tried.len() > peers / 2,
+        })
     });
     found.collect()
 }
 
-fn availability(requests: &[&Request], peers: usize) -> String {
-    if requests.is_empty() {
-        return "none sent".to_owned();
-    }
+/// Returns `None` without an outage.
+fn describe(outages: &[Outage]) -> Option<String> {
     let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
-    let outages = outages(requests, peers);
-    let total = time(outages.iter().map(|(_, length)| length).sum());
-    match outages.iter().max_by_key(|(_, length)| *length) {
-        None => "no outage found".to_owned(),
-        Some((from, _)) if outages.len() == 1 => {
-            format!("unavailable for {total}, from second {}", from / 1_000_000)
+    let longest = outages.iter().max_by_key(|outage| outage.length)?;
+    let (length, second) = (time(longest.length), longest.from / 1_000_000);
+    let total = time(outages.iter().map(|outage| outage.length).sum());
+    Some(match outages.len() {
+        1 => format!("for {total}, from second {second}"),
+        count => {
+            format!("{count} times for {total} in total, longest for {length} from second {second}")
         }
-        Some((from, length)) => format!(
-            "unavailable {} times for {total} in total, longest for {} from second {}",
-            outages.len(),
-            time(*length),
-            from / 1_000_000
-        ),
+    })
+}
+
+fn availability(requests: &[&Request], peers: usize) -> String {
+    const DOUBT: &str = "(too few requests to tell)";
+    let outages = outages(requests, peers).into_iter();
+    let (certain, possible): (Vec<_>, Vec<_>) = outages.partition(|outage| outage.is_certain);
+    match (describe(&certain), describe(&possible)) {
+        _ if requests.is_empty() => "none sent".to_owned(),
+        (None, None) => "no outage found".to_owned(),
+        (Some(certain), None) => format!("unavailable {certain}"),
+        (None, Some(possible)) => format!("perhaps unavailable {possible} {DOUBT}"),
+        (Some(certain), Some(possible)) => {
+            format!("unavailable {certain}; perhaps also {possible} {DOUBT}")
+        }
     }
 }
 
@@ -108,7 +125,7 @@ mod tests {
     use crate::history::RequestKind;
 
     /// Describes requests by the milliseconds of their start and their success. They go to three peers in turn.
-    fn describe(times: &[(u64, Option<u64>)]) -> String {
+    fn line(times: &[(u64, Option<u64>)]) -> String {
         let requests = Vec::from_iter(times.iter().zip((1..=3).cycle()).map(
             |((from, to), peer)| Request {
                 peer,
@@ -124,18 +141,21 @@ mod tests {
 
     #[test]
     fn outage_lasts_until_any_request_succeeds() {
-        assert_eq!(describe(&[]), "none sent");
-        // Neither idle time nor a failure of one peer counts.
+        assert_eq!(line(&[]), "none sent");
         assert_eq!(
-            describe(&[(0, Some(10)), (9000, None), (11_000, Some(11_010))]),
+            line(&[(0, Some(10)), (9000, None), (9100, Some(9110))]),
             "no outage found"
         );
         assert_eq!(
-            describe(&[(2000, None), (3000, Some(5500)), (4000, Some(5400))]),
+            line(&[(0, Some(10)), (9000, None), (11_000, Some(11_010))]),
+            "perhaps unavailable for 2s, from second 9 (too few requests to tell)"
+        );
+        assert_eq!(
+            line(&[(2000, None), (3000, Some(5500)), (4000, Some(5400))]),
             "unavailable for 3.4s, from second 2"
         );
         assert_eq!(
-            describe(&[(0, Some(1000)), (1, None), (7000, None), (9000, None)]),
+            line(&[(0, Some(1000)), (1, None), (7000, None), (9000, None)]),
             "unavailable 2 times for 3s in total, longest for 2s from second 7"
         );
     }

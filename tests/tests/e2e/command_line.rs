@@ -39,6 +39,7 @@ fn unique_name_stands_for_its_cid() {
         let peer = &cluster.peers[0];
         let cid = add(peer, "name=survey", b"answers").await;
         assert_eq!(run(peer, 0, "cat survey"), "answers");
+        assert_eq!(run(peer, 0, "get survey -o -"), "answers");
         assert_prints(peer, 0, "status survey", &[&cid]);
         run(peer, 0, "key gen blog");
         run(peer, 0, "name publish --key blog survey");
@@ -76,7 +77,7 @@ fn unique_name_stands_for_its_cid() {
         // A name never means one thing for reads and another for writes.
         add(peer, "name=docs/file", b"other").await;
         assert_eq!(run(peer, 0, "cat docs/file"), "text");
-        assert_prints(peer, 1, "pin rm docs/file", &["is also a path in"]);
+        assert_prints(peer, 1, "pin rm docs/file", &["can also mean a path in"]);
         add(peer, "name=2026/report", b"report").await;
         assert_eq!(run(peer, 0, "cat 2026/report"), "report");
         run(peer, 0, "pin rm 2026/report");
@@ -192,6 +193,15 @@ fn restore_takes_each_kind_of_backup() {
         assert_eq!(run(new, 0, &format!("cat {second}")), "second");
         run(new, 0, &format!("restore {list}"));
 
+        // The name gets other content.
+        let named = old.dir.join("named").display().to_string();
+        run(old, 0, &format!("backup --content {named} a"));
+        run(old, 0, "pin rm a");
+        run(old, 0, "pin set --name a b");
+        run(old, 0, &format!("backup --content {named} a"));
+        let restore = format!("restore --only a {copy}");
+        assert_prints(old, 1, &restore, &["--only-name"]);
+
         let dir = old.dir.join("docs");
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("file"), "text").unwrap();
@@ -239,6 +249,10 @@ fn saved_login_goes_only_to_the_saved_host() {
 
         fs::write(&file, r#"{"Token": "a"}"#).unwrap();
         assert!(ctl("", "token ls").1.contains("connection rm"));
+        for command in ["backup", "export"] {
+            let (_, output) = ctl("", &format!("{command} --check missing"));
+            assert!(!output.contains("connection"), "{output}");
+        }
         assert_eq!((ctl("", "connection rm").0, file.exists()), (0, false));
     });
 }
@@ -261,5 +275,6 @@ fn upload_without_quorum_prints_no_cid() {
             code == 2 && !out.contains("added") && error.contains("quorum"),
             "{out}{error}"
         );
+        assert_prints(&cluster.peers[0], 2, "pin rm name", &["quorum"]);
     });
 }

@@ -26,7 +26,7 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 
 pub(super) use self::check::scan_content;
-use super::{CommandContext, selection::ConditionFlags, status::progress_bar};
+use super::{CommandContext, parse_link, selection::ConditionFlags, status::progress_bar};
 use crate::{
     exit::{CommandError, ExitReason},
     output::{Text, table::printable, units::counted},
@@ -240,8 +240,12 @@ impl CommandContext {
                 for text in &args.cids {
                     selected.add(&self.cid(text).await?);
                 }
-                let cids = Vec::from_iter(selected.unmatched().map(|cid| cid.to_string()));
-                Ok((cids.join(" "), selected))
+                // The next run continues this backup, even if a name has other content by then.
+                let texts = match args.cids.iter().all(|text| parse_link(text).is_ok()) {
+                    true => Vec::from_iter(selected.unmatched().map(|cid| cid.to_string())),
+                    false => Vec::from_iter(BTreeSet::from_iter(args.cids.clone())),
+                };
+                Ok((texts.join(" "), selected))
             }
             (true, false) => {
                 query.set("filter", "pin,meta-pin");

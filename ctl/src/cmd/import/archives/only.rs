@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{api::selection::PinConditions, id::Cid, pin::PinType
 use super::Export;
 use crate::{
     cmd::{
-        CommandContext,
+        CommandContext, parse_link,
         selection::{name_conditions, parse_pair},
     },
     exit::CommandError,
@@ -51,6 +51,8 @@ impl OnlyFlags {
         }
         let (conditions, mut cids) = (self.conditions()?, HashSet::<Cid>::new());
         for text in &self.only {
+            // In the cluster, a name can stand for other content than in the backup.
+            parse_link(text).map_err(|error| error.with_hint("select a name with --only-name"))?;
             cids.insert(context.cid(text).await?);
         }
         let (mut missing, mut selections) = (cids.clone(), Vec::new());
