@@ -55,32 +55,26 @@ fn outages(requests: &[&Request], peers: usize) -> Vec<Outage> {
     found.collect()
 }
 
-/// Returns `None` without an outage.
-fn describe(outages: &[Outage]) -> Option<String> {
-    let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
-    let longest = outages.iter().max_by_key(|outage| outage.length)?;
-    let (length, second) = (time(longest.length), longest.from / 1_000_000);
-    let total = time(outages.iter().map(|outage| outage.length).sum());
-    Some(match outages.len() {
-        1 => format!("for {total}, from second {second}"),
-        count => {
-            format!("{count} times for {total} in total, longest for {length} from second {second}")
-        }
-    })
-}
-
 fn availability(requests: &[&Request], peers: usize) -> String {
-    const DOUBT: &str = "(too few requests to tell)";
-    let outages = outages(requests, peers).into_iter();
-    let (certain, possible): (Vec<_>, Vec<_>) = outages.partition(|outage| outage.is_certain);
-    match (describe(&certain), describe(&possible)) {
-        _ if requests.is_empty() => "none sent".to_owned(),
-        (None, None) => "no outage found".to_owned(),
-        (Some(certain), None) => format!("unavailable {certain}"),
-        (None, Some(possible)) => format!("perhaps unavailable {possible} {DOUBT}"),
-        (Some(certain), Some(possible)) => {
-            format!("unavailable {certain}; perhaps also {possible} {DOUBT}")
-        }
+    if requests.is_empty() {
+        return "none sent".to_owned();
+    }
+    let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
+    let outages = outages(requests, peers);
+    let Some(longest) = outages.iter().max_by_key(|o| (o.is_certain, o.length)) else {
+        return "no outage found".to_owned();
+    };
+    let (length, second) = (time(longest.length), longest.from / 1_000_000);
+    let certain = outages.iter().filter(|outage| outage.is_certain);
+    let total = time(certain.clone().map(|outage| outage.length).sum());
+    match certain.count() {
+        0 => format!(
+            "no success for {length} from second {second}, but too few peers were asked to confirm an outage"
+        ),
+        1 => format!("unavailable for {total}, from second {second}"),
+        count => format!(
+            "unavailable {count} times for {total} in total, longest for {length} from second {second}"
+        ),
     }
 }
 
@@ -148,7 +142,7 @@ mod tests {
         );
         assert_eq!(
             line(&[(0, Some(10)), (9000, None), (11_000, Some(11_010))]),
-            "perhaps unavailable for 2s, from second 9 (too few requests to tell)"
+            "no success for 2s from second 9, but too few peers were asked to confirm an outage"
         );
         assert_eq!(
             line(&[(2000, None), (3000, Some(5500)), (4000, Some(5400))]),
