@@ -2,7 +2,7 @@
 
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
+    api::{claim::ClaimInfo, edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
     id::Cid,
     pin::PinSpec,
     placement::RULES_KEY,
@@ -10,10 +10,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::CommandContext;
-use crate::{
-    exit::CommandError,
-    output::claims::{describe_kept, note_deleted_versions},
-};
+use crate::{exit::CommandError, output::claims::describe_kept};
 
 /// Maximum number of claims that an unpin prints.
 const PRINTED_CLAIMS_MAX: usize = 10;
@@ -74,13 +71,34 @@ impl CommandContext {
         }
     }
 
+    /// Describes a version of a site or a folder that an unpin of a CID would delete.
+    pub(super) async fn replaced_version(&self, cid: Cid) -> Result<Option<String>, Error> {
+        // The unpin of a tenant ends only its pin, if it has one.
+        if self.is_tenant().await {
+            return Ok(None);
+        }
+        let is_replaced =
+            |c: &ClaimInfo| c.owner.version.is_some() && c.ending.starts_with("run \"pin rm");
+        let mut cursor: Option<String> = None;
+        loop {
+            let page = self.client.claims(cid, PAGE_LIMIT_MAX, cursor.as_deref());
+            let Some(page) = if_pinned(page.await)? else {
+                return Ok(None);
+            };
+            let found = page.claims.into_iter().find(is_replaced);
+            cursor = page.cursor;
+            if found.is_some() || cursor.is_none() {
+                return Ok(found.map(|claim| claim.role));
+            }
+        }
+    }
+
     /// Tells which of its `count` claims keep a pin after an unpin.
     pub(super) async fn print_keepers(&self, cid: Cid, count: u64) -> Result<(), Error> {
         let page = if_pinned(self.client.claims(cid, PRINTED_CLAIMS_MAX, None).await)?;
         for claim in page.iter().flat_map(|page| &page.claims) {
             eprintln!("{}", describe_kept(&cid.to_string(), claim));
         }
-        note_deleted_versions(page.iter().flat_map(|page| &page.claims));
         if count > PRINTED_CLAIMS_MAX as u64 {
             let count = format_count(count);
             eprintln!("next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`");

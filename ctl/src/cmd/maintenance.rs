@@ -306,6 +306,9 @@ impl CommandContext {
             let is_down = (overview.peers.iter())
                 .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
             let cause = match (is_down, left.pins) {
+                (true, _) if matches!(goal, DrainGoal::Removed) => {
+                    "; the peer is down, and may have last copies of pins or of the trash; start it, or use --no-drain if its disk is lost"
+                }
                 (true, _) => {
                     "; the peer is down, and may have last copies of pins or of the trash; start it to end sooner"
                 }

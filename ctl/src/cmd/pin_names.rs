@@ -89,16 +89,24 @@ pub(super) fn unknown_name(
     ))
 }
 
+/// Parses a CID, a path or a link, or else waits for the search of the name.
+pub(super) async fn link_or(
+    text: &str,
+    search: impl Future<Output = Result<Option<Cid>, CommandError>>,
+) -> Result<ContentLink, CommandError> {
+    match parse_link(text) {
+        Err(invalid) => match search.await? {
+            Some(cid) => Ok(ContentLink::Cid(cid)),
+            None => Err(unknown_name(text, invalid, "pin", "pin ls")),
+        },
+        link => link,
+    }
+}
+
 impl CommandContext {
     /// Parses a CID, a path or a link, or else finds the pin with this name.
     pub(super) async fn link(&self, text: &str) -> Result<ContentLink, CommandError> {
-        match parse_link(text) {
-            Err(invalid) => match self.cid_of_name(text).await? {
-                Some(cid) => Ok(ContentLink::Cid(cid)),
-                None => Err(unknown_name(text, invalid, "pin", "pin ls")),
-            },
-            link => link,
-        }
+        link_or(text, self.cid_of_name(text)).await
     }
 
     /// Parses the target of a site or a name, which can be the name of a pin. `hint` is the next step for other texts.
@@ -132,6 +140,23 @@ impl CommandContext {
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
         }
         Ok(found)
+    }
+
+    /// Like [`Self::cid_of_name`]. Fails if an unpin of the CID would also delete a version.
+    pub(super) async fn cid_to_unpin(&self, name: &str) -> Result<Option<Cid>, CommandError> {
+        let Some(cid) = self.cid_of_name(name).await? else {
+            return Ok(None);
+        };
+        let Some(version) = self.replaced_version(cid).await? else {
+            return Ok(Some(cid));
+        };
+        let text = printable(&format!(
+            "an unpin of \"{name}\" would also delete {version}, which has the same content"
+        ));
+        let hint = format!(
+            "keep the pin, which needs no further space, or delete both with `ipfs-cluster-ctl pin rm {cid}`"
+        );
+        Err(CommandError::local("selecting the pin", text).with_hint(hint))
     }
 
     pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {

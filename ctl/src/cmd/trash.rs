@@ -38,6 +38,8 @@ use crate::{
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
 const CLOCK_OFFSET_MS: u64 = 10_000;
+/// Maximum number of rows of one unpin that are searched for versions.
+const NAMED_ROWS_MAX: usize = 10_000;
 const NOTES: &str = "\
 Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
@@ -417,30 +419,32 @@ impl CommandContext {
             // The removal itself has succeeded.
             Err(_) => return,
         };
-        let rows = match cid {
-            Some(cid) => cid.to_string(),
-            None => {
-                // The leader continues the removal of a tenant, with its own clock.
-                let margin = if reason == Removal::Tenant {
-                    CLOCK_OFFSET_MS
-                } else {
-                    1
-                };
-                let (now, reason) = (now.timestamp().unwrap_or_default(), name_of(reason));
-                let since = Timestamp(
-                    now.0
-                        .saturating_sub(millis(self.started_at.elapsed()) + margin),
-                );
-                let [since, until] = [since, now.plus_ms(margin)].map(Time::from);
-                let first = Query::parse(&format!("reason={reason}&since={since}&limit=1"));
-                if let Ok(mut rows) = self.client.trash(&first).await
-                    && let Ok(None) = rows.try_next().await
-                {
-                    return;
-                }
-                format!("--reason {reason} --since {since} --until {until}")
-            }
+        // The leader continues the removal of a tenant, with its own clock.
+        let margin = match reason {
+            Removal::Tenant => CLOCK_OFFSET_MS,
+            _ => 1,
         };
+        let (now, cause) = (now.timestamp().unwrap_or_default(), name_of(reason));
+        let since = (now.0).saturating_sub(millis(self.started_at.elapsed()) + margin);
+        let [since, until] = [Timestamp(since), now.plus_ms(margin)].map(Time::from);
+        let mut query = Query::parse(&format!("reason={cause}&since={since}"));
+        let rows = match cid {
+            Some(cid) => {
+                query.push("cids", cid);
+                cid.to_string()
+            }
+            None => format!("--reason {cause} --since {since} --until {until}"),
+        };
+        let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
+        query.push("limit", if is_unpin { NAMED_ROWS_MAX } else { 1 });
+        let mut has_versions = false;
+        if let Ok(found) = self.client.trash(&query).await {
+            match found.try_collect::<Vec<_>>().await {
+                Ok(found) if found.is_empty() && cid.is_none() => return,
+                Ok(found) if is_unpin => has_versions = name_versions(&found),
+                _ => {}
+            }
+        }
         let tenant = self
             .tenant
             .as_ref()
@@ -449,20 +453,26 @@ impl CommandContext {
         if has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
-        let mut is_version = false;
-        if let Some(cid) = cid
-            && let Ok(mut rows) = self
-                .client
-                .trash(&Query::parse(&format!("cids={cid}&limit=1")))
-                .await
-            && let Ok(Some(row)) = rows.try_next().await
-        {
-            is_version = matches!(row.claim.owner.kind.as_str(), "site" | "folder");
-        }
-        let undo = match reason {
-            Removal::Unpin | Removal::Prune if !is_version => "undo",
-            _ => "to get the content back as an ordinary pin",
+        let undo = match is_unpin && !has_versions {
+            true => "undo",
+            false => "to get the content back as an ordinary pin",
         };
         eprintln!("{undo} within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
     }
+}
+
+/// Prints the versions of sites and folders that an unpin has deleted. Returns whether there are any.
+fn name_versions(rows: &[TrashEntry]) -> bool {
+    let mut is_found = false;
+    for owner in rows.iter().map(|row| &row.claim.owner) {
+        if let Some(number) = owner.version {
+            let (kind, name) = (&owner.kind, &owner.id);
+            eprintln!(
+                "{}",
+                printable(&format!("deleted version {number} of {kind} {name}"))
+            );
+            is_found = true;
+        }
+    }
+    is_found
 }

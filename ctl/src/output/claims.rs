@@ -31,15 +31,3 @@ pub(crate) fn describe_kept(cid: &str, claim: &ClaimInfo) -> String {
         "{cid} stays pinned: it is {role}; to end that, {ending}"
     ))
 }
-
-/// Tells that an unpin has an effect on versions although these claims keep the content.
-pub(crate) fn note_deleted_versions<'a>(keepers: impl Iterator<Item = &'a ClaimInfo>) {
-    if let Some(kind) = keepers
-        .map(|claim| claim.owner.kind.as_str())
-        .find(|kind| ["site", "folder"].contains(kind))
-    {
-        eprintln!(
-            "note: `pin rm` also deletes replaced versions with this content; check `ipfs-cluster-ctl {kind} history`"
-        );
-    }
-}

@@ -80,7 +80,51 @@ fn unique_name_stands_for_its_cid() {
         assert_prints(peer, 1, "pin rm docs/file", &["can also mean a path in"]);
         add(peer, "name=2026/report", b"report").await;
         assert_eq!(run(peer, 0, "cat 2026/report"), "report");
-        run(peer, 0, "pin rm 2026/report");
+        let unknown = ["no pin is named \"other\"", "1 failed"];
+        assert_prints(peer, 2, "pin rm 2026/report other", &unknown);
+    });
+}
+
+#[test]
+fn name_of_a_pin_never_selects_a_version() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "tenant create acme");
+        for (owner, text) in [("", "first"), ("--tenant acme ", "other")] {
+            let dir = peer.dir.join(text);
+            fs::create_dir(&dir).unwrap();
+            let (path, save) = (
+                dir.display(),
+                format!("{owner}folder save {} docs", dir.display()),
+            );
+            fs::write(dir.join("file"), text).unwrap();
+            run(peer, 0, &save);
+            let add = format!("{owner}add -rQ --name snap {path}");
+            let cid = run(peer, 0, &add);
+            run(peer, 0, &format!("{owner}pin rm snap"));
+            run(peer, 0, &add);
+            fs::write(dir.join("file"), "second").unwrap();
+            run(peer, 0, &save);
+            run(peer, 1, &format!("{owner}pin rm docs"));
+            if owner.is_empty() {
+                for unpin in ["pin rm snap", "pin rm snap snap"] {
+                    assert_prints(
+                        peer,
+                        1,
+                        unpin,
+                        &["would also delete version 1 of folder docs"],
+                    );
+                }
+            } else {
+                run(peer, 0, &format!("{owner}pin rm snap"));
+            }
+            assert_eq!(run(peer, 0, &format!("{owner}cat docs@1/file")), text);
+            let unpin = format!("{owner}pin rm {}", cid.trim());
+            assert_prints(peer, 0, &unpin, &["deleted version 1 of folder docs"]);
+            run(peer, 0, &format!("{owner}add -rQ --name docs@1 {path}"));
+            assert_prints(peer, 2, &format!("{owner}ls docs@1"), &["has no version 1"]);
+        }
     });
 }
 

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::claims::{describe_kept, note_deleted_versions},
+    output::claims::describe_kept,
 };
 
 /// Number of requests in flight.
@@ -104,7 +104,6 @@ impl CommandContext {
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
-        note_deleted_versions(report.sum.kept.iter().map(|kept| &kept.claim));
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {

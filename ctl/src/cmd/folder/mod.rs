@@ -184,7 +184,11 @@ impl CommandContext {
             match self.client.folder_version(name, version).await {
                 // The name of a pin can contain "@", too.
                 Err(error) if matches!(error.status(), 400 | 404 | 405) => {
-                    unknown_version = (name != first).then_some(error.into())
+                    // No pin takes the place of a version that has ended.
+                    if name != first && self.client.folder_version(name, "latest").await.is_ok() {
+                        return Err(error.into());
+                    }
+                    unknown_version = (name != first).then_some(error.into());
                 }
                 found => {
                     return Ok(Some(with_names(

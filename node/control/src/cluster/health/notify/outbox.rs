@@ -37,7 +37,11 @@ fn needs_person(problem: &Problem) -> bool {
 
 /// Returns whether one problem keeps this peer from seeing another one.
 fn hides(current: &Problem, (code, peer): &ProblemKey) -> bool {
-    use ProblemCode::{PeerDown, QuorumLost, Recovering, StatusUnknown};
+    use ProblemCode::{PeerDown, PinsLost, PinsUnavailable, QuorumLost, Recovering, StatusUnknown};
+    // A lost pin no longer counts as unavailable.
+    if current.code == PinsLost {
+        return *code == PinsUnavailable;
+    }
     matches!(
         current.code,
         QuorumLost | Recovering | StatusUnknown | PeerDown
@@ -163,6 +167,15 @@ mod tests {
         due.iter()
             .map(|notice| (notice.problem.code, notice.has_ended))
             .collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn loss_does_not_resolve_an_outage() {
+        use ProblemCode::{PinsLost, PinsUnavailable};
+        let outbox = &mut Outbox::default();
+        after(outbox, &[PinsUnavailable], DELAY).await;
+        assert_eq!(after(outbox, &[PinsLost], DELAY).await, [(PinsLost, false)]);
+        assert_eq!(after(outbox, &[], DELAY).await.len(), 2);
     }
 
     #[tokio::test(start_paused = true)]
