@@ -52,6 +52,17 @@ fn deep_upload_takes_little_memory() {
     });
 }
 
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+fn upload_of_tiny_blocks_takes_little_memory() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        crate::add(peer, "chunker=size-1", &vec![7; 1_000_000]).await;
+        check_memory(peer, "tiny blocks");
+    });
+}
+
 /// Returns the root and the archive of nested directories. Each directory has 1,000 links to the
 /// next one, and the last one is empty. If `is_sharded` is set, they are shards of one directory.
 fn wide_dag(levels: usize, is_sharded: bool) -> (String, Vec<u8>) {

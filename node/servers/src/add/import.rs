@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
         directory::{TreeError, symlink},
         file::FileBuilder,
         hash::VerifyError,
-        options::{ImportOptions, OptionsError},
+        options::{ChunkerSpec, ImportOptions, OptionsError},
         unixfs::Attributes,
     },
     id::Cid,
@@ -22,8 +22,8 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::scratch::Scratch;
 
 use super::{
-    BATCH_BYTES, Destination, OutputSink, PENDING_OUTPUTS_MAX, STALL_TIMEOUT, UploadApi,
-    UploadTarget,
+    Destination, OutputSink, PENDING_OUTPUTS_MAX, STALL_TIMEOUT, UploadApi, UploadTarget,
+    is_full_batch,
     multipart::{MultipartError, PartHeaders},
     start_upload,
     tree::UploadTree,
@@ -37,6 +37,8 @@ const SYMLINK_TARGET_BYTES_MAX: usize = 4096;
 pub(crate) const ROOTS_MAX: usize = 64 * 1024;
 /// Number of bytes between two progress lines.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
+/// Maximum number of chunks that are cut at once. A client can select chunks of one byte.
+const PIECE_CHUNKS_MAX: usize = 1024;
 
 /// Error of an upload.
 #[derive(Debug, thiserror::Error)]
@@ -253,6 +255,20 @@ impl UploadImport {
     /// Adds data of the part.
     pub(super) async fn data(
         &mut self,
+        mut bytes: Bytes,
+        outputs: &mut OutputSink<'_>,
+    ) -> Result<(), AddError> {
+        if let ChunkerSpec::Size(size) = self.import_options.chunker {
+            let piece = size.saturating_mul(PIECE_CHUNKS_MAX).max(1);
+            while bytes.len() > piece {
+                self.add_piece(bytes.split_to(piece), outputs).await?;
+            }
+        }
+        self.add_piece(bytes, outputs).await
+    }
+
+    async fn add_piece(
+        &mut self,
         bytes: Bytes,
         outputs: &mut OutputSink<'_>,
     ) -> Result<(), AddError> {
@@ -263,7 +279,7 @@ impl UploadImport {
                 import.write(bytes, &mut self.blocks);
                 self.count_blocks(from);
                 self.progress(outputs, PROGRESS_INTERVAL_BYTES).await?;
-                self.flush_blocks(BATCH_BYTES).await
+                self.flush_blocks(false).await
             }
             Some(OpenPart::Symlink(_, target, _)) => {
                 if target.len() + bytes.len() > SYMLINK_TARGET_BYTES_MAX {
@@ -306,8 +322,7 @@ impl UploadImport {
         self.count_blocks(from);
         self.progress(outputs, 1).await?;
         // The line of a file follows the lines of the shards that the file has completed.
-        let at_least = if self.params.shard { 0 } else { BATCH_BYTES };
-        self.flush_blocks(at_least).await?;
+        self.flush_blocks(self.params.shard).await?;
         report_shards(&mut *self.session, outputs).await?;
         // Directory entries need a name, and Kubo always returns one.
         let needs_name = self.params.wrap_with_directory || self.api != UploadApi::Rest;
@@ -333,7 +348,7 @@ impl UploadImport {
         outputs: &mut OutputSink<'_>,
     ) -> Result<Uploaded, AddError> {
         self.build_directories(outputs).await?;
-        self.flush_blocks(0).await?;
+        self.flush_blocks(true).await?;
         if self.roots.is_empty() {
             return Err(MultipartError::Truncated.into());
         }
@@ -387,7 +402,7 @@ impl UploadImport {
                 .await?;
             let Some(completed) = next else { break };
             self.count_blocks(from);
-            self.flush_blocks(BATCH_BYTES).await?;
+            self.flush_blocks(false).await?;
             for directory in completed {
                 let is_root = match wraps {
                     true => directory.path.is_empty(),
@@ -414,9 +429,10 @@ impl UploadImport {
         self.blocks_bytes += new.iter().map(|b| b.data.len()).sum::<usize>();
     }
 
-    /// Sends the pending blocks if their total size is at least `at_least` bytes.
-    async fn flush_blocks(&mut self, at_least: usize) -> Result<(), AddError> {
-        if self.blocks.is_empty() || self.blocks_bytes < at_least {
+    /// Sends the pending blocks if they fill a batch, or `at_once`.
+    async fn flush_blocks(&mut self, at_once: bool) -> Result<(), AddError> {
+        let is_due = at_once || is_full_batch(self.blocks.len(), self.blocks_bytes);
+        if self.blocks.is_empty() || !is_due {
             return Ok(());
         }
         self.blocks_bytes = 0;

@@ -28,7 +28,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyDataStream;
-pub(super) use ipfs_cluster_control::cluster::add::BATCH_BYTES;
+pub(super) use ipfs_cluster_control::cluster::add::{BATCH_BYTES, is_full_batch};
 use ipfs_cluster_control::{
     cluster::{
         Cluster, ClusterError, Commit, UploadSession,

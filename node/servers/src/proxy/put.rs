@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use crate::{
-    add::{BATCH_BYTES, MissingBlocks, ROOTS_MAX},
+    add::{MissingBlocks, ROOTS_MAX, is_full_batch},
     error::ApiError,
     ipfs_commands::ClusterCommand,
     ipfs_rpc::EncodedParts,
@@ -92,7 +92,7 @@ async fn pin(
         });
         bytes += block.data.len();
         batch.push(block);
-        if bytes >= BATCH_BYTES {
+        if is_full_batch(batch.len(), bytes) {
             missing.add_blocks(&batch);
             session.put_blocks(take(&mut batch)).await?;
             bytes = 0;

@@ -60,13 +60,22 @@ use super::{
 /// CID for requests before the content is known: the empty raw block.
 #[doc(hidden)]
 pub const PLACEHOLDER_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku";
-/// Size in bytes from which a stream passes its blocks on. Only its last batch is smaller.
+/// Size in bytes from which a stream passes its blocks on.
 #[doc(hidden)]
 pub const BATCH_BYTES: usize = 1024 * 1024;
+/// Number of blocks with the same effect. On its way, even an empty block takes about 1 kB of memory.
+const BATCH_BLOCKS: usize = 8192;
 /// Maximum number of attempts to replace the unreachable peers at the start of an upload.
 const SELECTIONS_MAX: usize = 3;
 /// Maximum number of roots of an upload that are pinned concurrently.
 const CONCURRENT_PINS: usize = 64;
+
+/// Returns whether a stream passes its pending blocks on. Only its last batch is not full.
+#[doc(hidden)]
+#[must_use]
+pub fn is_full_batch(blocks: usize, bytes: usize) -> bool {
+    blocks >= BATCH_BLOCKS || bytes >= BATCH_BYTES
+}
 
 /// Root of uploaded content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::Instant;
 
-use super::{BATCH_BYTES, Purpose, ReplicatedUpload, UploadSession, base::SAMPLE_TIMEOUT};
+use super::{Purpose, ReplicatedUpload, UploadSession, base::SAMPLE_TIMEOUT, is_full_batch};
 use crate::cluster::ClusterError;
 
 /// Number of batches after which an upload stays on its peers.
@@ -42,7 +42,8 @@ impl ReplicatedUpload {
         blocks: &[Block],
     ) -> Result<(), ClusterError> {
         // The response has named the peers before the last batch.
-        if blocks.iter().map(|block| block.data.len()).sum::<usize>() < BATCH_BYTES {
+        let bytes = blocks.iter().map(|block| block.data.len()).sum();
+        if !is_full_batch(blocks.len(), bytes) {
             return Ok(());
         }
         if opening.batches.is_empty() {

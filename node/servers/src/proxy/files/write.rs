@@ -26,7 +26,7 @@ use super::{
     read::{open, unsigned},
 };
 use crate::{
-    add::{BATCH_BYTES, UploadParts},
+    add::{UploadParts, is_full_batch},
     error::ApiError,
     ipfs_rpc::IpfsRequest,
 };
@@ -88,7 +88,8 @@ impl NewFile<'_> {
     async fn write(&mut self, bytes: Bytes) -> Result<(), ApiError> {
         self.size += bytes.len() as u64;
         self.builder.write(bytes, &mut self.blocks);
-        if self.blocks.iter().map(|b| b.data.len()).sum::<usize>() >= BATCH_BYTES {
+        let pending = self.blocks.iter().map(|block| block.data.len()).sum();
+        if is_full_batch(self.blocks.len(), pending) {
             let blocks = take(&mut self.blocks);
             send(self.files, &mut self.upload, blocks, self.expected_bytes).await?;
         }
