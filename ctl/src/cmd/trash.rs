@@ -38,8 +38,6 @@ use crate::{
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
 const CLOCK_OFFSET_MS: u64 = 10_000;
-/// Maximum number of rows of one unpin that are searched for versions.
-const NAMED_ROWS_MAX: usize = 10_000;
 const NOTES: &str = "\
 Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
@@ -436,14 +434,26 @@ impl CommandContext {
             None => format!("--reason {cause} --since {since} --until {until}"),
         };
         let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
-        query.push("limit", if is_unpin { NAMED_ROWS_MAX } else { 1 });
-        let mut has_versions = false;
-        if let Ok(found) = self.client.trash(&query).await {
-            match found.try_collect::<Vec<_>>().await {
-                Ok(found) if found.is_empty() && cid.is_none() => return,
-                Ok(found) if is_unpin => has_versions = name_versions(&found),
-                _ => {}
+        if !is_unpin {
+            query.push("limit", 1);
+        }
+        let (mut is_empty, mut has_versions) = (true, false);
+        let read = async {
+            let mut found = self.client.trash(&query).await?;
+            while let Some(row) = found.try_next().await? {
+                is_empty = false;
+                let owner = &row.claim.owner;
+                if let Some(number) = owner.version.filter(|_| is_unpin) {
+                    let (kind, name) = (printable(&owner.kind), printable(&owner.id));
+                    eprintln!("deleted version {number} of {kind} {name}");
+                    has_versions = true;
+                }
             }
+            Ok::<_, Error>(())
+        };
+        let is_read = read.await.is_ok();
+        if is_read && is_empty && cid.is_none() {
+            return;
         }
         let tenant = self
             .tenant
@@ -453,26 +463,10 @@ impl CommandContext {
         if has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
-        let undo = match is_unpin && !has_versions {
+        let undo = match is_unpin && is_read && !has_versions {
             true => "undo",
             false => "to get the content back as an ordinary pin",
         };
         eprintln!("{undo} within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
     }
-}
-
-/// Prints the versions of sites and folders that an unpin has deleted. Returns whether there are any.
-fn name_versions(rows: &[TrashEntry]) -> bool {
-    let mut is_found = false;
-    for owner in rows.iter().map(|row| &row.claim.owner) {
-        if let Some(number) = owner.version {
-            let (kind, name) = (&owner.kind, &owner.id);
-            eprintln!(
-                "{}",
-                printable(&format!("deleted version {number} of {kind} {name}"))
-            );
-            is_found = true;
-        }
-    }
-    is_found
 }

@@ -121,9 +121,13 @@ fn name_of_a_pin_never_selects_a_version() {
             }
             assert_eq!(run(peer, 0, &format!("{owner}cat docs@1/file")), text);
             let unpin = format!("{owner}pin rm {}", cid.trim());
+            let rehearsal = format!("{unpin} --dry-run");
+            assert_prints(peer, 0, &rehearsal, &["also deletes the older versions"]);
             assert_prints(peer, 0, &unpin, &["deleted version 1 of folder docs"]);
             run(peer, 0, &format!("{owner}add -rQ --name docs@1 {path}"));
             assert_prints(peer, 2, &format!("{owner}ls docs@1"), &["has no version 1"]);
+            run(peer, 0, &format!("{owner}add -rQ --name docs@home {path}"));
+            assert_prints(peer, 0, &format!("{owner}ls docs@home"), &["file"]);
         }
     });
 }

@@ -104,6 +104,11 @@ impl CommandContext {
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
+        if job.action == BulkAction::Unpin && job.mode.dry_run {
+            eprintln!(
+                "note: an unpin also deletes the older versions of sites and folders that have these CIDs"
+            );
+        }
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {

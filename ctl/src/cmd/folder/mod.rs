@@ -185,7 +185,10 @@ impl CommandContext {
                 // The name of a pin can contain "@", too.
                 Err(error) if matches!(error.status(), 400 | 404 | 405) => {
                     // No pin takes the place of a version that has ended.
-                    if name != first && self.client.folder_version(name, "latest").await.is_ok() {
+                    if name != first
+                        && error.status() == 404
+                        && self.client.folder(name).await?.is_some()
+                    {
                         return Err(error.into());
                     }
                     unknown_version = (name != first).then_some(error.into());

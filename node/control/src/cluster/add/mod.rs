@@ -63,7 +63,7 @@ pub const PLACEHOLDER_CID: &str = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetoju
 /// Size in bytes from which a stream passes its blocks on.
 #[doc(hidden)]
 pub const BATCH_BYTES: usize = 1024 * 1024;
-/// Number of blocks with the same effect. On its way, even an empty block takes about 1 kB of memory.
+/// Number of blocks with the same effect. Even an empty block takes about 1 kB of memory until it is stored.
 const BATCH_BLOCKS: usize = 8192;
 /// Maximum number of attempts to replace the unreachable peers at the start of an upload.
 const SELECTIONS_MAX: usize = 3;

@@ -37,11 +37,7 @@ fn needs_person(problem: &Problem) -> bool {
 
 /// Returns whether one problem keeps this peer from seeing another one.
 fn hides(current: &Problem, (code, peer): &ProblemKey) -> bool {
-    use ProblemCode::{PeerDown, PinsLost, PinsUnavailable, QuorumLost, Recovering, StatusUnknown};
-    // A lost pin no longer counts as unavailable.
-    if current.code == PinsLost {
-        return *code == PinsUnavailable;
-    }
+    use ProblemCode::{PeerDown, QuorumLost, Recovering, StatusUnknown};
     matches!(
         current.code,
         QuorumLost | Recovering | StatusUnknown | PeerDown
@@ -94,6 +90,14 @@ impl Outbox {
                 .filter(|p| needs_person(p))
                 .map(|p| (key(p), p)),
         );
+        // A lost pin no longer counts as unavailable, which must not look like good news.
+        let outage = (ProblemCode::PinsUnavailable, None);
+        if current.contains_key(&(ProblemCode::PinsLost, None))
+            && !current.contains_key(&outage)
+            && let Some(last) = self.sent.get_mut(&outage).filter(|last| !last.has_ended)
+        {
+            (last.has_ended, last.at) = (true, now.max(last.at.plus_ms(1)));
+        }
         let is_new = |problem: &&&Problem| {
             self.sent
                 .get(&key(problem))
@@ -175,6 +179,10 @@ mod tests {
         let outbox = &mut Outbox::default();
         after(outbox, &[PinsUnavailable], DELAY).await;
         assert_eq!(after(outbox, &[PinsLost], DELAY).await, [(PinsLost, false)]);
+        assert_eq!(
+            after(outbox, &[PinsLost, PinsUnavailable], DELAY).await,
+            [(PinsUnavailable, false)]
+        );
         assert_eq!(after(outbox, &[], DELAY).await.len(), 2);
     }
 
