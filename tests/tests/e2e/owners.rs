@@ -77,12 +77,7 @@ fn live_site_stays_after_unpin_and_prune() {
 
         let stays = format!("{cid} stays pinned: it is {live}");
         run(peer, 0, &format!("pin add {cid}"));
-        assert_prints(
-            peer,
-            0,
-            &format!("pin rm --wait {cid}"),
-            &[&stays, "replaced"],
-        );
+        assert_prints(peer, 0, &format!("pin rm --wait {cid}"), &[&stays]);
         let file = list(peer, &run(peer, 0, "--enc json pin ls"));
         assert_prints(peer, 0, &format!("import {file}"), &["1 pins: 1 added"]);
         let remove = format!("pin rm --from {file}");

@@ -221,7 +221,7 @@ pub(crate) fn peer_with_kubo_has_names_and_rules() {
         let path = format!("/ipfs/{directory}/a");
         let refusal = ipfs(&node, &[&api, "cat", &path]).unwrap_err();
         assert!(refusal.contains("denied by"), "{refusal}");
-        assert!(peer.ctl(&["cat", &path]).1.contains("denied by"));
+        assert!(peer.ctl(&["cat", &path]).2.contains("denied by"));
         assert_eq!(peer.ctl(&["deny", "check", &path]).0, 4);
         assert_all_forms_are_checked(peer, &node, &directory, &cid).await;
     });
@@ -274,7 +274,7 @@ async fn assert_all_forms_are_checked(
         let text = post(command).await;
         assert!(text.contains(expected), "{command}: {text}");
     }
-    assert!(peer.ctl(&["cat", &by_position]).1.contains("denied by"));
+    assert!(peer.ctl(&["cat", &by_position]).2.contains("denied by"));
     assert_eq!(peer.ctl(&["deny", "check", &by_position]).0, 4);
     assert_eq!(post("files/rm?arg=/a").await, "");
 

@@ -67,7 +67,9 @@ export async function trash(page) {
   for (const text of ['3 entries restored. The content of 2 pins is stored.', 'No peer has confirmed the content of 1 pin.', UNKNOWN]) await see(dialog(page), text)
   await check(page, 'incomplete restore')
   await confirm(page, 'Close')
-  await see(page, 'The trash is empty')
+  // A restored pin keeps its entry until it has a copy.
+  await see(page, 'In the trash: 1 entry')
+  await call(`POST /trash/empty?cids=${UNKNOWN}`)
 
   await discard('before')
   await view(page, 'Trash')

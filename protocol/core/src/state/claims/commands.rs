@@ -9,7 +9,7 @@ use super::{
 use crate::{
     catalog::{Catalog, CatalogChange},
     claim::{Claim, ClaimCommand, Deployment, Owner, TEMPORARY_CLAIM_MS},
-    command::{IfRev, LEVEL_CLAIMS, LEVEL_SALVAGE, Rejection},
+    command::{IfRev, LEVEL_CLAIMS, LEVEL_LINKS, LEVEL_SALVAGE, Rejection},
     event::EventType,
     id::{Cid, PeerId, PinSeq},
     limited_token::LimitedToken,
@@ -344,7 +344,12 @@ impl CommandContext<'_> {
         ended: Vec<Claim>,
         successor: Option<Cid>,
     ) -> Result<(), StoreError> {
-        let specs = ended.iter().map(|claim| claim.spec.clone());
+        let mut merged = Vec::from_iter(&ended);
+        // As in the pin, the operator's rules limit the factor -1 of a request.
+        if self.header.feature_level >= LEVEL_LINKS {
+            merged.sort_by_key(|claim| claim.owner != Owner::Operator);
+        }
+        let specs = merged.into_iter().map(|claim| claim.spec.clone());
         let needed = specs.reduce(|all, spec| all.raised_to(&spec));
         let update = successor
             .zip(needed)

@@ -484,12 +484,12 @@ impl Model {
         let (old, new): (Vec<_>, Vec<_>) = requests
             .keys()
             .partition(|id| self.old_requests.remove(id).is_some());
-        let mut ended = Vec::new();
+        // At the level of the model, the options of the requests come first.
+        let mut ended = Vec::from_iter(new.into_iter().map(Owner::Request));
         if requests.is_empty() || (!old.is_empty() && self.old_requests_for(cid).is_empty()) {
             self.need(cid, &Owner::Operator)?;
             ended.push(Owner::Operator);
         }
-        ended.extend(new.into_iter().map(Owner::Request));
         Some((cid, ended))
     }
 

@@ -2,17 +2,20 @@
 
 use super::{
     super::{TestState, cid, name_key, name_record, peer, peers, pin_command, spec, unpin},
-    RULE, add_claim, add_request, at_level, claims_on, deploy, named, owners, publish, target,
+    RULE, add_claim, add_request, at_level, claims_on, deploy, named, owners, publish, restore_pin,
+    target,
 };
 use crate::{
     claim::{Claim, ClaimCommand, Deployment, Owner},
-    command::{Command, CommandBatch, IfRev, LEVEL_CLAIMS, Outcome, Rejection, SessionCommand},
+    command::{
+        Command, CommandBatch, IfRev, LEVEL_CLAIMS, LEVEL_LINKS, Outcome, Rejection, SessionCommand,
+    },
     id::LogIndex,
     limits::{ADOPTED_PARTS_MAX, CLAIMED_FACTORS_MAX, REQUESTS_PER_PIN_MAX, VERSIONS_PER_SITE_MAX},
     name::NameChange,
     pin::{PinMode, PinSpec, PinType},
     placement::RULES_KEY,
-    request::PinRequestId,
+    request::{PinRequestId, PinRequestKey},
     state::{
         ROW_FORMAT, StateTx, Table, apply,
         query::{self, PinIndex, PinOrder, UnpinPlan},
@@ -433,4 +436,25 @@ fn full_history_accepts_only_deployments_that_shorten_it() {
         matches!(outcomes[2], Outcome::Applied { .. }),
         "{outcomes:?}"
     );
+}
+
+#[test]
+fn replaced_requests_keep_the_rules_of_the_operator() {
+    // Older peers drop the rules, and each peer must get the same state.
+    for (level, has_rules) in [(LEVEL_CLAIMS, false), (LEVEL_LINKS, true)] {
+        let (mut cluster, mut ruled) = (at_level(3, level), spec(1, 1, 3));
+        ruled.metadata.insert(RULES_KEY.into(), RULE.into());
+        cluster.apply_ok(restore_pin(ruled, Some(1)));
+        let mut request = add_request(2, spec(1, -1, -1), None);
+        if let Command::AddRequest { allocations, .. } = &mut request {
+            *allocations = peers(&[1]);
+        }
+        cluster.apply_ok(request);
+        let replaces = Some(PinRequestKey::Cid(cid(1)));
+        cluster.apply_ok(add_request(3, spec(2, 1, 1), replaces));
+        let [update] = &claims_on(&cluster, 1)[..] else {
+            panic!("only the update keeps the content");
+        };
+        assert_eq!(update.spec.metadata.contains_key(RULES_KEY), has_rules);
+    }
 }
