@@ -305,8 +305,9 @@ fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
         let (mut gateway, mut follower) = (Gateway::start().await, Follower::default());
         let inner = Gateway::start().await;
         gateway.listed.push(inner.url());
+        // The blocks in flight at the limit must not complete the larger file.
         let [good, denied, mut larger, mut unmeasured] =
-            [10, 10, 3_000_000, 10].map(|n| gateway.file(n));
+            [10, 10, 16_000_000, 10].map(|n| gateway.file(n));
         (larger.size, unmeasured.size) = (1000, 0);
         let hidden = inner.file(10);
         gateway.publish(
@@ -327,8 +328,8 @@ fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
         follower
             .until_status("2 failed, 1 waiting for a size, 1 denied")
             .await;
-        assert_eq!(follower.pins("pinned"), [good.cid.to_string()]);
         let list = follower.run(&["--status", "--list"]).1;
+        assert_eq!(follower.pins("pinned"), [good.cid.to_string()], "{list}");
         let line = |entry: &CatalogEntry| {
             list.lines()
                 .find(|l| l.starts_with(&entry.cid.to_string()))
