@@ -120,6 +120,13 @@ impl Client {
             .await
     }
 
+    /// Removes a version of a folder, unless it is the newest one.
+    pub async fn remove_folder_version(&self, name: &str, number: u64) -> Result<(), Error> {
+        let path = [name, "versions", &number.to_string()];
+        let response = self.folder_request(Method::DELETE, &path, Query::default());
+        response.await?.discard().await
+    }
+
     /// Removes a folder, and unpins the versions that nothing else needs.
     pub async fn remove_folder(&self, name: &str) -> Result<(), Error> {
         self.folder_request(Method::DELETE, &[name], Query::default())

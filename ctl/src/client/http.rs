@@ -163,7 +163,7 @@ impl Client {
         Self(self.0.clone(), tenant.map(Arc::from), self.2.clone())
     }
 
-    /// Returns a client that adds parameters to the query of each pin and upload. Older peers ignore them.
+    /// Returns a client that adds parameters to the query of each pin, unpin and upload. Older peers ignore them.
     #[doc(hidden)]
     #[must_use]
     pub fn pinning_with(&self, parameters: &ipfs_cluster_protocol::api::query::Query) -> Self {
@@ -307,6 +307,9 @@ impl Client {
         let path = &*match &self.2 {
             Some(further) if method == Method::POST && path.contains('?') => {
                 format!("{path}&{further}")
+            }
+            Some(further) if method == Method::DELETE && !path.contains('?') => {
+                format!("{path}?{further}")
             }
             _ => path.to_owned(),
         };

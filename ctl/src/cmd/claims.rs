@@ -2,7 +2,7 @@
 
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{claim::ClaimInfo, edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
+    api::{edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
     id::Cid,
     pin::PinSpec,
     placement::RULES_KEY,
@@ -67,28 +67,6 @@ impl CommandContext {
             cursor = page.cursor;
             if cursor.is_none() {
                 return Ok(());
-            }
-        }
-    }
-
-    /// Describes a version of a site or a folder that an unpin of a CID would delete.
-    pub(super) async fn replaced_version(&self, cid: Cid) -> Result<Option<String>, Error> {
-        // The unpin of a tenant ends only its pin, if it has one.
-        if self.is_tenant().await {
-            return Ok(None);
-        }
-        let is_replaced =
-            |c: &ClaimInfo| c.owner.version.is_some() && c.ending.starts_with("run \"pin rm");
-        let mut cursor: Option<String> = None;
-        loop {
-            let page = self.client.claims(cid, PAGE_LIMIT_MAX, cursor.as_deref());
-            let Some(page) = if_pinned(page.await)? else {
-                return Ok(None);
-            };
-            let found = page.claims.into_iter().find(is_replaced);
-            cursor = page.cursor;
-            if found.is_some() || cursor.is_none() {
-                return Ok(found.map(|claim| claim.role));
             }
         }
     }

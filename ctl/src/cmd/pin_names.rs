@@ -65,6 +65,11 @@ fn unique(
     }
 }
 
+/// Returns whether a text is probably no mistyped CID or link, for which the error of the parser would help.
+pub(super) fn is_name(text: &str) -> bool {
+    text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':')
+}
+
 /// Returns the error for a text that is neither a link nor a name. `list` is the command that shows the names.
 pub(super) fn unknown_name(
     text: &str,
@@ -72,14 +77,12 @@ pub(super) fn unknown_name(
     noun: &str,
     list: &str,
 ) -> CommandError {
-    // The cause helps only with a mistyped CID or link.
-    let is_name = text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':');
     let named = || {
         printable(&format!(
             "no {noun} is named \"{text}\", and this is not a CID"
         ))
     };
-    let error = if is_name {
+    let error = if is_name(text) {
         CommandError::local("parsing cid", named())
     } else {
         invalid
@@ -89,24 +92,16 @@ pub(super) fn unknown_name(
     ))
 }
 
-/// Parses a CID, a path or a link, or else waits for the search of the name.
-pub(super) async fn link_or(
-    text: &str,
-    search: impl Future<Output = Result<Option<Cid>, CommandError>>,
-) -> Result<ContentLink, CommandError> {
-    match parse_link(text) {
-        Err(invalid) => match search.await? {
-            Some(cid) => Ok(ContentLink::Cid(cid)),
-            None => Err(unknown_name(text, invalid, "pin", "pin ls")),
-        },
-        link => link,
-    }
-}
-
 impl CommandContext {
     /// Parses a CID, a path or a link, or else finds the pin with this name.
     pub(super) async fn link(&self, text: &str) -> Result<ContentLink, CommandError> {
-        link_or(text, self.cid_of_name(text)).await
+        match parse_link(text) {
+            Err(invalid) => match self.cid_of_name(text).await? {
+                Some(cid) => Ok(ContentLink::Cid(cid)),
+                None => Err(unknown_name(text, invalid, "pin", "pin ls")),
+            },
+            link => link,
+        }
     }
 
     /// Parses the target of a site or a name, which can be the name of a pin. `hint` is the next step for other texts.
@@ -142,21 +137,14 @@ impl CommandContext {
         Ok(found)
     }
 
-    /// Like [`Self::cid_of_name`]. Fails if an unpin of the CID would also delete a version.
-    pub(super) async fn cid_to_unpin(&self, name: &str) -> Result<Option<Cid>, CommandError> {
-        let Some(cid) = self.cid_of_name(name).await? else {
-            return Ok(None);
-        };
-        let Some(version) = self.replaced_version(cid).await? else {
-            return Ok(Some(cid));
-        };
-        let text = printable(&format!(
-            "an unpin of \"{name}\" would also delete {version}, which has the same content"
-        ));
-        let hint = format!(
-            "keep the pin, which needs no further space, or delete both with `ipfs-cluster-ctl pin rm {cid}`"
-        );
-        Err(CommandError::local("selecting the pin", text).with_hint(hint))
+    /// Returns the context for the unpin of a name, which stands for a pin and never for a version.
+    pub(super) async fn keeping_versions(&self) -> Result<Self, CommandError> {
+        if self.client.trash_info().await?.is_none() {
+            let text = "the peer is too old for the unpin of a name";
+            return Err(CommandError::local("selecting the pin", text)
+                .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
+        }
+        Ok(self.pinning_with(&Query::parse("keep-versions=true")))
     }
 
     pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {

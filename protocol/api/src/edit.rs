@@ -104,9 +104,13 @@ impl ReplacedPin {
             });
         };
         let mut weaker = weakenings(old, new);
-        if new.name.is_empty() && !old.name.is_empty() {
+        if new.name != old.name && !old.name.is_empty() {
+            let new = match &*new.name {
+                "" => "no name".to_owned(),
+                name => format!("the name {:?}", truncate_for_error(name)),
+            };
             weaker.push(format!(
-                "no name instead of {:?}",
+                "{new} instead of {:?}",
                 truncate_for_error(&old.name)
             ));
         }

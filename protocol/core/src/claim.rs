@@ -16,7 +16,7 @@ use crate::{
     catalog::Catalog,
     command::{
         IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FILES, LEVEL_FOLDERS, LEVEL_LINKS,
-        LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH,
+        LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH, LEVEL_VERSIONS,
     },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
@@ -415,6 +415,9 @@ pub enum ClaimCommand {
     /// Changes the tree with this key.
     #[doc(hidden)]
     Tree(String, TreeCommand),
+    /// Ends a version of the folder with this key, unless it is the newest one.
+    #[doc(hidden)]
+    EndVersion(String, u64),
 }
 
 impl ClaimCommand {
@@ -424,6 +427,7 @@ impl ClaimCommand {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
             Self::Deploy(deployment) if !deployment.message.is_empty() => LEVEL_LINKS,
+            Self::EndVersion(..) => LEVEL_VERSIONS,
             Self::Tree(..) => LEVEL_FILES,
             Self::Deploy(Deployment {
                 folder: Some(_), ..

@@ -73,11 +73,14 @@ pub const LEVEL_FILES: u32 = 19;
 /// have messages.
 #[doc(hidden)]
 pub const LEVEL_LINKS: u32 = 20;
+/// Feature level from which no unpin ends a version of a folder, and an unpin can spare those of websites.
+#[doc(hidden)]
+pub const LEVEL_VERSIONS: u32 = 21;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_LINKS {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_VERSIONS {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_LINKS
+    LEVEL_VERSIONS
 };
 
 /// Format of the body of a log entry, on disk and between peers.
@@ -530,7 +533,7 @@ impl Command {
             Self::RecordSizes { .. } => LEVEL_SIZES,
             Self::RecordCopies { .. } => LEVEL_COPIES,
             Self::AddCopies { .. } => LEVEL_GROWTH,
-            Self::Removal(_, inner) => inner.feature_level().max(LEVEL_TRASH),
+            Self::Removal(remover, inner) => inner.feature_level().max(remover.feature_level()),
             Self::SetMaintenance { .. }
             | Self::SetRepairPause { .. }
             | Self::RemoveExpiredPins { .. }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     claim::{Claim, ClaimCommand, Owner},
-    command::Command,
+    command::{Command, LEVEL_TRASH, LEVEL_VERSIONS},
     id::{Cid, MemberNo, Rev},
     name::Name,
     pin::PinType,
@@ -54,7 +54,7 @@ pub enum Removal {
     Tenant,
     /// A new leader lacked the write that made the claim.
     Interrupted,
-    /// A client removed the folder.
+    /// A client removed the folder, or one of its versions.
     Folder,
 }
 
@@ -93,7 +93,9 @@ impl Removal {
                     ClaimCommand::RemoveRequests(_) => Self::Unpin,
                     ClaimCommand::Prune(..) => Self::Prune,
                     ClaimCommand::EndPreview { if_ended: true, .. } => Self::Expiry,
-                    ClaimCommand::RemoveSite { .. } | ClaimCommand::EndPreview { .. } => Self::Site,
+                    ClaimCommand::RemoveSite { .. }
+                    | ClaimCommand::EndPreview { .. }
+                    | ClaimCommand::EndVersion(..) => Self::Site,
                     ClaimCommand::Deploy(_)
                     | ClaimCommand::ExpireVersions(..)
                     | ClaimCommand::Tree(_, TreeCommand::SetRoot(_)) => Self::Keep,
@@ -117,6 +119,20 @@ pub struct Remover {
     /// Time by the clocks of the members. One wrong clock can have moved the log time for good.
     #[serde(rename = "t")]
     pub at: Timestamp,
+    /// Whether an unpin ends no version of a website. Never set in a row.
+    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_versions: bool,
+}
+
+impl Remover {
+    /// Returns the feature level from which peers understand the value.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        match self.keeps_versions {
+            true => LEVEL_VERSIONS,
+            false => LEVEL_TRASH,
+        }
+    }
 }
 
 /// Ended claim.

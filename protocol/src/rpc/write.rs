@@ -249,7 +249,7 @@ impl ClaimRequest {
             Self::Restore { claims, .. } => crate::claim::feature_level(claims),
             Self::Command(command) => command.feature_level(),
             Self::Pin(_) => LEVEL_TRASH,
-            Self::Removal(_, inner) => inner.feature_level().max(LEVEL_TRASH),
+            Self::Removal(remover, inner) => inner.feature_level().max(remover.feature_level()),
             _ => LEVEL_CLAIMS,
         }
     }

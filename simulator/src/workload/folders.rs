@@ -237,7 +237,7 @@ impl FolderClient {
         Ok((report.root, report.cache))
     }
 
-    /// Collects garbage, at times after a removal of the folder. Returns whether there was a removal.
+    /// At times removes the folder or a version, and collects garbage. Returns whether it has removed the folder.
     async fn disturb(&self) -> Result<bool> {
         sleep(Duration::from_millis(self.draw(RACE_MS_MAX))).await;
         let kind = self.draw(3);
@@ -249,6 +249,11 @@ impl FolderClient {
                 .await?
                 .try_collect::<Vec<_>>()
                 .await?;
+        }
+        if kind == 1 {
+            // Older versions share blocks with the newest one, which cannot end.
+            let number = 1 + self.draw(NIGHTS as u64 - 1);
+            let _ = self.api()?.remove_folder_version(&self.name, number).await;
         }
         if kind <= 1 {
             let _ = self.api()?.acting_as(None).gc(false).await;

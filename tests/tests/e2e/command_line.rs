@@ -107,28 +107,70 @@ fn name_of_a_pin_never_selects_a_version() {
             fs::write(dir.join("file"), "second").unwrap();
             run(peer, 0, &save);
             run(peer, 1, &format!("{owner}pin rm docs"));
-            if owner.is_empty() {
-                for unpin in ["pin rm snap", "pin rm snap snap"] {
-                    assert_prints(
-                        peer,
-                        1,
-                        unpin,
-                        &["would also delete version 1 of folder docs"],
-                    );
-                }
-            } else {
-                run(peer, 0, &format!("{owner}pin rm snap"));
-            }
-            assert_eq!(run(peer, 0, &format!("{owner}cat docs@1/file")), text);
             let unpin = format!("{owner}pin rm {}", cid.trim());
-            let rehearsal = format!("{unpin} --dry-run");
-            assert_prints(peer, 0, &rehearsal, &["also deletes the older versions"]);
-            assert_prints(peer, 0, &unpin, &["deleted version 1 of folder docs"]);
+            run(peer, 0, &unpin);
+            assert_prints(peer, 2, &unpin, &["folder rm docs@1"]);
+            assert_eq!(run(peer, 0, &format!("{owner}cat docs@1/file")), text);
+            let remove = |version| format!("{owner}folder rm docs@{version}");
+            assert_prints(peer, 2, &remove("2"), &["it is the newest one"]);
+            assert_prints(peer, 1, &remove(""), &["use a number"]);
+            assert_prints(
+                peer,
+                0,
+                &remove("1"),
+                &["removed version 1 of docs", "trash restore"],
+            );
             run(peer, 0, &format!("{owner}add -rQ --name docs@1 {path}"));
             assert_prints(peer, 2, &format!("{owner}ls docs@1"), &["has no version 1"]);
             run(peer, 0, &format!("{owner}add -rQ --name docs@home {path}"));
             assert_prints(peer, 0, &format!("{owner}ls docs@home"), &["file"]);
         }
+    });
+}
+
+#[test]
+fn second_name_for_the_same_content_is_reported() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "tenant create acme");
+        // A large upload takes other requests.
+        for (owner, bytes) in [("", 5), ("", 5_000_000), ("--tenant acme ", 5)] {
+            let path = peer.dir.join("file");
+            fs::write(&path, vec![7; bytes]).unwrap();
+            let add = |flags| format!("{owner}add -Q {flags}{}", path.display());
+            let cid = run(peer, 0, &add("--name a "));
+            let renamed = r#"the pin "a" has the same content, and is now named "b""#;
+            assert_prints(peer, 0, &add("--name b "), &[renamed]);
+            let kept = r#"the pin "b" has the same content, and keeps its name"#;
+            assert_prints(peer, 0, &add(""), &[kept]);
+            let repin = format!("{owner}pin add --no-status --name c {}", cid.trim());
+            assert_prints(peer, 0, &repin, &[r#"the name "c" instead of "b""#]);
+        }
+    });
+}
+
+#[test]
+fn only_the_unpin_of_a_cid_deletes_a_version_of_a_site() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[1];
+        let old = add(peer, "name=old", b"first").await;
+        add(peer, "name=new", b"second").await;
+        run(peer, 0, "site set example.org old");
+        run(peer, 0, "site set example.org new");
+        let kept = "stays pinned: it is version 1 of example.org";
+        assert_prints(peer, 0, "pin rm old --dry-run", &[kept]);
+        assert_prints(peer, 0, "pin rm old", &[kept]);
+        add(peer, "name=old", b"first").await;
+        assert_prints(
+            peer,
+            2,
+            "pin rm old typo",
+            &[kept, "typo: no pin has this name"],
+        );
+        let deleted = "deleted version 1 of site example.org";
+        assert_prints(peer, 0, &format!("pin rm {old}"), &[deleted]);
     });
 }
 

@@ -208,3 +208,33 @@ fn lost_blocks_are_errors_until_fetched_again() {
         }
     });
 }
+
+#[test]
+fn overview_warns_from_the_read_that_finds_damage() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, content) = (&cluster.peers[0], random_bytes(1000));
+        let cid = add(peer, "name=file", &content).await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        assert_eq!(get(peer, "/overview").await["status"], "ok");
+        for dir in fs::read_dir(blocks::ipfs_dir(&peer.dir).join("packs")).unwrap() {
+            for file in fs::read_dir(dir.unwrap().path()).unwrap() {
+                let path = file.unwrap().path();
+                let mut bytes = fs::read(&path).unwrap();
+                if let Some(at) = bytes
+                    .windows(content.len())
+                    .position(|part| part == content)
+                {
+                    bytes[at] ^= 1;
+                    fs::write(path, bytes).unwrap();
+                }
+            }
+        }
+        assert_ne!(peer.ctl(&["--timeout", "1", "cat", &cid]).0, 0);
+        let overview = get(peer, "/overview").await;
+        assert!(
+            overview["problems"].to_string().contains("content_lost"),
+            "{overview}"
+        );
+    });
+}

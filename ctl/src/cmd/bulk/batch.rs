@@ -195,7 +195,13 @@ impl BatchReader {
     fn read_all(&mut self, targets: &[String], source: OpenSource) -> Result<(), Ended> {
         for target in targets {
             let link = target.parse().map(|link| Entry::Link(link, Map::new()));
-            self.add(0, link.map_err(|e| InvalidLine::new(target, e)))?;
+            let is_name =
+                self.action == BulkAction::Unpin && crate::cmd::pin_names::is_name(target);
+            let link = link.map_err(|e| match is_name {
+                true => InvalidLine::new(target, "no pin has this name, and this is not a CID"),
+                false => InvalidLine::new(target, e),
+            });
+            self.add(0, link)?;
         }
         let read = match source {
             OpenSource::Arguments => Ok(()),

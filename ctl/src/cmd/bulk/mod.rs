@@ -104,9 +104,9 @@ impl CommandContext {
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
-        if job.action == BulkAction::Unpin && job.mode.dry_run {
+        if job.action == BulkAction::Unpin && job.mode.dry_run && report.sum.applied > 0 {
             eprintln!(
-                "note: an unpin also deletes the older versions of sites and folders that have these CIDs"
+                "note: the unpin of a CID also deletes the older versions of sites that have it"
             );
         }
         self.encoding.print(&report)?;

@@ -58,11 +58,11 @@ pub(crate) enum FolderArgs {
         #[command(flatten)]
         retention: RetentionFlags,
     },
-    /// Remove a folder, and unpin all of its versions
+    /// Remove a folder with all of its versions, or one older version
     Rm {
-        /// Remove this folder
-        #[arg(value_parser = parse_name)]
-        name: String,
+        /// Remove this folder, or with NAME@NUMBER only this version
+        #[arg(value_name = "NAME", value_parser = parse_removed)]
+        target: (String, Option<u64>),
     },
 }
 
@@ -86,6 +86,17 @@ impl RetentionFlags {
 
 fn parse_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned())
+}
+
+/// Parses the name of a folder, and the number of a version after it.
+fn parse_removed(text: &str) -> Result<(String, Option<u64>), String> {
+    let Some((name, number)) = text.split_once('@') else {
+        return Ok((parse_name(text)?, None));
+    };
+    let number = number
+        .parse()
+        .map_err(|_| "after \"@\", use a number from `folder history`")?;
+    Ok((parse_name(name)?, Some(number)))
 }
 
 /// Returns a path below a root, and the name for the download of the root itself.
@@ -136,9 +147,16 @@ impl CommandContext {
                 eprintln!("{}", describe_versions(&folder));
                 self.print_undo(Removal::Keep, None).await;
             }
-            Some(FolderArgs::Rm { name }) => {
-                client.remove_folder(&name).await?;
-                eprintln!("removed {name} with all versions");
+            Some(FolderArgs::Rm {
+                target: (name, number),
+            }) => {
+                if let Some(number) = number {
+                    client.remove_folder_version(&name, number).await?;
+                    eprintln!("removed version {number} of {name}");
+                } else {
+                    client.remove_folder(&name).await?;
+                    eprintln!("removed {name} with all versions");
+                }
                 self.print_undo(Removal::Folder, None).await;
             }
         }

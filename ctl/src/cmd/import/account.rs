@@ -60,6 +60,8 @@ pub(super) struct Account {
     /// Binary CIDs whose copies the command checks.
     pub(super) imported: Vec<Box<[u8]>>,
     pub(super) elapsed: Duration,
+    /// Bytes that the command has sent from exports.
+    pub(super) uploaded: u64,
     pub(super) left_out: BTreeMap<LeftOut, u64>,
     /// Number of entries that the sources have, but that the command could not read.
     pub(super) unread: u64,

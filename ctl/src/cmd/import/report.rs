@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use ipfs_cluster_protocol::{
     api::bulk::FailedLine,
-    units::{format_count, format_span},
+    units::{format_count, format_size, format_span},
 };
 use serde::Serialize;
 
@@ -29,6 +29,8 @@ pub(super) struct ImportReport {
     raised: u64,
     /// Number of pins that existed before, with at least the wanted options.
     unchanged: u64,
+    /// Bytes of an export for pins that lacked them, which can be unchanged ones.
+    uploaded: u64,
     /// Pins that the cluster rejected.
     failed: Vec<FailedLine>,
     /// Number of all entries in the sources.
@@ -65,6 +67,7 @@ impl ImportReport {
             added: account.sent.applied.saturating_sub(account.sent.raised),
             raised: account.sent.raised,
             unchanged: account.sent.unchanged,
+            uploaded: account.uploaded,
             failed: account.sent.failed,
             taken: account.sent.lines.saturating_sub(account.failures),
             left_out: account.left_out,
@@ -206,6 +209,10 @@ impl Text for ImportReport {
         let mut text = format!(
             "{pins} pins: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
         );
+        if self.uploaded > 0 {
+            let size = format_size(self.uploaded);
+            let _ = writeln!(text, "content: {size} uploaded for the pins that lacked it");
+        }
         text.push_str(&self.source_text());
         text.extend(
             self.copies

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use super::{Cluster, ClusterError, Inner, ItemStream};
+use super::{Cluster, ClusterError, Inner, ItemStream, Sender};
 
 /// Number of pins that are examined at a time.
 const CONCURRENT_PINS: usize = 32;
@@ -38,7 +38,7 @@ impl LateCluster {
     }
 
     fn get(&self) -> Option<Cluster> {
-        Some(Cluster(self.0.get()?.upgrade()?, None, None))
+        Some(Cluster(self.0.get()?.upgrade()?, None, Sender::default()))
     }
 
     /// Returns a time that has surely come.

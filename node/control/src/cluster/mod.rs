@@ -126,7 +126,14 @@ pub(crate) struct CoreParts {
 
 /// Operations on the cluster, for the operator or within [`Limits`]. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Option<Arc<str>>);
+pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Sender);
+
+/// What the removals through a handle tell the state.
+#[derive(Debug, Clone, Default)]
+struct Sender {
+    user: Option<Arc<str>>,
+    keeps_versions: bool,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -195,7 +202,7 @@ impl Cluster {
                 parts,
             }),
             None,
-            None,
+            Sender::default(),
         );
         cluster.0.leader.attach(&cluster);
         cluster

@@ -165,12 +165,14 @@ impl Cluster {
                 | Claim(_)
                 | Tenant(..)
         ) && request.pinned_cid().is_none();
-        if !may_remove || !self.has_trash().await? {
+        // An older leader refuses what it would otherwise ignore.
+        if !may_remove || !(self.2.keeps_versions || self.has_trash().await?) {
             return Ok(request);
         }
         let remover = Remover {
-            by: self.2.as_deref().unwrap_or_default().to_owned(),
+            by: self.2.user.as_deref().unwrap_or_default().to_owned(),
             at: self.now(),
+            keeps_versions: self.2.keeps_versions,
         };
         Ok(Claim(ClaimRequest::Removal(remover, request.into()).into()))
     }

@@ -223,6 +223,15 @@ impl Folders<'_> {
             .change_owner(ClaimCommand::RemoveSite { host, unpin: true })
             .await
     }
+
+    /// Removes a version that is not the newest one.
+    pub async fn remove_version(&self, name: &str, number: u64) -> Result<(), RequestError> {
+        self.0.wait_for_latest_writes().await?;
+        let key = self.find(name).await?.host;
+        self.0
+            .change_owner(ClaimCommand::EndVersion(key, number))
+            .await
+    }
 }
 
 /// Returns the version that was the newest one at a time, if it still exists.

@@ -13,12 +13,13 @@ use ipfs_cluster_protocol::{
         list::{EntryKind, entry_info},
     },
     id::Cid,
-    limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
+    limits::BLOCK_BYTES_MAX,
 };
 
 use super::{
-    BATCH_BYTES, UploadParts,
+    UploadParts,
     import::AddError,
+    is_full_batch,
     multipart::{MultipartError, MultipartEvent},
 };
 
@@ -48,7 +49,7 @@ impl CarArchive {
         parts: &mut UploadParts,
     ) -> Result<Option<Vec<Block>>, AddError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while !self.is_complete && bytes < BATCH_BYTES && batch.len() < BLOCK_PUT_BLOCKS_MAX {
+        while !self.is_complete && !is_full_batch(batch.len(), bytes) {
             match self.reader.next_item().map_err(section_error)? {
                 Some(CarItem::Roots(roots)) => self.roots = roots,
                 Some(CarItem::Block(block)) => {
@@ -107,7 +108,7 @@ mod tests {
     use http::{HeaderMap, header};
     use ipfs_cluster_protocol::content::{RAW, car, hash::build_cid};
 
-    use super::*;
+    use super::{super::BATCH_BYTES, *};
 
     async fn batch_sizes(blocks: &[Vec<u8>]) -> Vec<usize> {
         let mut body = b"--xx\r\n\r\n".to_vec();
@@ -134,8 +135,8 @@ mod tests {
     async fn batches_are_limited_by_bytes_and_count() {
         let large = vec![7; BATCH_BYTES / 2];
         assert_eq!(batch_sizes(&vec![large; 5]).await, [2, 2, 1]);
-        let many = vec![vec![7]; BLOCK_PUT_BLOCKS_MAX + 1];
-        assert_eq!(batch_sizes(&many).await, [BLOCK_PUT_BLOCKS_MAX, 1]);
+        let many = vec![vec![7]; 8193];
+        assert_eq!(batch_sizes(&many).await, [8192, 1]);
         assert!(batch_sizes(&[]).await.is_empty());
     }
 

@@ -369,6 +369,11 @@ async fn import(
         AddFormat::Car => car_upload::import(target, &params, parts, outputs).await,
         AddFormat::UnixFs => import_files(target, scratch, params, parts, outputs, api).await,
     };
+    if let Some(text) = imported.as_ref().ok().and_then(|u| u.other_name.as_ref())
+        && !matches!(api, UploadApi::Ipfs { .. })
+    {
+        outputs.warn(text);
+    }
     if let Some(single_copy) = imported.as_ref().ok().and_then(|u| u.single_copy.as_ref()) {
         outputs.warn_of_single_copy(single_copy);
         if let (UploadApi::Ipfs { .. }, Err(error)) = (api, single_copy.ipfs_warning()) {

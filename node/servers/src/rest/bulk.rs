@@ -117,7 +117,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         lines: as_u64(lines.len()),
         ..BulkResult::default()
     };
-    let cluster = request.cluster.clone();
+    let cluster = super::pins::unpinner(&request)?;
     let mut failures = Failures {
         cluster: &cluster,
         no_leader_hint: None,
@@ -134,7 +134,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         }
     }
     let outcome;
-    (outcome, result.replaced) = request.cluster.apply_bulk(changes, bulk).await?;
+    (outcome, result.replaced) = cluster.apply_bulk(changes, bulk).await?;
     for (effect, (number, text, cid)) in outcome.results.into_iter().zip(changed_lines) {
         match effect {
             Ok(effect) => {

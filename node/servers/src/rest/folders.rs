@@ -76,3 +76,20 @@ pub(super) async fn remove(request: ApiRequest) -> Result<Response, ApiError> {
     tracing::info!(name, user = request.user, "folder removed");
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
+
+pub(super) async fn remove_version(request: ApiRequest) -> Result<Response, ApiError> {
+    // A time would select another version in a repetition.
+    let number = request.path.get(1).and_then(|text| text.parse().ok());
+    let number = number.ok_or_else(|| ApiError::bad_request("invalid version: use its number"))?;
+    let name = request.path_parameter();
+    Folders(&request.cluster)
+        .remove_version(name, number)
+        .await?;
+    tracing::info!(
+        name,
+        number,
+        user = request.user,
+        "version of a folder removed"
+    );
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}

@@ -128,6 +128,9 @@ parameters! {
     KEEP_RULES {
         "keep-rules", Boolean, "Without rules, keep those of an existing pin. Default: false.";
     }
+    KEEP_VERSIONS {
+        "keep-versions", Boolean, "Let an unpin end no older version of a website. Default: false.";
+    }
     /// Effect of a bulk request.
     BULK {
         "if-absent", Boolean, "Leave existing pins unchanged. Default: false.";

@@ -164,13 +164,22 @@ pub(super) async fn pin_path(request: ApiRequest) -> Result<Response, ApiError> 
     pin_cid(request, cid, options).await
 }
 
+/// Returns the handle for the unpins of a request.
+pub(super) fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
+    let keeps = request.query.bool("keep-versions", false);
+    Ok(request
+        .cluster
+        .clone()
+        .keeping_versions(keeps.map_err(ApiError::bad_request)?))
+}
+
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {
-    let (pin, commit) = request.cluster.unpin(request.cid().await?).await?;
+    let (pin, commit) = unpinner(&request)?.unpin(request.cid().await?).await?;
     written(&Pin::from(&pin), commit)
 }
 
 pub(super) async fn unpin_path(request: ApiRequest) -> Result<Response, ApiError> {
-    let (pin, commit) = request.cluster.unpin_path(request.ipfs_path()?).await?;
+    let (pin, commit) = unpinner(&request)?.unpin_path(request.ipfs_path()?).await?;
     written(&Pin::from(&pin), commit)
 }
 

@@ -192,6 +192,7 @@ pub(crate) struct Removing {
     reason: Removal,
     remover: Remover,
     is_of_tenant: bool,
+    keeps_versions: bool,
     rows: u32,
 }
 
@@ -209,14 +210,15 @@ impl CommandContext<'_> {
         };
         self.effects.removing = reason.map(|reason| {
             let mut remover = remover.cloned().unwrap_or(Remover {
-                by: String::new(),
                 at: self.log_time,
+                ..Remover::default()
             });
             remover
                 .by
                 .truncate(remover.by.floor_char_boundary(TOKEN_NAME_BYTES_MAX));
             Removing {
                 reason,
+                keeps_versions: std::mem::take(&mut remover.keeps_versions),
                 remover,
                 is_of_tenant: matches!(command, Command::Tenant(..)),
                 rows: 0,
@@ -226,6 +228,12 @@ impl CommandContext<'_> {
 
     pub(crate) fn removal(&self) -> Option<Removal> {
         Some(self.effects.removing.as_ref()?.reason)
+    }
+
+    /// Returns whether the sender of an unpin wants to end no version.
+    pub(crate) fn keeps_versions(&self) -> bool {
+        let removing = self.effects.removing.as_ref();
+        removing.is_some_and(|removing| removing.keeps_versions)
     }
 
     /// Returns the time up to which claims have expired.

@@ -154,7 +154,9 @@ impl PinImport<'_> {
         for (placement, mut pins) in groups {
             while !pins.is_empty() {
                 let mut batch = next_upload(&mut pins);
+                let before = self.uploader.bar.position();
                 self.upload(&placement, &mut batch).await?;
+                self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
                     .into_iter()
                     .partition(|p| p.1 == Presence::Direct && !has_tenants(&p.0.pin));

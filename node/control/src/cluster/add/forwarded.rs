@@ -65,7 +65,7 @@ impl Forwarded {
             tenant: self.tenant,
             site: self.site,
         });
-        cluster.2 = self.by.map(Into::into);
+        cluster.2.user = self.by.map(Into::into);
         Box::pin(async move {
             let sent = match self.request {
                 Request::Step(id, step) => {
@@ -98,7 +98,7 @@ impl Cluster {
         request: Request,
     ) -> Result<T, WriteError> {
         let Limits { tenant, site } = self.1.as_deref().cloned().unwrap_or_default();
-        let by = self.2.as_deref().map(str::to_owned);
+        let by = self.2.user.as_deref().map(str::to_owned);
         let forwarded = Some(
             Forwarded {
                 tenant,

@@ -93,6 +93,9 @@ pub struct Uploaded {
     pub commit: Option<Commit>,
     /// Content that only one peer has stored, although the client requested more copies.
     pub single_copy: Option<SingleCopy>,
+    /// Warning if the content already had a pin with another name.
+    #[doc(hidden)]
+    pub other_name: Option<String>,
 }
 
 impl Uploaded {
@@ -102,6 +105,7 @@ impl Uploaded {
         Self {
             commit: commits.max_by_key(|commit| commit.index),
             single_copy: self.single_copy.or(other.single_copy),
+            other_name: self.other_name.or(other.other_name),
         }
     }
 }
@@ -141,7 +145,7 @@ pub trait UploadSession: Send {
     async fn complete(self: Box<Self>, roots: Vec<UploadRoot>) -> Result<Uploaded, ClusterError> {
         Ok(Uploaded {
             commit: self.finish(roots).await?,
-            single_copy: None,
+            ..Uploaded::default()
         })
     }
 }
@@ -250,6 +254,7 @@ impl UploadSession for ReplicatedUpload {
         if self.params.no_pin {
             return Ok(self.end_without_pin().await);
         }
+        let other_name = Box::pin(self.other_name(first.cid)).await?;
         let mut results = self
             .pin_roots(&roots, true, OnError::Stop)
             .await
@@ -257,6 +262,7 @@ impl UploadSession for ReplicatedUpload {
         let mut uploaded = results.try_fold(Uploaded::default(), |all, root| {
             root.map(|root| all.merge(root.into()))
         })?;
+        uploaded.other_name = other_name;
         if let Purpose::Folder(key, options) = &self.purpose {
             uploaded.commit =
                 Some(Box::pin(self.cluster.commit_version(key, first.cid, options)).await?);
@@ -285,6 +291,7 @@ impl From<PinnedRoot> for Uploaded {
         Self {
             commit: Some(root.commit),
             single_copy: root.single_copy,
+            other_name: None,
         }
     }
 }
@@ -474,8 +481,8 @@ impl ReplicatedUpload {
         };
         join_all(stored.into_iter().map(|c| c.end(&self.cluster, false))).await;
         Uploaded {
-            commit: None,
             single_copy,
+            ..Uploaded::default()
         }
     }
 

@@ -1,13 +1,19 @@
-//! Moves a streamed upload to the peers of the newest pin with its name, if they have its first blocks.
+//! Uploads with a name. Moves a stream to the peers of the newest pin with its name, if they have its first blocks.
 //!
 //! A stream needs its peers before any content is known. So the upload keeps its first batches, and sends them again after a move.
 
 use ipfs_cluster_protocol::{
     api::{
         add::{AddFormat, AddParams},
+        error::truncate_for_error,
         upload::SAMPLE_MAX,
     },
+    claim::Owner,
     content::Block,
+    id::Cid,
+    request::PinRequestKey,
+    rpc::Existing,
+    state::query,
 };
 use tokio::time::Instant;
 
@@ -35,6 +41,34 @@ impl Opening {
 }
 
 impl ReplicatedUpload {
+    /// Returns a warning if the sender has pinned the same content under another name. Both then are one pin.
+    pub(super) async fn other_name(&self, cid: Cid) -> Result<Option<String>, ClusterError> {
+        let (Purpose::Pin(existing), name) = (&self.purpose, &self.params.options.name) else {
+            return Ok(None);
+        };
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let tenant = self.cluster.tenant().map(str::to_owned);
+        let own = self.cluster.read_state(move |state| match tenant {
+            Some(tenant) => Ok(
+                query::tenant_requests(state, &tenant, PinRequestKey::Cid(cid))?
+                    .pop()
+                    .map(|request| request.claim),
+            ),
+            None => query::claim(state, &cid, &Owner::Operator),
+        });
+        let former = own.await?.map(|claim| claim.spec.name);
+        Ok(former.filter(|former| !former.is_empty() && former != name).map(|former| {
+            let [former, name] = [&former, name].map(|name| truncate_for_error(name));
+            let effect = match existing {
+                Existing::RaiseByUpload { relabels: false } => "keeps its name".to_owned(),
+                _ => format!("is now named {name:?}"),
+            };
+            format!("the pin {former:?} has the same content, and {effect}; one unpin removes the content of both uploads")
+        }))
+    }
+
     /// Examines the next batch before the peers get it.
     pub(super) async fn follow_name(
         &mut self,

@@ -276,8 +276,8 @@ impl UploadSession for ShardedUpload {
         }
         let Some(list) = self.cluster_dag.filter(|_| !self.params.no_pin) else {
             return Ok(Uploaded {
-                commit: None,
                 single_copy: self.single_copy,
+                ..Uploaded::default()
             });
         };
         let is_new = matches!(
@@ -437,6 +437,7 @@ impl ShardedUpload {
         Ok(Uploaded {
             commit: Some(last),
             single_copy,
+            other_name: None,
         })
     }
 

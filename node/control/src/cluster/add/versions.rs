@@ -99,6 +99,7 @@ impl Cluster {
     ) -> Result<Commit, ClusterError> {
         let mut version = Deployment::new(key.to_owned(), format!("/ipfs/{root}"));
         self.2
+            .user
             .as_deref()
             .unwrap_or_default()
             .clone_into(&mut version.by);

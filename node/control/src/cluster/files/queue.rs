@@ -101,7 +101,7 @@ impl Cluster {
             }
             queue.push_back(Waiting {
                 submission,
-                by: self.2.as_deref().unwrap_or_default().to_owned(),
+                by: self.2.user.as_deref().unwrap_or_default().to_owned(),
                 reply,
             });
         }

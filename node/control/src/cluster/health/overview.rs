@@ -281,7 +281,10 @@ impl Cluster {
         let was_starting = self
             .latest_problems()
             .is_some_and(|(codes, quorum)| quorum && codes.iter().any(is_starting));
-        match self.probe_members().await || is_counted || was_starting {
+        let is_whole = |(codes, _): (Vec<_>, _)| !codes.contains(&ProblemCode::ContentLost);
+        let has_new_damage =
+            self.0.ipfs.has_damage() && self.latest_problems().is_some_and(is_whole);
+        match self.probe_members().await || is_counted || was_starting || has_new_damage {
             true => self.observe(Duration::ZERO).await,
             false => self.observe(OBSERVATION_AGE_MAX).await,
         }
@@ -331,6 +334,7 @@ impl Cluster {
         if let Some(latest) = latest.filter(|latest| latest.at + age_max > called_at) {
             return latest;
         }
+        self.report_damage();
         let observation = Arc::new(self.observe_now(&mut state).await);
         *self.0.observer.latest.lock() = Some(observation.clone());
         observation

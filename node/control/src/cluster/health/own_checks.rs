@@ -29,6 +29,8 @@ const DHT_TIMEOUT: Duration = Duration::from_secs(60);
 const LOADING_STALLED_AFTER: Duration = Duration::from_secs(1800);
 /// Interval between two reports about the start of the store.
 const LOADING_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time until a peer tells the others of damage.
+const DAMAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two checks of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -60,6 +62,7 @@ impl Cluster {
             let interval = config.cluster.monitor_ping_interval;
             tokio::join!(
                 self.report_loading(),
+                self.follow_damage(),
                 self.follow_store(),
                 self.check_reads(interval),
                 self.check_writes(interval),
@@ -96,6 +99,28 @@ impl Cluster {
             }
             sleep(LOADING_INTERVAL).await;
         }
+    }
+
+    async fn follow_damage(&self) {
+        loop {
+            sleep(DAMAGE_INTERVAL).await;
+            self.report_damage();
+        }
+    }
+
+    /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
+    pub(super) fn report_damage(&self) {
+        let name = &self.0.settings.peer_name;
+        let problem = self.0.ipfs.has_damage().then(|| {
+            OwnProblem::new(
+                Severity::Warning,
+                format!("{name} may have lost content, and checks its pins"),
+                format!("wait before you stop another peer, and check the disk of {name}"),
+            )
+        });
+        self.0
+            .monitor
+            .report_problem(ProblemCode::ContentLost, problem);
     }
 
     /// Compares all pins with a node that has returned or changed its ID, because it may be empty.

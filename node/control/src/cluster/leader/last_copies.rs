@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Leader;
 use crate::{
-    cluster::{Cluster, trash::lost::Search},
+    cluster::{Cluster, Sender, trash::lost::Search},
     monitor::StoreFault,
     status::StatusTables,
 };
@@ -410,7 +410,11 @@ impl Leader {
 
     pub(super) fn cluster(&self) -> Result<Cluster, String> {
         let inner = self.0.cluster.get().and_then(Weak::upgrade);
-        Ok(Cluster(inner.ok_or("the peer stops")?, None, None))
+        Ok(Cluster(
+            inner.ok_or("the peer stops")?,
+            None,
+            Sender::default(),
+        ))
     }
 
     /// Asks the holders of pins for their copies, or else the leaving member whether it lacks a

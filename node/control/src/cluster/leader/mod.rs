@@ -164,6 +164,10 @@ impl Leader {
             },
             request => (request, None),
         };
+        if let Some(remover) = remover.as_ref().filter(|remover| remover.keeps_versions) {
+            self.ensure_feature_level(remover.feature_level(), deadline)
+                .await?;
+        }
         let pin = async |request| {
             let intent = Box::pin(self.intent(request, deadline)).await?;
             Box::pin(self.write_pin(session.clone(), intent, deadline)).await

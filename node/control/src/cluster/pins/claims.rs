@@ -45,13 +45,22 @@ impl Cluster {
         }
     }
 
+    /// Returns a handle whose unpins end no versions of websites if `keeps`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeping_versions(mut self, keeps: bool) -> Self {
+        self.2.keeps_versions = keeps;
+        self
+    }
+
     /// Returns the result that an unpin would have in the local state.
     pub async fn unpin_plan(&self, cid: Cid) -> Result<UnpinPlan, ClusterError> {
         // Nothing keeps a pin for a tenant after its unpin, and other owners stay hidden.
         if self.is_limited() {
             return Ok(UnpinPlan::Removed);
         }
-        self.read_state(move |state| query::unpin_plan(state, &cid))
+        let keeps_versions = self.2.keeps_versions;
+        self.read_state(move |state| query::plan_unpin(state, &cid, keeps_versions))
             .await
     }
 

@@ -94,8 +94,9 @@ impl Cluster {
     /// Names the token or user for which this handle acts. The trash records it.
     #[doc(hidden)]
     #[must_use]
-    pub fn used_by(self, user: Option<&str>) -> Self {
-        Self(self.0, self.1, user.map(Arc::from))
+    pub fn used_by(mut self, user: Option<&str>) -> Self {
+        self.2.user = user.map(Arc::from);
+        self
     }
 
     /// Returns the tenant for which this handle acts.

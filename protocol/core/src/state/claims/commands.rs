@@ -113,6 +113,7 @@ impl CommandContext<'_> {
             ClaimCommand::ExpireVersions(key, newest, now) => {
                 self.expire_versions(key, newest, *now)?
             }
+            ClaimCommand::EndVersion(key, number) => self.remove_version(key, *number)?,
             ClaimCommand::Lease(lease) => self.set_lease(lease)?,
             ClaimCommand::Tree(key, command) => self.run_tree_command(key, command)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,
@@ -321,7 +322,7 @@ impl CommandContext<'_> {
 
     /// Ends the claims that an unpin ends.
     pub(crate) fn unpin_claims(&mut self, seq: PinSeq, row: &LiveRow) -> Result<(), CommandError> {
-        let ended = query::claims::ended_by_unpin(self.tx, seq, row)?;
+        let ended = query::claims::ended_by_unpin(self.tx, seq, row, self.keeps_versions())?;
         if ended.is_empty() {
             return Err(query::claims::refusal(self.tx, seq)?.into());
         }

@@ -8,7 +8,7 @@ use crate::{
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
-        folder::{MESSAGE_BYTES_MAX, Retention, VersionOptions, split_key},
+        folder::{MESSAGE_BYTES_MAX, Retention, VersionOptions, label, split_key},
         version::Version,
     },
     site::Site,
@@ -136,6 +136,24 @@ impl CommandContext<'_> {
         folder.history.retention = retention;
         self.schedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, Some("retention".to_owned()))?)
+    }
+
+    pub(super) fn remove_version(&mut self, key: &str, number: u64) -> Result<(), CommandError> {
+        let (mut folder, name) = (self.existing_site(key)?, label(key));
+        if folder.history.live == number {
+            let text = format!(
+                "cannot remove version {number} of folder {name}: it is the newest one; save another one first"
+            );
+            return Err(Rejection::RecordConflict(text).into());
+        }
+        let unknown = || Rejection::UnknownRecord(format!("folder {name} has no version {number}"));
+        let version = query::version(self.tx, key, number)?.ok_or_else(unknown)?;
+        self.end_version(&mut folder, version)?;
+        // After a restore, no version expires yet.
+        if folder.history.next_expiry.is_some() {
+            self.schedule_expiry(&mut folder)?;
+        }
+        Ok(self.write_site(folder, None)?)
     }
 
     pub(super) fn expire_versions(

@@ -116,7 +116,7 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// Ends requests. For a CID without one, ends the versions of the tenant's websites that are not live.
+    /// Ends requests. For a CID without one, ends the [former versions](query::tenants::former_versions).
     pub(super) fn unpin_for_tenant(
         &mut self,
         tenant: &str,
@@ -124,7 +124,8 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let requests = self.tenant_requests(tenant, key);
         if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key) {
-            let former = query::tenants::former_versions(self.tx, tenant, &cid)?;
+            let former =
+                query::tenants::former_versions(self.tx, tenant, &cid, self.keeps_versions())?;
             if !former.is_empty() {
                 return Ok(self.release(&cid, former, None)?);
             }

@@ -163,6 +163,7 @@ impl CommandContext<'_> {
             ClaimCommand::RollBack { host, .. }
             | ClaimCommand::RemoveSite { host, .. }
             | ClaimCommand::Retain(host, _)
+            | ClaimCommand::EndVersion(host, _)
             | ClaimCommand::ExpireVersions(host, ..)
             | ClaimCommand::EndPreview { host, .. } => {
                 if self

@@ -6,7 +6,7 @@ use super::{catalogs::catalog_of, page_limit, request, request_ids};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
-    command::{LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
+    command::{LEVEL_CLAIMS, LEVEL_TRASH, LEVEL_VERSIONS, Rejection},
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
@@ -130,7 +130,13 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             "wait until that has its copies".to_owned(),
         ),
         Owner::Version(key, number) if split_key(key).is_some() => {
-            role_in_folder(read, claim, key, *number)?
+            let flag = claim.tenant().map(|tenant| format!("--tenant {tenant} "));
+            role_in_folder(
+                read,
+                (key, *number),
+                &claim.spec.cid,
+                &flag.unwrap_or_default(),
+            )?
         }
         Owner::Version(host, number) if claim.payer.is_some() => (
             format!("version {number} of {host}, a site of a tenant"),
@@ -183,35 +189,31 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
     })
 }
 
-fn role_in_folder(
+/// `flag` starts the commands of the ending.
+pub(super) fn role_in_folder(
     read: &dyn StateRead,
-    claim: &Claim,
-    key: &str,
-    number: u64,
+    (key, number): (&str, u64),
+    cid: &Cid,
+    flag: &str,
 ) -> Result<(String, String), StoreError> {
-    let (name, flag) = (
-        label(key),
-        claim
-            .tenant()
-            .map(|tenant| format!("--tenant {tenant} "))
-            .unwrap_or_default(),
-    );
-    Ok(
-        match super::site(read, key)?.is_some_and(|folder| folder.history.live == number) {
-            true if is_tree(key) => (
-                "the root of the mutable files".to_owned(),
-                "remove files with \"ipfs files rm\"".to_owned(),
-            ),
-            true => (
-                format!("the newest version of folder {name}"),
-                format!("run \"{flag}folder rm {name}\""),
-            ),
-            false => (
-                format!("version {number} of folder {name}"),
-                format!("run \"{flag}pin rm {}\"", claim.spec.cid),
-            ),
-        },
-    )
+    let name = label(key);
+    Ok(match is_live(read, key, number)? {
+        true if is_tree(key) => (
+            "the root of the mutable files".to_owned(),
+            "remove files with \"ipfs files rm\"".to_owned(),
+        ),
+        true => (
+            format!("the newest version of folder {name}"),
+            format!("run \"{flag}folder rm {name}\""),
+        ),
+        false => (
+            format!("version {number} of folder {name}"),
+            match version_ends_with_unpin(read, key, number)? {
+                true => format!("run \"{flag}pin rm {cid}\""),
+                false => format!("run \"{flag}folder rm {name}@{number}\""),
+            },
+        ),
+    })
 }
 
 /// `expiry` is the ending of a claim on former content.
@@ -238,6 +240,21 @@ fn role_of_name(
     )
 }
 
+pub(super) fn is_live(read: &dyn StateRead, key: &str, number: u64) -> Result<bool, StoreError> {
+    Ok(super::site(read, key)?.is_some_and(|site| site.history.live == number))
+}
+
+/// Returns whether an unpin by the owner of a website or a folder can end one of its versions.
+pub(super) fn version_ends_with_unpin(
+    read: &dyn StateRead,
+    key: &str,
+    number: u64,
+) -> Result<bool, StoreError> {
+    let has_retention =
+        split_key(key).is_some() && StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
+    Ok(!has_retention && !is_live(read, key, number)?)
+}
+
 /// Returns whether an unpin of the operator ends a claim.
 fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
     Ok(match &claim.owner {
@@ -245,10 +262,7 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
         _ if claim.payer.is_some() => false,
         Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
         Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) | Owner::Files(..) => false,
-        Owner::Version(host, number) => {
-            let site = super::site(read, host)?;
-            site.is_none_or(|site| site.history.live != *number)
-        }
+        Owner::Version(key, number) => version_ends_with_unpin(read, key, *number)?,
         Owner::Root(root) => rows::live_row_of_cid(read, root)?.is_none(),
         // Otherwise two updates in opposite directions could keep each other forever.
         Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_none_or(|(_, row)| {
@@ -258,11 +272,17 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
     })
 }
 
+fn is_ended(read: &dyn StateRead, claim: &Claim, keeps_versions: bool) -> Result<bool, StoreError> {
+    let is_spared = keeps_versions && matches!(claim.owner, Owner::Version(..));
+    Ok(!is_spared && ends_with_unpin(read, claim)?)
+}
+
 /// Returns the claims of a pin that an unpin ends.
 pub(crate) fn ended_by_unpin(
     read: &dyn StateRead,
     seq: PinSeq,
     row: &LiveRow,
+    keeps_versions: bool,
 ) -> Result<Vec<Claim>, StoreError> {
     let mut ended = Vec::from_iter(store::of_operator(row));
     for kind in [
@@ -274,7 +294,7 @@ pub(crate) fn ended_by_unpin(
         kind::UPDATE,
     ] {
         for claim in store::of_pin(read, seq, &[kind])? {
-            if ends_with_unpin(read, &claim)? {
+            if is_ended(read, &claim, keeps_versions)? {
                 ended.push(claim);
             }
         }
@@ -292,6 +312,16 @@ pub(crate) fn refusal(read: &dyn StateRead, seq: PinSeq) -> Result<Rejection, St
 
 /// Returns the result that an unpin would have.
 pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreError> {
+    plan_unpin(read, cid, false)
+}
+
+/// Like [`unpin_plan`], for an unpin that may keep all versions.
+#[doc(hidden)]
+pub fn plan_unpin(
+    read: &dyn StateRead,
+    cid: &Cid,
+    keeps_versions: bool,
+) -> Result<UnpinPlan, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
         return Ok(UnpinPlan::Removed);
     };
@@ -303,12 +333,14 @@ pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreErr
         };
         after = Some(store::owner_key(&last.owner));
         for claim in page {
-            if !ends_with_unpin(read, &claim)? {
+            if !is_ended(read, &claim, keeps_versions)? {
                 let keeper = Box::new(describe(read, claim)?);
-                return Ok(match ended_by_unpin(read, seq, &row)?.is_empty() {
-                    true => UnpinPlan::Refused(keeper),
-                    false => UnpinPlan::Kept(keeper),
-                });
+                return Ok(
+                    match ended_by_unpin(read, seq, &row, keeps_versions)?.is_empty() {
+                        true => UnpinPlan::Refused(keeper),
+                        false => UnpinPlan::Kept(keeper),
+                    },
+                );
             }
         }
     }

@@ -24,8 +24,8 @@ pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
-    pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests,
-    unpin_plan, version, version_claim,
+    pending_updates, plan_unpin, planned_spec, replaced_by, site_claim, successor,
+    unclaimed_requests, unpin_plan, version, version_claim,
 };
 #[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
@@ -44,8 +44,8 @@ pub use records::{denied_hashes, deny_rules, names, records, sites, tokens};
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 pub use tenants::{
-    TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_requests,
-    tenant_requests_page, tenant_unpin_refusal, tenant_usage,
+    TenantFetch, TenantRequest, has_tenants, plan_tenant_unpin, tenant, tenant_claim, tenant_fetch,
+    tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 
 pub(crate) use records::sites_and_folders;

@@ -1,9 +1,13 @@
 //! Queries for tenants and their claims.
 
-use super::{PinOrder, claim, page_limit, pin_by_cid};
+use super::{
+    PinOrder, claim,
+    claims::{is_live, role_in_folder, version_ends_with_unpin},
+    page_limit, pin_by_cid,
+};
 use crate::{
     claim::{Claim, Owner},
-    command::Rejection,
+    command::{LEVEL_VERSIONS, Rejection},
     id::{Cid, PinSeq},
     pin::{Pin, PinMode},
     records::{
@@ -11,10 +15,11 @@ use crate::{
         share::Share,
     },
     request::{PinRequestId, PinRequestKey},
-    site::Site,
     state::{
+        StateHeader,
         claims::store,
         rows,
+        trash::Scan,
         tx::{StateRead, StoreError, Table},
     },
     tenant::{Lease, Tenant, Usage},
@@ -24,6 +29,8 @@ use crate::{
 const FETCHED_ORIGINS_MAX: usize = 8;
 /// Maximum number of versions that one unpin ends.
 const ENDED_VERSIONS_MAX: usize = 1024;
+/// Number of the rows of a CID in the trash among which an unpin looks for its earlier attempt.
+const SEARCHED_ROWS_MAX: usize = 256;
 
 /// Returns the tenant with a name.
 pub fn tenant(read: &dyn StateRead, name: &str) -> Result<Option<Tenant>, StoreError> {
@@ -373,7 +380,21 @@ pub(crate) fn unpin_refusal(
     tenant: &str,
     cid: &Cid,
 ) -> Result<Rejection, StoreError> {
+    let has_level = StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
     let cause = match tenant_claim(read, tenant, cid)?.map(|claim| claim.owner) {
+        Some(Owner::Version(key, number)) if has_level && split_key(&key).is_some() => {
+            let (role, ending) = role_in_folder(read, (&key, number), cid, "")?;
+            format!("{role}; {ending}")
+        }
+        Some(Owner::Version(host, number)) if has_level && !is_live(read, &host, number)? => {
+            let first = match was_unpinned(read, tenant, cid)? {
+                true => format!(
+                    ", and its pin is in the trash; to delete the version too, run \"trash empty {cid}\" and then"
+                ),
+                false => "; run".to_owned(),
+            };
+            format!("version {number} of {host}{first} \"pin rm {cid}\"")
+        }
         Some(Owner::Version(key, _)) if split_key(&key).is_some() => format!(
             "the newest version of folder {0}; run \"folder rm {0}\"",
             label(&key)
@@ -395,19 +416,35 @@ pub(crate) fn unpin_refusal(
     )))
 }
 
-/// Returns the claims of a tenant on a CID whose versions of websites are not live.
+/// Returns whether the trash of a tenant has its pin of a CID.
+fn was_unpinned(read: &dyn StateRead, tenant: &str, cid: &Cid) -> Result<bool, StoreError> {
+    let rows = Scan::of_cid(Some(tenant), cid).page(read, SEARCHED_ROWS_MAX)?;
+    Ok(rows
+        .iter()
+        .any(|row| matches!(row.claim.owner, Owner::Tenant(..))))
+}
+
+/// Returns the versions that an unpin by a tenant without a request for the CID ends. The repetition of an
+/// unpin that has ended a request ends none.
 pub(crate) fn former_versions(
     read: &dyn StateRead,
     tenant: &str,
     cid: &Cid,
+    keeps_versions: bool,
 ) -> Result<Vec<Claim>, StoreError> {
+    if keeps_versions
+        || StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS
+            && was_unpinned(read, tenant, cid)?
+    {
+        return Ok(Vec::new());
+    }
     let Some(seq) = rows::seq_of_cid(read, cid)? else {
         return Ok(Vec::new());
     };
     let mut former = Vec::new();
     for claim in store::with_prefix(read, &store::payer_prefix(seq, tenant), ENDED_VERSIONS_MAX)? {
         if let Owner::Version(host, number) = &claim.owner
-            && super::site(read, host)?.is_some_and(|site: Site| site.history.live != *number)
+            && version_ends_with_unpin(read, host, *number)?
         {
             former.push(claim);
         }
@@ -421,8 +458,19 @@ pub fn tenant_unpin_refusal(
     tenant: &str,
     cid: &Cid,
 ) -> Result<Option<Rejection>, StoreError> {
+    plan_tenant_unpin(read, tenant, cid, false)
+}
+
+/// Like [`tenant_unpin_refusal`], for an unpin that may keep all versions.
+#[doc(hidden)]
+pub fn plan_tenant_unpin(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+    keeps_versions: bool,
+) -> Result<Option<Rejection>, StoreError> {
     let is_refused = requests_for(read, tenant, PinRequestKey::Cid(*cid))?.is_empty()
-        && former_versions(read, tenant, cid)?.is_empty();
+        && former_versions(read, tenant, cid, keeps_versions)?.is_empty();
     is_refused
         .then(|| unpin_refusal(read, tenant, cid))
         .transpose()

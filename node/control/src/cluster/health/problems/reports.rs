@@ -18,6 +18,10 @@ impl Detector<'_> {
         for member in &members {
             let (peer, name) = (member.peer.as_ref(), &member.name);
             for (code, own) in &member.report.problems {
+                // The number of the lost pins says more.
+                if *code == ProblemCode::ContentLost && member.lost_pins > 0 {
+                    continue;
+                }
                 let cause = Finding::new(self.with_names(&own.message), self.with_names(&own.hint));
                 self.add(*code, own.severity, peer, self.since(*code, peer), cause);
             }

@@ -477,10 +477,13 @@ impl BulkRun {
     }
 
     async fn planned_unpin(&self, cid: Cid) -> Result<ChangeEffect, ClusterError> {
+        let keeps_versions = self.cluster.2.keeps_versions;
         if let Some(tenant) = self.cluster.tenant().map(str::to_owned)
             && let Some(refusal) = self
                 .cluster
-                .read_state(move |state| query::tenant_unpin_refusal(state, &tenant, &cid))
+                .read_state(move |state| {
+                    query::plan_tenant_unpin(state, &tenant, &cid, keeps_versions)
+                })
                 .await?
         {
             return Err(WriteError::from(refusal).into());

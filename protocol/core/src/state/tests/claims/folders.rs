@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     claim::{ClaimCommand, Deployment},
-    command::{Command, LEVEL_FOLDERS, Rejection},
+    command::{Command, LEVEL_FOLDERS, LEVEL_VERSIONS, Rejection},
     records::{
         RecordChange,
         folder::{Retention, VersionOptions},
@@ -76,6 +76,10 @@ fn expire(newest: u8, now: u64) -> Command {
     ))
 }
 
+fn end_version(number: u64) -> Command {
+    of_tenant(ClaimCommand::EndVersion(KEY.to_owned(), number))
+}
+
 fn lease(through: u8, bytes: u64) -> Command {
     Command::Claim(ClaimCommand::Lease(Lease {
         tenant: "a".to_owned(),
@@ -102,7 +106,7 @@ fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> 
 }
 
 pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
-    (0..10, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
+    (0..12, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
         0..=3 => save(n, other == 0),
         4 => vec![retain(other.into(), (n - 1).into())],
         5 | 6 => vec![expire(n, now)],
@@ -110,6 +114,7 @@ pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
         8 => {
             vec![RecordChange::new::<Share>(&Share::new(cid(n), 30, Some((cid(other), 2)))).into()]
         }
+        9 | 10 => vec![end_version(n.into())],
         _ => vec![of_tenant(ClaimCommand::RemoveSite {
             host: KEY.to_owned(),
             unpin: true,
@@ -210,4 +215,27 @@ proptest! {
             prop_assert!(bytes(&state) >= size(held.fold(0, |all, pin| all | pin)));
         }
     }
+}
+
+#[test]
+fn version_ends_only_by_its_number() {
+    let state = &mut with_quota(100);
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
+    let saves = [save(1, false), save(2, false), save(3, false)].concat();
+    versions_after(state, saves, 3);
+    state.apply_ok(request("a", sized(1, 30), None, None));
+    state.apply_ok(release("a", 1));
+    for (command, cause) in [
+        (release("a", 1), "run \"folder rm photos@1\""),
+        (release("a", 2), "run \"folder rm photos@2\""),
+        (end_version(3), "the newest one"),
+        (end_version(4), "has no version 4"),
+    ] {
+        let refusal = state.rejected(command).to_string();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+    assert_eq!(versions_after(state, vec![end_version(2)], 3), [1, 3]);
+    assert_eq!(versions_after(state, vec![retain(1, 0)], 3), [3]);
 }

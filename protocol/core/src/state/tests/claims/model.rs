@@ -344,6 +344,7 @@ impl Model {
             | ClaimCommand::Edit(..)
             | ClaimCommand::Dispose(..)
             | ClaimCommand::Retain(..)
+            | ClaimCommand::EndVersion(..)
             | ClaimCommand::ExpireVersions(..)
             | ClaimCommand::Lease(_)
             | ClaimCommand::Tree(..)

@@ -8,7 +8,9 @@ use super::{
 };
 use crate::{
     claim::{ClaimCommand, Owner},
-    command::{Command, IfRev, LEVEL_GROWTH, LEVEL_SALVAGE, LEVEL_TRASH},
+    command::{
+        Command, IfRev, LEVEL_GROWTH, LEVEL_SALVAGE, LEVEL_TRASH, LEVEL_VERSIONS, Rejection,
+    },
     edit::PinEdit,
     list::ListId,
     pin::{PinSpec, Replication},
@@ -57,6 +59,7 @@ fn by_ann(at: u64, command: Command) -> Command {
         Remover {
             by: "ann".to_owned(),
             at: Timestamp(at),
+            keeps_versions: false,
         },
         command.into(),
     )
@@ -300,4 +303,53 @@ fn full_trash_keeps_interrupted_write() {
         Vec::from_iter(rows(&state, None).iter().map(|row| row.claim.spec.cid)),
         [cid(2), cid(3)]
     );
+}
+
+#[test]
+fn unpin_can_keep_the_versions_of_a_site() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    for n in [1, 2] {
+        state.pin(spec(n, 1, 1), &[1]);
+        state.apply_ok(deploy("example.org", n));
+    }
+    let remover = Remover {
+        keeps_versions: true,
+        ..Remover::default()
+    };
+    let keeping = Command::Removal(remover, unpin(1).into());
+    state.apply_ok(keeping.clone());
+    assert!(matches!(state.rejected(keeping), Rejection::Claimed(_)));
+    assert_eq!(
+        owners(&state, 1),
+        [Owner::Version("example.org".to_owned(), 1)]
+    );
+    state.apply_ok(unpin(1));
+    assert_eq!(owners(&state, 1), []);
+}
+
+#[test]
+fn repeated_unpin_of_a_tenant_ends_no_version() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.apply_ok(set("a", |_| {}));
+    for n in [1, 2] {
+        state.apply_ok(request("a", sized(n, 5), None, None));
+        state.apply_ok(super::tenants::deploy("a", "a.org", n));
+    }
+    state.apply_ok(release("a", 1));
+    let refusal = state.rejected(release("a", 1)).to_string();
+    assert!(
+        refusal.contains("version 1 of a.org, and its pin is in the trash"),
+        "{refusal}"
+    );
+    let rows = Scan::of_cid(Some("a"), &cid(1))
+        .page(&state.model, 9)
+        .unwrap();
+    let ids = Vec::from_iter(rows.iter().map(|row| row.id));
+    state.apply_ok(Command::Claim(ClaimCommand::Dispose(
+        Some("a".to_owned()),
+        ids,
+        Disposal::Emptied,
+    )));
+    state.apply_ok(release("a", 1));
+    assert_eq!(owners(&state, 1), []);
 }
