@@ -139,8 +139,13 @@ impl CommandContext {
 
     /// Returns the context for the unpin of a name, which stands for a pin and never for a version.
     pub(super) async fn keeping_versions(&self) -> Result<Self, CommandError> {
-        if self.client.trash_info().await?.is_none() {
-            let text = "the peer is too old for the unpin of a name";
+        if self
+            .client
+            .trash_info()
+            .await?
+            .is_none_or(|info| !info.enabled)
+        {
+            let text = "a peer is too old for the unpin of a name";
             return Err(CommandError::local("selecting the pin", text)
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
         }

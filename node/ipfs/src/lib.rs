@@ -360,6 +360,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Like [`Self::has_damage`], but the first check of a new or upgraded store does not count.
+    #[doc(hidden)]
+    fn has_found_damage(&self) -> bool {
+        false
+    }
+
     /// Records that a check found all pins complete. The check started after this number of damage
     /// reports.
     fn set_damage_checked(&self, _reports: u64) {}

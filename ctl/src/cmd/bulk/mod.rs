@@ -104,11 +104,6 @@ impl CommandContext {
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
-        if job.action == BulkAction::Unpin && job.mode.dry_run && report.sum.applied > 0 {
-            eprintln!(
-                "note: the unpin of a CID also deletes the older versions of sites that have it"
-            );
-        }
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {

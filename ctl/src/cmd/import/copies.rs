@@ -6,9 +6,13 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::copies::{CopiesGoal, CopiesState, PinCopies},
+    api::{
+        copies::{CopiesGoal, CopiesState, PinCopies},
+        overview::ProblemCode,
+    },
     id::Cid,
 };
 use serde::Serialize;
@@ -17,6 +21,7 @@ use tokio::time::sleep;
 use crate::{
     cmd::{CommandContext, status::progress_bar},
     exit::CommandError,
+    output::table::printable,
 };
 
 /// Maximum length of the CIDs in a request. By default, a peer accepts headers of 4 KiB, including the
@@ -107,7 +112,7 @@ impl CommandContext {
         // Peers forget their hashes after an hour, so a second request would read a large import again.
         let mut unhashed = HashSet::from_iter(all.iter().filter(|_| for_verdict).map(|cid| &**cid));
 
-        let mut retried = for_verdict.then(HashSet::new);
+        let (mut retried, mut has_named_cause) = (for_verdict.then(HashSet::new), false);
         loop {
             let started_at = Instant::now();
             let is_whole = open.len() == all.len();
@@ -133,9 +138,31 @@ impl CommandContext {
                 }
                 return Ok(copies);
             }
+            if !has_named_cause {
+                has_named_cause = self.name_stopped_peers(&bar).await;
+            }
             // A check of many pins takes longer, and should not keep the cluster busy.
             sleep(CHECK_INTERVAL.max(started_at.elapsed())).await;
         }
+    }
+
+    /// Tells that the wait may last until a peer returns. Returns whether a peer is down.
+    async fn name_stopped_peers(&self, bar: &ProgressBar) -> bool {
+        // Tenants get no overview.
+        let problems = self
+            .client
+            .overview()
+            .await
+            .map(|overview| overview.problems);
+        let mut problems = problems.into_iter().flatten();
+        let down = problems.find(|problem| problem.code == ProblemCode::PeerDown);
+        down.inspect(|down| {
+            bar.suspend(|| eprintln!(
+                "note: copies can be missing because {}\nnext: start this peer, or remove it with `ipfs-cluster-ctl peers rm`; this command waits",
+                printable(&down.message)
+            ));
+        })
+        .is_some()
     }
 
     /// Adds the safe pins to `safe`, and returns the others. `retried` contains the pins that have had

@@ -132,6 +132,10 @@ impl IpfsNode for Embedded {
         !self.store.damage().is_resolved()
     }
 
+    fn has_found_damage(&self) -> bool {
+        self.store.damage().is_found()
+    }
+
     fn set_damage_checked(&self, reports: u64) {
         self.store.damage().set_checked(reports);
     }

@@ -12,7 +12,7 @@ const ROWS = 100, ROWS_MAX = 1000;
 /** @type {Record<string, string>} */
 const REASON = {
   unpin: 'Unpinned', prune: 'Pruned from its list', expiry: 'Expired', keep: 'Old version', update: 'Replaced by an update',
-  site: 'Site or preview removed', folder: 'Folder removed', key: 'Key deleted', tenant: 'Tenant removed', interrupted: 'Write interrupted',
+  site: 'Site or preview removed', folder: 'Folder or version removed', key: 'Key deleted', tenant: 'Tenant removed', interrupted: 'Write interrupted',
 };
 /** @type {Record<string, string>} */
 const OWNER = {

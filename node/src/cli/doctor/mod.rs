@@ -199,6 +199,14 @@ impl CommandContext {
         report.add(machine::check_exposure(&config));
         report.add([machine::check_repair(&config)]);
         report.add(cluster::check(self, &config, own_id.as_ref(), &process).await);
+        report.add((process == PeerProcess::Stopped).then(|| {
+            Finding::new(
+                "process",
+                Outcome::Note,
+                "the peer is not running",
+                "start it",
+            )
+        }));
         report.exit_code()
     }
 }

@@ -254,7 +254,7 @@ impl UploadSession for ReplicatedUpload {
         if self.params.no_pin {
             return Ok(self.end_without_pin().await);
         }
-        let other_name = Box::pin(self.other_name(first.cid)).await?;
+        let other_name = Box::pin(self.other_name(&roots)).await?;
         let mut results = self
             .pin_roots(&roots, true, OnError::Stop)
             .await

@@ -10,14 +10,15 @@ use ipfs_cluster_protocol::{
     },
     claim::Owner,
     content::Block,
-    id::Cid,
     request::PinRequestKey,
     rpc::Existing,
     state::query,
 };
 use tokio::time::Instant;
 
-use super::{Purpose, ReplicatedUpload, UploadSession, base::SAMPLE_TIMEOUT, is_full_batch};
+use super::{
+    Purpose, ReplicatedUpload, UploadRoot, UploadSession, base::SAMPLE_TIMEOUT, is_full_batch,
+};
 use crate::cluster::ClusterError;
 
 /// Number of batches after which an upload stays on its peers.
@@ -42,30 +43,47 @@ impl Opening {
 
 impl ReplicatedUpload {
     /// Returns a warning if the sender has pinned the same content under another name. Both then are one pin.
-    pub(super) async fn other_name(&self, cid: Cid) -> Result<Option<String>, ClusterError> {
+    pub(super) async fn other_name(
+        &self,
+        roots: &[UploadRoot],
+    ) -> Result<Option<String>, ClusterError> {
         let (Purpose::Pin(existing), name) = (&self.purpose, &self.params.options.name) else {
             return Ok(None);
         };
         if name.is_empty() {
             return Ok(None);
         }
-        let tenant = self.cluster.tenant().map(str::to_owned);
-        let own = self.cluster.read_state(move |state| match tenant {
-            Some(tenant) => Ok(
-                query::tenant_requests(state, &tenant, PinRequestKey::Cid(cid))?
-                    .pop()
-                    .map(|request| request.claim),
-            ),
-            None => query::claim(state, &cid, &Owner::Operator),
+        let (tenant, roots, wanted) = (
+            self.cluster.tenant().map(str::to_owned),
+            roots.to_vec(),
+            name.clone(),
+        );
+        let others = self.cluster.read_state(move |state| {
+            let mut others = Vec::new();
+            for UploadRoot { cid, .. } in roots {
+                let own = match &tenant {
+                    Some(tenant) => query::tenant_requests(state, tenant, PinRequestKey::Cid(cid))?
+                        .pop()
+                        .map(|request| request.claim),
+                    None => query::claim(state, &cid, &Owner::Operator)?,
+                };
+                let former = own.map(|claim| claim.spec.name);
+                others.extend(former.filter(|former| !former.is_empty() && *former != wanted));
+            }
+            Ok(others)
         });
-        let former = own.await?.map(|claim| claim.spec.name);
-        Ok(former.filter(|former| !former.is_empty() && former != name).map(|former| {
-            let [former, name] = [&former, name].map(|name| truncate_for_error(name));
-            let effect = match existing {
-                Existing::RaiseByUpload { relabels: false } => "keeps its name".to_owned(),
-                _ => format!("is now named {name:?}"),
-            };
-            format!("the pin {former:?} has the same content, and {effect}; one unpin removes the content of both uploads")
+        let others = others.await?;
+        let effect = match existing {
+            Existing::RaiseByUpload { relabels: false } => "keeps its name".to_owned(),
+            _ => format!("is now named {:?}", truncate_for_error(name)),
+        };
+        let further = match others.len() {
+            0 | 1 => String::new(),
+            all => format!(", like {} more", all - 1),
+        };
+        Ok(others.first().map(|former| {
+            let former = truncate_for_error(former);
+            format!("the pin {former:?} has the same content, and {effect}{further}; one unpin removes the content of both uploads")
         }))
     }
 

@@ -111,7 +111,7 @@ impl Cluster {
     /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
     pub(super) fn report_damage(&self) {
         let name = &self.0.settings.peer_name;
-        let problem = self.0.ipfs.has_damage().then(|| {
+        let problem = self.0.ipfs.has_found_damage().then(|| {
             OwnProblem::new(
                 Severity::Warning,
                 format!("{name} may have lost content, and checks its pins"),

@@ -29,11 +29,16 @@ impl BlockStoreShared {
     /// Creates the directories, and reads the manifests. Without one of them, all pins must be checked.
     pub(super) fn prepare(&self) -> Result<(), StoreError> {
         let manifests = || self.partitions.iter().map(|partition| &partition.manifest);
-        if self.files.prepare()? {
+        let is_new = self.files.is_new();
+        let was_older = self.files.prepare()?;
+        if was_older {
             manifests().for_each(|manifest| manifest.discard());
         }
         if manifests().filter(|manifest| !manifest.load()).count() > 0 {
-            self.damage.report();
+            match is_new || was_older {
+                true => self.damage.report_routine(),
+                false => self.damage.report(),
+            }
         }
         Ok(())
     }

@@ -26,6 +26,8 @@ pub(in super::super) struct Damage {
     reports: watch::Sender<u64>,
     /// Value of `reports` at the start of the last check that found all pins complete.
     checked: AtomicU64,
+    /// Number of the first requests, which have no damage as their cause.
+    routine: AtomicU64,
     corrupt: Mutex<BTreeSet<Cid>>,
     corrupt_added: Notify,
     events: broadcast::Sender<BlockEvent>,
@@ -36,6 +38,7 @@ impl Default for Damage {
         Self {
             reports: watch::Sender::default(),
             checked: AtomicU64::default(),
+            routine: AtomicU64::default(),
             corrupt: Mutex::default(),
             corrupt_added: Notify::new(),
             events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
@@ -47,6 +50,18 @@ impl Damage {
     /// Requests a check of all pins.
     pub(in super::super) fn report(&self) {
         self.reports.send_modify(|reports| *reports += 1);
+    }
+
+    /// Requests the first check of a new or upgraded store. No other request may precede it.
+    pub(super) fn report_routine(&self) {
+        self.routine.store(1, Ordering::Relaxed);
+        self.report();
+    }
+
+    /// Returns whether unresolved damage has shown itself.
+    pub(in super::super) fn is_found(&self) -> bool {
+        let [checked, routine] = [&self.checked, &self.routine].map(|n| n.load(Ordering::Relaxed));
+        !self.corrupt.lock().is_empty() || *self.reports.borrow() > checked.max(routine)
     }
 
     /// Returns the number of requests for a check of all pins.

@@ -130,6 +130,11 @@ impl BlockFiles {
         self.root.join("tmp")
     }
 
+    /// Returns whether no node has used the directory yet.
+    pub(super) fn is_new(&self) -> bool {
+        !self.disk.exists(&self.blocks()) && !self.disk.exists(&self.tmp())
+    }
+
     /// Creates the directories and removes temporary files. Returns whether a version without manifests has stopped last.
     pub(super) fn prepare(&self) -> Result<bool, StoreError> {
         let was_older = self.disk.remove_file(&self.root.join("sizes")).is_ok();

@@ -291,6 +291,16 @@ async fn needs_check_after(dir: &Path, store: BlockStore, change: impl FnOnce())
 }
 
 #[tokio::test]
+async fn first_check_of_a_new_store_is_no_finding() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 1000).await;
+    let damage = store.damage();
+    assert!(!damage.is_resolved() && !damage.is_found());
+    damage.report();
+    assert!(damage.is_found());
+}
+
+#[tokio::test]
 async fn blocks_lost_while_stopped_are_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let (small, big) = (block(b"small"), large(b"big"));

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use http::{HeaderMap, Request, Response, header};
 use ipfs_cluster_protocol::{
-    api::{input::printable, overview::Severity},
+    api::{
+        input::printable,
+        overview::{ProblemCode, Severity},
+    },
     rpc::Notice,
 };
 use ipfs_cluster_runtime::{
@@ -44,9 +47,17 @@ fn describe(
     Notice {
         problem, has_ended, ..
     }: &Notice,
+    all: &[Notice],
 ) -> String {
+    let is_loss = |other: &Notice| other.problem.code == ProblemCode::PinsLost && !other.has_ended;
     let (message, hint) = (printable(&problem.message), printable(&problem.hint));
     match has_ended {
+        true if problem.code == ProblemCode::PinsUnavailable && all.iter().any(is_loss) => {
+            format!(
+                "ENDED {}, but pins are lost. It was: {message}",
+                problem.code
+            )
+        }
         true => format!("RESOLVED {}. It was: {message}", problem.code),
         false => format!(
             "{} {}: {message}\nnext: {hint}",
@@ -112,7 +123,7 @@ impl Hooks {
 
     pub(super) async fn send(&self, notices: &[Notice]) -> Result<bool, String> {
         self.post(
-            Vec::from_iter(notices.iter().map(describe)).join("\n\n"),
+            Vec::from_iter(notices.iter().map(|notice| describe(notice, notices))).join("\n\n"),
             notices,
         )
         .await

@@ -77,6 +77,15 @@ impl Outbox {
             .retain(|_, notice| !notice.has_ended || now.ms_since(notice.at) < MEMORY_MS);
     }
 
+    fn notice(&self, problem: &Problem, has_ended: bool, now: Timestamp) -> Notice {
+        let last = self.sent.get(&key(problem));
+        Notice {
+            problem: problem.clone(),
+            has_ended,
+            at: last.map_or(now, |last| now.max(last.at.plus_ms(1))),
+        }
+    }
+
     /// Returns the due notices, the most urgent first.
     pub(super) fn update<'a>(
         &mut self,
@@ -90,14 +99,6 @@ impl Outbox {
                 .filter(|p| needs_person(p))
                 .map(|p| (key(p), p)),
         );
-        // A lost pin no longer counts as unavailable, which must not look like good news.
-        let outage = (ProblemCode::PinsUnavailable, None);
-        if current.contains_key(&(ProblemCode::PinsLost, None))
-            && !current.contains_key(&outage)
-            && let Some(last) = self.sent.get_mut(&outage).filter(|last| !last.has_ended)
-        {
-            (last.has_ended, last.at) = (true, now.max(last.at.plus_ms(1)));
-        }
         let is_new = |problem: &&&Problem| {
             self.sent
                 .get(&key(problem))
@@ -125,17 +126,20 @@ impl Outbox {
                 _ => DELAY,
             };
             if since.elapsed() >= delay {
-                let at = self
-                    .sent
-                    .get(&key)
-                    .map_or(now, |last| now.max(last.at.plus_ms(1)));
-                due.push(Notice {
-                    problem: problem.clone(),
-                    has_ended,
-                    at,
-                });
+                due.push(self.notice(problem, has_ended, now));
             }
             self.changed.insert(key, since);
+        }
+        // A lost pin no longer counts as unavailable, which must not look like good news.
+        let has = |code, has_ended| {
+            due.iter()
+                .any(|n| n.problem.code == code && n.has_ended == has_ended)
+        };
+        if let Some(loss) = current.get(&(ProblemCode::PinsLost, None))
+            && has(ProblemCode::PinsUnavailable, true)
+            && !has(ProblemCode::PinsLost, false)
+        {
+            due.push(self.notice(loss, false, now));
         }
         due.sort_by_key(|notice| (notice.has_ended, Reverse(notice.problem.severity)));
         due
@@ -174,16 +178,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn loss_does_not_resolve_an_outage() {
+    async fn end_of_an_outage_repeats_a_loss() {
         use ProblemCode::{PinsLost, PinsUnavailable};
         let outbox = &mut Outbox::default();
+        let ended = [(PinsLost, false), (PinsUnavailable, true)];
         after(outbox, &[PinsUnavailable], DELAY).await;
-        assert_eq!(after(outbox, &[PinsLost], DELAY).await, [(PinsLost, false)]);
+        assert_eq!(after(outbox, &[PinsLost], DELAY).await, ended);
         assert_eq!(
             after(outbox, &[PinsLost, PinsUnavailable], DELAY).await,
             [(PinsUnavailable, false)]
         );
-        assert_eq!(after(outbox, &[], DELAY).await.len(), 2);
+        assert_eq!(after(outbox, &[PinsLost], DELAY).await, ended);
+        assert_eq!(after(outbox, &[], DELAY).await, [(PinsLost, true)]);
     }
 
     #[tokio::test(start_paused = true)]
