@@ -80,7 +80,7 @@ fn unique_name_stands_for_its_cid() {
         assert_prints(peer, 1, "pin rm docs/file", &["can also mean a path in"]);
         add(peer, "name=2026/report", b"report").await;
         assert_eq!(run(peer, 0, "cat 2026/report"), "report");
-        let unknown = ["no pin is named \"other\"", "1 failed"];
+        let unknown = ["other: no pin has this name", "1 failed"];
         assert_prints(peer, 2, "pin rm 2026/report other", &unknown);
     });
 }
