@@ -35,7 +35,8 @@ pub struct Overview {
     pub epoch: u64,
     /// Members of the cluster, by name.
     pub peers: Vec<OverviewPeer>,
-    /// Classes of the pins. `null` while the contacted peer counts them for the first time.
+    /// Classes of the pins. `null` while the contacted peer counts them for the first time, and without a quorum
+    /// until it knows which members are down.
     pub pins: Option<PinClasses>,
     /// Progress of the repair. `null` if the leader does not respond.
     pub repair: Option<RepairReport>,

@@ -129,6 +129,32 @@ fn name_of_a_pin_never_selects_a_version() {
 }
 
 #[test]
+fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
+    run_test(async {
+        let clusters = (
+            Cluster::start(Setup::with_peers(1)).await,
+            Cluster::start(Setup::with_peers(1)).await,
+        );
+        let (peer, heir) = (&clusters.0.peers[0], &clusters.1.peers[0]);
+        let (dir, root) = (peer.dir.join("docs"), peer.dir.display());
+        fs::create_dir(&dir).unwrap();
+        for text in ["first", "second"] {
+            fs::write(dir.join("file"), text).unwrap();
+            run(peer, 0, &format!("folder save {root}/docs docs"));
+            run(peer, 0, &format!("backup {root}/{text}.ndjson"));
+            run(peer, 0, &format!("backup --content {root}/{text}"));
+            run(heir, 0, &format!("restore {root}/{text}"));
+            assert_eq!(run(heir, 0, "cat docs/file"), text);
+        }
+        for peer in [peer, heir] {
+            run(peer, 0, &format!("restore --overwrite {root}/first.ndjson"));
+            run(peer, 0, "folder set --keep 1 docs");
+            assert_eq!(run(peer, 0, "cat docs/file"), "second");
+        }
+    });
+}
+
+#[test]
 fn second_name_for_the_same_content_is_reported() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

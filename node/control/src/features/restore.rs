@@ -259,7 +259,9 @@ async fn restore_live_version(
     if let (Some(options), None) = (&mut deployment.folder, &current) {
         options.retention = Some(site.history.retention);
     }
-    let is_due = !site.restore(current, request.options.overwrite).is_empty();
+    // A folder never returns to an earlier version, and a later one takes effect with its own record.
+    let overwrite = request.options.overwrite && deployment.folder.is_none();
+    let is_due = !site.restore(current, overwrite).is_empty();
     if is_due && !request.options.dry_run {
         cluster
             .change_owner(ClaimCommand::Deploy(deployment))

@@ -64,7 +64,6 @@ impl Terminal {
                     "ipfs-cluster-ctl".to_owned(),
                 ),
                 ("cargo sim", "ipfs-cluster-sim".to_owned()),
-                ("/usr/bin/ipfs", "ipfs".to_owned()),
                 // A failed job of cron fails the test.
                 (
                     "|| echo \"$out\"",

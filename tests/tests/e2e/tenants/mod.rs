@@ -33,6 +33,34 @@ async fn usage(user: &User, peer: &Peer) -> Value {
 }
 
 #[test]
+fn deletion_of_a_request_spares_the_versions_of_a_site() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "");
+        for page in ["first", "second"] {
+            write_site(peer, page);
+            alice.ctl(peer, "site deploy site alice.test");
+        }
+        let history = async || alice.get(peer, "/sites/alice.test/versions").await;
+        let before = history().await;
+        let old = before[0][1]["target"]
+            .as_str()
+            .unwrap()
+            .replace("/ipfs/", "");
+        let request = format!("DELETE /pins/{old}");
+        let refusal = alice.call(peer.pinning_port(), &request, "").await.text();
+        assert!(
+            refusal.contains("it is version 1 of alice.test"),
+            "{refusal}"
+        );
+        assert_eq!(history().await[0][1]["target"], before[0][1]["target"]);
+        let deleted = alice.ctl(peer, &format!("pin rm {old}"));
+        assert!(deleted.contains("deleted version 1 of site"), "{deleted}");
+    });
+}
+
+#[test]
 fn three_apis_show_the_same_pins_and_an_unpin_ends_only_own_claims() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

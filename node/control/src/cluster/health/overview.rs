@@ -407,7 +407,7 @@ impl Cluster {
             voters: count(situation.voters.len()),
             voters_up: count(up.count()),
             peers,
-            pins: situation.counts.map(|counts| counts.classes),
+            pins: situation.checked_classes(),
             repair: situation.repair,
             problems,
         }

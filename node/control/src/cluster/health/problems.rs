@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     api::{
         failure::PinFailure,
         health::{RepairPeer, RepairReport},
-        overview::{Problem, ProblemCode, Severity},
+        overview::{PinClasses, Problem, ProblemCode, Severity},
         time::Time,
     },
     id::{Cid, Epoch, PeerId},
@@ -67,6 +67,14 @@ pub(super) struct Situation {
 }
 
 impl Situation {
+    /// Returns the classes of the pins, unless they count the copies of members that may have ended the quorum.
+    pub(super) fn checked_classes(&self) -> Option<PinClasses> {
+        let is_doubtful =
+            |member: &MemberSituation| member.is_unknown || member.is_up && member.is_silent;
+        let is_checked = self.has_quorum || !self.members.iter().any(is_doubtful);
+        Some(self.counts.as_ref().filter(|_| is_checked)?.classes)
+    }
+
     /// Returns whether members may store pins that this peer does not know.
     fn has_two_histories(&self) -> bool {
         self.members.iter().any(|member| {
@@ -445,9 +453,12 @@ impl Detector<'_> {
                         pin_count(report.pins),
                         format_span(wait)
                     ),
-                    start_or(format!(
-                        "postpone the repair: ipfs-cluster-ctl peers cordon {name} --for 1h"
-                    )),
+                    match has_last_copy {
+                        true => remove,
+                        false => start_or(format!(
+                            "postpone the repair: ipfs-cluster-ctl peers cordon {name} --for 1h"
+                        )),
+                    },
                 ),
                 None => Finding::new(
                     format!("{down}; {} left to repair", pins_are(report.pins)),

@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
     },
     claim::ClaimCommand,
     claim::Owner,
+    command::LEVEL_VERSIONS,
     id::MemberNo,
     limits,
     pin::{Pin, PinType},
@@ -171,11 +172,20 @@ impl Cluster {
                 .write(WriteRequest::RemoveRequest { id })
                 .await
                 .map(drop),
-            PinRequestKey::Cid(cid) if self.is_limited() => self.unpin(cid).await.map(drop),
             PinRequestKey::Cid(cid) => {
                 let is_data = |pin: Pin| pin.spec.pin_type == PinType::Data;
-                if !(self.has_claims().await? && self.allocation(cid).await.map_or(true, is_data)) {
-                    return self.unpin(cid).await.map(drop);
+                if self.is_limited()
+                    || !(self.has_claims().await?
+                        && self.allocation(cid).await.map_or(true, is_data))
+                {
+                    // A version of a website is no request.
+                    let can_keep = self.0.leader.has_level(LEVEL_VERSIONS).await?;
+                    return self
+                        .clone()
+                        .keeping_versions(can_keep)
+                        .unpin(cid)
+                        .await
+                        .map(drop);
                 }
                 let command = ClaimRequest::Command(ClaimCommand::RemoveRequests(cid));
                 self.write_claims(command).await.map(drop)

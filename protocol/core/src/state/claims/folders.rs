@@ -3,8 +3,9 @@
 //! No version ends with the command that adds its successor. A later command follows when the successor has its copies.
 
 use crate::{
-    claim::Deployment,
-    command::Rejection,
+    claim::{Deployment, Owner},
+    command::{LEVEL_VERSIONS, Rejection},
+    id::Cid,
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
@@ -68,6 +69,27 @@ impl CommandContext<'_> {
             true => Err(Rejection::RecordConflict(text).into()),
             false => Ok(()),
         }
+    }
+
+    /// Makes a restored version the newest one of its folder if it is later, so that no retention prefers an older one.
+    pub(super) fn follow_restored(
+        &self,
+        folder: &mut Site,
+        version: &Version,
+        cid: &Cid,
+    ) -> Result<(), StoreError> {
+        let key = &version.host;
+        if self.header.feature_level >= LEVEL_VERSIONS
+            && split_key(key).is_some()
+            && !is_tree(key)
+            && version.number > folder.history.live
+            && self
+                .claim(cid, &Owner::Version(key.clone(), version.number))?
+                .is_some()
+        {
+            folder.switch_to(version, self.log_time);
+        }
+        Ok(())
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.
@@ -141,9 +163,8 @@ impl CommandContext<'_> {
     pub(super) fn remove_version(&mut self, key: &str, number: u64) -> Result<(), CommandError> {
         let (mut folder, name) = (self.existing_site(key)?, label(key));
         if folder.history.live == number {
-            let text = format!(
-                "cannot remove version {number} of folder {name}: it is the newest one; save another one first"
-            );
+            let text =
+                format!("cannot remove version {number} of folder {name}: it is the newest one");
             return Err(Rejection::RecordConflict(text).into());
         }
         let unknown = || Rejection::UnknownRecord(format!("folder {name} has no version {number}"));

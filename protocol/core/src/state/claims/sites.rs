@@ -418,6 +418,7 @@ impl CommandContext<'_> {
                 Some(label(host)),
                 site.tenant.as_deref(),
             )?;
+            self.follow_restored(&mut site, version, &cid)?;
         }
         Ok(self.write_site(site, None)?)
     }

@@ -391,7 +391,7 @@ pub(crate) fn unpin_refusal(
                 true => format!(
                     ", and its pin is in the trash; to delete the version too, run \"trash empty {cid}\" and then"
                 ),
-                false => "; run".to_owned(),
+                false => "; to delete it, run".to_owned(),
             };
             format!("version {number} of {host}{first} \"pin rm {cid}\"")
         }

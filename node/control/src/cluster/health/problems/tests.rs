@@ -465,3 +465,13 @@ fn two_histories_have_one_procedure() {
         );
     }
 }
+
+#[test]
+fn copies_of_doubtful_members_are_not_counted_without_a_quorum() {
+    problems(|s| {
+        s.members[1].is_unknown = true;
+        assert!(s.checked_classes().is_some());
+        s.has_quorum = false;
+        assert_eq!(s.checked_classes(), None);
+    });
+}
