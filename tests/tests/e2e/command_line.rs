@@ -138,19 +138,33 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
         let (peer, heir) = (&clusters.0.peers[0], &clusters.1.peers[0]);
         let (dir, root) = (peer.dir.join("docs"), peer.dir.display());
         fs::create_dir(&dir).unwrap();
-        for text in ["first", "second"] {
+        for (text, keep) in [("first", "1"), ("second", "all")] {
             fs::write(dir.join("file"), text).unwrap();
-            run(peer, 0, &format!("folder save {root}/docs docs"));
+            run(
+                peer,
+                0,
+                &format!("folder save --keep {keep} {root}/docs docs"),
+            );
             run(peer, 0, &format!("backup {root}/{text}.ndjson"));
             run(peer, 0, &format!("backup --content {root}/{text}"));
             run(heir, 0, &format!("restore {root}/{text}"));
             assert_eq!(run(heir, 0, "cat docs/file"), text);
         }
+        assert_eq!(run(heir, 0, "folder ls"), run(peer, 0, "folder ls"));
         for peer in [peer, heir] {
             run(peer, 0, &format!("restore --overwrite {root}/first.ndjson"));
             run(peer, 0, "folder set --keep 1 docs");
             assert_eq!(run(peer, 0, "cat docs/file"), "second");
         }
+        // The histories part, and the backup gets ahead.
+        for (peer, text) in [(heir, "own"), (peer, "third"), (peer, "fourth")] {
+            fs::write(dir.join("file"), text).unwrap();
+            run(peer, 0, &format!("folder save {root}/docs docs"));
+        }
+        run(peer, 0, &format!("backup --content {root}/other"));
+        let (code, _, errors) = heir.ctl(&["restore", &format!("{root}/other")]);
+        assert!(code != 0 && errors.contains("folder rm"), "{errors}");
+        assert_eq!(run(heir, 0, "cat docs/file"), "own");
     });
 }
 

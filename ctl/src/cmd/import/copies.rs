@@ -157,10 +157,10 @@ impl CommandContext {
         let mut problems = problems.into_iter().flatten();
         let down = problems.find(|problem| problem.code == ProblemCode::PeerDown);
         down.inspect(|down| {
-            bar.suspend(|| eprintln!(
-                "note: copies can be missing because {}\nnext: start this peer, or remove it with `ipfs-cluster-ctl peers rm`; this command waits",
-                printable(&down.message)
-            ));
+            let [cause, next] = [&down.message, &down.hint].map(|text| printable(text));
+            bar.suspend(|| {
+                eprintln!("note: this command waits for all copies, and {cause}\nnext: {next}")
+            });
         })
         .is_some()
     }

@@ -128,7 +128,7 @@ pub(crate) struct CoreParts {
 #[derive(Debug, Clone)]
 pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Sender);
 
-/// What the removals through a handle tell the state.
+/// User and options of the removals through a handle.
 #[derive(Debug, Clone, Default)]
 struct Sender {
     user: Option<Arc<str>>,

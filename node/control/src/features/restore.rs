@@ -221,6 +221,24 @@ fn check_site(host: &str, target: &str) -> Result<(), RequestError> {
     }
 }
 
+/// Lets a folder keep the versions that a later backup of it keeps. A restore never narrows a retention.
+async fn widen_retention(
+    cluster: &Cluster,
+    folder: &Site,
+    saved: &Site,
+    request: &RestoreRequest,
+) -> Result<bool, RequestError> {
+    let (now, then) = (&folder.history, &saved.history);
+    let retention = now.retention.join(then.retention);
+    let is_due = then.live > now.live && retention != now.retention;
+    if is_due && !request.options.dry_run {
+        cluster
+            .change_owner(ClaimCommand::Retain(folder.host.clone(), retention))
+            .await?;
+    }
+    Ok(is_due)
+}
+
 /// Restores a website or a folder under the number of its live version, so that the other versions fit.
 async fn restore_live_version(
     cluster: &Cluster,
@@ -255,13 +273,13 @@ async fn restore_live_version(
         let text = "the mutable files differ from the backup, and stay as they are";
         return Err(RequestError::Conflict(Reason::new(text, hint)));
     }
-    // An older retention could end versions that the user now keeps.
-    if let (Some(options), None) = (&mut deployment.folder, &current) {
-        options.retention = Some(site.history.retention);
+    if let Some(options) = &mut deployment.folder {
+        match &current {
+            Some(folder) => return widen_retention(cluster, folder, &site, request).await,
+            None => options.retention = Some(site.history.retention),
+        }
     }
-    // A folder never returns to an earlier version, and a later one takes effect with its own record.
-    let overwrite = request.options.overwrite && deployment.folder.is_none();
-    let is_due = !site.restore(current, overwrite).is_empty();
+    let is_due = !site.restore(current, request.options.overwrite).is_empty();
     if is_due && !request.options.dry_run {
         cluster
             .change_owner(ClaimCommand::Deploy(deployment))

@@ -30,6 +30,21 @@ pub struct Retention {
     pub seconds: Option<NonZeroU64>,
 }
 
+impl Retention {
+    /// Returns the retention that keeps all versions that one of the two keeps.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        match [self, other].contains(&Self::default()) {
+            true => Self::default(),
+            false => Self {
+                count: self.count.max(other.count),
+                seconds: self.seconds.max(other.seconds),
+            },
+        }
+    }
+}
+
 /// Options for the next version of a folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

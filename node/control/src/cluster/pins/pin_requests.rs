@@ -178,7 +178,7 @@ impl Cluster {
                     || !(self.has_claims().await?
                         && self.allocation(cid).await.map_or(true, is_data))
                 {
-                    // A version of a website is no request.
+                    // A version of a website is not a request.
                     let can_keep = self.0.leader.has_level(LEVEL_VERSIONS).await?;
                     return self
                         .clone()

@@ -3,9 +3,8 @@
 //! No version ends with the command that adds its successor. A later command follows when the successor has its copies.
 
 use crate::{
-    claim::{Deployment, Owner},
+    claim::Deployment,
     command::{LEVEL_VERSIONS, Rejection},
-    id::Cid,
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
@@ -48,48 +47,41 @@ pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
 }
 
 impl CommandContext<'_> {
-    /// Fails if a version of a backup belongs to an earlier folder of the same name.
+    /// Fails if a version of a backup belongs to another folder of the same name, or would become the newest one without its pin.
     pub(super) fn check_same_history(
         &self,
         folder: &Site,
         saved: &Version,
     ) -> Result<(), CommandError> {
-        let is_other =
-            match query::version(self.tx, &folder.host, saved.number)? {
-                Some(current) => current.target != saved.target,
-                None => query::version(self.tx, &folder.host, folder.history.live)?.is_some_and(
-                    |live| live.number < saved.number && live.deployed_at > saved.deployed_at,
-                ),
-            };
+        let is_successor = self.is_successor(folder, saved);
+        let is_other = match query::version(self.tx, &folder.host, saved.number)? {
+            Some(current) => current.target != saved.target,
+            None => {
+                query::version(self.tx, &folder.host, folder.history.live)?.is_some_and(|live| {
+                    // A restored version keeps its earlier time. One that was saved here has no successor elsewhere.
+                    let is_saved_here = live.deployed_at == folder.updated_at;
+                    live.number < saved.number
+                        && (live.deployed_at > saved.deployed_at || is_successor && is_saved_here)
+                })
+            }
+        };
         let text = match is_tree(&folder.host) {
             true => format!("the mutable files have another history here; add the saved ones with \"files import {}\"", saved.target),
             false => "the folder has another history here; remove it with \"folder rm\", restore again, and then save again".to_owned(),
         };
         match is_other && split_key(&folder.host).is_some() {
             true => Err(Rejection::RecordConflict(text).into()),
+            false if is_successor => self.require_pin(&saved.target),
             false => Ok(()),
         }
     }
 
-    /// Makes a restored version the newest one of its folder if it is later, so that no retention prefers an older one.
-    pub(super) fn follow_restored(
-        &self,
-        folder: &mut Site,
-        version: &Version,
-        cid: &Cid,
-    ) -> Result<(), StoreError> {
-        let key = &version.host;
-        if self.header.feature_level >= LEVEL_VERSIONS
-            && split_key(key).is_some()
-            && !is_tree(key)
-            && version.number > folder.history.live
-            && self
-                .claim(cid, &Owner::Version(key.clone(), version.number))?
-                .is_some()
-        {
-            folder.switch_to(version, self.log_time);
-        }
-        Ok(())
+    /// Returns whether a version of a backup becomes the newest one, so that no retention prefers an earlier one.
+    pub(super) fn is_successor(&self, folder: &Site, saved: &Version) -> bool {
+        self.header.feature_level >= LEVEL_VERSIONS
+            && split_key(&folder.host).is_some()
+            && !is_tree(&folder.host)
+            && saved.number > folder.history.live
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     claim::{Claim, Deployment, Owner},
-    command::Rejection,
+    command::{LEVEL_VERSIONS, Rejection},
     limits::{TENANT_VERSIONS_MAX, TOKEN_NAME_BYTES_MAX, VERSIONS_PER_SITE_MAX},
     name::Name,
     pin::{PinMode, PinSpec},
@@ -92,6 +92,14 @@ impl CommandContext<'_> {
             .is_some_and(|site| !deployment.may_change(site))
         {
             return Err(of_another_owner(host).into());
+        }
+        // A restore only creates a folder. A later version takes effect with its own record.
+        if self.header.feature_level >= LEVEL_VERSIONS
+            && old.is_some()
+            && deployment.folder.is_some()
+            && deployment.number.is_some()
+        {
+            return Ok(());
         }
         let tenant = self.check_preview(deployment, old.as_ref())?;
         let mut site = old.unwrap_or_else(|| Site {
@@ -418,7 +426,9 @@ impl CommandContext<'_> {
                 Some(label(host)),
                 site.tenant.as_deref(),
             )?;
-            self.follow_restored(&mut site, version, &cid)?;
+        }
+        if self.is_successor(&site, version) {
+            site.switch_to(version, self.log_time);
         }
         Ok(self.write_site(site, None)?)
     }

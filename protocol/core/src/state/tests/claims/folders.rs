@@ -15,6 +15,7 @@ use crate::{
         RecordChange,
         folder::{Retention, VersionOptions},
         share::Share,
+        version::Version,
     },
     state::{query, trash},
     tenant::{Lease, Refusal, TenantAction},
@@ -238,4 +239,43 @@ fn version_ends_only_by_its_number() {
     }
     assert_eq!(versions_after(state, vec![end_version(2)], 3), [1, 3]);
     assert_eq!(versions_after(state, vec![retain(1, 0)], 3), [3]);
+}
+
+#[test]
+fn restored_version_follows_only_a_restored_one_and_needs_its_pin() {
+    let state = &mut with_quota(100);
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
+    let restore = |n: u8| -> Command {
+        RecordChange::new::<Version>(&Version {
+            host: KEY.to_owned(),
+            number: n.into(),
+            target: target(n),
+            deployed_at: Timestamp(if n == 1 { 1 } else { u64::MAX }),
+            tenant: Some("a".to_owned()),
+            ..Version::default()
+        })
+        .into()
+    };
+    versions_after(state, save(1, false), 1);
+    assert!(
+        state
+            .rejected(restore(2))
+            .to_string()
+            .contains("another history")
+    );
+    state.apply_ok(restore(1));
+    assert!(
+        state
+            .rejected(restore(2))
+            .to_string()
+            .contains("not pinned")
+    );
+    let commands = vec![
+        request("a", sized(2, 30), None, None),
+        restore(2),
+        retain(1, 0),
+    ];
+    assert_eq!(versions_after(state, commands, 2), [2]);
 }
