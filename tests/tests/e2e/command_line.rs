@@ -162,8 +162,8 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
             run(peer, 0, &format!("folder save {root}/docs docs"));
         }
         run(peer, 0, &format!("backup --content {root}/other"));
-        let (code, _, errors) = heir.ctl(&["restore", &format!("{root}/other")]);
-        assert!(code != 0 && errors.contains("folder rm"), "{errors}");
+        let (code, report, _) = heir.ctl(&["restore", &format!("{root}/other")]);
+        assert!(code != 0 && report.contains("folder rm"), "{report}");
         assert_eq!(run(heir, 0, "cat docs/file"), "own");
     });
 }
