@@ -165,6 +165,9 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
         let (code, report, _) = heir.ctl(&["restore", &format!("{root}/other")]);
         assert!(code != 0 && report.contains("folder rm"), "{report}");
         assert_eq!(run(heir, 0, "cat docs/file"), "own");
+        run(peer, 0, &format!("backup {root}/other.ndjson"));
+        let rehearsal = format!("restore --dry-run {root}/other.ndjson");
+        assert_prints(heir, 2, &rehearsal, &["another history"]);
     });
 }
 

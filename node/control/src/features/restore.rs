@@ -166,6 +166,11 @@ async fn restore_one(
             return Err(tenant::unknown(&tenant).into());
         }
     }
+    if let Some(saved) = record.decode::<Version>().filter(|_| dry_run)
+        && let Some(conflict) = cluster.read_state(move |state| query::history_conflict(state, &saved)).await?
+    {
+        return Err(conflict.into());
+    }
     // The pins then only count in full.
     if kind.noun == Share::NOUN && !cluster.has_folders().await? {
         return Ok(false);

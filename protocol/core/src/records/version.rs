@@ -40,6 +40,10 @@ pub struct Version {
     #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
     #[doc(hidden)]
     pub is_incomplete: bool,
+    /// Time of the first version, which tells folders with the same name apart.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub begun_at: Option<Timestamp>,
 }
 
 /// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.

@@ -20,7 +20,7 @@ const OPEN: &str = "add addProfile allocation allocations contentList contentRea
     keyRename namePublish nameResolve names pin pinBulk pinPath previewRemove previewSet site siteHistory \
     siteRemove siteRollback siteSet \
     siteTokenCreate sites status statusAll tenant tokenCreate tokenRevoke tokens unpin unpinPath version \
-    filesImport filesRestore folder folderDiff folderHistory folderRemove folderSet folderVersion folders \
+    filesImport filesRestore folder folderDiff folderHistory folderRemove folderSet folderVersion folderVersionRemove folders \
     uploadBlocks uploadFinish uploadMissing uploadStart \
     openapi uploadLinkCreate pinSet syncedPins trash trashEmpty trashInfo trashRestore";
 /// Commands of the IPFS API that tenants may call.

@@ -47,41 +47,15 @@ pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
 }
 
 impl CommandContext<'_> {
-    /// Fails if a version of a backup belongs to another folder of the same name, or would become the newest one without its pin.
-    pub(super) fn check_same_history(
-        &self,
-        folder: &Site,
-        saved: &Version,
-    ) -> Result<(), CommandError> {
-        let is_successor = self.is_successor(folder, saved);
-        let is_other = match query::version(self.tx, &folder.host, saved.number)? {
-            Some(current) => current.target != saved.target,
-            None => {
-                query::version(self.tx, &folder.host, folder.history.live)?.is_some_and(|live| {
-                    // A restored version keeps its earlier time. One that was saved here has no successor elsewhere.
-                    let is_saved_here = live.deployed_at == folder.updated_at;
-                    live.number < saved.number
-                        && (live.deployed_at > saved.deployed_at || is_successor && is_saved_here)
-                })
-            }
-        };
-        let text = match is_tree(&folder.host) {
-            true => format!("the mutable files have another history here; add the saved ones with \"files import {}\"", saved.target),
-            false => "the folder has another history here; remove it with \"folder rm\", restore again, and then save again".to_owned(),
-        };
-        match is_other && split_key(&folder.host).is_some() {
-            true => Err(Rejection::RecordConflict(text).into()),
-            false if is_successor => self.require_pin(&saved.target),
-            false => Ok(()),
+    /// Returns the start of the history to which a new version belongs. A restore brings it with the version.
+    pub(super) fn history_start(&self, folder: &Site, deployment: &Deployment) -> Result<Option<Timestamp>, StoreError> {
+        if deployment.folder.is_none() || is_tree(&folder.host) || self.header.feature_level < LEVEL_VERSIONS {
+            return Ok(None);
         }
-    }
-
-    /// Returns whether a version of a backup becomes the newest one, so that no retention prefers an earlier one.
-    pub(super) fn is_successor(&self, folder: &Site, saved: &Version) -> bool {
-        self.header.feature_level >= LEVEL_VERSIONS
-            && split_key(&folder.host).is_some()
-            && !is_tree(&folder.host)
-            && saved.number > folder.history.live
+        Ok(match query::version(self.tx, &folder.host, folder.history.live)? {
+            Some(live) => live.begun_at,
+            None => deployment.number.is_none().then_some(self.log_time),
+        })
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.

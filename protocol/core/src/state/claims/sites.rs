@@ -162,6 +162,7 @@ impl CommandContext<'_> {
             by: by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned(),
             tenant: site.tenant.clone(),
             message: deployment.message.clone(),
+ begun_at: self.history_start(site, deployment)?,
             ..Version::default()
         };
         self.add_version(&mut site.history, &version)?;
@@ -399,7 +400,13 @@ impl CommandContext<'_> {
         if site.preview.is_some() {
             return Ok(());
         }
-        self.check_same_history(&site, version)?;
+        if let Some(conflict) = query::history_conflict(self.tx, version)? {
+            return Err(conflict.into());
+        }
+        let is_successor = query::folders::is_successor(self.tx, &site, version)?;
+        if is_successor {
+            self.require_pin(&version.target)?;
+        }
         let current = query::version(self.tx, host, *number)?;
         if current
             .as_ref()
@@ -427,7 +434,7 @@ impl CommandContext<'_> {
                 site.tenant.as_deref(),
             )?;
         }
-        if self.is_successor(&site, version) {
+        if is_successor {
             site.switch_to(version, self.log_time);
         }
         Ok(self.write_site(site, None)?)

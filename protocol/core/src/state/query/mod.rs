@@ -6,6 +6,7 @@
 mod catalogs;
 pub(crate) mod claims;
 mod edits;
+pub(crate) mod folders;
 pub(crate) mod holders;
 pub(crate) mod members;
 pub(crate) mod ordered;
@@ -51,6 +52,7 @@ pub use tenants::{
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]
 pub use {
+    folders::history_conflict,
     records::site,
     shares::{families, newest_named, share},
     tenants::leases,

@@ -62,10 +62,15 @@ fn recorded_files_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-19.txt"));
 }
 
+#[test]
+fn recorded_links_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-20.txt"));
+}
+
 /// A new level needs a further log, whose test takes over the assertion.
 #[test]
 fn highest_level_has_a_recorded_log() {
-    let levels = check_log(include_str!("log-level-20.txt"));
+    let levels = check_log(include_str!("log-level-21.txt"));
     for level in LEVEL_CLAIMS..=FEATURE_LEVEL_MAX {
         assert!(
             levels.contains(&level),

@@ -20,6 +20,7 @@ use crate::{
     state::{query, trash},
     tenant::{Lease, Refusal, TenantAction},
     time::Timestamp,
+    trash::Remover,
 };
 
 const KEY: &str = "a/photos";
@@ -81,6 +82,18 @@ fn end_version(number: u64) -> Command {
     of_tenant(ClaimCommand::EndVersion(KEY.to_owned(), number))
 }
 
+fn restore(n: u8, deployed_at: u64) -> Command {
+    RecordChange::new::<Version>(&Version {
+        host: KEY.to_owned(),
+        number: n.into(),
+        target: target(n),
+        deployed_at: Timestamp(deployed_at),
+        tenant: Some("a".to_owned()),
+        ..Version::default()
+    })
+    .into()
+}
+
 fn lease(through: u8, bytes: u64) -> Command {
     Command::Claim(ClaimCommand::Lease(Lease {
         tenant: "a".to_owned(),
@@ -107,7 +120,7 @@ fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> 
 }
 
 pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
-    (0..12, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
+    (0..15, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
         0..=3 => save(n, other == 0),
         4 => vec![retain(other.into(), (n - 1).into())],
         5 | 6 => vec![expire(n, now)],
@@ -116,6 +129,11 @@ pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
             vec![RecordChange::new::<Share>(&Share::new(cid(n), 30, Some((cid(other), 2)))).into()]
         }
         9 | 10 => vec![end_version(n.into())],
+        11 | 12 => vec![restore(n, now.saturating_sub(u64::from(other) * 100_000))],
+        13 => {
+            let remover = Remover { keeps_versions: other > 0, ..Remover::default() };
+            vec![Command::Removal(remover, release("a", n).into())]
+        }
         _ => vec![of_tenant(ClaimCommand::RemoveSite {
             host: KEY.to_owned(),
             unpin: true,
@@ -247,17 +265,7 @@ fn restored_version_follows_only_a_restored_one_and_needs_its_pin() {
     state.apply_ok(Command::RaiseFeatureLevel {
         level: LEVEL_VERSIONS,
     });
-    let restore = |n: u8| -> Command {
-        RecordChange::new::<Version>(&Version {
-            host: KEY.to_owned(),
-            number: n.into(),
-            target: target(n),
-            deployed_at: Timestamp(if n == 1 { 1 } else { u64::MAX }),
-            tenant: Some("a".to_owned()),
-            ..Version::default()
-        })
-        .into()
-    };
+    let restore = |n| restore(n, if n == 1 { 1 } else { u64::MAX });
     versions_after(state, save(1, false), 1);
     assert!(
         state
@@ -278,4 +286,22 @@ fn restored_version_follows_only_a_restored_one_and_needs_its_pin() {
         retain(1, 0),
     ];
     assert_eq!(versions_after(state, commands, 2), [2]);
+}
+
+#[test]
+fn version_of_another_folder_with_the_same_name_is_rejected() {
+    let state = &mut with_quota(100);
+    state.apply_ok(Command::RaiseFeatureLevel { level: LEVEL_VERSIONS });
+    let restore = |version: &Version| Command::from(RecordChange::new::<Version>(version));
+    let mut firsts = Vec::new();
+    for _ in 0..2 {
+        state.clock += 1000;
+        state.run(of_tenant(ClaimCommand::RemoveSite { host: KEY.to_owned(), unpin: true }));
+        versions_after(state, [save(1, false), save(2, false)].concat(), 2);
+        firsts.extend(query::version(&state.model, KEY, 1).unwrap());
+        state.apply_ok(end_version(1));
+    }
+    let refusal = state.rejected(restore(&firsts[0])).to_string();
+    assert!(refusal.contains("--tenant a folder rm photos"), "{refusal}");
+    assert_eq!(versions_after(state, vec![restore(&firsts[1])], 2), [1, 2]);
 }
