@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
         site::{parse_host, parse_target},
     },
     claim::{ClaimCommand, Deployment},
+    command::LEVEL_VERSIONS,
     limited_token::LimitedToken,
     name::Name,
     records::{
@@ -167,7 +168,9 @@ async fn restore_one(
         }
     }
     if let Some(saved) = record.decode::<Version>().filter(|_| dry_run)
-        && let Some(conflict) = cluster.read_state(move |state| query::history_conflict(state, &saved)).await?
+        && let Some(conflict) = cluster
+            .read_state(move |state| query::history_conflict(state, &saved))
+            .await?
     {
         return Err(conflict.into());
     }
@@ -226,24 +229,6 @@ fn check_site(host: &str, target: &str) -> Result<(), RequestError> {
     }
 }
 
-/// Lets a folder keep the versions that a later backup of it keeps. A restore never narrows a retention.
-async fn widen_retention(
-    cluster: &Cluster,
-    folder: &Site,
-    saved: &Site,
-    request: &RestoreRequest,
-) -> Result<bool, RequestError> {
-    let (now, then) = (&folder.history, &saved.history);
-    let retention = now.retention.join(then.retention);
-    let is_due = then.live > now.live && retention != now.retention;
-    if is_due && !request.options.dry_run {
-        cluster
-            .change_owner(ClaimCommand::Retain(folder.host.clone(), retention))
-            .await?;
-    }
-    Ok(is_due)
-}
-
 /// Restores a website or a folder under the number of its live version, so that the other versions fit.
 async fn restore_live_version(
     cluster: &Cluster,
@@ -279,12 +264,19 @@ async fn restore_live_version(
         return Err(RequestError::Conflict(Reason::new(text, hint)));
     }
     if let Some(options) = &mut deployment.folder {
-        match &current {
-            Some(folder) => return widen_retention(cluster, folder, &site, request).await,
-            None => options.retention = Some(site.history.retention),
-        }
+        options.retention = Some(site.history.retention);
     }
-    let is_due = !site.restore(current, request.options.overwrite).is_empty();
+    let is_due = match current.as_ref().filter(|_| deployment.folder.is_some()) {
+        Some(folder) => {
+            let saved = &site.history;
+            folder
+                .history
+                .widened_by(saved.live, saved.retention)
+                .is_some()
+                && cluster.read_state(StateHeader::load).await?.feature_level >= LEVEL_VERSIONS
+        }
+        None => !site.restore(current, request.options.overwrite).is_empty(),
+    };
     if is_due && !request.options.dry_run {
         cluster
             .change_owner(ClaimCommand::Deploy(deployment))

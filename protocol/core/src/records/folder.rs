@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, num::NonZeroU64, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandError, Record, Rows, site::Site};
+use super::{
+    CommandError, Record, Rows,
+    site::{History, Site},
+};
 use crate::{command::LEVEL_FOLDERS, id::Cid, limits::SITES_MAX};
 
 /// Maximum length of the name of a folder in bytes.
@@ -30,18 +33,20 @@ pub struct Retention {
     pub seconds: Option<NonZeroU64>,
 }
 
-impl Retention {
-    /// Returns the retention that keeps all versions that one of the two keeps.
+impl History {
+    /// Returns the retention that also keeps what a later backup of the folder keeps, if that is more.
     #[doc(hidden)]
     #[must_use]
-    pub fn join(self, other: Self) -> Self {
-        match [self, other].contains(&Self::default()) {
-            true => Self::default(),
-            false => Self {
-                count: self.count.max(other.count),
-                seconds: self.seconds.max(other.seconds),
+    pub fn widened_by(&self, newest: u64, saved: Retention) -> Option<Retention> {
+        let (own, all) = (self.retention, Retention::default());
+        let joined = match [own, saved].contains(&all) {
+            true => all,
+            false => Retention {
+                count: own.count.max(saved.count),
+                seconds: own.seconds.max(saved.seconds),
             },
-        }
+        };
+        (newest > self.live && joined != own).then_some(joined)
     }
 }
 

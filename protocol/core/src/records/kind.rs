@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     codec::DecodeError,
-    command::{LEVEL_FOLDERS, LEVEL_RECORDS},
+    command::{LEVEL_FOLDERS, LEVEL_RECORDS, LEVEL_VERSIONS},
     limits::ROW_BYTES_MAX,
     state::{ROW_FORMAT, StateRead, StateTx, StoreError, Table, rows},
     time::Timestamp,
@@ -165,6 +165,7 @@ impl RecordChange {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         match self.decode::<Version>() {
+            Some(version) if version.begun_at.is_some() => LEVEL_VERSIONS,
             Some(version) if split_key(&version.host).is_some() || !version.message.is_empty() => {
                 LEVEL_FOLDERS
             }

@@ -46,6 +46,16 @@ pub struct Version {
     pub begun_at: Option<Timestamp>,
 }
 
+/// Value of [`Version::begun_at`] from the restore of a folder until the record of this version follows.
+pub(crate) const AWAITED: Timestamp = Timestamp(0);
+
+impl Version {
+    /// Returns the time of the first version of the folder, if it is known.
+    pub(crate) fn history_start(&self) -> Option<Timestamp> {
+        self.begun_at.filter(|at| *at != AWAITED)
+    }
+}
+
 /// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.
 pub(crate) fn version_key(host: &str, number: u64) -> Vec<u8> {
     [host.as_bytes(), &[0], &number.to_be_bytes()].concat()

@@ -9,7 +9,7 @@ use crate::{
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
         folder::{MESSAGE_BYTES_MAX, Retention, VersionOptions, label, split_key},
-        version::Version,
+        version::{AWAITED, Version},
     },
     site::Site,
     state::{apply::CommandError, pin_commands::CommandContext, query, tx::StoreError},
@@ -48,14 +48,39 @@ pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
 
 impl CommandContext<'_> {
     /// Returns the start of the history to which a new version belongs. A restore brings it with the version.
-    pub(super) fn history_start(&self, folder: &Site, deployment: &Deployment) -> Result<Option<Timestamp>, StoreError> {
-        if deployment.folder.is_none() || is_tree(&folder.host) || self.header.feature_level < LEVEL_VERSIONS {
+    pub(super) fn history_start(
+        &self,
+        folder: &Site,
+        deployment: &Deployment,
+    ) -> Result<Option<Timestamp>, StoreError> {
+        if deployment.folder.is_none()
+            || is_tree(&folder.host)
+            || self.header.feature_level < LEVEL_VERSIONS
+        {
             return Ok(None);
         }
-        Ok(match query::version(self.tx, &folder.host, folder.history.live)? {
-            Some(live) => live.begun_at,
-            None => deployment.number.is_none().then_some(self.log_time),
-        })
+        Ok(
+            match query::version(self.tx, &folder.host, folder.history.live)? {
+                Some(live) => live.history_start(),
+                None => Some(deployment.number.map_or(self.log_time, |_| AWAITED)),
+            },
+        )
+    }
+
+    /// Gives a folder the retention that follows from a backup.
+    pub(super) fn widen_retention(
+        &mut self,
+        mut folder: Site,
+        newest: u64,
+        saved: Option<Retention>,
+    ) -> Result<(), StoreError> {
+        let Some(retention) = saved.and_then(|saved| folder.history.widened_by(newest, saved))
+        else {
+            return Ok(());
+        };
+        folder.history.retention = retention;
+        self.reschedule_expiry(&mut folder)?;
+        self.write_site(folder, Some("retention".to_owned()))
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.
@@ -115,6 +140,14 @@ impl CommandContext<'_> {
         Ok(())
     }
 
+    /// After a restore, no version expires yet.
+    fn reschedule_expiry(&self, folder: &mut Site) -> Result<(), StoreError> {
+        match folder.history.next_expiry {
+            Some(_) => self.schedule_expiry(folder),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn set_retention(
         &mut self,
         key: &str,
@@ -136,10 +169,7 @@ impl CommandContext<'_> {
         let unknown = || Rejection::UnknownRecord(format!("folder {name} has no version {number}"));
         let version = query::version(self.tx, key, number)?.ok_or_else(unknown)?;
         self.end_version(&mut folder, version)?;
-        // After a restore, no version expires yet.
-        if folder.history.next_expiry.is_some() {
-            self.schedule_expiry(&mut folder)?;
-        }
+        self.reschedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, None)?)
     }
 

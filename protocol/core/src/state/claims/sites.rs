@@ -93,13 +93,12 @@ impl CommandContext<'_> {
         {
             return Err(of_another_owner(host).into());
         }
-        // A restore only creates a folder. A later version takes effect with its own record.
+        // A restore never rolls a folder back. A later version takes effect with its own record.
         if self.header.feature_level >= LEVEL_VERSIONS
-            && old.is_some()
-            && deployment.folder.is_some()
-            && deployment.number.is_some()
+            && let (Some(folder), Some(options), Some(number)) =
+                (&old, &deployment.folder, deployment.number)
         {
-            return Ok(());
+            return Ok(self.widen_retention(folder.clone(), number, options.retention)?);
         }
         let tenant = self.check_preview(deployment, old.as_ref())?;
         let mut site = old.unwrap_or_else(|| Site {
@@ -162,7 +161,7 @@ impl CommandContext<'_> {
             by: by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned(),
             tenant: site.tenant.clone(),
             message: deployment.message.clone(),
- begun_at: self.history_start(site, deployment)?,
+            begun_at: self.history_start(site, deployment)?,
             ..Version::default()
         };
         self.add_version(&mut site.history, &version)?;

@@ -131,7 +131,10 @@ pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
         9 | 10 => vec![end_version(n.into())],
         11 | 12 => vec![restore(n, now.saturating_sub(u64::from(other) * 100_000))],
         13 => {
-            let remover = Remover { keeps_versions: other > 0, ..Remover::default() };
+            let remover = Remover {
+                keeps_versions: other > 0,
+                ..Remover::default()
+            };
             vec![Command::Removal(remover, release("a", n).into())]
         }
         _ => vec![of_tenant(ClaimCommand::RemoveSite {
@@ -291,12 +294,17 @@ fn restored_version_follows_only_a_restored_one_and_needs_its_pin() {
 #[test]
 fn version_of_another_folder_with_the_same_name_is_rejected() {
     let state = &mut with_quota(100);
-    state.apply_ok(Command::RaiseFeatureLevel { level: LEVEL_VERSIONS });
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
     let restore = |version: &Version| Command::from(RecordChange::new::<Version>(version));
     let mut firsts = Vec::new();
     for _ in 0..2 {
         state.clock += 1000;
-        state.run(of_tenant(ClaimCommand::RemoveSite { host: KEY.to_owned(), unpin: true }));
+        state.run(of_tenant(ClaimCommand::RemoveSite {
+            host: KEY.to_owned(),
+            unpin: true,
+        }));
         versions_after(state, [save(1, false), save(2, false)].concat(), 2);
         firsts.extend(query::version(&state.model, KEY, 1).unwrap());
         state.apply_ok(end_version(1));
@@ -304,4 +312,44 @@ fn version_of_another_folder_with_the_same_name_is_rejected() {
     let refusal = state.rejected(restore(&firsts[0])).to_string();
     assert!(refusal.contains("--tenant a folder rm photos"), "{refusal}");
     assert_eq!(versions_after(state, vec![restore(&firsts[1])], 2), [1, 2]);
+}
+
+#[test]
+fn later_backup_continues_an_interrupted_restore() {
+    let state = &mut with_quota(100);
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
+    let folder = |n: u8, count| {
+        let mut saved = Deployment::new(KEY.to_owned(), target(n));
+        let retention = Some(Retention {
+            count: NonZeroU64::new(count),
+            seconds: None,
+        });
+        saved.folder = Some(
+            VersionOptions {
+                retention,
+                ..VersionOptions::default()
+            }
+            .into(),
+        );
+        (saved.number, saved.tenant) = (Some(n.into()), Some("a".to_owned()));
+        vec![
+            request("a", sized(n, 5), None, None),
+            Command::Claim(ClaimCommand::Deploy(saved)),
+        ]
+    };
+    let commands = [
+        folder(2, 1),
+        folder(3, 2),
+        vec![restore(3, 7)],
+        folder(1, 1),
+    ];
+    assert_eq!(versions_after(state, commands.concat(), 3), [2, 3]);
+    let history = query::site(&state.model, KEY).unwrap().unwrap().history;
+    assert_eq!(
+        (history.live, history.retention.count),
+        (3, NonZeroU64::new(2))
+    );
+    assert_eq!(history.next_expiry, None);
 }
