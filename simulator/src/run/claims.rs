@@ -163,7 +163,8 @@ impl Run {
             .iter()
             .filter(|(p, _)| !self.kubos.contains_key(p))
         {
-            let mut held = view.ipfs_pins.iter().flatten().filter(is_checked);
+            let held = view.ipfs_pins.iter().flatten().filter(is_checked);
+            let mut held = held.filter(|cid| !self.rollbacks.has_restored(*peer, cid));
             if let Some(cid) = held.find(|cid| !state.pins.contains_key(cid)) {
                 return gone(format!("peer {peer} holds {cid}, which has no pin"));
             }
