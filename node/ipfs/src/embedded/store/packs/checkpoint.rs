@@ -37,6 +37,8 @@ const STORED_ENTRY_BYTES: u64 = 32;
 const PAUSED_CALLS: u32 = 256;
 /// Number of damaged indexes after which a process keeps the index in memory.
 const REBUILDS_MAX: u32 = 8;
+/// Maximum number of segments whose merge a start leaves to the next checkpoint. Each stop may add one.
+pub(super) const START_SEGMENTS_MAX: usize = 16;
 
 /// State of the files of an index.
 #[derive(Default)]
@@ -86,15 +88,20 @@ impl Merge {
 }
 
 impl Index {
-    /// Returns the latest segments as soon as they triple the first of them, or all if most entries have ended.
-    fn mergeable(&self) -> &[Arc<Segment>] {
-        let mut later: usize = self.segments.iter().map(|segment| segment.len).sum();
+    fn have_most_entries_ended(&self) -> bool {
+        let stored: usize = self.segments.iter().map(|segment| segment.len).sum();
         let blocks = self.packs.values().map(|pack| pack.blocks as usize);
         // The entry of a removed block lasts until its pack has a new footer.
         let lasting: usize = blocks.chain(self.removed.values().map(BTreeSet::len)).sum();
-        if later > 2 * lasting {
+        stored > 2 * lasting
+    }
+
+    /// Returns the latest segments as soon as they triple the first of them, or all if most entries have ended.
+    fn mergeable(&self) -> &[Arc<Segment>] {
+        if self.have_most_entries_ended() {
             return &self.segments;
         }
+        let mut later: usize = self.segments.iter().map(|segment| segment.len).sum();
         let first = self.segments.iter().position(|segment| {
             later -= segment.len;
             later >= 2 * segment.len
@@ -199,7 +206,9 @@ impl Packs {
             .values()
             .map(|pack| u64::from(pack.block_bytes))
             .sum();
-        files.may_merge = true;
+        // The checkpoint of a stop often makes a merge due, which may read the whole index.
+        files.may_merge =
+            index.segments.len() > START_SEGMENTS_MAX || index.have_most_entries_ended();
         Ok(index)
     }
 

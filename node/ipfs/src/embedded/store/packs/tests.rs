@@ -11,7 +11,7 @@ use ipfs_cluster_tests::stubs::failing_disk::env_with_failing_disk;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
-use super::*;
+use super::{checkpoint::START_SEGMENTS_MAX, *};
 use crate::embedded::gc_guard::cid_key;
 
 type KeyedBlock = (BlockKey, Block);
@@ -422,6 +422,25 @@ fn merges_keep_blocks_and_drop_ended_entries() {
             .iter()
             .all(|(key, _)| packs.find(key) == Ok(None))
     );
+}
+
+#[test]
+fn start_merges_only_after_many_short_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let all = numbered(0..START_SEGMENTS_MAX as u32 + 1);
+    let start = |segments: usize| {
+        let packs = load(dir.path());
+        while packs.upkeep() {}
+        assert_eq!(packs.index.read().segments.len(), segments);
+        packs
+    };
+    for (stops, part) in all.chunks(1).enumerate() {
+        let packs = start(stops);
+        write(&packs, part).unwrap();
+        packs.seal_if(|_| true);
+        packs.close().unwrap();
+    }
+    has(&start(1), &all);
 }
 
 #[test]
