@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{join_all, select_all};
+use futures::future::{join, join_all, select_all};
 use tokio::time::{sleep, timeout_at};
 
 use super::{
@@ -35,7 +35,10 @@ impl BlockStoreShared {
             manifests().for_each(|manifest| manifest.discard());
         }
         if manifests().filter(|manifest| !manifest.load()).count() > 0 {
-            match is_new || was_older {
+            if is_new || was_older {
+                self.files.set_first_check(true);
+            }
+            match is_new || was_older || self.files.awaits_first_check() {
                 true => self.damage.report_routine(),
                 false => self.damage.report(),
             }
@@ -193,7 +196,7 @@ impl BlockStore {
 
     /// Writes the index and the manifests until the node stops.
     pub(in super::super) async fn keep_files(&self) {
-        join_all(self.0.partitions.iter().map(|partition| async move {
+        let upkeep = join_all(self.0.partitions.iter().map(|partition| async move {
             loop {
                 sleep(UPKEEP_INTERVAL).await;
                 let manifest = partition.manifest.clone();
@@ -205,8 +208,26 @@ impl BlockStore {
                 }
                 partition.keep_index().await;
             }
-        }))
-        .await;
+        }));
+        join(upkeep, self.end_first_check()).await;
+    }
+
+    /// Records the end of the first check as soon as the manifests exist.
+    async fn end_first_check(&self) {
+        while !self
+            .0
+            .partitions
+            .iter()
+            .all(|partition| partition.manifest.is_saved())
+        {
+            sleep(UPKEEP_INTERVAL).await;
+        }
+        let files = self.0.files.clone();
+        let _ = self
+            .0
+            .readers
+            .run(Reader::Upkeep, move || files.set_first_check(false))
+            .await;
     }
 
     /// Returns the percentage of the packs that the start has read, or `None` afterwards.

@@ -135,6 +135,24 @@ impl BlockFiles {
         !self.disk.exists(&self.blocks()) && !self.disk.exists(&self.tmp())
     }
 
+    fn first_check(&self) -> PathBuf {
+        self.root.join("first-check")
+    }
+
+    /// Returns whether a stop has interrupted the first check of a new or upgraded store.
+    pub(super) fn awaits_first_check(&self) -> bool {
+        self.disk.exists(&self.first_check())
+    }
+
+    /// Errors are ignored, because the mark only decides whether a check comes with a warning.
+    pub(super) fn set_first_check(&self, is_due: bool) {
+        let path = self.first_check();
+        let _ = match is_due {
+            true => self.disk.open(&path, OpenMode::Create).map(drop),
+            false => self.disk.remove_file(&path),
+        };
+    }
+
     /// Creates the directories and removes temporary files. Returns whether a version without manifests has stopped last.
     pub(super) fn prepare(&self) -> Result<bool, StoreError> {
         let was_older = self.disk.remove_file(&self.root.join("sizes")).is_ok();

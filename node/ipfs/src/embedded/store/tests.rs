@@ -293,6 +293,8 @@ async fn needs_check_after(dir: &Path, store: BlockStore, change: impl FnOnce())
 #[tokio::test]
 async fn first_check_of_a_new_store_is_no_finding() {
     let dir = tempfile::tempdir().unwrap();
+    // The first process ends before the check.
+    open(dir.path(), 1000).await.flush().await;
     let store = open(dir.path(), 1000).await;
     let damage = store.damage();
     assert!(!damage.is_resolved() && !damage.is_found());
