@@ -2,7 +2,12 @@
 
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{edit::weakenings, pin::Pin, selection::PAGE_LIMIT_MAX},
+    api::{
+        claim::{OwnerInfo, PinClaims},
+        edit::weakenings,
+        pin::Pin,
+        selection::PAGE_LIMIT_MAX,
+    },
     id::Cid,
     pin::PinSpec,
     placement::RULES_KEY,
@@ -10,7 +15,10 @@ use ipfs_cluster_protocol::{
 };
 
 use super::CommandContext;
-use crate::{exit::CommandError, output::claims::describe_kept};
+use crate::{
+    exit::CommandError,
+    output::{claims::describe_kept, table::printable},
+};
 
 /// Maximum number of claims that an unpin prints.
 const PRINTED_CLAIMS_MAX: usize = 10;
@@ -71,8 +79,31 @@ impl CommandContext {
         }
     }
 
-    /// Tells which of its `count` claims keep a pin after an unpin.
-    pub(super) async fn print_keepers(&self, cid: Cid, count: u64) -> Result<(), Error> {
+    /// Tells which claims keep a pin after an unpin.
+    pub(super) async fn print_keepers(&self, pin: &Pin) -> Result<(), Error> {
+        let (cid, Some(PinClaims { count, owners, .. })) = (pin.cid, &pin.claims) else {
+            return Ok(());
+        };
+        let (count, is_tenant) = (*count, self.is_tenant().await);
+        // A tenant cannot list claims.
+        if let Some(owner) = owners
+            .first()
+            .filter(|owner| is_tenant || count == 1 && owner.kind == "operator")
+        {
+            let (OwnerInfo { kind, id, .. }, name) = (owner, &pin.name);
+            let reason = match (kind.as_str(), owner.version) {
+                ("operator" | "tenant", _) if name.is_empty() => {
+                    format!("it was also stored without a name; to end that, run \"pin rm {cid}\"")
+                }
+                ("operator" | "tenant", _) => format!(
+                    "it also has the name {name:?}; to remove all names, run \"pin rm {cid}\""
+                ),
+                (_, Some(number)) => format!("it is version {number} of {kind} {id}"),
+                (_, None) => format!("the {kind} {id} keeps it"),
+            };
+            eprintln!("{}", printable(&format!("{cid} stays pinned: {reason}")));
+            return Ok(());
+        }
         let page = if_pinned(self.client.claims(cid, PRINTED_CLAIMS_MAX, None).await)?;
         for claim in page.iter().flat_map(|page| &page.claims) {
             eprintln!("{}", describe_kept(&cid.to_string(), claim));

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt, future::ready};
+use futures::{StreamExt, TryStreamExt, future::try_join};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         link::ContentLink, pin::Pin, query::Query, selection::PinConditions, site::parse_target,
     },
     id::Cid,
+    other_names::{name_entry, names_in},
 };
 
 use super::{CommandContext, parse_link};
@@ -22,6 +23,13 @@ const CID_BYTES_MIN: usize = 40;
 fn with_name(name: &str) -> Query {
     let (mut query, mut conditions) = (Query::default(), PinConditions::default());
     conditions.name = Some(name.to_owned());
+    conditions.add_to(&mut query);
+    query
+}
+
+fn with_further_name(name: &str) -> Query {
+    let (mut query, mut conditions) = (Query::default(), PinConditions::default());
+    conditions.metadata.extend([name_entry(name)]);
     conditions.add_to(&mut query);
     query
 }
@@ -45,7 +53,9 @@ fn unique(
     match found {
         Ok(cids) if cids.len() > 1 => {
             let name = printable(name);
-            let hint = format!("use a CID from `ipfs-cluster-ctl {list} --name '{name}'`");
+            let first = Vec::from_iter(cids.iter().take(2).map(Cid::to_string)).join(" or ");
+            let hint =
+                format!("use a CID such as {first}; see `ipfs-cluster-ctl {list} --name '{name}'`");
             Err(CommandError::local(
                 "selecting the pin",
                 format!("several pins have the name \"{name}\""),
@@ -137,8 +147,8 @@ impl CommandContext {
         Ok(found)
     }
 
-    /// Returns the context for the unpin of a name, which stands for a pin and never for a version.
-    pub(super) async fn keeping_versions(&self) -> Result<Self, CommandError> {
+    /// Returns the context for the unpin of a name, which spares other names and all versions.
+    pub(super) async fn unpinning_names(&self, name: Option<&str>) -> Result<Self, CommandError> {
         if self
             .client
             .trash_info()
@@ -149,26 +159,31 @@ impl CommandContext {
             return Err(CommandError::local("selecting the pin", text)
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
         }
-        Ok(self.pinning_with(&Query::parse("keep-versions=true")))
+        let mut query = Query::parse("only-name=true");
+        if let Some(name) = name {
+            query.push("name", name);
+        }
+        Ok(self.pinning_with(&query))
     }
 
     pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {
         if name.is_empty() {
             return Ok(None);
         }
-        let mut query = with_name(name);
-        if !self.only_reads {
-            // A peer that lags could name a pin that has another name by now.
-            query.push("consistency", "linearizable");
-        }
+        let select = async |mut query: Query| {
+            if !self.only_reads {
+                // A peer that lags could name a pin that has another name by now.
+                query.push("consistency", "linearizable");
+            }
+            let pins = self.client.select_pins(&query).await?.pins;
+            pins.take(2).try_collect::<Vec<_>>().await
+        };
         let mut is_version = false;
         let found = async {
-            let pins = self.client.select_pins(&query).await?.pins;
-            let cids = pins.map_ok(|pin| {
-                is_version |= pin.name != name || !has_own_name(&pin);
-                pin.cid
-            });
-            cids.take(2).try_collect().await
+            let (own, further) =
+                try_join(select(with_name(name)), select(with_further_name(name))).await?;
+            is_version = own.iter().any(|pin| pin.name != name || !has_own_name(pin));
+            Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
         };
         match found.await {
             Ok(_) if is_version => {
@@ -188,12 +203,19 @@ impl CommandContext {
             return self.cid(text).await;
         };
         let found = async {
-            let mut query = with_name(text);
-            query.push("all", true);
-            let rows = self.client.trash(&query).await?;
-            let cids =
-                rows.try_filter_map(|row| ready(Ok((row.claim.name == text).then_some(row.cid))));
-            cids.take(ROWS_MAX).try_collect().await
+            let mut cids = BTreeSet::new();
+            for mut query in [with_name(text), with_further_name(text)] {
+                query.push("all", true);
+                let mut rows = self.client.trash(&query).await?.take(ROWS_MAX);
+                while let Some(row) = rows.try_next().await? {
+                    if row.claim.name == text
+                        || names_in(&row.claim.metadata).any(|name| name == text)
+                    {
+                        cids.insert(row.cid);
+                    }
+                }
+            }
+            Ok(cids)
         };
         let cid = unique(text, found.await, "trash ls")?.filter(|_| !text.is_empty());
         cid.ok_or_else(|| unknown_name(text, invalid, "pin in the trash", "trash ls"))

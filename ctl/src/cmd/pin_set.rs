@@ -13,6 +13,7 @@ use super::{
     CommandContext,
     claims::rules_of,
     flags::{confirm, parse_duration},
+    parse_link,
     peer_names::resolve_peers,
     selection::{name_conditions, parse_pair},
 };
@@ -173,11 +174,24 @@ impl CommandContext {
         })
     }
 
+    /// Fails if a new name would replace another one than the target.
+    async fn pin_to_set(&self, target: &str, args: &SetArgs) -> Result<Cid, CommandError> {
+        let cid = self.cid(target).await?;
+        if args.name.is_none() || parse_link(target).is_ok() {
+            return Ok(cid);
+        }
+        match self.client.allocation(cid).await?.name {
+            shown if shown == target => Ok(cid),
+            shown => Err(CommandError::local(ACTION, printable(&format!("{target:?} is a further name of the pin {shown:?}")))
+                .with_hint(format!("add the new name with `pin add --name NAME {cid}`, and remove this one with `pin rm`"))),
+        }
+    }
+
     /// The selection is complete before the first change, which could alter it.
     async fn pins_to_set(&self, args: &SetArgs) -> Result<Vec<Cid>, CommandError> {
         if !args.targets.is_empty() {
             return stream::iter(&args.targets)
-                .then(|target| self.cid(target))
+                .then(|target| self.pin_to_set(target, args))
                 .try_collect()
                 .await;
         }

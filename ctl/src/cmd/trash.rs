@@ -452,7 +452,7 @@ impl CommandContext {
             Ok::<_, Error>(())
         };
         let is_read = read.await.is_ok();
-        if is_read && is_empty && cid.is_none() {
+        if is_read && is_empty && (cid.is_none() || is_unpin) {
             return;
         }
         let tenant = self

@@ -37,7 +37,7 @@ pub struct BulkLine {
     /// CID to pin or to unpin.
     #[serde(default, deserialize_with = "json::cid_text")]
     pub cid: String,
-    /// Whether to remove the pin. The other keys then have no effect.
+    /// Whether to remove the pin. The other keys then have no effect, except `name` with `only-name=true`.
     #[serde(default)]
     pub unpin: bool,
     /// Minimum number of copies. -1: all peers.
@@ -187,6 +187,10 @@ pub struct BulkResult {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<super::edit::ReplacedPin>,
+    /// With `dry-run=true`, the versions of websites that the unpins would delete.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_versions: Vec<super::claim::OwnerInfo>,
 }
 
 /// Unpin after which the pin stays.

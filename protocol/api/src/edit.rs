@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     edit::PinEdit,
     id::{Cid, PeerId},
+    other_names::without_names,
     pin::{PinMode, PinSpec, PinType, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     time::{Timestamp, millis},
@@ -114,8 +115,8 @@ impl ReplacedPin {
                 truncate_for_error(&old.name)
             ));
         }
-        let erased = old
-            .metadata
+        let labels = without_names(&old.metadata);
+        let erased = labels
             .iter()
             .filter(|(key, _)| *key != RULES_KEY && !new.metadata.contains_key(*key));
         let erased = Vec::from_iter(erased.map(|(key, value)| format!("{key}={value}")));

@@ -99,7 +99,11 @@ impl ExportedPin {
             meta: request.metadata,
         });
         Self {
-            pin: PinObject::from(pin),
+            // The API hides the further names.
+            pin: PinObject {
+                metadata: Some(pin.spec.metadata.clone()).filter(|all| !all.is_empty()),
+                ..PinObject::from(pin)
+            },
             size: pin.spec.size,
             requests: requests.collect(),
         }

@@ -438,6 +438,8 @@ pub enum ProblemCode {
     HistoryDiffers,
     /// Members have different values of a key that should agree.
     SettingsDiffer,
+    /// A recovery has left only one peer, so no pin has a second copy.
+    SinglePeer,
     /// A key of Go IPFS Cluster about trust or the place of data has no effect.
     IgnoredKey,
     /// A peer fails to send a notification.
@@ -459,7 +461,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -494,6 +496,7 @@ impl ProblemCode {
         Self::OtherCluster,
         Self::HistoryDiffers,
         Self::SettingsDiffer,
+        Self::SinglePeer,
         Self::IgnoredKey,
         Self::Notifications,
         Self::WritesInterrupted,
@@ -544,6 +547,7 @@ impl ProblemCode {
             Self::OtherCluster => "other_cluster",
             Self::HistoryDiffers => "history_differs",
             Self::SettingsDiffer => "settings_differ",
+            Self::SinglePeer => "single_peer",
             Self::IgnoredKey => "ignored_key",
             Self::Notifications => "notifications",
             Self::StatusUnknown => "status_unknown",

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
+    other_names::without_names,
     pin::{self, OptionTexts, PinMode, PinSpec, PinType, Replication, ReplicationError, SpecError},
     placement::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
     time::{Timestamp, millis},
@@ -110,7 +111,7 @@ impl From<&pin::Pin> for Pin {
             shard_size: spec.shard_size,
             user_allocations: None,
             expire_at: Time::from_option(spec.expire_at).whole_seconds(),
-            metadata: Some(spec.metadata.clone()).filter(|m| !m.is_empty()),
+            metadata: Some(without_names(&spec.metadata)).filter(|m| !m.is_empty()),
             pin_update: spec.pin_update,
             origins: Some(spec.origins.clone()),
             cid: spec.cid,
@@ -132,7 +133,7 @@ impl Pin {
         Self {
             user_allocations: Some(spec.user_allocations.clone()).filter(|a| !a.is_empty()),
             expire_at: Time::from_option(spec.expire_at),
-            metadata: Some(spec.metadata.clone()),
+            metadata: Some(without_names(&spec.metadata)),
             origins: Some(spec.origins.clone()).filter(|o| !o.is_empty()),
             timestamp: Time::from(pin.submitted_at),
             ..Self::from(pin)

@@ -179,6 +179,38 @@ pub struct PinClaims {
 }
 
 impl Pin {
+    /// Returns the pin with its claims, even if the operator has the only one. After an unpin, they tell that it stays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_claims(mut self) -> Self {
+        let own = PinClaims {
+            count: 1,
+            operator: Some(self.spec.clone()),
+            owners: Vec::new(),
+            of_tenants: 0,
+            saved: Vec::new(),
+        };
+        self.claims.get_or_insert(own.into());
+        self
+    }
+
+    /// Returns the pin as a tenant sees it after an unpin that has left this claim.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kept_by(self, owner: Owner) -> Self {
+        let own = PinClaims {
+            count: 1,
+            operator: None,
+            owners: vec![owner],
+            of_tenants: 1,
+            saved: Vec::new(),
+        };
+        Self {
+            claims: Some(own.into()),
+            ..self
+        }
+    }
+
     /// Returns the options of the operator's claim, or `None` if only others keep the pin.
     #[must_use]
     pub fn operator_spec(&self) -> Option<&PinSpec> {
@@ -426,6 +458,10 @@ impl ClaimCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Add { claims, .. } => feature_level(claims),
+            Self::Deploy(Deployment {
+                folder: Some(options),
+                ..
+            }) if !options.branches.is_empty() => LEVEL_VERSIONS,
             Self::Deploy(deployment) if !deployment.message.is_empty() => LEVEL_LINKS,
             Self::EndVersion(..) => LEVEL_VERSIONS,
             Self::Tree(..) => LEVEL_FILES,

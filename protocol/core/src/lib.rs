@@ -19,6 +19,8 @@ pub mod limits;
 #[doc(hidden)]
 pub mod list;
 pub mod mutation;
+#[doc(hidden)]
+pub mod other_names;
 pub mod pin;
 pub mod placement;
 pub mod reconcile;

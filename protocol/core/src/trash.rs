@@ -122,13 +122,16 @@ pub struct Remover {
     /// Whether an unpin ends no version of a website. Never set in a row.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_versions: bool,
+    /// Name to which an unpin is limited. Never set in a row.
+    #[serde(rename = "n", default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
 }
 
 impl Remover {
     /// Returns the feature level from which peers understand the value.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
-        match self.keeps_versions {
+        match self.keeps_versions || !self.name.is_empty() {
             true => LEVEL_VERSIONS,
             false => LEVEL_TRASH,
         }

@@ -172,7 +172,7 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
 }
 
 #[test]
-fn second_name_for_the_same_content_is_reported() {
+fn content_stays_until_its_last_name_is_unpinned() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
@@ -189,7 +189,47 @@ fn second_name_for_the_same_content_is_reported() {
             assert_prints(peer, 0, &add(""), &[kept]);
             let repin = format!("{owner}pin add --no-status --name c {}", cid.trim());
             assert_prints(peer, 0, &repin, &[r#"the name "c" instead of "b""#]);
+            let listed = run(peer, 0, &format!("{owner}--json pin ls {}", cid.trim()));
+            assert!(listed.contains(r#""metadata":null"#), "{listed}");
+            let rm = |names| format!("{owner}pin rm {names}");
+            assert_prints(peer, 0, &rm("c --dry-run"), &["1 would be kept"]);
+            assert_prints(
+                peer,
+                0,
+                &rm("a b c file --dry-run"),
+                &["1 would be unpinned"],
+            );
+            assert_prints(
+                peer,
+                1,
+                &format!("{owner}pin set a --name z"),
+                &["further name"],
+            );
+            assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
+            assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
+            assert_prints(peer, 0, &rm("b file"), &["2 kept"]);
+            assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
+            assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
+            assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
         }
+    });
+}
+
+#[test]
+fn further_names_return_from_a_backup() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "", b"same").await;
+        for name in ["name=a", "name=b"] {
+            add(peer, name, b"same").await;
+        }
+        let file = peer.dir.join("pins.ndjson");
+        run(peer, 0, &format!("backup {}", file.display()));
+        run(peer, 0, &format!("pin rm {cid}"));
+        run(peer, 0, &format!("restore {}", file.display()));
+        assert_prints(peer, 0, "pin rm b", &[r#"it also has the name "a""#]);
+        assert_prints(peer, 0, "pin rm a", &["also stored without a name"]);
     });
 }
 
@@ -212,6 +252,8 @@ fn only_the_unpin_of_a_cid_deletes_a_version_of_a_site() {
             "pin rm old typo",
             &[kept, "typo: no pin has this name"],
         );
+        let planned = ["would delete version 1 of site example.org"];
+        assert_prints(peer, 0, &format!("pin rm --dry-run {old}"), &planned);
         let deleted = "deleted version 1 of site example.org";
         assert_prints(peer, 0, &format!("pin rm {old}"), &[deleted]);
     });

@@ -68,6 +68,10 @@ fn each_problem_is_sent_once_without_quorum() {
         ] {
             assert_eq!(count(text), 1, "{text}: {received:?}");
         }
+        let lost = format!("/peers/{}?drain=false", id(&cluster, order[2]));
+        let removal = cluster.peers[order[1]].request("DELETE", &lost).await;
+        assert_eq!(removal.unwrap().status, 204);
+        until("ENDED peer_down, because the peer was removed").await;
     });
 }
 

@@ -63,6 +63,8 @@ pub(in crate::cmd) enum PinSource {
     Service(mpsc::Receiver<ServicePins>),
     /// Pins in memory.
     Entries(Vec<Entry>),
+    /// Names to unpin, with their CIDs.
+    Names(Vec<(Cid, String)>),
 }
 
 /// Message from the task that lists the pins of another service.
@@ -128,6 +130,7 @@ pub(super) fn start_reader(
         Some(PinSource::File { path, columns }) => OpenSource::File(open(&path)?, columns),
         Some(PinSource::Service(pages)) => OpenSource::Service(pages),
         Some(PinSource::Entries(pins)) => OpenSource::Entries(pins),
+        Some(PinSource::Names(names)) => OpenSource::Names(names),
     };
     let (sender, batches) = mpsc::channel(CONCURRENT_REQUESTS);
     std::thread::spawn(move || {
@@ -143,6 +146,7 @@ enum OpenSource {
     File(Box<dyn Read + Send>, Option<Columns>),
     Service(mpsc::Receiver<ServicePins>),
     Entries(Vec<Entry>),
+    Names(Vec<(Cid, String)>),
 }
 
 /// Opens a file, or standard input for `-`.
@@ -212,6 +216,13 @@ impl BatchReader {
                 pins.try_for_each(|pin| self.add(0, Ok(pin)))
                     .map_err(Into::into)
             }
+            OpenSource::Names(names) => names.into_iter().try_for_each(|(cid, name)| {
+                let line = json!({ "cid": cid.to_string(), "unpin": true, "name": name });
+                Ok(self.add_line(
+                    0,
+                    Ok((Some(cid), Line::Json(line.to_string().into_bytes()))),
+                )?)
+            }),
         };
         self.send()?;
         match read {
@@ -266,7 +277,15 @@ impl BatchReader {
             self.send()?;
             self.batch.is_restore = is_restore;
         }
-        match entry.and_then(|entry| encode(self.action, entry)) {
+        self.add_line(number, entry.and_then(|entry| encode(self.action, entry)))
+    }
+
+    fn add_line(
+        &mut self,
+        number: u64,
+        line: Result<(Option<Cid>, Line), InvalidLine>,
+    ) -> Result<(), Ended> {
+        match line {
             Ok((cid, line)) => {
                 if let Some(cid) = cid {
                     let earlier = &self.earlier;

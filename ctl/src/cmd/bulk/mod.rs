@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::claims::describe_kept,
+    output::{claims::describe_kept, table::printable},
 };
 
 /// Number of requests in flight.
@@ -103,6 +103,13 @@ impl CommandContext {
         };
         for kept in &report.sum.kept {
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
+        }
+        for version in &report.sum.deleted_versions {
+            eprintln!(
+                "would delete version {} of site {}",
+                version.version.unwrap_or_default(),
+                printable(&version.id)
+            );
         }
         self.encoding.print(&report)?;
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {

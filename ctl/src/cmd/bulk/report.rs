@@ -159,6 +159,9 @@ impl Progress {
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
         self.report.kept += count(result.kept.len());
+        let room = LISTED_FAILURES_MAX.saturating_sub(sum.deleted_versions.len());
+        sum.deleted_versions
+            .extend(result.deleted_versions.into_iter().take(room));
         let mut lines = batch.lines;
         let room = LISTED_FAILURES_MAX.saturating_sub(sum.kept.len());
         for mut kept in result.kept.into_iter().take(room) {
@@ -274,6 +277,7 @@ mod tests {
                 unchanged: 12,
                 failed: Vec::new(),
                 kept: Vec::new(),
+                deleted_versions: Vec::new(),
                 raised: 0,
             },
             action,

@@ -46,6 +46,7 @@ use ipfs_cluster_protocol::{
     api::{health::RepairReport, hint::Reason},
     command::Rejection,
     id::{Cid, Epoch, PeerId},
+    other_names::UnpinScope,
     placement::Rules,
     rpc::WriteError,
     state::{StateRead, StoreError},
@@ -132,7 +133,7 @@ pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Sender);
 #[derive(Debug, Clone, Default)]
 struct Sender {
     user: Option<Arc<str>>,
-    keeps_versions: bool,
+    scope: UnpinScope,
 }
 
 #[derive(Debug)]

@@ -11,6 +11,7 @@ use ipfs_cluster_protocol::{
     command::Rejection,
     id::{Cid, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
+    other_names::UnpinScope,
     rpc::{ClaimRequest, WriteError, WriteRequest, Written},
     state::query,
     trash::Remover,
@@ -166,13 +167,14 @@ impl Cluster {
                 | Tenant(..)
         ) && request.pinned_cid().is_none();
         // An older leader refuses what it would otherwise ignore.
-        if !may_remove || !(self.2.keeps_versions || self.has_trash().await?) {
+        if !may_remove || self.2.scope == UnpinScope::default() && !self.has_trash().await? {
             return Ok(request);
         }
         let remover = Remover {
             by: self.2.user.as_deref().unwrap_or_default().to_owned(),
             at: self.now(),
-            keeps_versions: self.2.keeps_versions,
+            keeps_versions: self.2.scope.keeps_versions,
+            name: self.2.scope.name.clone(),
         };
         Ok(Claim(ClaimRequest::Removal(remover, request.into()).into()))
     }

@@ -169,7 +169,13 @@ async fn restore_one(
     }
     if let Some(saved) = record.decode::<Version>().filter(|_| dry_run)
         && let Some(conflict) = cluster
-            .read_state(move |state| query::history_conflict(state, &saved))
+            .read_state(move |state| match query::site(state, &saved.host)? {
+                // A real restore first takes the later branches from the record of the folder.
+                Some(folder) if saved.begun_at.is_none() || saved.number <= folder.history.live => {
+                    query::history_conflict(state, &folder, &saved)
+                }
+                _ => Ok(None),
+            })
             .await?
     {
         return Err(conflict.into());
@@ -263,17 +269,21 @@ async fn restore_live_version(
         let text = "the mutable files differ from the backup, and stay as they are";
         return Err(RequestError::Conflict(Reason::new(text, hint)));
     }
+    let has_branches = cluster.read_state(StateHeader::load).await?.feature_level >= LEVEL_VERSIONS;
     if let Some(options) = &mut deployment.folder {
         options.retention = Some(site.history.retention);
+        options.branches.clone_from(&site.history.branches);
     }
-    let is_due = match current.as_ref().filter(|_| deployment.folder.is_some()) {
-        Some(folder) => {
-            let saved = &site.history;
-            folder
-                .history
-                .widened_by(saved.live, saved.retention)
-                .is_some()
-                && cluster.read_state(StateHeader::load).await?.feature_level >= LEVEL_VERSIONS
+    let is_due = match current.as_ref().zip(deployment.folder.as_ref()) {
+        Some((folder, options)) => {
+            if let Some(conflict) = query::branch_conflict(folder, &site) {
+                return Err(conflict.into());
+            }
+            has_branches
+                && folder
+                    .history
+                    .continued_by(site.history.live, options)
+                    .is_some()
         }
         None => !site.restore(current, request.options.overwrite).is_empty(),
     };

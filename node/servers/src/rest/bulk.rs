@@ -45,6 +45,8 @@ struct LineDefaults {
     /// Whether the lines only raise existing pins.
     raise: bool,
     keep_rules: bool,
+    /// Whether the unpin of a line with a name only removes that.
+    only_name: bool,
     /// List whose claims the lines change.
     list: Option<ListId>,
 }
@@ -65,6 +67,7 @@ impl LineDefaults {
             restore: flag("restore")?,
             raise: flag("raise")?,
             keep_rules: flag("keep-rules")?,
+            only_name: flag("only-name")?,
             list: text("list").map(|name| ListId {
                 name,
                 file: text("list-file"),
@@ -100,10 +103,8 @@ impl LineDefaults {
 }
 
 pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, ApiError> {
-    let flag = |name| {
-        let value = request.query.bool(name, false);
-        value.map_err(ApiError::bad_request)
-    };
+    let query = &request.query;
+    let flag = |name| query.bool(name, false).map_err(ApiError::bad_request);
     let bulk = BulkOptions {
         if_absent: flag("if-absent")?,
         dry_run: flag("dry-run")?,
@@ -117,9 +118,9 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         lines: as_u64(lines.len()),
         ..BulkResult::default()
     };
-    let cluster = super::pins::unpinner(&request)?;
+    let cluster = &request.cluster;
     let mut failures = Failures {
-        cluster: &cluster,
+        cluster,
         no_leader_hint: None,
         lines: Vec::new(),
     };
@@ -127,7 +128,9 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     for line in lines {
         match line.change {
             Ok(change) => {
-                changed_lines.push((line.number, line.cid, change.change.cid()));
+                let is_unpin = matches!(change.change, PinChange::Unpin(_));
+                let unpin = is_unpin.then(|| (change.change.cid(), change.name.clone()));
+                changed_lines.push((line.number, line.cid, unpin));
                 changes.push(change);
             }
             Err(e) => failures.add(line.number, line.cid, e).await,
@@ -135,27 +138,37 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     }
     let outcome;
     (outcome, result.replaced) = cluster.apply_bulk(changes, bulk).await?;
-    for (effect, (number, text, cid)) in outcome.results.into_iter().zip(changed_lines) {
-        match effect {
-            Ok(effect) => {
-                count(
-                    &mut result,
-                    effect,
-                    &cluster,
-                    &defaults,
-                    (number, text, cid),
-                )
-                .await
+    for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
+        let effect = match effect {
+            Ok(effect) => effect,
+            Err(e) => {
+                failures.add(number, text, e.into()).await;
+                continue;
             }
-            Err(e) => failures.add(number, text, e.into()).await,
+        };
+        count(&mut result, effect);
+        if let Some((cid, name)) = unpin {
+            let (cluster, list) = (cluster.clone().unpinning_name(name), defaults.list.clone());
+            if bulk.dry_run && list.is_none() {
+                let versions = cluster.unpinned_versions(cid).await?;
+                result
+                    .deleted_versions
+                    .extend(versions.iter().map(Into::into));
+            }
+            if effect == ChangeEffect::Kept
+                && let Ok(Some(keeper)) = cluster.keeper(cid, list).await
+            {
+                result.kept.push(KeptLine::new(number, text, keeper.into()));
+            }
         }
     }
     failures.lines.sort_by_key(|failed| failed.line);
     result.failed = failures.lines;
+    let (lines, applied, failed) = (result.lines, result.applied, result.failed.len());
     tracing::info!(
-        lines = result.lines,
-        applied = result.applied,
-        failed = result.failed.len(),
+        lines,
+        applied,
+        failed,
         user = request.user,
         "bulk request finished"
     );
@@ -163,23 +176,12 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
 }
 
 /// Adds the effect of a line to the result.
-async fn count(
-    result: &mut BulkResult,
-    effect: ChangeEffect,
-    cluster: &Cluster,
-    defaults: &LineDefaults,
-    (number, text, cid): (u64, String, Cid),
-) {
+fn count(result: &mut BulkResult, effect: ChangeEffect) {
     match effect {
         ChangeEffect::Unchanged => result.unchanged += 1,
         ChangeEffect::Applied | ChangeEffect::Raised | ChangeEffect::Kept => result.applied += 1,
     }
     result.raised += u64::from(effect == ChangeEffect::Raised);
-    if effect == ChangeEffect::Kept
-        && let Ok(Some(keeper)) = cluster.keeper(cid, defaults.list.clone()).await
-    {
-        result.kept.push(KeptLine::new(number, text, keeper.into()));
-    }
 }
 
 fn as_u64(n: usize) -> u64 {
@@ -287,6 +289,7 @@ fn to_change(
     if line.unpin {
         return Ok(BulkChange {
             list,
+            name: line.name.filter(|_| defaults.only_name).unwrap_or_default(),
             ..PinChange::Unpin(cid).into()
         });
     }
@@ -311,5 +314,6 @@ fn to_change(
         change,
         existing,
         list,
+        name: String::new(),
     })
 }

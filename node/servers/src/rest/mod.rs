@@ -72,9 +72,9 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
-    EVENTS, FOLDER, KEEP_RULES, KEEP_VERSIONS, LINK, LIST, LOCAL, ORDER, PAGE, PAUSE, PIN, PREVIEW,
+    EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, ONLY_NAME, ORDER, PAGE, PAUSE, PIN, PREVIEW,
     READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, SITE_VERSION, STATUS,
-    TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UPLOAD, VERIFY, VERSIONS,
+    TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -298,7 +298,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[STATUS, DETAILS, SELECTION, ORDER, LOCAL, READ]),
         lines::<ListedPin>(), position(), errors(&[400, 409, 500, 503]);
     POST "/pins" Pin, tenants => bulk::change_pins(r).await;
-        "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, LIST, KEEP_RULES, KEEP_VERSIONS, PIN]),
+        "pinBulk", "Pin and unpin many CIDs", parameters(&[BULK, LIST, KEEP_RULES, ONLY_NAME, PIN]),
         body_lines::<BulkLine>(), json::<BulkResult>(), position(), errors(&[400, 500, 503]);
     GET "/backup" Admin => backup::pins(r).await;
         "backup", "Return all pins as of one log index", parameters(&[READ]),
@@ -329,10 +329,10 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "pinPath", "Resolve an IPFS path and pin the result",
         parameters(&[PIN, KEEP_RULES]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/pins/{hash}" Pin, like_go, tenants => pins::unpin(r).await;
-        "unpin", "Unpin a CID; status 409 if only other owners have claims", parameters(&[KEEP_VERSIONS]),
+        "unpin", "Unpin a CID; status 409 if only other owners have claims", parameters(&[ONLY_NAME, UNPINNED_NAME]),
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     DELETE "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::unpin_path(r).await;
-        "unpinPath", "Resolve an IPFS path and unpin the result", parameters(&[KEEP_VERSIONS]),
+        "unpinPath", "Resolve an IPFS path and unpin the result", parameters(&[ONLY_NAME, UNPINNED_NAME]),
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/copies" Read, tenants, sites => pins::copies(r).await;
         "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),

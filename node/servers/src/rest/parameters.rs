@@ -128,8 +128,12 @@ parameters! {
     KEEP_RULES {
         "keep-rules", Boolean, "Without rules, keep those of an existing pin. Default: false.";
     }
-    KEEP_VERSIONS {
-        "keep-versions", Boolean, "Let an unpin end no older version of a website. Default: false.";
+    ONLY_NAME {
+        "only-name", Boolean, "Let an unpin remove only the name in the parameter or the key `name`. A pin stays for its \
+            other names, and no version of a website ends. Default: false.";
+    }
+    UNPINNED_NAME {
+        "name", Text, "Name to remove with only-name=true.";
     }
     /// Effect of a bulk request.
     BULK {

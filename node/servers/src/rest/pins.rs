@@ -164,13 +164,18 @@ pub(super) async fn pin_path(request: ApiRequest) -> Result<Response, ApiError> 
     pin_cid(request, cid, options).await
 }
 
-/// Returns the handle for the unpins of a request.
-pub(super) fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
-    let keeps = request.query.bool("keep-versions", false);
-    Ok(request
-        .cluster
-        .clone()
-        .keeping_versions(keeps.map_err(ApiError::bad_request)?))
+/// Returns the handle for the unpin of a request.
+fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
+    let only_name = request
+        .query
+        .bool("only-name", false)
+        .map_err(ApiError::bad_request)?;
+    let name = match (only_name, request.query.get("name")) {
+        (false, _) => "",
+        (true, "") => return Err(ApiError::bad_request("only-name needs the parameter name")),
+        (true, name) => name,
+    };
+    Ok(request.cluster.clone().unpinning_name(name.to_owned()))
 }
 
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {

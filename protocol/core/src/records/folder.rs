@@ -11,10 +11,17 @@ use super::{
     CommandError, Record, Rows,
     site::{History, Site},
 };
-use crate::{command::LEVEL_FOLDERS, id::Cid, limits::SITES_MAX};
+use crate::{
+    command::LEVEL_FOLDERS,
+    id::{Cid, Epoch},
+    limits::SITES_MAX,
+    time::Timestamp,
+};
 
 /// Maximum length of the name of a folder in bytes.
 const NAME_BYTES_MAX: usize = 128;
+/// Maximum number of branches that a folder remembers.
+pub(crate) const BRANCHES_MAX: usize = 64;
 /// Maximum length of the message of a version in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1024;
 
@@ -33,20 +40,63 @@ pub struct Retention {
     pub seconds: Option<NonZeroU64>,
 }
 
+/// Versions that one cluster has saved in a row. The first version starts a branch, and so does the next one after a restore
+/// or a recovery, because another cluster may continue the same history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Branch {
+    /// Number of the first version.
+    #[serde(rename = "n")]
+    pub first: u64,
+    /// Time of the first version, which tells branches apart.
+    #[serde(rename = "a")]
+    pub begun_at: Timestamp,
+}
+
+/// Returns the start of the branch with a version, if it is known.
+pub(crate) fn branch_of(branches: &[Branch], number: u64) -> Option<Timestamp> {
+    let branch = branches.iter().rfind(|branch| branch.first <= number);
+    branch.map(|branch| branch.begun_at)
+}
+
 impl History {
-    /// Returns the retention that also keeps what a later backup of the folder keeps, if that is more.
+    /// Starts a branch for a new version, unless the last one is open in this epoch.
+    pub(crate) fn extend_branch(&mut self, next: Branch, epoch: Epoch) {
+        if self.open_in.replace(epoch) != Some(epoch) {
+            // An interrupted restore leaves branches without versions.
+            self.branches.retain(|branch| branch.first < next.first);
+            self.branches.push(next);
+            self.branches
+                .drain(..self.branches.len().saturating_sub(BRANCHES_MAX));
+        }
+    }
+
+    /// Returns the history after the restore of a backup that continues it up to the version `newest`, if it changes.
+    /// It gets the branches of the backup, and keeps what one of the two retentions keeps.
     #[doc(hidden)]
     #[must_use]
-    pub fn widened_by(&self, newest: u64, saved: Retention) -> Option<Retention> {
+    pub fn continued_by(&self, newest: u64, saved: &VersionOptions) -> Option<Self> {
+        if newest <= self.live
+            || branch_of(&self.branches, self.live) != branch_of(&saved.branches, self.live)
+        {
+            return None;
+        }
         let (own, all) = (self.retention, Retention::default());
-        let joined = match [own, saved].contains(&all) {
-            true => all,
-            false => Retention {
-                count: own.count.max(saved.count),
-                seconds: own.seconds.max(saved.seconds),
+        let retention = match saved.retention.unwrap_or(own) {
+            other if [own, other].contains(&all) => all,
+            other => Retention {
+                count: own.count.max(other.count),
+                seconds: own.seconds.max(other.seconds),
             },
         };
-        (newest > self.live && joined != own).then_some(joined)
+        let continued = Self {
+            retention,
+            branches: saved.branches.clone(),
+            open_in: None,
+            ..self.clone()
+        };
+        Some(continued).filter(|continued| continued != self)
     }
 }
 
@@ -64,6 +114,9 @@ pub struct VersionOptions {
     /// Whether the client could not read some files. No version expires until a complete one follows.
     #[serde(rename = "i")]
     pub is_incomplete: bool,
+    /// Branches of the folder in a backup.
+    #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
+    pub branches: Vec<Branch>,
 }
 
 /// Returns the key of a folder.

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     CommandError, Mirror, Record, Rows,
-    folder::{Retention, split_key},
+    folder::{Branch, Retention, split_key},
     version::Version,
 };
 use crate::{
     command::{LEVEL_SITES, Rejection},
-    id::Cid,
+    id::{Cid, Epoch},
     limits::{HOST_BYTES_MAX, SITE_TARGET_BYTES_MAX, SITES_MAX},
     pin::is_default,
     time::Timestamp,
@@ -110,6 +110,14 @@ pub struct History {
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub opened_at: Option<Timestamp>,
+    /// Latest branches of a folder, the oldest first.
+    #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub branches: Vec<Branch>,
+    /// Epoch in which this cluster has begun the last branch. `None` after a restore.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub open_in: Option<Epoch>,
 }
 
 impl History {

@@ -40,20 +40,10 @@ pub struct Version {
     #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
     #[doc(hidden)]
     pub is_incomplete: bool,
-    /// Time of the first version, which tells folders with the same name apart.
+    /// Start of the [branch](super::folder::Branch) in which the version was saved.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub begun_at: Option<Timestamp>,
-}
-
-/// Value of [`Version::begun_at`] from the restore of a folder until the record of this version follows.
-pub(crate) const AWAITED: Timestamp = Timestamp(0);
-
-impl Version {
-    /// Returns the time of the first version of the folder, if it is known.
-    pub(crate) fn history_start(&self) -> Option<Timestamp> {
-        self.begun_at.filter(|at| *at != AWAITED)
-    }
 }
 
 /// Returns the key of a version. The versions of a host are adjacent and ordered by their numbers.
@@ -97,7 +87,10 @@ impl Record for Version {
     /// The restore of a website creates its live version with the time of the restore.
     fn restore(self, current: Option<Self>, _: bool) -> Vec<Self> {
         let is_due = |now: Self| match now.target == self.target {
-            true => now.deployed_at > self.deployed_at,
+            true => {
+                now.deployed_at > self.deployed_at
+                    || now.replaced_at.is_none() && self.replaced_at.is_some()
+            }
             // The state machine names the conflict.
             false => split_key(&self.host).is_some(),
         };

@@ -227,7 +227,7 @@ impl CommandContext<'_> {
     /// Removes the pin of a CID, unless other owners than the operator keep it.
     pub(crate) fn unpin(&mut self, cid: &Cid) -> Result<Vec<PinSeq>, CommandError> {
         let (seq, row) = self.live_row(cid)?.ok_or(Rejection::NotPinned)?;
-        if row.claims.is_some() {
+        if row.claims.is_some() || !self.unpin_scope().name.is_empty() {
             return self.unpin_claims(seq, &row).map(|()| Vec::new());
         }
         self.trash_claim(seq, &row, &Owner::Operator)?;

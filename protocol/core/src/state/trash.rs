@@ -25,6 +25,7 @@ use crate::{
     command::{Command, LEVEL_LINKS, LEVEL_TRASH},
     id::{Cid, MemberNo, PinSeq},
     limits::TOKEN_NAME_BYTES_MAX,
+    other_names::UnpinScope,
     time::Timestamp,
     trash::{
         Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, Remover, RowId, TrashRow,
@@ -192,7 +193,7 @@ pub(crate) struct Removing {
     reason: Removal,
     remover: Remover,
     is_of_tenant: bool,
-    keeps_versions: bool,
+    scope: UnpinScope,
     rows: u32,
 }
 
@@ -218,7 +219,10 @@ impl CommandContext<'_> {
                 .truncate(remover.by.floor_char_boundary(TOKEN_NAME_BYTES_MAX));
             Removing {
                 reason,
-                keeps_versions: std::mem::take(&mut remover.keeps_versions),
+                scope: UnpinScope {
+                    keeps_versions: std::mem::take(&mut remover.keeps_versions),
+                    name: std::mem::take(&mut remover.name),
+                },
                 remover,
                 is_of_tenant: matches!(command, Command::Tenant(..)),
                 rows: 0,
@@ -230,10 +234,12 @@ impl CommandContext<'_> {
         Some(self.effects.removing.as_ref()?.reason)
     }
 
-    /// Returns whether the sender of an unpin wants to end no version.
-    pub(crate) fn keeps_versions(&self) -> bool {
+    /// Returns the limits that the sender of an unpin has set.
+    pub(crate) fn unpin_scope(&self) -> UnpinScope {
         let removing = self.effects.removing.as_ref();
-        removing.is_some_and(|removing| removing.keeps_versions)
+        removing
+            .map(|removing| removing.scope.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the time up to which claims have expired.

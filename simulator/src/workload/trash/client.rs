@@ -8,7 +8,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use futures::{TryStreamExt as _, future::join3};
+use futures::{
+    TryStreamExt as _,
+    future::{join, join3},
+};
 use ipfs_cluster_ctl::client::{BulkMode, Client, Consistency, Error, UploadEntry};
 use ipfs_cluster_protocol::{
     api::{
@@ -106,6 +109,9 @@ impl TrashClient {
     async fn remove_and_restore(&self) -> Result<()> {
         let info = self.api()?.acting_as(None).trash_info().await?;
         ensure!(info.is_some_and(|info| info.enabled), "no trash yet");
+        if self.file % 4 == 2 {
+            return self.unpin_names().await;
+        }
         if self.tenant.is_some() {
             return self.restore_as_tenant().await;
         }
@@ -138,6 +144,36 @@ impl TrashClient {
         let is_kept = labels == Some((options.name, Some(options.metadata)));
         self.require("restored-options-kept", is_kept, &format!("{labels:?}"))?;
         self.read().await;
+        Ok(())
+    }
+
+    /// Uploads the file under three names, the last one during the unpin of the first. Only the last name ends the pin.
+    async fn unpin_names(&self) -> Result<()> {
+        let named = |name: &str| PinOptions {
+            name: name.to_owned(),
+            ..PinOptions::default()
+        };
+        let [a, b, c] = ["a", "b", "c"].map(named);
+        let unpin = |api: Client, name| {
+            self.unpin(api.pinning_with(&Query::parse(&format!("only-name=true&name={name}"))))
+        };
+        self.once(|api| self.upload(api, &a)).await?;
+        self.once(|api| self.upload(api, &b)).await?;
+        let raced = join(
+            self.soon(|api| unpin(api, "a")),
+            self.soon(|api| self.upload(api, &c)),
+        )
+        .await;
+        ensure!(raced == (true, true), "a write has failed");
+        for (name, left) in [("c", Some("b")), ("b", None)] {
+            self.once(|api| unpin(api, name)).await?;
+            let found = self.pin().await.map(|pin| pin.name);
+            self.require(
+                "other-names-kept",
+                found.as_deref() == left,
+                &format!("{found:?} after the unpin of {name}"),
+            )?;
+        }
         Ok(())
     }
 

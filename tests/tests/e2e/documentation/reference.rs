@@ -32,7 +32,7 @@ const PROBLEM_PAGES: [(&str, &str); 23] = [
     ("[causes](../operate/watch.md#find-a-cause)", "pins_failing queue_stalled clock_off"),
     ("[recovery](peer-files.md#recover-a-peer)", "fenced history_differs"),
     ("[IPFS nodes](peers.md#when-an-ipfs-node-fails)", "ipfs_unreachable ipfs_unwritable shared_store"),
-    ("[peers](peers.md)", "repair_paused other_cluster settings_differ"),
+    ("[peers](peers.md)", "repair_paused other_cluster settings_differ single_peer"),
     ("[websites](sites.md#check-the-health)", "site site_unpinned preview"),
     ("[HTTPS](https.md#find-out-why-a-certificate-is-missing)", "certificate"),
     ("[IPNS names](names.md#solve-problems)", "names"),

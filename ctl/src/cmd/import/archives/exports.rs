@@ -122,8 +122,8 @@ struct PinImport<'a> {
     checked: Walk,
     /// Family of each pin that shares blocks. One upload brings the pins of a family to the same peers.
     families: BTreeMap<Cid, u64>,
-    /// Number of pins whose content neither the export nor the cluster has.
-    incomplete: u64,
+    /// Pins whose content neither the export nor the cluster has.
+    incomplete: BTreeSet<Cid>,
 }
 
 impl PinImport<'_> {
@@ -144,7 +144,7 @@ impl PinImport<'_> {
                         self.uploader
                             .bar
                             .suspend(|| eprintln!("{}", printable(&line)));
-                        self.incomplete += 1;
+                        self.incomplete.insert(root.cid);
                     }
                 }
             }
@@ -245,6 +245,9 @@ impl PinImport<'_> {
         };
         let failed = BTreeSet::from_iter(report.sum.failed.iter().map(|line| line.cid.clone()));
         let cids = pins.iter().map(|(exported, _)| exported.pin.cid);
+        // The report names the incomplete pins. Without an origin, a wait for them would only end with the timeout of the peers.
+        let cids =
+            cids.filter(|cid| !(job.options.origins.is_empty() && self.incomplete.contains(cid)));
         let cids = cids.filter(|cid| failed.is_empty() || !failed.contains(&cid.to_string()));
         report.imported = cids.map(|cid| cid.to_bytes().into()).collect();
         self.account.add_sent(report);
@@ -274,7 +277,7 @@ impl CommandContext {
             members,
             checked: Walk::default(),
             families: families(export),
-            incomplete: 0,
+            incomplete: BTreeSet::new(),
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
         let mut related = BTreeMap::<u64, Vec<_>>::new();
@@ -310,8 +313,11 @@ impl CommandContext {
                 return Ok(false);
             }
         }
-        if import.incomplete > 0 {
-            let (dir, count) = (export.dir.display(), counted(import.incomplete, "pin"));
+        if !import.incomplete.is_empty() {
+            let (dir, count) = (
+                export.dir.display(),
+                counted(import.incomplete.len() as u64, "pin"),
+            );
             let next = "restore another copy of the backup, or name a source in --origin";
             let problem = format!("{dir} lacks content of {count}");
             import.account.add_gap(0, problem, next);

@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 
 use ipfs_cluster_ctl::files::{export::BACKUPS, pin_list::Selection};
-use ipfs_cluster_protocol::{api::selection::PinConditions, id::Cid, pin::PinType};
+use ipfs_cluster_protocol::{
+    api::selection::PinConditions, id::Cid, other_names::names_in, pin::PinType,
+};
 
 use super::Export;
 use crate::{
@@ -62,8 +64,11 @@ impl OnlyFlags {
                 if let Some(pin) = visible.apply(line?).map(|line| line.pin)
                     && matches!(pin.pin_type, PinType::Data | PinType::Meta)
                     && (cids.is_empty() || cids.contains(&pin.cid))
-                    && conditions.matches_name(&pin.name)
-                    && conditions.matches_metadata(&pin.metadata.unwrap_or_default())
+                    && let metadata = pin.metadata.unwrap_or_default()
+                    && names_in(&metadata)
+                        .chain([pin.name.as_str()])
+                        .any(|name| conditions.matches_name(name))
+                    && conditions.matches_metadata(&metadata)
                 {
                     missing.remove(&pin.cid);
                     only.add(&pin.cid);

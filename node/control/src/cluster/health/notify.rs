@@ -187,7 +187,16 @@ impl Cluster {
             sleep(ROUND_INTERVAL).await;
             let due = self.due_notices(hooks).await;
             if !due.is_empty() {
-                match hooks.send(&due).await {
+                let members = self
+                    .0
+                    .consensus
+                    .members()
+                    .borrow()
+                    .members
+                    .keys()
+                    .cloned()
+                    .collect();
+                match hooks.send(&due, &members).await {
                     Ok(_) => state.lock().outbox.merge(due, wall_clock()),
                     Err(error) => state.lock().failure = Some((Instant::now(), error)),
                 }

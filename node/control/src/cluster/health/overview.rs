@@ -366,17 +366,14 @@ impl Cluster {
         let members: Vec<_> = stored.members.iter().map(observed).collect();
         let voters = self.voter_states(&raft, &members, quorum);
         let leader = raft.leader.clone().filter(|_| quorum);
-        let mut peers: Vec<OverviewPeer> = members
-            .iter()
-            .map(|(member, found)| {
-                let role = match leader.as_ref() == Some(&member.peer) {
-                    true => PeerRole::Leader,
-                    false if raft.voters.contains(&member.peer) => PeerRole::Voter,
-                    false => PeerRole::Learner,
-                };
-                self.overview_peer(member, found, role, counts.as_deref(), now)
-            })
-            .collect();
+        let mut peers = Vec::from_iter(members.iter().map(|(member, found)| {
+            let role = match leader.as_ref() == Some(&member.peer) {
+                true => PeerRole::Leader,
+                false if raft.voters.contains(&member.peer) => PeerRole::Voter,
+                false => PeerRole::Learner,
+            };
+            self.overview_peer(member, found, role, counts.as_deref(), now)
+        }));
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let situation = Situation {
             now,
@@ -385,6 +382,7 @@ impl Cluster {
             stalled: self.0.stalls.stalled(),
             fenced: consensus.fenced().map(|f| (f.local, f.cluster)),
             has_quorum: quorum,
+            misses_former_peers: self.epoch().0 > 1 && self.0.settings.default_replication.1 != 1,
             voters,
             members: members.into_iter().map(|(_, found)| found).collect(),
             pins: stored.pins,

@@ -44,6 +44,8 @@ pub(super) struct Situation {
     /// Epochs of this peer and of the cluster that continues without it.
     pub(super) fenced: Option<(Epoch, Epoch)>,
     pub(super) has_quorum: bool,
+    /// Whether the cluster has been recovered, and its configuration asks for more than one copy.
+    pub(super) misses_former_peers: bool,
     /// Names of the voters, and whether they respond.
     pub(super) voters: Vec<(String, bool)>,
     pub(super) members: Vec<MemberSituation>,
@@ -67,11 +69,12 @@ pub(super) struct Situation {
 }
 
 impl Situation {
-    /// Returns the classes of the pins, unless they count the copies of members that may have ended the quorum.
+    /// Returns the classes of the pins, unless they may count the copies of members that have stopped.
     pub(super) fn checked_classes(&self) -> Option<PinClasses> {
-        let is_doubtful =
-            |member: &MemberSituation| member.is_unknown || member.is_up && member.is_silent;
-        let is_checked = self.has_quorum || !self.members.iter().any(is_doubtful);
+        let is_doubtful = |member: &MemberSituation| {
+            member.is_up && member.is_silent || member.is_unknown && !self.has_quorum
+        };
+        let is_checked = !self.members.iter().any(is_doubtful);
         Some(self.counts.as_ref().filter(|_| is_checked)?.classes)
     }
 
@@ -207,6 +210,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     };
     detector.check_local_peer();
     detector.check_quorum();
+    detector.check_former_peers();
     for member in &situation.members {
         detector.check_member(member);
         detector.check_certificate(member);
@@ -341,6 +345,21 @@ impl Detector<'_> {
         self.add_general(ProblemCode::QuorumLost, Severity::Critical, cause);
     }
 
+    /// A pin on all peers counts as replicated with the only peer that is left.
+    fn check_former_peers(&mut self) {
+        let situation = self.situation;
+        if situation.misses_former_peers && situation.members.len() == 1 && situation.pins > 0 {
+            let cause = Finding::new(
+                format!(
+                    "{} is the only peer after a recovery, so no pin has a second copy",
+                    situation.local_name
+                ),
+                "add peers: ipfs-cluster-ctl invite; to stay with one peer, set cluster.replication_factor_min and max to 1",
+            );
+            self.add_general(ProblemCode::SinglePeer, Severity::Warning, cause);
+        }
+    }
+
     fn check_member(&mut self, member: &MemberSituation) {
         let (peer, name) = (member.peer.as_ref(), &member.name);
         if member.is_unknown {
@@ -447,18 +466,22 @@ impl Detector<'_> {
         }
         let cause = match report {
             Some(report) if report.pins > 0 => match repair_start(report, situation.now) {
+                Some(_) if has_last_copy => Finding::new(
+                    format!(
+                        "{down}; it stores {}",
+                        pin_count(pins.unwrap_or(report.pins))
+                    ),
+                    remove,
+                ),
                 Some(wait) => Finding::new(
                     format!(
                         "{down}; repair of its {} starts in {}",
                         pin_count(report.pins),
                         format_span(wait)
                     ),
-                    match has_last_copy {
-                        true => remove,
-                        false => start_or(format!(
-                            "postpone the repair: ipfs-cluster-ctl peers cordon {name} --for 1h"
-                        )),
-                    },
+                    start_or(format!(
+                        "postpone the repair: ipfs-cluster-ctl peers cordon {name} --for 1h"
+                    )),
                 ),
                 None => Finding::new(
                     format!("{down}; {} left to repair", pins_are(report.pins)),

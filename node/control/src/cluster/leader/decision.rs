@@ -61,7 +61,9 @@ pub(in crate::cluster) fn decide(
                 (Existing::RaiseByUpload { relabels: false }, Some(pin))
                     if ListId::of(&pin.spec.metadata).is_some() =>
                 {
-                    with_labels_of(&pin.spec, spec)
+                    let mut labeled = with_labels_of(&pin.spec, spec);
+                    labeled.add_name(&wanted.name);
+                    labeled
                 }
                 _ => spec,
             }
@@ -69,23 +71,36 @@ pub(in crate::cluster) fn decide(
         (None, _) => wanted.clone(),
         // The state machine refuses the other type.
         (Some(own), Claimant::Successor(_)) if own.pin_type != wanted.pin_type => wanted.clone(),
-        (Some(own), Claimant::Successor(_)) => PinSpec {
-            pin_update: wanted.pin_update,
-            ..own.raised_to(wanted)
-        },
+        (Some(own), Claimant::Successor(_)) => {
+            let mut spec = PinSpec {
+                pin_update: wanted.pin_update,
+                ..own.raised_to(wanted)
+            };
+            spec.add_name(&wanted.name);
+            spec
+        }
         (Some(own), Claimant::Tenant(_, pin)) => {
             // The wanted options have the rules of the configuration.
-            let mut spec = merge(existing, own, wanted)?;
+            let (mut spec, mut name) =
+                (merge_options(existing, own, wanted)?, wanted.name.as_str());
             // The holder of a link must not label a pin by sending a copy of its content.
             if pin.link.is_some() {
                 (spec.name, spec.metadata) = (own.name.clone(), own.metadata.clone());
+                name = if own.has_name(name) { name } else { "" };
+            }
+            // Only an upload has a size. The state machine adds the former names, because writes of tenants need no new revision.
+            if wanted.size > 0 || !name.is_empty() {
+                spec.add_name(name);
             }
             spec.metadata.remove(RULES_KEY);
             PlacementOptions::inherit(&mut spec.metadata, &wanted.metadata);
             spec
         }
-        (Some(own), _) => {
-            let spec = merge(existing, own, wanted)?;
+        (Some(own), claimant) => {
+            let spec = match claimant {
+                Claimant::Operator | Claimant::ShardedRoot { .. } => merge(existing, own, wanted)?,
+                _ => merge_options(existing, own, wanted)?,
+            };
             if matches!(existing, Existing::Keep | Existing::Raise)
                 && spec == *own
                 && !known.has_requests
@@ -131,7 +146,7 @@ fn with_present_rules(intent: &PinIntent, known: &Known) -> Result<PinSpec, Writ
             default: wanted.replication.into(),
         },
     };
-    merge(keeping, &pin.spec, wanted)
+    merge_options(keeping, &pin.spec, wanted)
 }
 
 /// Returns the first claim of an upload. The name of its file would hide the labels in a list.
@@ -154,8 +169,24 @@ fn with_labels_of(listed: &PinSpec, wanted: PinSpec) -> PinSpec {
     }
 }
 
-/// Returns the options of an existing claim after a write.
+/// Returns the options of the operator's claim after a write. It forgets no name, because the unpin of one name must not
+/// remove what was stored under another one.
 pub(in crate::cluster) fn merge(
+    existing: Existing,
+    own: &PinSpec,
+    wanted: &PinSpec,
+) -> Result<PinSpec, WriteError> {
+    let mut spec = merge_options(existing, own, wanted)?;
+    if existing != Existing::Keep {
+        spec.keep_names(own);
+        if !wanted.name.is_empty() || matches!(existing, Existing::RaiseByUpload { .. }) {
+            spec.add_name(&wanted.name);
+        }
+    }
+    Ok(spec)
+}
+
+fn merge_options(
     existing: Existing,
     own: &PinSpec,
     wanted: &PinSpec,
@@ -236,7 +267,7 @@ fn is_controlling(key: &str) -> bool {
 /// it lacks. The wanted origins come first, and the earlier ones follow as far as they fit.
 ///
 /// The state machine uses [`PinSpec::raised_to`], whose result must be the same in all versions.
-pub(in crate::cluster) fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
+fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
     let mut raised = own.raised_to(wanted);
     let mut labeled = raised.clone();
     if labeled.name.is_empty() {
@@ -270,7 +301,7 @@ pub(in crate::cluster) fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> P
 
 #[cfg(test)]
 mod tests {
-    use ipfs_cluster_protocol::time::Timestamp;
+    use ipfs_cluster_protocol::{other_names::name_entry, time::Timestamp};
 
     use super::*;
 
@@ -292,6 +323,10 @@ mod tests {
     fn each_treatment_has_its_options() {
         let (eu, us) = (Some("region=eu"), Some("region=us"));
         let (own, wanted) = (spec("old", 2, eu, None), spec("new", 1, us, Some(5)));
+        let also = |name, mut spec: PinSpec| {
+            spec.metadata.extend([name_entry(name)]);
+            spec
+        };
         let known = Known {
             own: Some(own.clone()),
             ..Known::default()
@@ -301,23 +336,23 @@ mod tests {
             ..known.clone()
         };
         for (existing, expected) in [
-            (Existing::Replace, Some(wanted.clone())),
+            (Existing::Replace, Some(also("old", wanted.clone()))),
             (
                 Existing::ReplaceKeepingRules {
                     requested: (1, 1),
                     default: (-1, -1),
                 },
-                Some(spec("new", 1, eu, Some(5))),
+                Some(also("old", spec("new", 1, eu, Some(5)))),
             ),
             (
                 Existing::RaiseByUpload { relabels: true },
-                Some(spec("new", 2, eu, None)),
+                Some(also("old", spec("new", 2, eu, None))),
             ),
             (
                 Existing::RaiseByUpload { relabels: false },
-                Some(own.clone()),
+                Some(also("new", own.clone())),
             ),
-            (Existing::Raise, None),
+            (Existing::Raise, Some(also("new", own.clone()))),
             (Existing::Keep, None),
         ] {
             let intent = PinIntent::new(Claimant::Operator, wanted.clone(), existing);

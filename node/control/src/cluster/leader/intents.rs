@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     limits::PIN_BYTES_MAX,
     list::ListId,
+    other_names::without_names,
     pin::{Pin, PinSpec, PinType},
     placement::PlacementOptions,
     request::{PinRequestId, PinRequestKey},
@@ -176,6 +177,7 @@ impl Leader {
             cid: to,
             pin_update: Some(from),
             size: 0,
+            metadata: without_names(&source.metadata),
             ..source
         };
         Ok((spec, holders))

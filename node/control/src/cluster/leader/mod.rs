@@ -164,7 +164,10 @@ impl Leader {
             },
             request => (request, None),
         };
-        if let Some(remover) = remover.as_ref().filter(|remover| remover.keeps_versions) {
+        if let Some(remover) = remover
+            .as_ref()
+            .filter(|remover| remover.feature_level() > LEVEL_TRASH)
+        {
             self.ensure_feature_level(remover.feature_level(), deadline)
                 .await?;
         }

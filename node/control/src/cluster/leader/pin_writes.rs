@@ -300,10 +300,19 @@ impl Leader {
                 (_, None) => {}
             }
         }
+        let is_of_name = remover
+            .as_ref()
+            .is_some_and(|remover| !remover.name.is_empty());
         let committed = self
             .propose(session, Command::Unpin { cid }, remover, deadline)
             .await?;
-        let kept = committed.pin.filter(|pin| pin.operator_spec().is_none());
+        let kept = match is_of_name {
+            true => self
+                .read_state(move |state| query::pin_by_cid(state, &cid))
+                .await?
+                .map(Pin::with_claims),
+            false => committed.pin.filter(|pin| pin.operator_spec().is_none()),
+        };
         let pin = kept.or(pin.map(|pin| Pin {
             claims: None,
             ..pin

@@ -71,8 +71,11 @@ impl Leader {
                             found.reason()
                         )
                     });
+                    let name = Some(member.name.as_str())
+                        .filter(|name| !name.is_empty())
+                        .unwrap_or(peer.as_str());
                     return Err(WriteError::invalid(format!(
-                        "cannot remove unavailable peer {peer}: {reason}"
+                        "cannot remove unavailable peer {name}: {reason}"
                     )));
                 }
             }

@@ -46,22 +46,45 @@ impl Cluster {
     }
 
     /// Returns a handle whose unpins end no versions of websites if `keeps`.
+    pub(super) fn keeping_versions(mut self, keeps: bool) -> Self {
+        self.2.scope.keeps_versions = keeps;
+        self
+    }
+
+    /// Returns a handle whose unpins only remove a name, unless it is empty. A pin ends with its last name.
     #[doc(hidden)]
     #[must_use]
-    pub fn keeping_versions(mut self, keeps: bool) -> Self {
-        self.2.keeps_versions = keeps;
+    pub fn unpinning_name(mut self, name: String) -> Self {
+        self.2.scope.name = name;
         self
     }
 
     /// Returns the result that an unpin would have in the local state.
     pub async fn unpin_plan(&self, cid: Cid) -> Result<UnpinPlan, ClusterError> {
-        // Nothing keeps a pin for a tenant after its unpin, and other owners stay hidden.
-        if self.is_limited() {
+        let (scope, tenant) = (self.2.scope.clone(), self.tenant().map(str::to_owned));
+        // Other owners stay hidden.
+        if self.is_limited() && (tenant.is_none() || self.only_site().is_some()) {
             return Ok(UnpinPlan::Removed);
         }
-        let keeps_versions = self.2.keeps_versions;
-        self.read_state(move |state| query::plan_unpin(state, &cid, keeps_versions))
-            .await
+        self.read_state(move |state| match tenant {
+            Some(tenant) => Ok(query::tenant_keeper(state, &tenant, &cid, &scope)?
+                .map_or(UnpinPlan::Removed, |keeper| UnpinPlan::Kept(keeper.into()))),
+            None => query::plan_unpin(state, &cid, &scope),
+        })
+        .await
+    }
+
+    /// Returns the versions of websites that an unpin would end in the local state.
+    #[doc(hidden)]
+    pub async fn unpinned_versions(&self, cid: Cid) -> Result<Vec<Owner>, ClusterError> {
+        let (scope, tenant) = (self.2.scope.clone(), self.tenant().map(str::to_owned));
+        if self.only_site().is_some() {
+            return Ok(Vec::new());
+        }
+        self.read_state(move |state| {
+            query::unpinned_versions(state, tenant.as_deref(), &cid, &scope)
+        })
+        .await
     }
 
     /// Pins `to` with the options of `from`, and unpins `from` when `to` has its copies. While a

@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
     command::LEVEL_VERSIONS,
     id::MemberNo,
     limits,
+    other_names::without_names,
     pin::{Pin, PinType},
     request::{PinRequest, PinRequestId, PinRequestKey},
     rpc::{ClaimRequest, WriteRequest},
@@ -85,7 +86,7 @@ impl ListedRequest {
                 cid: pin.spec.cid,
                 name: request.name,
                 origins: request.origins,
-                meta: request.metadata,
+                meta: without_names(&request.metadata),
             },
             pin,
         }
@@ -106,7 +107,7 @@ impl ListedRequest {
                 cid: spec.cid,
                 name: spec.name.clone(),
                 origins: spec.origins.clone(),
-                meta: spec.metadata.clone(),
+                meta: without_names(&spec.metadata),
             },
             pin,
         })

@@ -23,6 +23,7 @@ use ipfs_cluster_protocol::{
     },
     id::{Cid, MemberNo, PeerId, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
+    other_names::without_names,
     pin::{Holders, Pin, PinPhase, Tombstone},
     rpc::{RpcRequest, RpcResponse},
     state::{
@@ -231,7 +232,7 @@ impl StatusView {
             allocations: Some(pin.allocations.clone()),
             origins: Some(pin.spec.origins.clone()),
             created: Time::from(pin.submitted_at).whole_seconds(),
-            metadata: Some(pin.spec.metadata.clone()).filter(|m| !m.is_empty()),
+            metadata: Some(without_names(&pin.spec.metadata)).filter(|m| !m.is_empty()),
             peer_map: self.peer_map(pin.submitted_at, show),
         }
     }

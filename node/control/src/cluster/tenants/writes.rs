@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipfs_cluster_protocol::{
     api::{add::AddParams, pin::PinOptions},
     claim::Owner,
-    id::{Cid, PeerId},
+    id::{Cid, LogIndex, PeerId},
     list::ListId,
-    pin::{PinMode, PinSpec},
+    other_names::without_names,
+    pin::{Pin, PinMode, PinSpec},
     placement::{MAX_SIZE_KEY, RULES_KEY},
     request::PinRequestKey,
     rpc::{ClaimRequest, Claimant, Existing, Peers, TenantWrite, WriteRequest, Written},
-    state::query,
+    state::query::{self, UnpinPlan},
     tenant::{Refusal, Tenant, TenantAction, WantedPin},
     units::format_count,
 };
@@ -172,9 +173,22 @@ impl Cluster {
             (Some(_), Some(spec)) => written
                 .pin
                 .map(|pin| self.with_own_options(pin, spec, wall_clock())),
-            (Some(_), None) => removed,
+            (Some(_), None) => match removed {
+                Some(removed) => Some(Box::pin(self.after_unpin(removed, written.index)).await),
+                None => None,
+            },
         };
         Ok(written)
+    }
+
+    /// Returns the pin that a tenant has unpinned, with one of its claims if it stays.
+    async fn after_unpin(&self, removed: Pin, index: LogIndex) -> Pin {
+        self.wait_for_events(index).await;
+        let cid = removed.spec.cid;
+        match (self.unpin_plan(cid).await, self.allocation(cid).await) {
+            (Ok(UnpinPlan::Kept(keeper)), Ok(pin)) => pin.kept_by(keeper.claim.owner),
+            _ => removed,
+        }
     }
 
     /// Returns the write that this handle sends for a request.
@@ -285,6 +299,7 @@ impl Cluster {
             ..
         } = self.allocation(from).await?.spec;
         ListId::erase(&mut metadata);
+        let metadata = without_names(&metadata);
         self.pin_spec(
             to,
             &PinOptions {

@@ -322,11 +322,37 @@ impl CommandContext<'_> {
 
     /// Ends the claims that an unpin ends.
     pub(crate) fn unpin_claims(&mut self, seq: PinSeq, row: &LiveRow) -> Result<(), CommandError> {
-        let ended = query::claims::ended_by_unpin(self.tx, seq, row, self.keeps_versions())?;
-        if ended.is_empty() {
-            return Err(query::claims::refusal(self.tx, seq)?.into());
+        let (scope, cid) = (self.unpin_scope(), &row.spec.cid);
+        let affected = query::claims::affected_by_unpin(self.tx, seq, row, &scope)?;
+        if affected.is_empty() {
+            return Err(query::claims::refusal(self.tx, seq, row, &scope)?.into());
         }
-        Ok(self.release(&row.spec.cid, ended, None)?)
+        match self.take_name(cid, affected)? {
+            ended if ended.is_empty() => Ok(()),
+            ended => Ok(self.release(cid, ended, None)?),
+        }
+    }
+
+    /// Takes the name of an unpin from those claims that have further names. Returns the others, which have to end.
+    pub(super) fn take_name(
+        &mut self,
+        cid: &Cid,
+        affected: Vec<Claim>,
+    ) -> Result<Vec<Claim>, StoreError> {
+        let scope = self.unpin_scope();
+        let (ended, mut kept): (_, Vec<_>) =
+            affected.into_iter().partition(|claim| scope.ends(claim));
+        if !kept.is_empty() {
+            for claim in &mut kept {
+                claim.spec.remove_name(&scope.name);
+            }
+            // The new revision makes the leader decide a concurrent upload of the operator again.
+            let is_submission = kept.iter().any(|claim| claim.owner == Owner::Operator);
+            let mut change = ClaimChange::new([], kept);
+            change.placement.is_submission = is_submission;
+            self.change_claims(cid, change)?;
+        }
+        Ok(ended)
     }
 
     /// Turns the operator's claim on a CID into that of an update.

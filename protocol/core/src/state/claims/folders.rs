@@ -8,8 +8,11 @@ use crate::{
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
-        folder::{MESSAGE_BYTES_MAX, Retention, VersionOptions, label, split_key},
-        version::{AWAITED, Version},
+        folder::{
+            BRANCHES_MAX, Branch, MESSAGE_BYTES_MAX, Retention, VersionOptions, branch_of, label,
+            split_key,
+        },
+        version::Version,
     },
     site::Site,
     state::{apply::CommandError, pin_commands::CommandContext, query, tx::StoreError},
@@ -26,7 +29,8 @@ pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
         (None, None) => Ok(()),
         (Some((tenant, _)), Some(options))
             if tenant == deployment.tenant.as_deref()
-                && options.message.len() <= MESSAGE_BYTES_MAX =>
+                && options.message.len() <= MESSAGE_BYTES_MAX
+                && options.branches.len() <= BRANCHES_MAX =>
         {
             Ok(())
         }
@@ -47,40 +51,42 @@ pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
 }
 
 impl CommandContext<'_> {
-    /// Returns the start of the history to which a new version belongs. A restore brings it with the version.
-    pub(super) fn history_start(
+    /// Puts a new version into a branch, and returns the start of that. A restore brings the branches of its backup.
+    pub(super) fn enter_branch(
         &self,
-        folder: &Site,
+        folder: &mut Site,
+        number: u64,
         deployment: &Deployment,
-    ) -> Result<Option<Timestamp>, StoreError> {
-        if deployment.folder.is_none()
-            || is_tree(&folder.host)
-            || self.header.feature_level < LEVEL_VERSIONS
-        {
-            return Ok(None);
+    ) -> Option<Timestamp> {
+        let options = deployment.folder.as_ref()?;
+        if is_tree(&folder.host) || self.header.feature_level < LEVEL_VERSIONS {
+            return None;
         }
-        Ok(
-            match query::version(self.tx, &folder.host, folder.history.live)? {
-                Some(live) => live.history_start(),
-                None => Some(deployment.number.map_or(self.log_time, |_| AWAITED)),
-            },
-        )
+        let next = Branch {
+            first: number,
+            begun_at: self.log_time,
+        };
+        match deployment.number {
+            Some(_) => folder.history.branches.clone_from(&options.branches),
+            None => folder.history.extend_branch(next, self.header.epoch),
+        }
+        branch_of(&folder.history.branches, number)
     }
 
-    /// Gives a folder the retention that follows from a backup.
-    pub(super) fn widen_retention(
+    /// Prepares a folder for the later versions in a backup.
+    pub(super) fn continue_history(
         &mut self,
         mut folder: Site,
         newest: u64,
-        saved: Option<Retention>,
+        saved: &VersionOptions,
     ) -> Result<(), StoreError> {
-        let Some(retention) = saved.and_then(|saved| folder.history.widened_by(newest, saved))
-        else {
+        let Some(history) = folder.history.continued_by(newest, saved) else {
             return Ok(());
         };
-        folder.history.retention = retention;
+        let note = (history.retention != folder.history.retention).then(|| "retention".to_owned());
+        folder.history = history;
         self.reschedule_expiry(&mut folder)?;
-        self.write_site(folder, Some("retention".to_owned()))
+        self.write_site(folder, note)
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.
@@ -140,7 +146,7 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// After a restore, no version expires yet.
+    /// Like [`Self::schedule_expiry`], unless a restore has suspended the expiry.
     fn reschedule_expiry(&self, folder: &mut Site) -> Result<(), StoreError> {
         match folder.history.next_expiry {
             Some(_) => self.schedule_expiry(folder),

@@ -98,7 +98,7 @@ impl CommandContext<'_> {
             && let (Some(folder), Some(options), Some(number)) =
                 (&old, &deployment.folder, deployment.number)
         {
-            return Ok(self.widen_retention(folder.clone(), number, options.retention)?);
+            return Ok(self.continue_history(folder.clone(), number, options)?);
         }
         let tenant = self.check_preview(deployment, old.as_ref())?;
         let mut site = old.unwrap_or_else(|| Site {
@@ -161,7 +161,7 @@ impl CommandContext<'_> {
             by: by[..by.floor_char_boundary(TOKEN_NAME_BYTES_MAX)].to_owned(),
             tenant: site.tenant.clone(),
             message: deployment.message.clone(),
-            begun_at: self.history_start(site, deployment)?,
+            begun_at: self.enter_branch(site, number, deployment),
             ..Version::default()
         };
         self.add_version(&mut site.history, &version)?;
@@ -399,7 +399,7 @@ impl CommandContext<'_> {
         if site.preview.is_some() {
             return Ok(());
         }
-        if let Some(conflict) = query::history_conflict(self.tx, version)? {
+        if let Some(conflict) = query::history_conflict(self.tx, &site, version)? {
             return Err(conflict.into());
         }
         let is_successor = query::folders::is_successor(self.tx, &site, version)?;
@@ -435,6 +435,7 @@ impl CommandContext<'_> {
         }
         if is_successor {
             site.switch_to(version, self.log_time);
+            site.history.open_in = None;
         }
         Ok(self.write_site(site, None)?)
     }

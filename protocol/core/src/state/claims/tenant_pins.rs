@@ -6,7 +6,7 @@
 use super::change::ClaimChange;
 use crate::{
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
-    command::{IfRev, Rejection},
+    command::{IfRev, LEVEL_VERSIONS, Rejection},
     id::{Cid, MemberNo, PeerId},
     limits::TENANT_REQUESTS_PER_PIN_MAX,
     list::ListId,
@@ -122,16 +122,22 @@ impl CommandContext<'_> {
         tenant: &str,
         key: PinRequestKey,
     ) -> Result<(), CommandError> {
-        let requests = self.tenant_requests(tenant, key);
+        let (scope, requests) = (self.unpin_scope(), self.tenant_requests(tenant, key));
         if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key) {
-            let former =
-                query::tenants::former_versions(self.tx, tenant, &cid, self.keeps_versions())?;
+            let former = query::tenants::former_versions(self.tx, tenant, &cid, &scope)?;
             if !former.is_empty() {
                 return Ok(self.release(&cid, former, None)?);
             }
         }
-        let (cid, requests) = requests?;
-        Ok(self.end_requests(tenant, &cid, requests, None)?)
+        let (cid, mut requests) = requests?;
+        requests.retain(|claim| scope.includes(claim));
+        if requests.is_empty() {
+            return Err(scope.unknown_name(&cid).into());
+        }
+        match self.take_name(&cid, requests)? {
+            ended if ended.is_empty() => Ok(()),
+            ended => Ok(self.end_requests(tenant, &cid, ended, None)?),
+        }
     }
 
     /// Checks the quotas for a claim on a pin whose present options are `known`.
@@ -212,6 +218,11 @@ impl CommandContext<'_> {
             Some(id) => (id, Vec::new()),
             None => self.plain_pin(name, &spec)?,
         };
+        if self.header.feature_level >= LEVEL_VERSIONS && ListId::of(&spec.metadata).is_none() {
+            for former in ended.iter().filter(|former| !former.stands_in) {
+                spec.keep_names(&former.spec);
+            }
+        }
         Ok((Claim::new(Owner::Tenant(name.to_owned(), id), spec), ended))
     }
 

@@ -10,6 +10,7 @@ use crate::{
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
+    other_names::UnpinScope,
     pin::PinSpec,
     records::{
         folder::{label, split_key},
@@ -26,6 +27,9 @@ use crate::{
     time_text::Time,
     tree::is_tree,
 };
+
+/// Maximum number of names in the role of a claim.
+const LISTED_NAMES_MAX: usize = 5;
 
 /// Claim with the texts for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,13 +120,16 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         .map(|at| format!("wait until {at}"))
         .unwrap_or_default();
     Ok(match &claim.owner {
-        Owner::Operator => ("a pin of the operator".to_owned(), unpin),
+        Owner::Operator => (
+            format!("a pin of the operator{}", named(&claim.spec)),
+            unpin,
+        ),
         Owner::List(name, _) => (
             format!("a pin of the list {name}"),
             format!("prune it from the list or {unpin}"),
         ),
         Owner::Tenant(tenant, _) => (
-            format!("a pin of tenant {tenant}"),
+            format!("a pin of tenant {tenant}{}", named(&claim.spec)),
             format!("run \"--tenant {tenant} pin rm {}\"", claim.spec.cid),
         ),
         Owner::TenantUpdate(tenant, to) => (
@@ -187,6 +194,24 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             format!("wait until that has its copies, or cancel the update with \"pin rm {to}\""),
         ),
     })
+}
+
+/// Returns the end of the role of a claim with several names.
+fn named(spec: &PinSpec) -> String {
+    if spec.other_names().next().is_none() {
+        return String::new();
+    }
+    let mut names = std::iter::once(spec.name.as_str())
+        .chain(spec.other_names().rev())
+        .map(|name| match name {
+            "" => "no name".to_owned(),
+            name => format!("{name:?}"),
+        });
+    let listed = Vec::from_iter(names.by_ref().take(LISTED_NAMES_MAX)).join(", ");
+    match names.count() {
+        0 => format!(" under {listed}"),
+        more => format!(" under {listed} and {more} more names"),
+    }
 }
 
 /// `flag` starts the commands of the ending.
@@ -272,19 +297,14 @@ fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreErr
     })
 }
 
-fn is_ended(read: &dyn StateRead, claim: &Claim, keeps_versions: bool) -> Result<bool, StoreError> {
-    let is_spared = keeps_versions && matches!(claim.owner, Owner::Version(..));
-    Ok(!is_spared && ends_with_unpin(read, claim)?)
-}
-
-/// Returns the claims of a pin that an unpin ends.
-pub(crate) fn ended_by_unpin(
+/// Returns the claims of a pin that an unpin ends, or from which it takes a name.
+pub(crate) fn affected_by_unpin(
     read: &dyn StateRead,
     seq: PinSeq,
     row: &LiveRow,
-    keeps_versions: bool,
+    scope: &UnpinScope,
 ) -> Result<Vec<Claim>, StoreError> {
-    let mut ended = Vec::from_iter(store::of_operator(row));
+    let mut ended = Vec::from_iter(store::of_operator(row).filter(|own| scope.includes(own)));
     for kind in [
         kind::VERSION,
         kind::ROOT,
@@ -294,7 +314,7 @@ pub(crate) fn ended_by_unpin(
         kind::UPDATE,
     ] {
         for claim in store::of_pin(read, seq, &[kind])? {
-            if is_ended(read, &claim, keeps_versions)? {
+            if scope.includes(&claim) && ends_with_unpin(read, &claim)? {
                 ended.push(claim);
             }
         }
@@ -303,47 +323,87 @@ pub(crate) fn ended_by_unpin(
 }
 
 /// Returns the rejection of an unpin that ends no claim.
-pub(crate) fn refusal(read: &dyn StateRead, seq: PinSeq) -> Result<Rejection, StoreError> {
-    Ok(match store::page(read, seq, &[], None, 1)?.pop() {
-        Some(claim) => describe(read, claim)?.refusal(),
-        None => Rejection::NotPinned,
-    })
+pub(crate) fn refusal(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    row: &LiveRow,
+    scope: &UnpinScope,
+) -> Result<Rejection, StoreError> {
+    let first = store::page(read, seq, &[], None, 1)?.pop();
+    Ok(
+        match first.filter(|claim| scope.name.is_empty() || claim.spec.has_name(&scope.name)) {
+            Some(claim) => describe(read, claim)?.refusal(),
+            None if scope.name.is_empty() => Rejection::NotPinned,
+            None => scope.unknown_name(&row.spec.cid),
+        },
+    )
 }
 
 /// Returns the result that an unpin would have.
 pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreError> {
-    plan_unpin(read, cid, false)
+    plan_unpin(read, cid, &UnpinScope::default())
 }
 
-/// Like [`unpin_plan`], for an unpin that may keep all versions.
+/// Like [`unpin_plan`], for an unpin with limits.
 #[doc(hidden)]
 pub fn plan_unpin(
     read: &dyn StateRead,
     cid: &Cid,
-    keeps_versions: bool,
+    scope: &UnpinScope,
 ) -> Result<UnpinPlan, StoreError> {
     let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
         return Ok(UnpinPlan::Removed);
     };
-    let mut after = None;
+    let (mut own, mut after) = (store::of_operator(&row), None);
     loop {
         let page = store::page(read, seq, &[], after.as_deref(), PAGE_MAX)?;
-        let Some(last) = page.last() else {
-            return Ok(UnpinPlan::Removed);
-        };
-        after = Some(store::owner_key(&last.owner));
-        for claim in page {
-            if !is_ended(read, &claim, keeps_versions)? {
-                let keeper = Box::new(describe(read, claim)?);
+        after = page.last().map(|last| store::owner_key(&last.owner));
+        for claim in own.take().into_iter().chain(page) {
+            if !(scope.ends(&claim) && ends_with_unpin(read, &claim)?) {
+                let keeper = Box::new(describe_keeper(read, claim, scope)?);
                 return Ok(
-                    match ended_by_unpin(read, seq, &row, keeps_versions)?.is_empty() {
+                    match affected_by_unpin(read, seq, &row, scope)?.is_empty() {
                         true => UnpinPlan::Refused(keeper),
                         false => UnpinPlan::Kept(keeper),
                     },
                 );
             }
         }
+        if after.is_none() {
+            return Ok(UnpinPlan::Removed);
+        }
     }
+}
+
+/// Describes a claim as it is after an unpin that does not end it.
+pub(super) fn describe_keeper(
+    read: &dyn StateRead,
+    mut claim: Claim,
+    scope: &UnpinScope,
+) -> Result<DescribedClaim, StoreError> {
+    if !scope.name.is_empty() && claim.spec.other_names().next().is_some() {
+        claim.spec.remove_name(&scope.name);
+    }
+    describe(read, claim)
+}
+
+/// Returns the versions of websites that an unpin by the operator or a tenant would end.
+#[doc(hidden)]
+pub fn unpinned_versions(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+    scope: &UnpinScope,
+) -> Result<Vec<Owner>, StoreError> {
+    let claims = match (tenant, rows::live_row_of_cid(read, cid)?) {
+        (_, None) => Vec::new(),
+        (Some(tenant), _) => super::tenants::former_versions(read, tenant, cid, scope)?,
+        (None, Some((seq, row))) => affected_by_unpin(read, seq, &row, scope)?,
+    };
+    let owners = claims.into_iter().map(|claim| claim.owner);
+    Ok(owners
+        .filter(|owner| matches!(owner, Owner::Version(..)))
+        .collect())
 }
 
 /// Returns the counts and the factors, mode, rules and type of a pin after it has got these claims.

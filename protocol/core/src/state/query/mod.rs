@@ -26,7 +26,7 @@ pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
     pending_updates, plan_unpin, planned_spec, replaced_by, site_claim, successor,
-    unclaimed_requests, unpin_plan, version, version_claim,
+    unclaimed_requests, unpin_plan, unpinned_versions, version, version_claim,
 };
 #[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
@@ -46,13 +46,13 @@ pub use requests::{exported_pins, request, request_ids, requests, requests_of_pi
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 pub use tenants::{
     TenantFetch, TenantRequest, has_tenants, plan_tenant_unpin, tenant, tenant_claim, tenant_fetch,
-    tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
+    tenant_keeper, tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]
 pub use {
-    folders::history_conflict,
+    folders::{branch_conflict, history_conflict},
     records::site,
     shares::{families, newest_named, share},
     tenants::leases,

@@ -9,6 +9,7 @@ use crate::{
     claim::{Claim, Owner},
     command::{LEVEL_VERSIONS, Rejection},
     id::{Cid, PinSeq},
+    other_names::UnpinScope,
     pin::{Pin, PinMode},
     records::{
         folder::{label, split_key},
@@ -424,15 +425,16 @@ fn was_unpinned(read: &dyn StateRead, tenant: &str, cid: &Cid) -> Result<bool, S
         .any(|row| matches!(row.claim.owner, Owner::Tenant(..))))
 }
 
-/// Returns the versions that an unpin by a tenant without a request for the CID ends. The repetition of an
-/// unpin that has ended a request ends none.
+/// Returns the versions that an unpin by a tenant ends. It ends none if the tenant has a request for the CID,
+/// and neither does its repetition.
 pub(crate) fn former_versions(
     read: &dyn StateRead,
     tenant: &str,
     cid: &Cid,
-    keeps_versions: bool,
+    scope: &UnpinScope,
 ) -> Result<Vec<Claim>, StoreError> {
-    if keeps_versions
+    if *scope != UnpinScope::default()
+        || !requests_for(read, tenant, PinRequestKey::Cid(*cid))?.is_empty()
         || StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS
             && was_unpinned(read, tenant, cid)?
     {
@@ -458,20 +460,52 @@ pub fn tenant_unpin_refusal(
     tenant: &str,
     cid: &Cid,
 ) -> Result<Option<Rejection>, StoreError> {
-    plan_tenant_unpin(read, tenant, cid, false)
+    plan_tenant_unpin(read, tenant, cid, &UnpinScope::default())
 }
 
-/// Like [`tenant_unpin_refusal`], for an unpin that may keep all versions.
+/// Like [`tenant_unpin_refusal`], for an unpin with limits.
 #[doc(hidden)]
 pub fn plan_tenant_unpin(
     read: &dyn StateRead,
     tenant: &str,
     cid: &Cid,
-    keeps_versions: bool,
+    scope: &UnpinScope,
 ) -> Result<Option<Rejection>, StoreError> {
-    let is_refused = requests_for(read, tenant, PinRequestKey::Cid(*cid))?.is_empty()
-        && former_versions(read, tenant, cid, keeps_versions)?.is_empty();
-    is_refused
-        .then(|| unpin_refusal(read, tenant, cid))
+    let requests = requests_for(read, tenant, PinRequestKey::Cid(*cid))?;
+    Ok(match requests.is_empty() {
+        true if former_versions(read, tenant, cid, scope)?.is_empty() => {
+            Some(unpin_refusal(read, tenant, cid)?)
+        }
+        false if !requests.iter().any(|claim| scope.includes(claim)) => {
+            Some(scope.unknown_name(cid))
+        }
+        _ => None,
+    })
+}
+
+/// Returns a claim of a tenant that stays after its unpin.
+#[doc(hidden)]
+pub fn tenant_keeper(
+    read: &dyn StateRead,
+    tenant: &str,
+    cid: &Cid,
+    scope: &UnpinScope,
+) -> Result<Option<super::DescribedClaim>, StoreError> {
+    let Some(seq) = rows::seq_of_cid(read, cid)? else {
+        return Ok(None);
+    };
+    let versions = former_versions(read, tenant, cid, scope)?;
+    let stays = |claim: &Claim| match claim.owner {
+        Owner::Tenant(..) => !scope.ends(claim),
+        _ => !versions.contains(claim),
+    };
+    let claims = store::with_prefix(
+        read,
+        &store::payer_prefix(seq, tenant),
+        crate::limits::PAGE_MAX,
+    )?;
+    let keeper = claims.into_iter().find(stays);
+    keeper
+        .map(|claim| super::claims::describe_keeper(read, claim, scope))
         .transpose()
 }

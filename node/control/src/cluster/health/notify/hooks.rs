@@ -1,6 +1,6 @@
 //! Requests to the URLs for notifications. A URL is a secret, so errors name only its key and host.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use http::{HeaderMap, Request, Response, header};
 use ipfs_cluster_protocol::{
@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
         input::printable,
         overview::{ProblemCode, Severity},
     },
+    id::PeerId,
     rpc::Notice,
 };
 use ipfs_cluster_runtime::{
@@ -48,6 +49,7 @@ fn describe(
         problem, has_ended, ..
     }: &Notice,
     all: &[Notice],
+    members: &BTreeSet<PeerId>,
 ) -> String {
     let is_loss = |other: &Notice| other.problem.code == ProblemCode::PinsLost && !other.has_ended;
     let (message, hint) = (printable(&problem.message), printable(&problem.hint));
@@ -55,6 +57,16 @@ fn describe(
         true if problem.code == ProblemCode::PinsUnavailable && all.iter().any(is_loss) => {
             format!(
                 "ENDED {}, but pins are lost. It was: {message}",
+                problem.code
+            )
+        }
+        true if problem
+            .peer
+            .as_ref()
+            .is_some_and(|peer| !members.contains(peer)) =>
+        {
+            format!(
+                "ENDED {}, because the peer was removed. It was: {message}",
                 problem.code
             )
         }
@@ -121,9 +133,18 @@ impl Hooks {
         .await
     }
 
-    pub(super) async fn send(&self, notices: &[Notice]) -> Result<bool, String> {
+    pub(super) async fn send(
+        &self,
+        notices: &[Notice],
+        members: &BTreeSet<PeerId>,
+    ) -> Result<bool, String> {
         self.post(
-            Vec::from_iter(notices.iter().map(|notice| describe(notice, notices))).join("\n\n"),
+            Vec::from_iter(
+                notices
+                    .iter()
+                    .map(|notice| describe(notice, notices, members)),
+            )
+            .join("\n\n"),
             notices,
         )
         .await

@@ -330,6 +330,10 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         ProblemCode::SharedStore => {
             s.members[1].store_fault = s.members[0].peer.clone().map(StoreFault::Shared)
         }
+        ProblemCode::SinglePeer => {
+            s.members.truncate(1);
+            (s.misses_former_peers, s.pins) = (true, 1);
+        }
         ProblemCode::SettingsDiffer => {
             s.members[0].report.settings =
                 Some([("cluster.repair.grace".into(), "1s".into())].into());
@@ -467,11 +471,15 @@ fn two_histories_have_one_procedure() {
 }
 
 #[test]
-fn copies_of_doubtful_members_are_not_counted_without_a_quorum() {
+fn copies_of_doubtful_members_are_not_counted() {
     problems(|s| {
         s.members[1].is_unknown = true;
         assert!(s.checked_classes().is_some());
         s.has_quorum = false;
+        assert_eq!(s.checked_classes(), None);
+    });
+    problems(|s| {
+        s.members[1].is_silent = true;
         assert_eq!(s.checked_classes(), None);
     });
 }

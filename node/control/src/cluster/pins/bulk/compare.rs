@@ -6,13 +6,13 @@ use ipfs_cluster_protocol::{
     pin::PinSpec,
     placement::RULES_KEY,
     request::{PinRequest, PinRequestKey},
-    rpc::{ClaimRequest, WriteRequest},
+    rpc::{ClaimRequest, Existing, WriteRequest},
     state::{StateRead, StoreError, query, restore::RestoredPin},
     time::Timestamp,
 };
 
 use super::PinChange;
-use crate::cluster::leader::decision::raised_by_import;
+use crate::cluster::leader::decision::merge;
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -64,11 +64,15 @@ impl PinChange {
                         .is_some_and(|origin| origin.equals(restored))
             }
             (Self::Raise(wanted), KnownPin::Exists { spec, .. }) => {
-                has_options(spec, &raised_by_import(spec, wanted))
+                merge(Existing::Raise, spec, wanted).is_ok_and(|raised| has_options(spec, &raised))
             }
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
-                wanted.is_none_or(|wanted| has_options(spec, &spec.raised_to(wanted)))
+                wanted.is_none_or(|wanted| {
+                    let mut names = wanted.other_names().chain([wanted.name.as_str()]);
+                    has_options(spec, &spec.raised_to(wanted))
+                        && names.all(|name| name.is_empty() || spec.has_name(name))
+                })
             }
         }
     }
@@ -290,7 +294,7 @@ mod tests {
         wanted.origins = vec!["/dns/new".into(), "/dns/old63".into()];
         let raise = PinChange::Raise(wanted.clone());
         assert!(!raise.is_contained_in(&existing(&pin), true));
-        pin.spec = raised_by_import(&pin.spec, &wanted);
+        pin.spec = merge(Existing::Raise, &pin.spec, &wanted).unwrap();
         let origins = &pin.spec.origins;
         assert_eq!(origins[..3], ["/dns/new", "/dns/old63", "/dns/old0"]);
         assert_eq!(origins.len(), 64);

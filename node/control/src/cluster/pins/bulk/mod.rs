@@ -73,6 +73,8 @@ pub struct BulkChange {
     pub existing: Existing,
     /// List whose claim a pin or an unpin changes.
     pub list: Option<ListId>,
+    /// Name to which an unpin is limited, or empty.
+    pub name: String,
 }
 
 impl From<PinChange> for BulkChange {
@@ -81,6 +83,7 @@ impl From<PinChange> for BulkChange {
             change,
             existing: Existing::Replace,
             list: None,
+            name: String::new(),
         }
     }
 }
@@ -332,7 +335,7 @@ impl BulkRun {
         changes: Vec<(usize, BulkChange)>,
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
         let mut results = Vec::with_capacity(changes.len());
-        let last = changes.len().saturating_sub(1);
+        let (last, mut unpinned_names) = (changes.len().saturating_sub(1), Vec::new());
         for (
             n,
             (
@@ -341,12 +344,21 @@ impl BulkRun {
                     mut change,
                     existing,
                     list,
+                    name,
                 },
             ),
         ) in changes.into_iter().enumerate()
         {
             if let Some(list) = list {
                 results.push((position, Box::pin(self.sync(change, list)).await));
+                continue;
+            }
+            if let (PinChange::Unpin(cid), false) = (&change, name.is_empty()) {
+                results.push((
+                    position,
+                    Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await,
+                ));
+                pin = KnownPin::Unknown;
                 continue;
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
@@ -423,7 +435,9 @@ impl BulkRun {
             .map(|minimum| PinIntent::new(Claimant::Operator, minimum.clone(), Existing::Raise));
         let (is_raise, exists) = (raise.is_some(), matches!(pin, KnownPin::Exists { .. }));
         match (dry_run, &change) {
-            (true, PinChange::Unpin(cid)) => return Box::pin(self.planned_unpin(*cid)).await,
+            (true, PinChange::Unpin(cid)) => {
+                return Box::pin(Self::planned_unpin(&self.cluster, *cid)).await;
+            }
             (true, _) if is_raise && exists => return Ok(ChangeEffect::Raised),
             (true, _) => return Ok(ChangeEffect::Applied),
             (false, _) => {}
@@ -476,19 +490,43 @@ impl BulkRun {
         self.write(WriteRequest::Claim(request.into())).await
     }
 
-    async fn planned_unpin(&self, cid: Cid) -> Result<ChangeEffect, ClusterError> {
-        let keeps_versions = self.cluster.2.keeps_versions;
-        if let Some(tenant) = self.cluster.tenant().map(str::to_owned)
-            && let Some(refusal) = self
-                .cluster
-                .read_state(move |state| {
-                    query::plan_tenant_unpin(state, &tenant, &cid, keeps_versions)
-                })
+    /// `planned` has the names of the CID that a dry run has not really removed.
+    async fn unpin_name(
+        &self,
+        cid: Cid,
+        name: String,
+        planned: &mut Vec<String>,
+    ) -> Result<ChangeEffect, ClusterError> {
+        let cluster = self.cluster.clone().unpinning_name(name.clone());
+        if !self.options.dry_run {
+            return self
+                .write_through(&cluster, WriteRequest::Unpin { cid })
+                .await;
+        }
+        let effect = Self::planned_unpin(&cluster, cid).await?;
+        let is_gone = cluster.keeper(cid, None).await?.is_some_and(|keeper| {
+            let spec = &keeper.claim.spec;
+            let mut names = spec.other_names().chain([spec.name.as_str()]);
+            names.all(|name| planned.iter().any(|gone| gone == name))
+        });
+        planned.push(name);
+        Ok(if is_gone {
+            ChangeEffect::Applied
+        } else {
+            effect
+        })
+    }
+
+    async fn planned_unpin(cluster: &Cluster, cid: Cid) -> Result<ChangeEffect, ClusterError> {
+        let scope = cluster.2.scope.clone();
+        if let Some(tenant) = cluster.tenant().map(str::to_owned)
+            && let Some(refusal) = cluster
+                .read_state(move |state| query::plan_tenant_unpin(state, &tenant, &cid, &scope))
                 .await?
         {
             return Err(WriteError::from(refusal).into());
         }
-        match self.cluster.unpin_plan(cid).await? {
+        match cluster.unpin_plan(cid).await? {
             UnpinPlan::Refused(keeper) => Err(WriteError::Rejected(keeper.refusal()).into()),
             UnpinPlan::Kept(_) => Ok(ChangeEffect::Kept),
             _ => Ok(ChangeEffect::Applied),
@@ -540,13 +578,24 @@ impl BulkRun {
         })
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<ChangeEffect, ClusterError> {
+    fn write(
+        &self,
+        request: WriteRequest,
+    ) -> impl Future<Output = Result<ChangeEffect, ClusterError>> {
+        self.write_through(&self.cluster, request)
+    }
+
+    async fn write_through(
+        &self,
+        cluster: &Cluster,
+        request: WriteRequest,
+    ) -> Result<ChangeEffect, ClusterError> {
         if let Some(error) = self.unavailable.get() {
             return Err(error.clone());
         }
         let is_removal = request.pinned_cid().is_none();
         let is_prune = is_removal && matches!(request, WriteRequest::Claim(_));
-        match self.cluster.write(request).await {
+        match cluster.write(request).await {
             Ok(written) if written.index == LogIndex(0) => Ok(ChangeEffect::Unchanged),
             Ok(written) => {
                 self.last_index

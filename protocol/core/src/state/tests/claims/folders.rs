@@ -13,10 +13,11 @@ use crate::{
     command::{Command, LEVEL_FOLDERS, LEVEL_VERSIONS, Rejection},
     records::{
         RecordChange,
-        folder::{Retention, VersionOptions},
+        folder::{Branch, Retention, VersionOptions},
         share::Share,
         version::Version,
     },
+    site::{History, Site},
     state::{query, trash},
     tenant::{Lease, Refusal, TenantAction},
     time::Timestamp,
@@ -82,16 +83,15 @@ fn end_version(number: u64) -> Command {
     of_tenant(ClaimCommand::EndVersion(KEY.to_owned(), number))
 }
 
-fn restore(n: u8, deployed_at: u64) -> Command {
-    RecordChange::new::<Version>(&Version {
+fn saved_version(n: u8, deployed_at: u64) -> Version {
+    Version {
         host: KEY.to_owned(),
         number: n.into(),
         target: target(n),
         deployed_at: Timestamp(deployed_at),
         tenant: Some("a".to_owned()),
         ..Version::default()
-    })
-    .into()
+    }
 }
 
 fn lease(through: u8, bytes: u64) -> Command {
@@ -120,7 +120,7 @@ fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> 
 }
 
 pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
-    (0..15, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
+    (0..19, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
         0..=3 => save(n, other == 0),
         4 => vec![retain(other.into(), (n - 1).into())],
         5 | 6 => vec![expire(n, now)],
@@ -129,13 +129,36 @@ pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
             vec![RecordChange::new::<Share>(&Share::new(cid(n), 30, Some((cid(other), 2)))).into()]
         }
         9 | 10 => vec![end_version(n.into())],
-        11 | 12 => vec![restore(n, now.saturating_sub(u64::from(other) * 100_000))],
+        11 | 12 => vec![
+            RecordChange::new::<Version>(&saved_version(
+                n,
+                now.saturating_sub(u64::from(other) * 100_000),
+            ))
+            .into(),
+        ],
         13 => {
             let remover = Remover {
                 keeps_versions: other > 0,
                 ..Remover::default()
             };
             vec![Command::Removal(remover, release("a", n).into())]
+        }
+        16 | 17 => super::other_names::commands(n, other, kind == 16),
+        14 | 15 => {
+            let branch = Branch {
+                first: other.into(),
+                begun_at: Timestamp(other.into()),
+            };
+            let version = Version {
+                begun_at: Some(branch.begun_at),
+                ..saved_version(n, now)
+            };
+            let folder = saved_folder(target(n), n.into(), Retention::default(), vec![branch]);
+            vec![
+                request("a", sized(n, 30), None, None),
+                folder,
+                RecordChange::new::<Version>(&version).into(),
+            ]
         }
         _ => vec![of_tenant(ClaimCommand::RemoveSite {
             host: KEY.to_owned(),
@@ -262,94 +285,138 @@ fn version_ends_only_by_its_number() {
     assert_eq!(versions_after(state, vec![retain(1, 0)], 3), [3]);
 }
 
-#[test]
-fn restored_version_follows_only_a_restored_one_and_needs_its_pin() {
-    let state = &mut with_quota(100);
+/// Folder and its versions.
+type Backup = (Site, Vec<Version>);
+
+fn new_cluster(clock: u64) -> TestState {
+    let mut state = with_quota(1000);
     state.apply_ok(Command::RaiseFeatureLevel {
         level: LEVEL_VERSIONS,
     });
-    let restore = |n| restore(n, if n == 1 { 1 } else { u64::MAX });
-    versions_after(state, save(1, false), 1);
-    assert!(
-        state
-            .rejected(restore(2))
-            .to_string()
-            .contains("another history")
+    state.clock += clock;
+    state
+}
+
+fn save_all(state: &mut TestState, contents: &[u8]) -> Backup {
+    for command in contents.iter().flat_map(|n| save(*n, false)) {
+        state.clock += 1000;
+        state.apply_ok(command);
+    }
+    (
+        folder(state),
+        query::oldest_versions(&state.model, KEY, 100).unwrap(),
+    )
+}
+
+fn folder(state: &TestState) -> Site {
+    query::site(&state.model, KEY).unwrap().unwrap()
+}
+
+fn saved_folder(
+    target: String,
+    number: u64,
+    retention: Retention,
+    branches: Vec<Branch>,
+) -> Command {
+    let mut saved = Deployment::new(KEY.to_owned(), target);
+    saved.folder = Some(
+        VersionOptions {
+            retention: Some(retention),
+            branches,
+            ..VersionOptions::default()
+        }
+        .into(),
     );
-    state.apply_ok(restore(1));
-    assert!(
-        state
-            .rejected(restore(2))
-            .to_string()
-            .contains("not pinned")
-    );
-    let commands = vec![
-        request("a", sized(2, 30), None, None),
-        restore(2),
-        retain(1, 0),
-    ];
-    assert_eq!(versions_after(state, commands, 2), [2]);
+    (saved.number, saved.tenant) = (Some(number), Some("a".to_owned()));
+    Command::Claim(ClaimCommand::Deploy(saved))
+}
+
+/// Restores the pins, the folder and the versions. Returns the numbers of those with another history.
+fn restore_all(state: &mut TestState, (saved, versions): &Backup) -> Vec<u64> {
+    for n in 1..9 {
+        state.apply_ok(request("a", sized(n, 30), None, None));
+    }
+    let History {
+        live,
+        retention,
+        branches,
+        ..
+    } = saved.history.clone();
+    state.apply_ok(saved_folder(
+        saved.target.clone(),
+        live,
+        retention,
+        branches,
+    ));
+    let mut refused = Vec::new();
+    for version in versions {
+        let command = Command::from(RecordChange::new::<Version>(version));
+        if query::history_conflict(&state.model, &folder(state), version)
+            .unwrap()
+            .is_none()
+        {
+            state.apply_ok(command);
+            continue;
+        }
+        let refusal = state.rejected(command).to_string();
+        assert!(refusal.contains("--tenant a folder rm photos"), "{refusal}");
+        refused.push(version.number);
+    }
+    refused
 }
 
 #[test]
-fn version_of_another_folder_with_the_same_name_is_rejected() {
-    let state = &mut with_quota(100);
-    state.apply_ok(Command::RaiseFeatureLevel {
-        level: LEVEL_VERSIONS,
-    });
-    let restore = |version: &Version| Command::from(RecordChange::new::<Version>(version));
-    let mut firsts = Vec::new();
-    for _ in 0..2 {
-        state.clock += 1000;
-        state.run(of_tenant(ClaimCommand::RemoveSite {
-            host: KEY.to_owned(),
-            unpin: true,
-        }));
-        versions_after(state, [save(1, false), save(2, false)].concat(), 2);
-        firsts.extend(query::version(&state.model, KEY, 1).unwrap());
-        state.apply_ok(end_version(1));
-    }
-    let refusal = state.rejected(restore(&firsts[0])).to_string();
-    assert!(refusal.contains("--tenant a folder rm photos"), "{refusal}");
-    assert_eq!(versions_after(state, vec![restore(&firsts[1])], 2), [1, 2]);
+fn restored_version_needs_its_pin() {
+    let (origin, heir) = (&mut new_cluster(0), &mut new_cluster(0));
+    restore_all(heir, &save_all(origin, &[1]));
+    let (_, versions) = save_all(origin, &[9]);
+    let refusal = heir.rejected(RecordChange::new::<Version>(&versions[1]).into());
+    assert!(refusal.to_string().contains("not pinned"), "{refusal}");
+}
+
+#[test]
+fn unrelated_backup_changes_nothing_after_an_interrupted_restore() {
+    let (first, heir) = (&mut new_cluster(0), &mut new_cluster(90_000));
+    save_all(first, &[1]);
+    first.apply_ok(retain(1, 0));
+    restore_all(heir, &(folder(first), Vec::new()));
+    let (before, other) = (folder(heir), save_all(&mut new_cluster(50_000), &[2, 3, 4]));
+    assert!(query::branch_conflict(&before, &other.0).is_some());
+    assert_eq!(restore_all(heir, &other), [1, 2, 3]);
+    assert_eq!(folder(heir), before);
 }
 
 #[test]
 fn later_backup_continues_an_interrupted_restore() {
-    let state = &mut with_quota(100);
-    state.apply_ok(Command::RaiseFeatureLevel {
-        level: LEVEL_VERSIONS,
-    });
-    let folder = |n: u8, count| {
-        let mut saved = Deployment::new(KEY.to_owned(), target(n));
-        let retention = Some(Retention {
-            count: NonZeroU64::new(count),
-            seconds: None,
-        });
-        saved.folder = Some(
-            VersionOptions {
-                retention,
-                ..VersionOptions::default()
-            }
-            .into(),
-        );
-        (saved.number, saved.tenant) = (Some(n.into()), Some("a".to_owned()));
-        vec![
-            request("a", sized(n, 5), None, None),
-            Command::Claim(ClaimCommand::Deploy(saved)),
-        ]
-    };
-    let commands = [
-        folder(2, 1),
-        folder(3, 2),
-        vec![restore(3, 7)],
-        folder(1, 1),
-    ];
-    assert_eq!(versions_after(state, commands.concat(), 3), [2, 3]);
-    let history = query::site(&state.model, KEY).unwrap().unwrap().history;
+    let (origin, heir) = (&mut new_cluster(0), &mut new_cluster(90_000));
+    save_all(origin, &[1, 2]);
+    origin.apply_ok(retain(1, 0));
+    let earlier = (folder(origin), Vec::new());
+    restore_all(heir, &earlier);
+    origin.apply_ok(retain(2, 0));
+    assert!(restore_all(heir, &save_all(origin, &[3])).is_empty());
+    restore_all(heir, &earlier);
+    assert_eq!(versions_after(heir, Vec::new(), 3), [1, 2, 3]);
+    let history = folder(heir).history;
     assert_eq!(
-        (history.live, history.retention.count),
-        (3, NonZeroU64::new(2))
+        (history.live, history.retention.count, history.next_expiry),
+        (3, NonZeroU64::new(2), None)
     );
-    assert_eq!(history.next_expiry, None);
+}
+
+#[test]
+fn only_one_continuation_of_a_backup_is_restored() {
+    let (origin, second) = (&mut new_cluster(0), &mut new_cluster(50_000));
+    let shared = save_all(origin, &[1, 2]);
+    restore_all(second, &shared);
+    let (short, long) = (save_all(second, &[3]), save_all(origin, &[4, 5, 6]));
+    for (first, other, refused) in [(&short, &long, vec![3, 4, 5]), (&long, &short, vec![3])] {
+        let heir = &mut new_cluster(90_000);
+        assert!(restore_all(heir, &shared).is_empty());
+        assert_eq!(query::branch_conflict(&folder(heir), &first.0), None);
+        assert!(restore_all(heir, first).is_empty());
+        assert!(query::branch_conflict(&folder(heir), &other.0).is_some());
+        assert_eq!(restore_all(heir, other), refused);
+        assert_eq!(folder(heir).target, first.0.target);
+    }
 }

@@ -7,6 +7,7 @@ mod links;
 mod messages;
 pub(super) mod mixed;
 mod model;
+mod other_names;
 mod owners;
 mod previews;
 pub(super) mod random;

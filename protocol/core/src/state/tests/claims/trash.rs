@@ -50,7 +50,7 @@ fn sync(name: &str, spec: PinSpec) -> Command {
     ))
 }
 
-fn edit(n: u8, edit: PinEdit) -> ClaimCommand {
+pub(super) fn edit(n: u8, edit: PinEdit) -> ClaimCommand {
     ClaimCommand::Edit(cid(n), edit.into(), peers(&[1, 2]), IfRev::Any)
 }
 
@@ -59,7 +59,7 @@ fn by_ann(at: u64, command: Command) -> Command {
         Remover {
             by: "ann".to_owned(),
             at: Timestamp(at),
-            keeps_versions: false,
+            ..Remover::default()
         },
         command.into(),
     )

@@ -1,0 +1,141 @@
+//! Further names of a pin whose content was stored under several names.
+//!
+//! A claim has one name. The others are keys of its metadata, so that older peers and backups keep them.
+//! The empty name stands for content that was stored without one, and for the names beyond the limit. Only the unpin of the CID ends it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    claim::{Claim, Owner},
+    command::Rejection,
+    id::Cid,
+    limits::NAME_CHARS_MAX,
+    pin::PinSpec,
+};
+
+const KEY_PREFIX: &str = "also-named:";
+/// Size of the keys from which a claim gets no further name.
+const NAMES_BYTES_MAX: usize = 6 * 1024;
+
+/// Returns the entry of the metadata for a further name.
+#[must_use]
+pub fn name_entry(name: &str) -> (String, String) {
+    (format!("{KEY_PREFIX}{name}"), "1".to_owned())
+}
+
+/// Returns the further names in metadata.
+pub fn names_in(metadata: &BTreeMap<String, String>) -> impl DoubleEndedIterator<Item = &str> {
+    metadata
+        .keys()
+        .filter_map(|key| key.strip_prefix(KEY_PREFIX))
+}
+
+/// Returns the metadata that clients have set.
+#[must_use]
+pub fn without_names(metadata: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut metadata = metadata.clone();
+    metadata.retain(|key, _| !key.starts_with(KEY_PREFIX));
+    metadata
+}
+
+#[doc(hidden)]
+impl PinSpec {
+    /// Returns the further names in their alphabetical order.
+    pub fn other_names(&self) -> impl DoubleEndedIterator<Item = &str> {
+        names_in(&self.metadata).filter(|name| *name != self.name)
+    }
+
+    /// Returns whether this is the name or one of the further names.
+    #[must_use]
+    pub fn has_name(&self, name: &str) -> bool {
+        self.name == name || self.other_names().any(|other| other == name)
+    }
+
+    /// Adds a further name, unless the claim has it.
+    pub fn add_name(&mut self, name: &str) {
+        self.add_names([name]);
+    }
+
+    /// Adds all names of the claim that this one replaces.
+    pub fn keep_names(&mut self, former: &Self) {
+        self.add_names(former.other_names().chain([former.name.as_str()]));
+    }
+
+    fn add_names<'a>(&mut self, names: impl IntoIterator<Item = &'a str>) {
+        self.metadata.remove(&name_entry(&self.name).0);
+        let size = |name: &str| KEY_PREFIX.len() + name.len();
+        let mut bytes: usize = self.other_names().map(size).sum();
+        for name in names {
+            if self.name == name || self.metadata.contains_key(&name_entry(name).0) {
+                continue;
+            }
+            bytes += size(name);
+            let fitting = if bytes <= NAMES_BYTES_MAX { name } else { "" };
+            self.metadata.extend([name_entry(fitting)]);
+        }
+    }
+
+    /// Removes one of several names.
+    pub(crate) fn remove_name(&mut self, name: &str) {
+        self.metadata.remove(&name_entry(name).0);
+        if self.name == name {
+            let next = self.other_names().next_back().map(str::to_owned);
+            self.name = next.unwrap_or_default();
+            self.metadata.remove(&name_entry(&self.name).0);
+        }
+    }
+}
+
+/// Limits the claims that an unpin ends. The default has no limits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UnpinScope {
+    /// Whether the unpin ends no version of a website.
+    pub keeps_versions: bool,
+    /// If not empty, the unpin only takes this name from the claims. A claim ends with its last name, and no version ends.
+    pub name: String,
+}
+
+impl UnpinScope {
+    /// Returns whether the unpin ends a claim or takes a name from it.
+    pub(crate) fn includes(&self, claim: &Claim) -> bool {
+        match claim.owner {
+            Owner::Version(..) => *self == Self::default(),
+            _ => self.name.is_empty() || claim.spec.has_name(&self.name),
+        }
+    }
+
+    /// Returns the rejection if no claim has the name.
+    pub(crate) fn unknown_name(&self, cid: &Cid) -> Rejection {
+        let name = String::from_iter(self.name.chars().take(NAME_CHARS_MAX));
+        Rejection::UnknownRecord(format!("cannot unpin {cid}: it is not named {name:?}"))
+    }
+
+    pub(crate) fn ends(&self, claim: &Claim) -> bool {
+        self.includes(claim) && (self.name.is_empty() || claim.spec.other_names().next().is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pin::Replication;
+
+    #[test]
+    fn names_beyond_the_limit_leave_a_pin_without_a_name() {
+        let mut spec = PinSpec::new("bafkqaaa".parse().unwrap(), Replication::Everywhere);
+        let names = Vec::from_iter((0..1000).map(|n| format!("backup-{n:04}")));
+        spec.name.clone_from(&names[0]);
+        for name in &names[1..] {
+            let former = spec.clone();
+            spec.name.clone_from(name);
+            spec.keep_names(&former);
+            spec.check_limits().unwrap();
+        }
+        assert!(spec.has_name(&names[0]) && spec.has_name(&names[250]));
+        for name in &names {
+            assert!(spec.other_names().next().is_some() || !spec.has_name(name));
+            spec.remove_name(name);
+        }
+        assert_eq!((spec.name.as_str(), spec.metadata.len()), ("", 0));
+    }
+}

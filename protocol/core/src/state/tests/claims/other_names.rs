@@ -1,0 +1,106 @@
+//! Unpins of one among several names.
+
+use super::{
+    at_level, cid, deploy, owners, spec,
+    tenants::{release, request, set, sized},
+};
+use crate::{
+    claim::Owner,
+    command::{Command, LEVEL_VERSIONS},
+    edit::PinEdit,
+    other_names::{UnpinScope, name_entry},
+    pin::PinSpec,
+    state::{
+        query::{self, UnpinPlan},
+        tests::unpin,
+    },
+    trash::Remover,
+};
+
+fn named(mut spec: PinSpec, name: &str, others: &[&str]) -> PinSpec {
+    name.clone_into(&mut spec.name);
+    spec.metadata
+        .extend(others.iter().map(|other| name_entry(other)));
+    spec
+}
+
+fn by_name(name: &str, unpin: Command) -> Command {
+    let remover = Remover {
+        name: name.to_owned(),
+        ..Remover::default()
+    };
+    Command::Removal(remover, unpin.into())
+}
+
+/// Gives a pin of the operator or of the tenant `a` two names, and unpins one or another name.
+pub(super) fn commands(n: u8, name: u8, is_of_tenant: bool) -> Vec<Command> {
+    let name = name.to_string();
+    if is_of_tenant {
+        let pin = request("a", named(sized(n, 5), "0", &["1"]), None, None);
+        return vec![
+            pin,
+            by_name(&name, release("a", n)),
+            by_name("1", release("a", n)),
+        ];
+    }
+    let (key, value) = name_entry("1");
+    let edit = PinEdit {
+        name: Some("0".to_owned()),
+        metadata: [(key, Some(value))].into(),
+        ..PinEdit::default()
+    };
+    vec![
+        Command::Claim(super::trash::edit(n, edit)),
+        by_name(&name, unpin(n)),
+        by_name("1", unpin(n)),
+    ]
+}
+
+#[test]
+fn pin_ends_with_its_last_name() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.pin(named(spec(1, 1, 1), "c", &["a", "b"]), &[1]);
+    let refusal = state.rejected(by_name("d", unpin(1))).to_string();
+    assert!(refusal.contains(r#"it is not named "d""#), "{refusal}");
+    let scope = UnpinScope {
+        name: "c".to_owned(),
+        ..UnpinScope::default()
+    };
+    let UnpinPlan::Kept(keeper) = query::plan_unpin(&state.model, &cid(1), &scope).unwrap() else {
+        panic!("the plan ends the pin");
+    };
+    assert_eq!(keeper.role, r#"a pin of the operator under "b", "a""#);
+    for (name, left) in [("c", Some("b")), ("a", Some("b")), ("b", None)] {
+        state.apply_ok(by_name(name, unpin(1)));
+        let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap();
+        assert_eq!(pin.map(|pin| pin.spec.name).as_deref(), left);
+    }
+}
+
+#[test]
+fn unpin_of_a_name_spares_requests_with_other_names() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.apply_ok(set("a", |_| {}));
+    state.apply_ok(request("a", named(sized(1, 5), "x", &[]), Some(7), None));
+    for name in ["z", "y"] {
+        state.apply_ok(request("a", named(sized(1, 5), name, &[]), None, None));
+    }
+    for (name, claims) in [("y", 2), ("z", 1), ("x", 0)] {
+        state.apply_ok(by_name(name, release("a", 1)));
+        assert_eq!(owners(&state, 1).len(), claims);
+    }
+}
+
+#[test]
+fn unpin_of_a_name_spares_versions() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    for n in [1, 2] {
+        state.pin(named(spec(n, 1, 1), "example.org", &[]), &[1]);
+        state.apply_ok(deploy("example.org", n));
+    }
+    state.apply_ok(by_name("example.org", unpin(1)));
+    assert_eq!(
+        owners(&state, 1),
+        [Owner::Version("example.org".to_owned(), 1)]
+    );
+}
