@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt, future::try_join};
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{ready, try_join},
+};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
@@ -203,19 +206,15 @@ impl CommandContext {
             return self.cid(text).await;
         };
         let found = async {
-            let mut cids = BTreeSet::new();
-            for mut query in [with_name(text), with_further_name(text)] {
-                query.push("all", true);
-                let mut rows = self.client.trash(&query).await?.take(ROWS_MAX);
-                while let Some(row) = rows.try_next().await? {
-                    if row.claim.name == text
-                        || names_in(&row.claim.metadata).any(|name| name == text)
-                    {
-                        cids.insert(row.cid);
-                    }
-                }
-            }
-            Ok(cids)
+            let mut query = with_name(text);
+            query.push("all", true);
+            let rows = self.client.trash(&query).await?;
+            let cids = rows.try_filter_map(|row| {
+                let is_named = row.claim.name == text
+                    || names_in(&row.claim.metadata).any(|name| name == text);
+                ready(Ok(is_named.then_some(row.cid)))
+            });
+            cids.take(ROWS_MAX).try_collect().await
         };
         let cid = unique(text, found.await, "trash ls")?.filter(|_| !text.is_empty());
         cid.ok_or_else(|| unknown_name(text, invalid, "pin in the trash", "trash ls"))

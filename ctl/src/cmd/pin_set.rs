@@ -1,10 +1,14 @@
 //! `pin set`: changes only the named options of pins.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
+    api::selection::PAGE_LIMIT_MAX,
     api::{edit::PinChanges, pin::Pin, query::Query},
     id::Cid,
+    other_names::names_in,
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     units::format_count,
 };
@@ -174,17 +178,52 @@ impl CommandContext {
         })
     }
 
-    /// Fails if a new name would replace another one than the target.
+    /// Fails if a change through a name would replace or end another name.
+    async fn check_other_names(
+        &self,
+        cid: Cid,
+        name: Option<&str>,
+        args: &SetArgs,
+    ) -> Result<(), CommandError> {
+        let refuse = |text: String, hint: String| {
+            Err(CommandError::local(ACTION, printable(&text)).with_hint(hint))
+        };
+        if let (Some(name), Some(_)) = (name, &args.name) {
+            let shown = self.client.allocation(cid).await?.name;
+            if shown != name {
+                let hint = format!(
+                    "add the new name with `pin add --name NAME {cid}`, and remove this one with `pin rm`"
+                );
+                return refuse(
+                    format!("{name:?} is a further name of the pin {shown:?}"),
+                    hint,
+                );
+            }
+        }
+        if args.expire_in.is_some() && !self.is_tenant().await {
+            let claims = self.client.claims(cid, PAGE_LIMIT_MAX, None).await?.claims;
+            let edited = claims
+                .iter()
+                .filter(|claim| matches!(&*claim.owner.kind, "operator" | "list"));
+            let names = BTreeSet::from_iter(
+                edited.flat_map(|claim| names_in(&claim.metadata).chain([&*claim.name])),
+            );
+            if names.len() > 1 {
+                let hint = format!(
+                    "remove one name with `pin rm NAME`, or let all expire with `pin set --expire-in TIME {cid}`"
+                );
+                return refuse(format!("the expiry would end several names of {cid}"), hint);
+            }
+        }
+        Ok(())
+    }
+
     async fn pin_to_set(&self, target: &str, args: &SetArgs) -> Result<Cid, CommandError> {
         let cid = self.cid(target).await?;
-        if args.name.is_none() || parse_link(target).is_ok() {
-            return Ok(cid);
+        if parse_link(target).is_err() {
+            self.check_other_names(cid, Some(target), args).await?;
         }
-        match self.client.allocation(cid).await?.name {
-            shown if shown == target => Ok(cid),
-            shown => Err(CommandError::local(ACTION, printable(&format!("{target:?} is a further name of the pin {shown:?}")))
-                .with_hint(format!("add the new name with `pin add --name NAME {cid}`, and remove this one with `pin rm`"))),
-        }
+        Ok(cid)
     }
 
     /// The selection is complete before the first change, which could alter it.
@@ -211,6 +250,11 @@ impl CommandContext {
             .pins
             .map_ok(|pin| pin.cid)
             .try_collect()
+            .await?;
+        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, None, args));
+        checks
+            .buffered(CONCURRENT_EDITS)
+            .try_collect::<()>()
             .await?;
         match cids.is_empty() {
             true => Err(CommandError::local(ACTION, "no pin is selected")

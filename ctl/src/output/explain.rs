@@ -3,12 +3,14 @@
 use std::{fmt::Write as _, time::Duration};
 
 use ipfs_cluster_protocol::{
+    api::claim::ClaimInfo,
     api::{
         explain::{ExplainedPeer, PinCandidate, PinCause, PinExplanation, ReplicaStatus},
         failure::PinFailure,
         overview::ReplicaClass,
         time::Time,
     },
+    other_names::names_in,
     placement::RULES_KEY,
     time::Timestamp,
     units::{format_count, format_span},
@@ -72,7 +74,9 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
             let _ = writeln!(out, "next:  {}", printable(&browsers.hint));
         }
     }
-    for claim in explained.claims.iter().filter(|_| pin.claims.is_some()) {
+    let is_notable =
+        |claim: &&ClaimInfo| pin.claims.is_some() || names_in(&claim.metadata).next().is_some();
+    for claim in explained.claims.iter().filter(is_notable) {
         let (role, ending) = (printable(&claim.role), printable(&claim.ending));
         let _ = writeln!(out, "claim: {role}; to end it, {ending}");
     }

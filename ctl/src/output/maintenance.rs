@@ -106,7 +106,7 @@ impl Text for DrainPreview<'_> {
         } = self.impact.if_drained;
         let mut out = format!("{} has {}", self.name, counted(count, "pin"));
         if let Some(bytes) = bytes {
-            let _ = write!(out, ", about {}", format_size(bytes));
+            let _ = write!(out, ", about {} to move", format_size(bytes));
         }
         if let Some(free) = free_bytes {
             let _ = write!(out, "; the other peers have {} free", format_size(free));
@@ -338,7 +338,7 @@ If you stop it now, the cluster keeps its quorum (2 of 3 voters).
             name: "peer2",
         };
         let expected = "\
-peer2 has 802,930 pins, about 1.9 TB; the other peers have 5.9 TB free. At 100 pins/s this takes about 2h14m.
+peer2 has 802,930 pins, about 1.9 TB to move; the other peers have 5.9 TB free. At 100 pins/s this takes about 2h14m.
 3 of 10,000 examined pins cannot move: they need 3 peers and 2 remain.
 next: add a peer, or lower their minimum factor
 ";

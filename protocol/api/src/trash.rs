@@ -153,7 +153,7 @@ impl TrashSelection {
         self.since.is_none_or(|since| since <= at)
             && self.until.is_none_or(|until| at <= until)
             && self.reason.is_none_or(|reason| reason == row.cause())
-            && self.conditions.matches_name(&spec.name)
+            && spec.names().any(|name| self.conditions.matches_name(name))
             && self.conditions.matches_metadata(&spec.metadata)
     }
 }

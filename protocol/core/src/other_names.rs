@@ -48,7 +48,18 @@ impl PinSpec {
     /// Returns whether this is the name or one of the further names.
     #[must_use]
     pub fn has_name(&self, name: &str) -> bool {
-        self.name == name || self.other_names().any(|other| other == name)
+        self.name == name || self.metadata.contains_key(&name_entry(name).0)
+    }
+
+    /// Returns the name and the further names.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.name.as_str()).chain(self.other_names().rev())
+    }
+
+    /// Returns whether this claim has all names of another one.
+    #[must_use]
+    pub fn has_names_of(&self, other: &Self) -> bool {
+        other.names().all(|name| self.has_name(name))
     }
 
     /// Adds a further name, unless the claim has it.
@@ -66,7 +77,7 @@ impl PinSpec {
         let size = |name: &str| KEY_PREFIX.len() + name.len();
         let mut bytes: usize = self.other_names().map(size).sum();
         for name in names {
-            if self.name == name || self.metadata.contains_key(&name_entry(name).0) {
+            if self.has_name(name) {
                 continue;
             }
             bytes += size(name);
@@ -93,6 +104,8 @@ pub struct UnpinScope {
     pub keeps_versions: bool,
     /// If not empty, the unpin only takes this name from the claims. A claim ends with its last name, and no version ends.
     pub name: String,
+    /// Names that a dry run counts as removed.
+    pub planned: Vec<String>,
 }
 
 impl UnpinScope {
@@ -111,7 +124,15 @@ impl UnpinScope {
     }
 
     pub(crate) fn ends(&self, claim: &Claim) -> bool {
-        self.includes(claim) && (self.name.is_empty() || claim.spec.other_names().next().is_none())
+        match claim.owner {
+            Owner::Version(..) => self.includes(claim),
+            _ => {
+                self.name.is_empty()
+                    || claim.spec.names().all(|name| {
+                        name == self.name || self.planned.iter().any(|gone| gone == name)
+                    })
+            }
+        }
     }
 }
 

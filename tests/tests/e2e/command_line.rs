@@ -197,7 +197,7 @@ fn content_stays_until_its_last_name_is_unpinned() {
                 peer,
                 0,
                 &rm("a b c file --dry-run"),
-                &["1 would be unpinned"],
+                &["4 would be unpinned"],
             );
             assert_prints(
                 peer,
@@ -216,20 +216,39 @@ fn content_stays_until_its_last_name_is_unpinned() {
 }
 
 #[test]
-fn further_names_return_from_a_backup() {
+fn names_of_backups_and_lists_join_those_of_a_pin() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
+        let [file, list] = ["pins.ndjson", "list.txt"].map(|name| peer.dir.join(name));
         let cid = add(peer, "", b"same").await;
-        for name in ["name=a", "name=b"] {
-            add(peer, name, b"same").await;
+        run(peer, 0, "tenant create acme");
+        for name in ["x", "y"] {
+            run(
+                peer,
+                0,
+                &format!("--tenant acme pin add --name {name} {cid}"),
+            );
         }
-        let file = peer.dir.join("pins.ndjson");
         run(peer, 0, &format!("backup {}", file.display()));
         run(peer, 0, &format!("pin rm {cid}"));
+        run(peer, 0, "--tenant acme pin rm y");
+        fs::write(&list, format!("{cid} a\n{cid} b\n")).unwrap();
+        run(peer, 0, &format!("import {}", list.display()));
         run(peer, 0, &format!("restore {}", file.display()));
-        assert_prints(peer, 0, "pin rm b", &[r#"it also has the name "a""#]);
-        assert_prints(peer, 0, "pin rm a", &["also stored without a name"]);
+        assert_prints(
+            peer,
+            0,
+            "--tenant acme pin rm x",
+            &[r#"it also has the name "y""#],
+        );
+        run(peer, 0, "--tenant acme pin rm y");
+        assert_prints(peer, 0, "pin explain b", &[r#"under "a", "b", no name"#]);
+        assert_prints(peer, 1, "pin set --expire-in 1h a", &["several names"]);
+        run(peer, 0, &format!("pin rm {cid}"));
+        run(peer, 0, "trash restore b");
+        assert_prints(peer, 0, "pin rm a", &[r#"it also has the name "b""#]);
+        assert_prints(peer, 0, "pin rm b", &["also stored without a name"]);
     });
 }
 

@@ -231,6 +231,9 @@ fn documented_recovery_continues_with_the_last_peer() {
         cluster.peers[..2].iter_mut().for_each(Peer::kill);
         let steps = code_blocks("emergencies/no-quorum", "Continue with the last peer");
         execute(&mut cluster, 2, &steps[0]).await;
+        cluster.wait_for_status(2, &cid, "pinned", 1).await;
+        let (_, overview, _) = cluster.peers[2].ctl(&["overview"]);
+        assert!(overview.contains("no pin has a second copy"), "{overview}");
         let new = cluster.add().await;
         cluster.wait_for_status(new, &cid, "pinned", 2).await;
         assert!(crate::cat(&cluster.peers[new], &cid).await == bytes);

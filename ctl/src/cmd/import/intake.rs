@@ -165,9 +165,10 @@ fn pin_hash(link: &ContentLink, keys: &Map<String, Value>) -> [u8; 16] {
         hasher.update([0]);
         hasher.update(keys.get(key).map(Value::to_string).unwrap_or_default());
     }
-    // So can one with a name or a key that the first entry lacks.
+    // So can one with another name, or with a key that the first entry lacks.
     let name = keys.get("name").and_then(Value::as_str);
-    hasher.update([u8::from(name.is_some_and(|name| !name.is_empty()))]);
+    hasher.update([0]);
+    hasher.update(name.unwrap_or_default());
     for (key, _) in keys
         .get("metadata")
         .and_then(Value::as_object)
@@ -211,7 +212,8 @@ mod tests {
             (json!({"mode": "direct"}), Ok(json!({"mode": "direct"}))),
             (json!({"type": "meta-pin", "mode": "direct"}), Ok(json!({}))),
             (json!({"name": "first"}), Ok(json!({"name": "first"}))),
-            (json!({"name": "other"}), Err(LeftOut::Duplicate)),
+            (json!({"name": "other"}), Ok(json!({"name": "other"}))),
+            (json!({"name": "first"}), Err(LeftOut::Duplicate)),
             (never.clone(), Ok(never)),
         ] {
             assert_eq!(adapt(&mut selection, keys.clone()), expected, "{keys}");

@@ -2,6 +2,8 @@
 //!
 //! Each kind decides what a record changes. This module adds the checks that need more than the state.
 
+use std::collections::BTreeMap;
+
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
@@ -96,9 +98,16 @@ async fn restore_all(
         true => CONCURRENT_NAMES_MAX,
         false => CONCURRENT_RECORDS_MAX,
     };
+    let saved = request
+        .records
+        .iter()
+        .filter(|_| request.options.dry_run)
+        .filter_map(SavedRecord::decode);
+    let folders = &BTreeMap::from_iter(saved.map(|Folder(folder)| (folder.host.clone(), folder)));
     let mut restores = Vec::new();
     for record in records {
-        restores.push(async move { (record, restore_one(cluster, record, request).await) });
+        restores
+            .push(async move { (record, restore_one(cluster, record, request, folders).await) });
     }
     let mut restores = stream::iter(restores).buffer_unordered(concurrent);
     while let Some((record, restored)) = restores.next().await {
@@ -133,6 +142,7 @@ async fn restore_one(
     cluster: &Cluster,
     record: &SavedRecord,
     request: &RestoreRequest,
+    folders: &BTreeMap<String, Site>,
 ) -> Result<bool, RequestError> {
     let (overwrite, dry_run) = (request.options.overwrite, request.options.dry_run);
     let unknown =
@@ -167,18 +177,8 @@ async fn restore_one(
             return Err(tenant::unknown(&tenant).into());
         }
     }
-    if let Some(saved) = record.decode::<Version>().filter(|_| dry_run)
-        && let Some(conflict) = cluster
-            .read_state(move |state| match query::site(state, &saved.host)? {
-                // A real restore first takes the later branches from the record of the folder.
-                Some(folder) if saved.begun_at.is_none() || saved.number <= folder.history.live => {
-                    query::history_conflict(state, &folder, &saved)
-                }
-                _ => Ok(None),
-            })
-            .await?
-    {
-        return Err(conflict.into());
+    if let Some(saved) = record.decode::<Version>().filter(|_| dry_run) {
+        check_history(cluster, saved, folders).await?;
     }
     // The pins then only count in full.
     if kind.noun == Share::NOUN && !cluster.has_folders().await? {
@@ -203,6 +203,28 @@ async fn restore_one(
     cluster
         .restore_record(kind, bytes, overwrite, dry_run)
         .await
+}
+
+/// Fails in a dry run if a version belongs to another history. `folders` has those of the same request.
+async fn check_history(
+    cluster: &Cluster,
+    saved: Version,
+    folders: &BTreeMap<String, Site>,
+) -> Result<(), RequestError> {
+    let of_backup = folders.get(&saved.host).cloned();
+    let conflict = cluster.read_state(move |state| {
+        Ok(match query::site(state, &saved.host)? {
+            // A real restore first takes the later branches from the record of the folder.
+            Some(folder) if saved.begun_at.is_some() && saved.number > folder.history.live => {
+                of_backup.and_then(|of_backup| query::branch_conflict(&folder, &of_backup))
+            }
+            Some(folder) => query::history_conflict(state, &folder, &saved)?,
+            None => None,
+        })
+    });
+    conflict
+        .await?
+        .map_or(Ok(()), |conflict| Err(conflict.into()))
 }
 
 /// Returns whether edits in the same cluster have changed a version of a tree since its backup.

@@ -96,6 +96,9 @@ pub struct ReplicaCounts {
     pub members: BTreeMap<PeerId, MemberPins>,
 }
 
+/// Minimum time in milliseconds that holders have to report a copy.
+pub(crate) const REPORT_MS: u64 = 5000;
+
 /// Replica index. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaIndex(Arc<Mutex<Index>>);
@@ -198,8 +201,13 @@ impl ReplicaIndex {
             let (segment, low) = seq.segment_and_offset();
             let block = blocks.entry(segment).or_default();
             let is_new = !block.by_minimum.values().any(|pins| pins.contains(low));
+            let is_older =
+                |pin: &Replicas, ms| known.is_none_or(|known| pin.submitted_at.plus_ms(ms) < known);
             match pin {
-                Some(pin) if is_new && known.is_none_or(|known| pin.submitted_at < known) => {
+                // An unpin and a restore can arrive as one change. The holders of an upload have reported by now.
+                Some(pin)
+                    if is_new && is_older(pin, 0) || pin.has_size && is_older(pin, REPORT_MS) =>
+                {
                     _ = block.restored.insert(low)
                 }
                 Some(_) => {}

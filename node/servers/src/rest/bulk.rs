@@ -102,14 +102,21 @@ impl LineDefaults {
     }
 }
 
-pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, ApiError> {
-    let query = &request.query;
-    let flag = |name| query.bool(name, false).map_err(ApiError::bad_request);
-    let bulk = BulkOptions {
+fn bulk_options(request: &ApiRequest) -> Result<BulkOptions, ApiError> {
+    let flag = |name| {
+        request
+            .query
+            .bool(name, false)
+            .map_err(ApiError::bad_request)
+    };
+    Ok(BulkOptions {
         if_absent: flag("if-absent")?,
         dry_run: flag("dry-run")?,
-    };
-    let defaults = LineDefaults::of(&request)?;
+    })
+}
+
+pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, ApiError> {
+    let (bulk, defaults) = (bulk_options(&request)?, LineDefaults::of(&request)?);
     defaults.check(&request)?;
     let body = request.read_body_up_to(BULK_BYTES_MAX).await?;
     let lines = parse_lines(&request.cluster, &body, &defaults).await?;

@@ -87,10 +87,7 @@ impl Record for Version {
     /// The restore of a website creates its live version with the time of the restore.
     fn restore(self, current: Option<Self>, _: bool) -> Vec<Self> {
         let is_due = |now: Self| match now.target == self.target {
-            true => {
-                now.deployed_at > self.deployed_at
-                    || now.replaced_at.is_none() && self.replaced_at.is_some()
-            }
+            true => now.deployed_at > self.deployed_at,
             // The state machine names the conflict.
             false => split_key(&self.host).is_some(),
         };

@@ -222,6 +222,7 @@ impl CommandContext<'_> {
                 scope: UnpinScope {
                     keeps_versions: std::mem::take(&mut remover.keeps_versions),
                     name: std::mem::take(&mut remover.name),
+                    planned: Vec::new(),
                 },
                 remover,
                 is_of_tenant: matches!(command, Command::Tenant(..)),

@@ -11,6 +11,7 @@ use ipfs_cluster_ctl::files::archives::{
 };
 use ipfs_cluster_protocol::{
     api::link::ContentLink,
+    api::pin::PinOptions,
     content::{
         car::{BlockKey, block_key, is_placeholder, may_be_placeholder},
         depth::PinDepth,
@@ -116,6 +117,34 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
     (archives, roots)
 }
 
+/// Uploads roots. An upload that pins them has their name, because a pin without one would outlast the unpin of the name.
+async fn upload_roots(
+    uploader: &Uploader<'_>,
+    roots: impl Iterator<Item = (Subtree, Option<String>)>,
+    options: &PinOptions,
+) -> Result<(), CommandError> {
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for (root, name) in roots {
+        by_name
+            .entry(name.filter(|_| uploader.pins_roots))
+            .or_default()
+            .push(root);
+    }
+    for (name, roots) in by_name {
+        let name = name.unwrap_or_else(|| options.name.clone());
+        uploader
+            .upload(
+                &roots,
+                PinOptions {
+                    name,
+                    ..options.clone()
+                },
+            )
+            .await?;
+    }
+    Ok(())
+}
+
 impl CommandContext {
     /// Returns `false` after an interruption. With `is_named`, pins get the names of their files.
     pub(super) async fn import_car_files(
@@ -161,16 +190,25 @@ impl CommandContext {
                 }
             }
             while let batch @ [_, ..] = &next_upload(&mut wanted)[..] {
+                let name_of = |cid: &Cid| {
+                    let file = roots
+                        .get(&cid.to_bytes()[..])
+                        .copied()
+                        .flatten()
+                        .filter(|_| is_named);
+                    Some(paths[file?].file_stem()?.to_string_lossy().into_owned())
+                };
                 let lacking = batch
                     .iter()
                     .filter(|(_, is_held)| !is_held && !job.mode.dry_run);
-                let lacking = Vec::from_iter(lacking.map(|(root, _)| *root));
-                uploader.upload(&lacking, options.clone()).await?;
+                upload_roots(
+                    &uploader,
+                    lacking.map(|(root, _)| (*root, name_of(&root.cid))),
+                    &options,
+                )
+                .await?;
                 let entries = batch.iter().map(|(Subtree { cid, .. }, _)| {
-                    let file = roots.get(&cid.to_bytes()[..]).copied().flatten();
-                    let stem = file.and_then(|file| paths[file].file_stem());
-                    let name = stem.filter(|_| is_named);
-                    let name = name.map(|name| ("name".to_owned(), name.to_string_lossy().into()));
+                    let name = name_of(cid).map(|name| ("name".to_owned(), name.into()));
                     Entry::Link(ContentLink::Cid(*cid), Map::from_iter(name))
                 });
                 let input = PinSource::Entries(entries.collect()).into();

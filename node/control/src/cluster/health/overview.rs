@@ -573,6 +573,11 @@ impl Cluster {
 
 fn peer_states(member: &Member, found: &MemberSituation, now: Timestamp) -> Vec<PeerState> {
     let availability = match found {
+        MemberSituation {
+            is_up: true,
+            is_silent: true,
+            ..
+        } => PeerState::Unknown,
         MemberSituation { is_up: true, .. } => PeerState::Up,
         MemberSituation {
             is_unknown: true, ..

@@ -354,7 +354,9 @@ impl Detector<'_> {
                     "{} is the only peer after a recovery, so no pin has a second copy",
                     situation.local_name
                 ),
-                "add peers: ipfs-cluster-ctl invite; to stay with one peer, set cluster.replication_factor_min and max to 1",
+                Step::write(
+                    "add peers: ipfs-cluster-service invite; to stay with one peer, set cluster.replication_factor_min and max to 1",
+                ),
             );
             self.add_general(ProblemCode::SinglePeer, Severity::Warning, cause);
         }

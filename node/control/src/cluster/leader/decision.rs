@@ -88,10 +88,8 @@ pub(in crate::cluster) fn decide(
                 (spec.name, spec.metadata) = (own.name.clone(), own.metadata.clone());
                 name = if own.has_name(name) { name } else { "" };
             }
-            // Only an upload has a size. The state machine adds the former names, because writes of tenants need no new revision.
-            if wanted.size > 0 || !name.is_empty() {
-                spec.add_name(name);
-            }
+            // The state machine adds the former names, because writes of tenants need no new revision.
+            spec.add_name(name);
             spec.metadata.remove(RULES_KEY);
             PlacementOptions::inherit(&mut spec.metadata, &wanted.metadata);
             spec
@@ -179,9 +177,7 @@ pub(in crate::cluster) fn merge(
     let mut spec = merge_options(existing, own, wanted)?;
     if existing != Existing::Keep {
         spec.keep_names(own);
-        if !wanted.name.is_empty() || matches!(existing, Existing::RaiseByUpload { .. }) {
-            spec.add_name(&wanted.name);
-        }
+        spec.add_name(&wanted.name);
     }
     Ok(spec)
 }
@@ -267,7 +263,7 @@ fn is_controlling(key: &str) -> bool {
 /// it lacks. The wanted origins come first, and the earlier ones follow as far as they fit.
 ///
 /// The state machine uses [`PinSpec::raised_to`], whose result must be the same in all versions.
-fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
+pub(in crate::cluster) fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> PinSpec {
     let mut raised = own.raised_to(wanted);
     let mut labeled = raised.clone();
     if labeled.name.is_empty() {

@@ -11,6 +11,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
+    api::error::truncate_for_error,
     claim::Owner,
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
@@ -54,8 +55,8 @@ const PASS_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct LastCopies {
     /// Number of the pins. A lower bound if they are `unconfirmed`.
     pub(crate) count: usize,
-    /// CIDs of the first pins.
-    first: Vec<Cid>,
+    /// CIDs and names of the first pins.
+    first: Vec<(Cid, String)>,
     /// Whether other peers report copies of all pins, but have not confirmed these yet.
     pub(crate) unconfirmed: bool,
     /// Reason why the member stays, if these pins are in the trash.
@@ -66,13 +67,21 @@ impl LastCopies {
     fn add(&mut self, pin: &Pin) {
         self.count += 1;
         if self.first.len() < LISTED_CIDS_MAX {
-            self.first.push(pin.spec.cid);
+            self.first
+                .push((pin.spec.cid, truncate_for_error(&pin.spec.name)));
         }
     }
 
     /// Returns the CIDs of the first pins, for messages.
     pub(crate) fn cids(&self) -> String {
-        let mut cids: Vec<String> = self.first.iter().map(Cid::to_string).collect();
+        let mut cids: Vec<String> = self
+            .first
+            .iter()
+            .map(|(cid, name)| match name.as_str() {
+                "" => cid.to_string(),
+                name => format!("{cid} {name:?}"),
+            })
+            .collect();
         if self.count > cids.len() {
             cids.push("…".to_owned());
         }

@@ -246,7 +246,11 @@ impl Cluster {
                 }
                 let mut page = page.unwrap_or_default();
                 if rows.selection != TrashSelection::default() {
-                    page.retain(|row| row.part_of().is_none());
+                    // A further name, which lists do not show, must not delete a row for good.
+                    let conditions = &rows.selection.conditions;
+                    page.retain(|row| {
+                        row.part_of().is_none() && conditions.matches_name(&row.claim.spec.name)
+                    });
                 }
                 cluster.dispose(&page, Disposal::Emptied).await?;
                 for root in &page {

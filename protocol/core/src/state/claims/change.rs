@@ -3,6 +3,7 @@
 use super::store::{self, ClaimCounts};
 use crate::{
     claim::{Claim, Owner},
+    command::LEVEL_VERSIONS,
     event::EventType,
     id::{Cid, MemberNo, PinSeq},
     limits::ORIGINS_MAX,
@@ -74,6 +75,30 @@ impl CommandContext<'_> {
             }
             None => wanted,
         })
+    }
+
+    /// Like [`Self::raised_claim`], and with the names of both.
+    pub(super) fn joined_claim(&self, wanted: Claim) -> Result<Claim, StoreError> {
+        let former = wanted.spec.clone();
+        let mut claim = self.raised_claim(wanted)?;
+        self.join_names(&mut claim.spec, &former);
+        Ok(claim)
+    }
+
+    /// Gives a claim the names of one that it takes in. If they do not fit, the empty name stands for them.
+    pub(super) fn join_names(&self, spec: &mut PinSpec, other: &PinSpec) {
+        if self.header.feature_level < LEVEL_VERSIONS || spec.has_names_of(other) {
+            return;
+        }
+        let (mut named, mut marked) = (spec.clone(), spec.clone());
+        named.keep_names(other);
+        marked.add_name("");
+        if let Some(fitting) = [named, marked]
+            .into_iter()
+            .find(|spec| spec.check_restored_limits().is_ok())
+        {
+            *spec = fitting;
+        }
     }
 
     /// Ends all claims of an owner.

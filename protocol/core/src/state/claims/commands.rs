@@ -298,10 +298,10 @@ impl CommandContext<'_> {
             }
             // The tenant gets its own owner in place of this one.
             let is_stand_in = claim.owner == Owner::Backup && claim.tenant().is_some();
-            claims.push(if is_stand_in {
-                claim
-            } else {
-                self.raised_claim(claim)?
+            claims.push(match claim.owner {
+                _ if is_stand_in => claim,
+                Owner::Tenant(..) => self.joined_claim(claim)?,
+                _ => self.raised_claim(claim)?,
             });
         }
         if claims.is_empty() {
@@ -323,9 +323,9 @@ impl CommandContext<'_> {
     /// Ends the claims that an unpin ends.
     pub(crate) fn unpin_claims(&mut self, seq: PinSeq, row: &LiveRow) -> Result<(), CommandError> {
         let (scope, cid) = (self.unpin_scope(), &row.spec.cid);
-        let affected = query::claims::affected_by_unpin(self.tx, seq, row, &scope)?;
+        let affected = query::unpins::affected_by_unpin(self.tx, seq, row, &scope)?;
         if affected.is_empty() {
-            return Err(query::claims::refusal(self.tx, seq, row, &scope)?.into());
+            return Err(query::unpins::refusal(self.tx, seq, row, &scope)?.into());
         }
         match self.take_name(cid, affected)? {
             ended if ended.is_empty() => Ok(()),

@@ -379,7 +379,7 @@ impl CommandContext<'_> {
         spec.pin_type = row.spec.pin_type;
         (spec.related_cid, spec.shard_size) = (row.spec.related_cid, row.spec.shard_size);
         let mut claims = self.claims_for_requests(seq, &row)?;
-        claims.push(self.raised_claim(Claim::new(Owner::Operator, spec))?);
+        claims.push(self.joined_claim(Claim::new(Owner::Operator, spec))?);
         Ok(claims)
     }
 
@@ -434,6 +434,10 @@ impl CommandContext<'_> {
             )?;
         }
         if is_successor {
+            if let Some(mut former) = query::version(self.tx, host, site.history.live)? {
+                former.replaced_at.get_or_insert(version.deployed_at);
+                self.write_version(&former)?;
+            }
             site.switch_to(version, self.log_time);
             site.history.open_in = None;
         }

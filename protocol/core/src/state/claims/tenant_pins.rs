@@ -6,7 +6,7 @@
 use super::change::ClaimChange;
 use crate::{
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
-    command::{IfRev, LEVEL_VERSIONS, Rejection},
+    command::{IfRev, Rejection},
     id::{Cid, MemberNo, PeerId},
     limits::TENANT_REQUESTS_PER_PIN_MAX,
     list::ListId,
@@ -218,9 +218,9 @@ impl CommandContext<'_> {
             Some(id) => (id, Vec::new()),
             None => self.plain_pin(name, &spec)?,
         };
-        if self.header.feature_level >= LEVEL_VERSIONS && ListId::of(&spec.metadata).is_none() {
+        if ListId::of(&spec.metadata).is_none() {
             for former in ended.iter().filter(|former| !former.stands_in) {
-                spec.keep_names(&former.spec);
+                self.join_names(&mut spec, &former.spec);
             }
         }
         Ok((Claim::new(Owner::Tenant(name.to_owned(), id), spec), ended))
@@ -333,11 +333,15 @@ impl CommandContext<'_> {
     ) -> Result<Vec<Claim>, StoreError> {
         let (id, mut own) = self.plain_pin(tenant, &spec)?;
         Ok(vec![match own.pop() {
-            Some(own) => Claim {
-                spec: own.spec.raised_to(&spec),
-                stands_in: false,
-                ..own
-            },
+            Some(own) => {
+                let mut raised = own.spec.raised_to(&spec);
+                self.join_names(&mut raised, &spec);
+                Claim {
+                    spec: raised,
+                    stands_in: false,
+                    ..own
+                }
+            }
             None => Claim::new(Owner::Tenant(tenant.to_owned(), id), spec),
         }])
     }

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{catalogs::catalog_of, page_limit, request, request_ids};
+use super::{
+    catalogs::catalog_of,
+    page_limit, request, request_ids,
+    unpins::{ends_with_unpin, version_ends_with_unpin},
+};
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
-    command::{LEVEL_CLAIMS, LEVEL_TRASH, LEVEL_VERSIONS, Rejection},
+    command::{LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
-    other_names::UnpinScope,
     pin::PinSpec,
     records::{
         folder::{label, split_key},
@@ -43,18 +46,6 @@ pub struct DescribedClaim {
     pub ending: String,
     /// Position after the claim, for [`claims_page`].
     pub position: Vec<u8>,
-}
-
-/// Result that an unpin would have.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum UnpinPlan {
-    /// The CID has no pin afterwards.
-    Removed,
-    /// Some claims end. This one keeps the pin, perhaps with others.
-    Kept(Box<DescribedClaim>),
-    /// No claim ends.
-    Refused(Box<DescribedClaim>),
 }
 
 impl DescribedClaim {
@@ -201,12 +192,10 @@ fn named(spec: &PinSpec) -> String {
     if spec.other_names().next().is_none() {
         return String::new();
     }
-    let mut names = std::iter::once(spec.name.as_str())
-        .chain(spec.other_names().rev())
-        .map(|name| match name {
-            "" => "no name".to_owned(),
-            name => format!("{name:?}"),
-        });
+    let mut names = spec.names().map(|name| match name {
+        "" => "no name".to_owned(),
+        name => format!("{name:?}"),
+    });
     let listed = Vec::from_iter(names.by_ref().take(LISTED_NAMES_MAX)).join(", ");
     match names.count() {
         0 => format!(" under {listed}"),
@@ -267,143 +256,6 @@ fn role_of_name(
 
 pub(super) fn is_live(read: &dyn StateRead, key: &str, number: u64) -> Result<bool, StoreError> {
     Ok(super::site(read, key)?.is_some_and(|site| site.history.live == number))
-}
-
-/// Returns whether an unpin by the owner of a website or a folder can end one of its versions.
-pub(super) fn version_ends_with_unpin(
-    read: &dyn StateRead,
-    key: &str,
-    number: u64,
-) -> Result<bool, StoreError> {
-    let has_retention =
-        split_key(key).is_some() && StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
-    Ok(!has_retention && !is_live(read, key, number)?)
-}
-
-/// Returns whether an unpin of the operator ends a claim.
-fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
-    Ok(match &claim.owner {
-        Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
-        _ if claim.payer.is_some() => false,
-        Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
-        Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) | Owner::Files(..) => false,
-        Owner::Version(key, number) => version_ends_with_unpin(read, key, *number)?,
-        Owner::Root(root) => rows::live_row_of_cid(read, root)?.is_none(),
-        // Otherwise two updates in opposite directions could keep each other forever.
-        Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_none_or(|(_, row)| {
-            let counts = ClaimCounts::of(Some(&row));
-            counts.operator.is_none() && matches!(counts.owners.first(), Some(Owner::Update(_)))
-        }),
-    })
-}
-
-/// Returns the claims of a pin that an unpin ends, or from which it takes a name.
-pub(crate) fn affected_by_unpin(
-    read: &dyn StateRead,
-    seq: PinSeq,
-    row: &LiveRow,
-    scope: &UnpinScope,
-) -> Result<Vec<Claim>, StoreError> {
-    let mut ended = Vec::from_iter(store::of_operator(row).filter(|own| scope.includes(own)));
-    for kind in [
-        kind::VERSION,
-        kind::ROOT,
-        kind::BACKUP,
-        kind::REQUEST,
-        kind::LIST,
-        kind::UPDATE,
-    ] {
-        for claim in store::of_pin(read, seq, &[kind])? {
-            if scope.includes(&claim) && ends_with_unpin(read, &claim)? {
-                ended.push(claim);
-            }
-        }
-    }
-    Ok(ended)
-}
-
-/// Returns the rejection of an unpin that ends no claim.
-pub(crate) fn refusal(
-    read: &dyn StateRead,
-    seq: PinSeq,
-    row: &LiveRow,
-    scope: &UnpinScope,
-) -> Result<Rejection, StoreError> {
-    let first = store::page(read, seq, &[], None, 1)?.pop();
-    Ok(
-        match first.filter(|claim| scope.name.is_empty() || claim.spec.has_name(&scope.name)) {
-            Some(claim) => describe(read, claim)?.refusal(),
-            None if scope.name.is_empty() => Rejection::NotPinned,
-            None => scope.unknown_name(&row.spec.cid),
-        },
-    )
-}
-
-/// Returns the result that an unpin would have.
-pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreError> {
-    plan_unpin(read, cid, &UnpinScope::default())
-}
-
-/// Like [`unpin_plan`], for an unpin with limits.
-#[doc(hidden)]
-pub fn plan_unpin(
-    read: &dyn StateRead,
-    cid: &Cid,
-    scope: &UnpinScope,
-) -> Result<UnpinPlan, StoreError> {
-    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
-        return Ok(UnpinPlan::Removed);
-    };
-    let (mut own, mut after) = (store::of_operator(&row), None);
-    loop {
-        let page = store::page(read, seq, &[], after.as_deref(), PAGE_MAX)?;
-        after = page.last().map(|last| store::owner_key(&last.owner));
-        for claim in own.take().into_iter().chain(page) {
-            if !(scope.ends(&claim) && ends_with_unpin(read, &claim)?) {
-                let keeper = Box::new(describe_keeper(read, claim, scope)?);
-                return Ok(
-                    match affected_by_unpin(read, seq, &row, scope)?.is_empty() {
-                        true => UnpinPlan::Refused(keeper),
-                        false => UnpinPlan::Kept(keeper),
-                    },
-                );
-            }
-        }
-        if after.is_none() {
-            return Ok(UnpinPlan::Removed);
-        }
-    }
-}
-
-/// Describes a claim as it is after an unpin that does not end it.
-pub(super) fn describe_keeper(
-    read: &dyn StateRead,
-    mut claim: Claim,
-    scope: &UnpinScope,
-) -> Result<DescribedClaim, StoreError> {
-    if !scope.name.is_empty() && claim.spec.other_names().next().is_some() {
-        claim.spec.remove_name(&scope.name);
-    }
-    describe(read, claim)
-}
-
-/// Returns the versions of websites that an unpin by the operator or a tenant would end.
-#[doc(hidden)]
-pub fn unpinned_versions(
-    read: &dyn StateRead,
-    tenant: Option<&str>,
-    cid: &Cid,
-    scope: &UnpinScope,
-) -> Result<Vec<Owner>, StoreError> {
-    let claims = match (tenant, rows::live_row_of_cid(read, cid)?) {
-        (_, None) => Vec::new(),
-        (Some(tenant), _) => super::tenants::former_versions(read, tenant, cid, scope)?,
-        (None, Some((seq, row))) => affected_by_unpin(read, seq, &row, scope)?,
-    };
-    let owners = claims.into_iter().map(|claim| claim.owner);
-    Ok(owners
-        .filter(|owner| matches!(owner, Owner::Version(..)))
-        .collect())
 }
 
 /// Returns the counts and the factors, mode, rules and type of a pin after it has got these claims.

@@ -17,6 +17,7 @@ pub(crate) mod sets;
 mod shares;
 pub(crate) mod tenants;
 mod trees;
+pub(crate) mod unpins;
 
 #[doc(hidden)]
 pub use super::claims::links::pin_of_link;
@@ -24,9 +25,9 @@ pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 pub(crate) use claims::oldest_versions;
 pub use claims::{
-    DescribedClaim, UnpinPlan, claim, claims_page, is_version_of, missing_claims, newest_versions,
-    pending_updates, plan_unpin, planned_spec, replaced_by, site_claim, successor,
-    unclaimed_requests, unpin_plan, unpinned_versions, version, version_claim,
+    DescribedClaim, claim, claims_page, is_version_of, missing_claims, newest_versions,
+    pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests, version,
+    version_claim,
 };
 #[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
@@ -48,6 +49,7 @@ pub use tenants::{
     TenantFetch, TenantRequest, has_tenants, plan_tenant_unpin, tenant, tenant_claim, tenant_fetch,
     tenant_keeper, tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
+pub use unpins::{UnpinPlan, plan_unpin, unpin_plan, unpinned_versions};
 
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]

@@ -2,8 +2,9 @@
 
 use super::{
     PinOrder, claim,
-    claims::{is_live, role_in_folder, version_ends_with_unpin},
+    claims::{is_live, role_in_folder},
     page_limit, pin_by_cid,
+    unpins::{describe_keeper, version_ends_with_unpin},
 };
 use crate::{
     claim::{Claim, Owner},
@@ -351,6 +352,9 @@ pub(super) fn is_missing(
     let Some(seq) = rows::seq_of_cid(read, &new.spec.cid)? else {
         return Ok(true);
     };
+    let keeps_names = matches!(new.owner, Owner::Tenant(..))
+        && StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
+    let lacks_names = |own: &Claim| keeps_names && !own.spec.has_names_of(&new.spec);
     Ok(match new.owner {
         Owner::Backup => {
             let own = store::with_prefix(
@@ -368,10 +372,10 @@ pub(super) fn is_missing(
         Owner::Tenant(_, id) if is_taken(read, tenant, id, &new.spec.cid)? => {
             requests_on(read, tenant, seq)?
                 .iter()
-                .all(|own| own.stands_in || !own.spec.covers(&new.spec))
+                .all(|own| own.stands_in || !own.spec.covers(&new.spec) || lacks_names(own))
         }
         _ => claim(read, &new.spec.cid, &new.owner)?
-            .is_none_or(|own| own.spec.raised_to(&new.spec) != own.spec),
+            .is_none_or(|own| own.spec.raised_to(&new.spec) != own.spec || lacks_names(&own)),
     })
 }
 
@@ -506,6 +510,6 @@ pub fn tenant_keeper(
     )?;
     let keeper = claims.into_iter().find(stays);
     keeper
-        .map(|claim| super::claims::describe_keeper(read, claim, scope))
+        .map(|claim| describe_keeper(read, claim, scope))
         .transpose()
 }

@@ -6,13 +6,13 @@ use ipfs_cluster_protocol::{
     pin::PinSpec,
     placement::RULES_KEY,
     request::{PinRequest, PinRequestKey},
-    rpc::{ClaimRequest, Existing, WriteRequest},
+    rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, restore::RestoredPin},
     time::Timestamp,
 };
 
 use super::PinChange;
-use crate::cluster::leader::decision::merge;
+use crate::cluster::leader::decision::raised_by_import;
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -35,7 +35,7 @@ impl PinChange {
         }
     }
 
-    /// Returns whether the change has no effect on this pin.
+    /// Returns whether the change has no effect on the options of this pin.
     pub(super) fn is_contained_in(&self, pin: &KnownPin, if_absent: bool) -> bool {
         match (self, pin) {
             (_, KnownPin::Unknown) | (Self::RestoreClaims(_), _) => false,
@@ -64,17 +64,18 @@ impl PinChange {
                         .is_some_and(|origin| origin.equals(restored))
             }
             (Self::Raise(wanted), KnownPin::Exists { spec, .. }) => {
-                merge(Existing::Raise, spec, wanted).is_ok_and(|raised| has_options(spec, &raised))
+                has_options(spec, &raised_by_import(spec, wanted))
             }
             (_, KnownPin::Exists { spec, .. }) => {
                 let wanted = self.minimum(if_absent);
-                wanted.is_none_or(|wanted| {
-                    let mut names = wanted.other_names().chain([wanted.name.as_str()]);
-                    has_options(spec, &spec.raised_to(wanted))
-                        && names.all(|name| name.is_empty() || spec.has_name(name))
-                })
+                wanted.is_none_or(|wanted| has_options(spec, &spec.raised_to(wanted)))
             }
         }
+    }
+
+    /// Returns whether a raise has names that the pin lacks.
+    pub(super) fn adds_names(&self, pin: &KnownPin, if_absent: bool) -> bool {
+        matches!((self.minimum(if_absent), pin), (Some(wanted), KnownPin::Exists { spec, .. }) if !spec.has_names_of(wanted))
     }
 
     /// Returns whether the change restores a pin that has expired.
@@ -294,7 +295,7 @@ mod tests {
         wanted.origins = vec!["/dns/new".into(), "/dns/old63".into()];
         let raise = PinChange::Raise(wanted.clone());
         assert!(!raise.is_contained_in(&existing(&pin), true));
-        pin.spec = merge(Existing::Raise, &pin.spec, &wanted).unwrap();
+        pin.spec = raised_by_import(&pin.spec, &wanted);
         let origins = &pin.spec.origins;
         assert_eq!(origins[..3], ["/dns/new", "/dns/old63", "/dns/old0"]);
         assert_eq!(origins.len(), 64);

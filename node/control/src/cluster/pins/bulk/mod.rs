@@ -334,7 +334,7 @@ impl BulkRun {
         mut pin: KnownPin,
         changes: Vec<(usize, BulkChange)>,
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
-        let mut results = Vec::with_capacity(changes.len());
+        let mut results: Vec<(usize, Result<_, _>)> = Vec::with_capacity(changes.len());
         let (last, mut unpinned_names) = (changes.len().saturating_sub(1), Vec::new());
         for (
             n,
@@ -354,10 +354,17 @@ impl BulkRun {
                 continue;
             }
             if let (PinChange::Unpin(cid), false) = (&change, name.is_empty()) {
-                results.push((
-                    position,
-                    Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await,
-                ));
+                let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
+                if matches!(result, Ok(ChangeEffect::Applied)) {
+                    // The pin does not stay for the earlier names either.
+                    let earlier = results
+                        .iter_mut()
+                        .filter_map(|(_, result)| result.as_mut().ok());
+                    earlier
+                        .filter(|effect| **effect == ChangeEffect::Kept)
+                        .for_each(|effect| *effect = ChangeEffect::Applied);
+                }
+                results.push((position, result));
                 pin = KnownPin::Unknown;
                 continue;
             }
@@ -369,7 +376,7 @@ impl BulkRun {
             };
             let is_skipped = self.skips(&change, &pin);
             let result = match change {
-                _ if is_skipped => Ok(ChangeEffect::Unchanged),
+                change if is_skipped => self.add_names(change, &pin).await,
                 PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,
                 change => self.apply(change, intent, &pin).await,
             };
@@ -388,6 +395,18 @@ impl BulkRun {
 
     fn skips(&self, change: &PinChange, pin: &KnownPin) -> bool {
         change.is_expired(self.now) || change.is_contained_in(pin, self.options.if_absent)
+    }
+
+    /// Gives a pin the further names of a skipped change. Its options stay unchanged.
+    async fn add_names(
+        &self,
+        change: PinChange,
+        pin: &KnownPin,
+    ) -> Result<ChangeEffect, ClusterError> {
+        if change.adds_names(pin, self.options.if_absent) && !change.is_expired(self.now) {
+            Box::pin(self.apply(change, None, pin)).await?;
+        }
+        Ok(ChangeEffect::Unchanged)
     }
 
     /// Gives a replacement the options that the leader will decide. Returns its intent, and what the pin loses.
@@ -497,24 +516,16 @@ impl BulkRun {
         name: String,
         planned: &mut Vec<String>,
     ) -> Result<ChangeEffect, ClusterError> {
-        let cluster = self.cluster.clone().unpinning_name(name.clone());
+        let mut cluster = self.cluster.clone().unpinning_name(name.clone());
         if !self.options.dry_run {
             return self
                 .write_through(&cluster, WriteRequest::Unpin { cid })
                 .await;
         }
+        cluster.2.scope.planned.clone_from(planned);
         let effect = Self::planned_unpin(&cluster, cid).await?;
-        let is_gone = cluster.keeper(cid, None).await?.is_some_and(|keeper| {
-            let spec = &keeper.claim.spec;
-            let mut names = spec.other_names().chain([spec.name.as_str()]);
-            names.all(|name| planned.iter().any(|gone| gone == name))
-        });
         planned.push(name);
-        Ok(if is_gone {
-            ChangeEffect::Applied
-        } else {
-            effect
-        })
+        Ok(effect)
     }
 
     async fn planned_unpin(cluster: &Cluster, cid: Cid) -> Result<ChangeEffect, ClusterError> {
@@ -568,7 +579,8 @@ impl BulkRun {
             self.write(change.into_write(true)).await?;
         }
         let own = own.map(|own| PinChange::Restore(Box::new(own)));
-        let effect = match own.filter(|own| !self.skips(own, pin)) {
+        let effect = match own {
+            Some(own) if self.skips(&own, pin) => self.add_names(own, pin).await?,
             Some(own) => self.apply(own, None, pin).await?,
             None => ChangeEffect::Unchanged,
         };

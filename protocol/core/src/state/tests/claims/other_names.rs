@@ -5,7 +5,7 @@ use super::{
     tenants::{release, request, set, sized},
 };
 use crate::{
-    claim::Owner,
+    claim::{ClaimCommand, Owner},
     command::{Command, LEVEL_VERSIONS},
     edit::PinEdit,
     other_names::{UnpinScope, name_entry},
@@ -103,4 +103,13 @@ fn unpin_of_a_name_spares_versions() {
         owners(&state, 1),
         [Owner::Version("example.org".to_owned(), 1)]
     );
+    // The removal of a site leaves its content under its host.
+    state.pin(named(spec(1, 1, 1), "own", &[]), &[1]);
+    let host = "example.org".to_owned();
+    state.apply_ok(Command::Claim(ClaimCommand::RemoveSite {
+        host,
+        unpin: false,
+    }));
+    state.apply_ok(by_name("own", unpin(1)));
+    assert_eq!(owners(&state, 1), [Owner::Operator]);
 }
