@@ -117,6 +117,10 @@ async fn scan(paths: &[PathBuf], account: &mut Account) -> (Archives, Roots) {
     (archives, roots)
 }
 
+fn stem_of(paths: &[PathBuf], file: usize) -> Option<String> {
+    Some(paths.get(file)?.file_stem()?.to_string_lossy().into_owned())
+}
+
 /// Uploads roots. An upload that pins them has their name, because a pin without one would outlast the unpin of the name.
 async fn upload_roots(
     uploader: &Uploader<'_>,
@@ -191,22 +195,13 @@ impl CommandContext {
             }
             while let batch @ [_, ..] = &next_upload(&mut wanted)[..] {
                 let name_of = |cid: &Cid| {
-                    let file = roots
-                        .get(&cid.to_bytes()[..])
-                        .copied()
-                        .flatten()
-                        .filter(|_| is_named);
-                    Some(paths[file?].file_stem()?.to_string_lossy().into_owned())
+                    stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?).filter(|_| is_named)
                 };
                 let lacking = batch
                     .iter()
                     .filter(|(_, is_held)| !is_held && !job.mode.dry_run);
-                upload_roots(
-                    &uploader,
-                    lacking.map(|(root, _)| (*root, name_of(&root.cid))),
-                    &options,
-                )
-                .await?;
+                let lacking = lacking.map(|(root, _)| (*root, name_of(&root.cid)));
+                upload_roots(&uploader, lacking, &options).await?;
                 let entries = batch.iter().map(|(Subtree { cid, .. }, _)| {
                     let name = name_of(cid).map(|name| ("name".to_owned(), name.into()));
                     Entry::Link(ContentLink::Cid(*cid), Map::from_iter(name))

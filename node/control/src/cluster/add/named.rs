@@ -77,13 +77,17 @@ impl ReplicatedUpload {
             Existing::RaiseByUpload { relabels: false } => "keeps its name".to_owned(),
             _ => format!("is now named {:?}", truncate_for_error(name)),
         };
+        let rest = match existing {
+            Existing::Replace => "the new options, such as an expiry, apply to both names",
+            _ => "it stays until you unpin both names, or its CID",
+        };
         let further = match others.len() {
             0 | 1 => String::new(),
             all => format!(", like {} more", all - 1),
         };
         Ok(others.first().map(|former| {
             let former = truncate_for_error(former);
-            format!("the pin {former:?} has the same content, and {effect}{further}; it stays until you unpin both names, or its CID")
+            format!("the pin {former:?} has the same content, and {effect}{further}; {rest}")
         }))
     }
 

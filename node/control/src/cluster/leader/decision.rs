@@ -179,6 +179,10 @@ pub(in crate::cluster) fn merge(
         spec.keep_names(own);
         spec.add_name(&wanted.name);
     }
+    // An update inherits the expiry of other content.
+    if wanted.pin_update.is_some() && spec.other_names().next().is_some() {
+        spec.expire_at = spec.raised_to(own).expire_at;
+    }
     Ok(spec)
 }
 
@@ -312,6 +316,16 @@ mod tests {
             name: name.to_owned(),
             expire_at: expiry.map(Timestamp),
             ..spec
+        }
+    }
+
+    #[test]
+    fn update_does_not_end_another_name() {
+        let mut update = spec("tmp", 1, None, Some(5));
+        update.pin_update = Some(update.cid);
+        for (name, expiry) in [("keep", None), ("tmp", update.expire_at)] {
+            let merged = merge(Existing::Replace, &spec(name, 1, None, None), &update);
+            assert_eq!(merged.unwrap().expire_at, expiry);
         }
     }
 

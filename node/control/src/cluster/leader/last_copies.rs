@@ -74,14 +74,7 @@ impl LastCopies {
 
     /// Returns the CIDs of the first pins, for messages.
     pub(crate) fn cids(&self) -> String {
-        let mut cids: Vec<String> = self
-            .first
-            .iter()
-            .map(|(cid, name)| match name.as_str() {
-                "" => cid.to_string(),
-                name => format!("{cid} {name:?}"),
-            })
-            .collect();
+        let mut cids = Vec::from_iter(self.first.iter().map(|(cid, _)| cid.to_string()));
         if self.count > cids.len() {
             cids.push("…".to_owned());
         }
@@ -94,9 +87,11 @@ impl LastCopies {
             return reason.clone();
         }
         let (count, cids) = (self.count, self.cids());
+        let named = self.first.iter().filter(|(_, name)| !name.is_empty());
+        let names = String::from_iter(named.map(|(_, name)| format!(" {name:?}")));
         match self.unconfirmed {
             true => format!("the other peers have not verified their copies in time ({cids})"),
-            false => format!("no other available peer holds {count} of its pins ({cids})"),
+            false => format!("no other available peer holds {count} of its pins ({cids}){names}"),
         }
     }
 }
