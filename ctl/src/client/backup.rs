@@ -1,6 +1,6 @@
 //! API calls for backups with records.
 
-use std::pin::Pin;
+use std::{collections::BTreeMap, pin::Pin};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
     },
     limited_token::LimitedToken,
     limits::JSON_BODY_BYTES_MAX,
+    records::{folder::Folder, version::Version},
 };
 use ipfs_cluster_runtime::http::empty_body;
 
@@ -70,15 +71,24 @@ impl Client {
         records.sort_by_cached_key(|record| (record.restore_rank(), owner(record)));
         let groups = records.chunk_by(|a, b| owner(a).is_some() && owner(a) == owner(b));
         let mut groups = Vec::from_iter(groups).into_iter().peekable();
+        let folders = backup.records.iter();
+        let folders =
+            folders.filter_map(|record| Some((record.decode::<Folder>()?.0.host, record)));
+        let folders = BTreeMap::from_iter(folders);
         while groups.peek().is_some() {
-            let mut bytes = 0;
+            let (mut bytes, mut unsent) = (0, folders.clone());
             while let Some(group) = groups.next_if(|group| {
                 bytes == 0
                     || bytes < JSON_BODY_BYTES_MAX / 4
                         && request.records.len() + group.len() <= RECORDS_PER_REQUEST_MAX
             }) {
+                let folder = group
+                    .first()
+                    .and_then(|record| unsent.remove(&record.decode::<Version>()?.host));
+                request.folders.extend(folder.cloned());
                 bytes += group
                     .iter()
+                    .chain(&folder)
                     .map(|record| 1 + record.row.len() + record.about.len())
                     .sum::<usize>();
                 request.records.extend(group.iter().copied().cloned());
@@ -86,6 +96,7 @@ impl Client {
             let response = self.post_json("/backup/records", &request).await?;
             let result: RestoreResult = response.json().await?;
             request.records.clear();
+            request.folders.clear();
             for (kind, count) in result.restored {
                 *total.restored.entry(kind).or_default() += count;
             }

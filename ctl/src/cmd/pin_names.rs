@@ -185,7 +185,10 @@ impl CommandContext {
         let found = async {
             let (own, further) =
                 try_join(select(with_name(name)), select(with_further_name(name))).await?;
-            is_version = own.iter().any(|pin| pin.name != name || !has_own_name(pin));
+            let is_further = |pin: &Pin| further.iter().any(|other| other.cid == pin.cid);
+            is_version = own
+                .iter()
+                .any(|pin| !is_further(pin) && (pin.name != name || !has_own_name(pin)));
             Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
         };
         match found.await {

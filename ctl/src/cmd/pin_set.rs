@@ -251,7 +251,8 @@ impl CommandContext {
             .map_ok(|pin| pin.cid)
             .try_collect()
             .await?;
-        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, None, args));
+        let name = conditions.name.as_deref();
+        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, name, args));
         checks
             .buffered(CONCURRENT_EDITS)
             .try_collect::<()>()

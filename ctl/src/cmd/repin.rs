@@ -45,6 +45,8 @@ pub(super) fn print_replaced(
         cid,
         weaker,
         kept_rules,
+        kept_name,
+        is_outlasting,
     }: &ReplacedPin,
     dry_run: bool,
 ) {
@@ -53,6 +55,15 @@ pub(super) fn print_replaced(
         eprintln!(
             "{cid} keeps the rules {}; to remove them, use --on ''",
             printable(rules)
+        );
+    }
+    if let Some(name) = kept_name {
+        eprintln!("{cid} also keeps the name \"{}\"", printable(name));
+    }
+    if *is_outlasting {
+        eprintln!(
+            "warning: {cid} keeps its longer life, because it was also stored under another name or without one; \
+             to let all names expire, run `pin set --expire-in TIME {cid}`"
         );
     }
     if !weaker.is_empty() {
@@ -92,14 +103,22 @@ impl CommandContext {
         pin: Pin,
         former: &Pin,
         keeps_rules: bool,
+        requested: &PinOptions,
     ) -> Result<(), Error> {
         let own = self.with_own_options(pin).await?;
         let old =
             spec_of(former).filter(|_| former.claims.as_ref().is_none_or(|all| all.has_operator()));
-        let compare = |own: Pin| {
-            ReplacedPin::new(old.as_ref(), rules_of(former), &spec_of(&own)?, keeps_rules)
+        let Some(mut new) = own.as_ref().and_then(spec_of) else {
+            return Ok(());
         };
-        if let Some(replaced) = own.and_then(compare) {
+        // Pins do not show their further names, and an older peer keeps none.
+        if let Some(old) = old.as_ref().filter(|old| old.name != new.name)
+            && matches!(self.client.trash_info().await, Ok(Some(info)) if info.enabled)
+        {
+            new.add_name(&old.name);
+        }
+        let (rules, expiry) = (rules_of(former), requested.expire_at);
+        if let Some(replaced) = ReplacedPin::new(old.as_ref(), rules, &new, keeps_rules, expiry) {
             print_replaced(&replaced, false);
         }
         Ok(())
@@ -132,12 +151,14 @@ impl CommandContext {
             }
         }
         let source = Some(PinSource::Entries(with_rules));
+        let options = job.options.clone();
         let exit = self.change_pins(job, BulkInput { targets, source }).await?;
         let written = Consistency::Index(self.client.last_index());
         for former in found.iter().filter_map(|(_, former)| former.as_ref()) {
             // The summary has the result of the writes, also if this read fails.
             if let Ok(pin) = self.client.allocation_with(former.cid, written).await {
-                self.warn_if_weaker(pin, former, keeps_rules).await?;
+                self.warn_if_weaker(pin, former, keeps_rules, &options)
+                    .await?;
             }
         }
         Ok(exit)

@@ -1,7 +1,5 @@
 //! `trash`: lists, restores and gives up removed pins.
 
-use std::io::IsTerminal;
-
 use clap::Subcommand;
 use futures::{Stream, TryStreamExt};
 use ipfs_cluster_ctl::client::Error;
@@ -381,8 +379,8 @@ impl CommandContext {
         Ok(exit)
     }
 
-    /// Names the trash that `--no-drain` gives up, and asks on a terminal.
-    pub(super) async fn confirm_loss_of_trash(&self, peer: &PeerId) -> Result<bool, CommandError> {
+    /// Names the trash that `--no-drain` gives up. Returns whether there is any.
+    pub(super) async fn warn_of_lost_trash(&self, peer: &PeerId) -> bool {
         let rows = match self.client.peer_impact(peer).await {
             Ok(impact) => impact.if_drained.trash,
             // The removal itself reports an unknown peer, a missing right or a missing connection.
@@ -402,7 +400,7 @@ impl CommandContext {
                 "With --no-drain, it leaves the cluster. Keep the disk of the peer for 7 days."
             )
         );
-        Ok(rows == 0 || !std::io::stdin().is_terminal() || confirm()?)
+        rows > 0
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.

@@ -5,8 +5,8 @@ use std::{fmt::Write as _, time::Duration};
 use console::Style;
 use ipfs_cluster_protocol::{
     api::overview::{
-        ClusterStatus, Overview, OverviewPeer, PeerState, PinClasses, Problem, ReplicaClass,
-        Severity,
+        ClusterStatus, Overview, OverviewPeer, PeerState, PinClasses, Problem, ProblemCode,
+        ReplicaClass, Severity,
     },
     units::{format_count, format_size, format_span},
 };
@@ -82,6 +82,13 @@ fn leader(overview: &Overview) -> String {
 
 fn quorum(overview: &Overview) -> String {
     let (up, voters) = (overview.voters_up, overview.voters);
+    if overview
+        .problems
+        .iter()
+        .any(|problem| problem.code == ProblemCode::Fenced)
+    {
+        return "unknown to this fenced peer".to_owned();
+    }
     if !overview.quorum {
         return format!("lost, {up} of {voters} voters up");
     }

@@ -223,6 +223,10 @@ pub struct RestoreRequest {
     pub cluster: String,
     /// At most 1024 records.
     pub records: Vec<SavedRecord>,
+    /// Records of the folders whose versions are among `records`. They only prove the history of these versions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub folders: Vec<SavedRecord>,
     /// Options of the restore.
     #[serde(flatten)]
     pub options: RestoreOptions,

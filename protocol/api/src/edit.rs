@@ -83,17 +83,24 @@ pub struct ReplacedPin {
     pub weaker: Vec<String>,
     /// Rules that stay although the request has none.
     pub kept_rules: Option<String>,
+    /// Former name, which stays as a further one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_name: Option<String>,
+    /// Whether the pin outlasts the requested expiry, because it has other names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outlasting: bool,
 }
 
 impl ReplacedPin {
     /// Compares the options of the operator. A first claim has no `old` ones, and displaces the rules of the pin.
-    /// Returns `None` if there is nothing to tell.
+    /// `expiry` is the requested one. Returns `None` if there is nothing to tell.
     #[must_use]
     pub fn new(
         old: Option<&PinSpec>,
         pin_rules: Option<&str>,
         new: &PinSpec,
         keeps_rules: bool,
+        expiry: Option<Timestamp>,
     ) -> Option<Self> {
         let Some(old) = old else {
             let is_kept = keeps_rules && !new.metadata.contains_key(RULES_KEY);
@@ -102,10 +109,15 @@ impl ReplacedPin {
                 cid: new.cid,
                 weaker,
                 kept_rules: None,
+                kept_name: None,
+                is_outlasting: false,
             });
         };
         let mut weaker = weakenings(old, new);
-        if new.name != old.name && !old.name.is_empty() {
+        let is_renamed = new.name != old.name && !old.name.is_empty();
+        let kept_name = (is_renamed && !new.name.is_empty() && new.has_name(&old.name))
+            .then(|| old.name.clone());
+        if is_renamed && kept_name.is_none() {
             let new = match &*new.name {
                 "" => "no name".to_owned(),
                 name => format!("the name {:?}", truncate_for_error(name)),
@@ -142,15 +154,17 @@ impl ReplacedPin {
         ] {
             weaker.extend(is_erased.then(|| option.to_owned()));
         }
-        let kept_rules = if keeps_rules {
-            rules(old).cloned()
-        } else {
-            None
-        };
-        (kept_rules.is_some() || !weaker.is_empty()).then_some(Self {
+        let kept_rules = rules(old).filter(|_| keeps_rules).cloned();
+        let is_outlasting =
+            expiry.is_some_and(|at| new.expire_at.is_none_or(|end| end.0 / 1000 > at.0 / 1000));
+        let is_notable =
+            kept_rules.is_some() || kept_name.is_some() || is_outlasting || !weaker.is_empty();
+        is_notable.then_some(Self {
             cid: new.cid,
             weaker,
             kept_rules,
+            kept_name,
+            is_outlasting,
         })
     }
 }

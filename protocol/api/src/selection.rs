@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_core::{id::PeerId, stable_hash::StableHasher};
+use ipfs_cluster_core::{id::PeerId, pin::PinSpec, stable_hash::StableHasher};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +142,13 @@ impl PinConditions {
                 .name_contains
                 .as_deref()
                 .is_none_or(|part| NameMatch::IPartial.matches(name, part))
+    }
+
+    /// Returns whether the name of a pin matches. Only an exact name also finds a further one, which lists do not show.
+    #[must_use]
+    pub fn matches_name_of(&self, spec: &PinSpec) -> bool {
+        let further = self.name.as_deref().filter(|name| spec.has_name(name));
+        self.matches_name(further.unwrap_or(&spec.name))
     }
 
     /// Returns whether the metadata of a pin matches.

@@ -81,9 +81,22 @@ impl PinSpec {
                 continue;
             }
             bytes += size(name);
-            let fitting = if bytes <= NAMES_BYTES_MAX { name } else { "" };
-            self.metadata.extend([name_entry(fitting)]);
+            if !(bytes <= NAMES_BYTES_MAX && self.try_name(name) || self.try_name("")) {
+                // This always fits.
+                self.name.clear();
+            }
         }
+    }
+
+    /// Returns whether the claim has a name, after adding it if the metadata has room.
+    fn try_name(&mut self, name: &str) -> bool {
+        if !self.has_name(name) {
+            self.metadata.extend([name_entry(name)]);
+            if self.check_restored_limits().is_err() {
+                self.metadata.remove(&name_entry(name).0);
+            }
+        }
+        self.has_name(name)
     }
 
     /// Removes one of several names.
@@ -139,7 +152,20 @@ impl UnpinScope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pin::Replication;
+    use crate::{limits::SPEC_BYTES_MAX, pin::Replication};
+
+    #[test]
+    fn full_metadata_leaves_a_pin_without_a_name() {
+        for (room, names) in [(30, &["new", "old"][..]), (17, &["new", ""]), (0, &[""])] {
+            let mut spec = PinSpec::new("bafkqaaa".parse().unwrap(), Replication::Everywhere);
+            spec.name = "new".to_owned();
+            let filling = "x".repeat(SPEC_BYTES_MAX - 8 - room);
+            spec.metadata.insert("k".to_owned(), filling);
+            spec.add_name("old");
+            spec.check_limits().unwrap();
+            assert_eq!(Vec::from_iter(spec.names()), names);
+        }
+    }
 
     #[test]
     fn names_beyond_the_limit_leave_a_pin_without_a_name() {

@@ -6,7 +6,7 @@ use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, tenants::start_with_login
 use serde_json::Value;
 
 use crate::{
-    add,
+    add, get,
     owners::{assert_prints, run},
     run_test,
 };
@@ -188,11 +188,15 @@ fn content_stays_until_its_last_name_is_unpinned() {
             let kept = r#"the pin "b" has the same content, and keeps its name"#;
             assert_prints(peer, 0, &add(""), &[kept]);
             let repin = format!("{owner}pin add --no-status --name c {}", cid.trim());
-            assert_prints(peer, 0, &repin, &[r#"the name "c" instead of "b""#]);
+            assert_prints(peer, 0, &repin, &[r#"also keeps the name "b""#]);
+            let found = run(peer, 0, &format!("{owner}pin ls -q --name a"));
+            assert_eq!(found, cid);
+            let shown = on_terminal(peer, 300, &format!("{owner}pin ls c"));
+            assert!(shown.contains("also named: a"), "{shown}");
             let listed = run(peer, 0, &format!("{owner}--json pin ls {}", cid.trim()));
             assert!(listed.contains(r#""metadata":null"#), "{listed}");
             let rm = |names| format!("{owner}pin rm {names}");
-            assert_prints(peer, 0, &rm("c --dry-run"), &["1 would be kept"]);
+            assert_prints(peer, 0, &rm("c c --dry-run"), &["1 would be kept"]);
             assert_prints(
                 peer,
                 0,
@@ -216,6 +220,55 @@ fn content_stays_until_its_last_name_is_unpinned() {
 }
 
 #[test]
+fn expiry_under_a_name_spares_the_other_names() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let path = peer.dir.join("file");
+        fs::write(&path, "same").unwrap();
+        let cid = add(peer, "name=keep&replication=2", b"same").await;
+        let brief = add(peer, "name=brief&replication=1&expire-in=1h", b"other").await;
+        let (flags, path) = ("--name tmp --expire-in 1h --replication 2", path.display());
+        for (command, text) in [
+            (format!("pin add {flags} {cid}"), "keeps its longer life"),
+            (
+                format!("pin add {flags} {cid} {cid}"),
+                "keeps its longer life",
+            ),
+            (format!("add --replace {flags} {path}"), cid.as_str()),
+            (format!("pin update {brief} {cid}"), cid.as_str()),
+        ] {
+            assert_prints(peer, 0, &command, &[text]);
+            assert_prints(peer, 0, "pin ls keep", &["Exp: ∞", "Factor: 2--2"]);
+        }
+        assert_prints(
+            peer,
+            0,
+            &format!("pin add --expire-in 1h {cid}"),
+            &["an expiry"],
+        );
+    });
+}
+
+#[test]
+fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (cid, file) = (add(peer, "", b"same").await, peer.dir.join("pins.ndjson"));
+        run(peer, 0, "tenant create acme");
+        run(peer, 0, &format!("--tenant acme pin add --name old {cid}"));
+        run(peer, 0, &format!("backup {}", file.display()));
+        run(peer, 0, "--tenant acme pin rm old");
+        run(peer, 0, &format!("--tenant acme pin add --name new {cid}"));
+        run(peer, 0, &format!("restore {}", file.display()));
+        for name in ["old", "new"] {
+            assert_eq!(run(peer, 0, &format!("--tenant acme cat {name}")), "same");
+        }
+    });
+}
+
+#[test]
 fn names_of_backups_and_lists_join_those_of_a_pin() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
@@ -234,8 +287,11 @@ fn names_of_backups_and_lists_join_those_of_a_pin() {
         run(peer, 0, &format!("pin rm {cid}"));
         run(peer, 0, "--tenant acme pin rm y");
         fs::write(&list, format!("{cid} a\n{cid} b\n")).unwrap();
-        run(peer, 0, &format!("import {}", list.display()));
+        let report = run(peer, 0, &format!("import {}", list.display()));
+        assert!(!report.contains("not taken"), "{report}");
         run(peer, 0, &format!("restore {}", file.display()));
+        let named = get(peer, &format!("/allocations/{cid}?names=true")).await;
+        assert_eq!(named["metadata"]["also-named:b"], "1");
         assert_prints(
             peer,
             0,

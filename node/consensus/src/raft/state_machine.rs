@@ -18,6 +18,7 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
+use roaring::RoaringTreemap;
 
 use super::{
     CommandOutcomes, EncodedBatch, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, wire,
@@ -129,7 +130,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             let applied = entries.last().map(|entry| LogIndex(entry.log_id().index));
             let (outcomes, changes) = apply_batch(&self.store, entries).await.map_err(io_error)?;
-            self.store.changes().record(&changes.pins, changes.rev);
+            let feed = self.store.changes();
+            feed.record_restores(&changes.pins, &changes.restored, changes.rev);
             self.state_check.record(changes.hashes);
             let published = self.mirrors.update(&self.store, changes.records);
             published.await.map_err(io_error)?;
@@ -207,6 +209,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 #[derive(Debug, Default)]
 pub(crate) struct AppliedChanges {
     pins: Vec<PinChange>,
+    restored: RoaringTreemap,
     rev: Rev,
     members_changed: bool,
     /// State hashes after the entries with commands.
@@ -273,6 +276,9 @@ fn apply_entry(
                     });
                 }
                 changes.pins.extend(applied.changes);
+                changes
+                    .restored
+                    .extend(applied.restored.iter().map(|seq| seq.0));
                 changes.rev = applied.rev;
                 changes.hashes.push(StateHash {
                     index: applied.index,

@@ -31,6 +31,7 @@ impl FeedState {
             changed: Mutex::new(ChangeSet {
                 seqs: RoaringTreemap::new(),
                 moved: RoaringTreemap::new(),
+                restored: RoaringTreemap::new(),
                 everything: true,
                 up_to,
             }),
@@ -39,7 +40,7 @@ impl FeedState {
         }
     }
 
-    fn add(&self, changes: &[PinChange], up_to: Rev) {
+    fn add(&self, changes: &[PinChange], restored: &RoaringTreemap, up_to: Rev) {
         {
             let mut changed = self.changed.lock();
             for change in changes {
@@ -50,6 +51,7 @@ impl FeedState {
                     changed.moved.insert(change.seq.0);
                 }
             }
+            changed.restored |= restored;
             changed.up_to = changed.up_to.max(up_to);
         }
         self.changed_notify.notify_one();
@@ -60,6 +62,7 @@ impl FeedState {
             let mut changed = self.changed.lock();
             changed.seqs.clear();
             changed.moved.clear();
+            changed.restored.clear();
             changed.everything = true;
             changed.up_to = up_to;
         }
@@ -81,6 +84,9 @@ pub struct ChangeSet {
     pub seqs: RoaringTreemap,
     /// Changed pins of which only the allocations differ.
     pub moved: RoaringTreemap,
+    /// Changed pins that come from a backup or the trash.
+    #[doc(hidden)]
+    pub restored: RoaringTreemap,
     /// Whether any pin may have changed, because the state was opened or replaced.
     pub everything: bool,
     /// Last command that the changes include.
@@ -115,9 +121,19 @@ impl ChangeFeed {
 
     /// Like [`Self::add`], and tells moves from other changes.
     pub fn record(&self, changes: &[PinChange], up_to: Rev) {
-        self.0.add(changes, up_to);
+        self.record_restores(changes, &RoaringTreemap::new(), up_to);
+    }
+
+    /// Like [`Self::record`], and marks some of the pins as restored.
+    pub(crate) fn record_restores(
+        &self,
+        changes: &[PinChange],
+        restored: &RoaringTreemap,
+        up_to: Rev,
+    ) {
+        self.0.add(changes, restored, up_to);
         for subscriber in self.0.subscribers() {
-            subscriber.add(changes, up_to);
+            subscriber.add(changes, restored, up_to);
         }
     }
 
@@ -135,6 +151,7 @@ impl ChangeFeed {
             let mut changed = self.0.changed.lock();
             changed.seqs |= &unprocessed.seqs;
             changed.moved -= &unprocessed.seqs;
+            changed.restored |= &unprocessed.restored;
             changed.everything |= unprocessed.everything;
         }
         self.0.changed_notify.notify_one();
@@ -150,6 +167,7 @@ impl ChangeFeed {
                     let nothing = ChangeSet {
                         seqs: RoaringTreemap::new(),
                         moved: RoaringTreemap::new(),
+                        restored: RoaringTreemap::new(),
                         everything: false,
                         up_to,
                     };

@@ -45,7 +45,7 @@ pub async fn restore(
     cluster: &Cluster,
     request: &RestoreRequest,
 ) -> Result<RestoreResult, RequestError> {
-    if request.records.len() > RECORDS_PER_REQUEST_MAX {
+    if request.records.len().max(request.folders.len()) > RECORDS_PER_REQUEST_MAX {
         let text = format!("too many records: the limit is {RECORDS_PER_REQUEST_MAX} in a request");
         return Err(RequestError::invalid(text));
     }
@@ -98,11 +98,8 @@ async fn restore_all(
         true => CONCURRENT_NAMES_MAX,
         false => CONCURRENT_RECORDS_MAX,
     };
-    let saved = request
-        .records
-        .iter()
-        .filter(|_| request.options.dry_run)
-        .filter_map(SavedRecord::decode);
+    let saved = request.records.iter().chain(&request.folders);
+    let saved = saved.filter_map(SavedRecord::decode);
     let folders = &BTreeMap::from_iter(saved.map(|Folder(folder)| (folder.host.clone(), folder)));
     let mut restores = Vec::new();
     for record in records {
@@ -177,7 +174,9 @@ async fn restore_one(
             return Err(tenant::unknown(&tenant).into());
         }
     }
-    if let Some(saved) = record.decode::<Version>().filter(|_| dry_run) {
+    if let Some(saved) = record.decode::<Version>()
+        && split_key(&saved.host).is_some()
+    {
         check_history(cluster, saved, folders).await?;
     }
     // The pins then only count in full.
@@ -205,22 +204,16 @@ async fn restore_one(
         .await
 }
 
-/// Fails in a dry run if a version belongs to another history. `folders` has those of the same request.
+/// Fails if a version belongs to another history. `folders` has those of the backup.
 async fn check_history(
     cluster: &Cluster,
     saved: Version,
     folders: &BTreeMap<String, Site>,
 ) -> Result<(), RequestError> {
-    let of_backup = folders.get(&saved.host).cloned();
-    let conflict = cluster.read_state(move |state| {
-        Ok(match query::site(state, &saved.host)? {
-            // A real restore first takes the later branches from the record of the folder.
-            Some(folder) if saved.begun_at.is_some() && saved.number > folder.history.live => {
-                of_backup.and_then(|of_backup| query::branch_conflict(&folder, &of_backup))
-            }
-            Some(folder) => query::history_conflict(state, &folder, &saved)?,
-            None => None,
-        })
+    let record = folders.get(&saved.host).cloned();
+    let conflict = cluster.read_state(move |state| match query::site(state, &saved.host)? {
+        Some(folder) => query::version_conflict(state, folder, record.as_ref(), &saved),
+        None => Ok(None),
     });
     conflict
         .await?
@@ -267,8 +260,7 @@ async fn restore_live_version(
     deployment.number = Some(site.history.live);
     deployment.tenant.clone_from(&site.tenant);
     let host = site.host.clone();
-    deployment.folder = split_key(&host).map(|_| Box::default());
-
+    deployment.folder = split_key(&host).map(|_| site.history.saved_options().into());
     let current = cluster
         .read_state(move |state| query::site(state, &host))
         .await?;
@@ -291,23 +283,17 @@ async fn restore_live_version(
         let text = "the mutable files differ from the backup, and stay as they are";
         return Err(RequestError::Conflict(Reason::new(text, hint)));
     }
-    let has_branches = cluster.read_state(StateHeader::load).await?.feature_level >= LEVEL_VERSIONS;
-    if let Some(options) = &mut deployment.folder {
-        options.retention = Some(site.history.retention);
-        options.branches.clone_from(&site.history.branches);
-    }
-    let is_due = match current.as_ref().zip(deployment.folder.as_ref()) {
-        Some((folder, options)) => {
-            if let Some(conflict) = query::branch_conflict(folder, &site) {
-                return Err(conflict.into());
-            }
-            has_branches
-                && folder
-                    .history
-                    .continued_by(site.history.live, options)
-                    .is_some()
+    let is_due = match (current, deployment.folder.clone()) {
+        (Some(folder), Some(options)) => {
+            let is_due = cluster.read_state(move |state| {
+                let has_branches = StateHeader::load(state)?.feature_level >= LEVEL_VERSIONS;
+                let newest = (site.history.live, site.target.as_str());
+                let history = query::restored_history(state, &folder, newest, &options)?;
+                Ok(history.map(|history| has_branches && history != folder.history))
+            });
+            is_due.await??
         }
-        None => !site.restore(current, request.options.overwrite).is_empty(),
+        (current, _) => !site.restore(current, request.options.overwrite).is_empty(),
     };
     if is_due && !request.options.dry_run {
         cluster

@@ -96,9 +96,6 @@ pub struct ReplicaCounts {
     pub members: BTreeMap<PeerId, MemberPins>,
 }
 
-/// Minimum time in milliseconds that holders have to report a copy.
-pub(crate) const REPORT_MS: u64 = 5000;
-
 /// Replica index. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaIndex(Arc<Mutex<Index>>);
@@ -189,29 +186,20 @@ impl ReplicaIndex {
         })
     }
 
-    /// Finds the restored ones among changed pins. The index has all other pins up to the log time `known`.
-    /// A scan lacks this time, so each pin that never had a copy counts.
+    /// Remembers the restored ones among changed pins.
     pub(crate) fn mark_restored(
         &self,
         pins: &[(PinSeq, Option<Replicas>)],
-        known: Option<Timestamp>,
+        is_restored: impl Fn(PinSeq) -> bool,
     ) {
         let blocks = &mut self.0.lock().blocks;
         for (seq, pin) in pins {
             let (segment, low) = seq.segment_and_offset();
-            let block = blocks.entry(segment).or_default();
-            let is_new = !block.by_minimum.values().any(|pins| pins.contains(low));
-            let is_older =
-                |pin: &Replicas, ms| known.is_none_or(|known| pin.submitted_at.plus_ms(ms) < known);
-            match pin {
-                // An unpin and a restore can arrive as one change. The holders of an upload have reported by now.
-                Some(pin)
-                    if is_new && is_older(pin, 0) || pin.has_size && is_older(pin, REPORT_MS) =>
-                {
-                    _ = block.restored.insert(low)
-                }
-                Some(_) => {}
-                None => _ = block.restored.remove(low),
+            let restored = &mut blocks.entry(segment).or_default().restored;
+            if pin.is_none() {
+                restored.remove(low);
+            } else if is_restored(*seq) {
+                restored.insert(low);
             }
         }
     }

@@ -172,7 +172,7 @@ impl SelectedCopies {
             self.selection.cids.is_empty()
                 && conditions.replicas.is_none()
                 && !conditions.failing
-                && conditions.matches_name(&part.spec.name)
+                && conditions.matches_name_of(&part.spec)
                 && conditions.matches_metadata(&part.spec.metadata)
         };
         Ok(match part {

@@ -72,9 +72,10 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
-    EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, ONLY_NAME, ORDER, PAGE, PAUSE, PIN, PREVIEW,
-    READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, SITE_VERSION, STATUS,
-    TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
+    EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE, PAUSE, PIN,
+    PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, SITE_VERSION,
+    STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY,
+    VERSIONS,
 };
 use super::{
     add, console,
@@ -292,7 +293,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);
     GET "/allocations/{hash}" Read, like_go, tenants, sites => pins::allocation(r).await;
         "allocation", "Return a pin",
-        parameters(&[READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
+        parameters(&[NAMES, READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/pins" Read, like_go, tenants => pins::list(r).await;
         "statusAll", "Return the status of all pins on all peers",
         parameters(&[STATUS, DETAILS, SELECTION, ORDER, LOCAL, READ]),

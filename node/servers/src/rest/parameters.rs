@@ -128,6 +128,9 @@ parameters! {
     KEEP_RULES {
         "keep-rules", Boolean, "Without rules, keep those of an existing pin. Default: false.";
     }
+    NAMES {
+        "names", Boolean, "Show the further names in the metadata, as `also-named:NAME`. Default: false.";
+    }
     ONLY_NAME {
         "only-name", Boolean, "Let an unpin remove only the name in the parameter or the key `name`. A pin stays for its \
             other names, and no version of a website ends. Default: false.";

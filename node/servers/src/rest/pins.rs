@@ -233,5 +233,9 @@ pub(super) async fn allocation(request: ApiRequest) -> Result<Response, ApiError
     let cid = request.cid().await?;
     let position = request.wait_for_consistency().await?;
     let pin = request.cluster.allocation(cid).await?;
-    Ok(with_position(ok(&Pin::from(&pin))?, position))
+    let (mut shown, has_names) = (Pin::from(&pin), request.query.bool("names", false));
+    if has_names.map_err(ApiError::bad_request)? {
+        shown.metadata = Some(pin.spec.metadata);
+    }
+    Ok(with_position(ok(&shown)?, position))
 }

@@ -72,15 +72,22 @@ impl History {
         }
     }
 
-    /// Returns the history after the restore of a backup that continues it up to the version `newest`, if it changes.
-    /// It gets the branches of the backup, and keeps what one of the two retentions keeps.
+    /// Returns the options with which a restore brings back this history.
     #[doc(hidden)]
     #[must_use]
-    pub fn continued_by(&self, newest: u64, saved: &VersionOptions) -> Option<Self> {
-        if newest <= self.live
-            || branch_of(&self.branches, self.live) != branch_of(&saved.branches, self.live)
-        {
-            return None;
+    pub fn saved_options(&self) -> VersionOptions {
+        VersionOptions {
+            retention: Some(self.retention),
+            branches: self.branches.clone(),
+            ..VersionOptions::default()
+        }
+    }
+
+    /// Returns this history after the restore of its backup with the version `newest`.
+    /// From a later backup, it gets the branches, and keeps what one of the two retentions keeps.
+    pub(crate) fn continued_by(&self, newest: u64, saved: &VersionOptions) -> Self {
+        if newest <= self.live {
+            return self.clone();
         }
         let (own, all) = (self.retention, Retention::default());
         let retention = match saved.retention.unwrap_or(own) {
@@ -90,13 +97,12 @@ impl History {
                 seconds: own.seconds.max(other.seconds),
             },
         };
-        let continued = Self {
+        Self {
             retention,
             branches: saved.branches.clone(),
             open_in: None,
             ..self.clone()
-        };
-        Some(continued).filter(|continued| continued != self)
+        }
     }
 }
 

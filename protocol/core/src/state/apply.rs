@@ -41,6 +41,9 @@ pub struct EntryResult {
     pub pins: Vec<Option<Pin>>,
     /// Changed pins, in the order of the changes.
     pub changes: Vec<PinChange>,
+    /// Changed pins that come from a backup or the trash.
+    #[doc(hidden)]
+    pub restored: Vec<PinSeq>,
     /// Whether the entry changed the members, the cluster ID or the epoch.
     pub members_changed: bool,
     /// Changed tables of records.
@@ -147,6 +150,7 @@ pub fn apply(
         outcomes,
         pins,
         changes: run.changes,
+        restored: run.effects.restored,
         members_changed: run.members_changed,
         changed_tables: run
             .effects

@@ -62,6 +62,8 @@ pub(crate) struct Effects {
     pub(crate) records: Changes,
     /// Pins whose claims the current command has changed.
     pub(crate) changed: Vec<PinSeq>,
+    /// Pins that have returned with an earlier time.
+    pub(crate) restored: Vec<PinSeq>,
     /// Removed pins and changed roots, on which claims of other pins may depend.
     pub(crate) followed: Vec<Cid>,
     /// Payers and pins whose shares may be outdated.
@@ -527,6 +529,9 @@ impl CommandContext<'_> {
         }
         let old_live = old.and_then(PinRow::live);
         let new_live = new.and_then(PinRow::live);
+        if old_live.is_none() && new_live.is_some_and(|row| row.timestamp < self.log_time) {
+            self.effects.restored.push(seq);
+        }
         let mode = |row: Option<&LiveRow>| row.map(|row| row.spec.mode);
         // The state hash covers each edit, and members below this level make none.
         if self.header.feature_level >= LEVEL_COPIES

@@ -78,7 +78,7 @@ impl ReplicatedUpload {
             _ => format!("is now named {:?}", truncate_for_error(name)),
         };
         let rest = match existing {
-            Existing::Replace => "the new options, such as an expiry, apply to both names",
+            Existing::Replace => "both names get the new options, but no earlier expiry",
             _ => "it stays until you unpin both names, or its CID",
         };
         let further = match others.len() {

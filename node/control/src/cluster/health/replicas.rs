@@ -11,7 +11,6 @@ use ipfs_cluster_protocol::{
     limits::{PAGE_MAX, RECORDED_COPIES_MAX},
     placement::Availability,
     state::{Member, StateHeader, StateRead, query},
-    time::Timestamp,
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberWatch};
 use tokio::{
@@ -140,11 +139,11 @@ impl ReplicaCounter {
         let started = Instant::now();
         let changes = self.state.changes().subscribe();
         let mut processed = Rev(0);
-        let (mut has_tables, mut known) = (false, Timestamp(0));
+        let mut has_tables = false;
         loop {
             if let Some(changed) = changes.next(processed).now_or_never() {
                 processed = changed.up_to;
-                if let Err(e) = self.update_replica_index(&changed, &mut known).await {
+                if let Err(e) = self.update_replica_index(&changed).await {
                     tracing::warn!(error = %e, "failed to read state for replica index");
                     // Outdated counts would hide a loss.
                     self.index.clear();
@@ -181,14 +180,8 @@ impl ReplicaCounter {
                 .read(|tables| live.iter().all(|peer| tables.as_of(peer) > Rev(0)))
     }
 
-    /// `known` is a log time up to which the index has all pins.
-    async fn update_replica_index(
-        &self,
-        changed: &ChangeSet,
-        known: &mut Timestamp,
-    ) -> Result<(), ClusterError> {
-        let (index, header) = (&self.index, self.state.read(StateHeader::load).await?);
-
+    async fn update_replica_index(&self, changed: &ChangeSet) -> Result<(), ClusterError> {
+        let index = &self.index;
         if changed.everything {
             index.clear();
             let mut next = Some(PinSeq(0));
@@ -197,7 +190,8 @@ impl ReplicaCounter {
                 let page = self.state.read(read).await?;
                 let pins = page.items.into_iter();
                 let pins = Vec::from_iter(pins.map(|(seq, pin)| (seq, Some(pin))));
-                index.mark_restored(&pins, None);
+                // The state does not tell, so each pin that never had a copy counts.
+                index.mark_restored(&pins, |_| true);
                 index.record(&pins);
                 next = page.next;
             }
@@ -211,11 +205,8 @@ impl ReplicaCounter {
                     .collect::<Result<Vec<_>, _>>()
             };
             let pins = self.state.read(read).await?;
-            index.mark_restored(&pins, Some(*known));
+            index.mark_restored(&pins, |seq| changed.restored.contains(seq.0));
             index.record(&pins);
-        }
-        if header.rev <= changed.up_to {
-            *known = header.log_time;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
 /// Minimum time that holders have to report a copy.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(crate::status::replicas::REPORT_MS);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct UnconfirmedPins {

@@ -167,8 +167,8 @@ fn with_labels_of(listed: &PinSpec, wanted: PinSpec) -> PinSpec {
     }
 }
 
-/// Returns the options of the operator's claim after a write. It forgets no name, because the unpin of one name must not
-/// remove what was stored under another one.
+/// Returns the options of the operator's claim after a write. It forgets no name, because the unpin or the expiry of one
+/// name must not remove what was stored under another one.
 pub(in crate::cluster) fn merge(
     existing: Existing,
     own: &PinSpec,
@@ -179,9 +179,15 @@ pub(in crate::cluster) fn merge(
         spec.keep_names(own);
         spec.add_name(&wanted.name);
     }
-    // An update inherits the expiry of other content.
-    if wanted.pin_update.is_some() && spec.other_names().next().is_some() {
-        spec.expire_at = spec.raised_to(own).expire_at;
+    if spec.other_names().next().is_some() {
+        let raised = spec.raised_to(own);
+        match (wanted.pin_update, wanted.name.is_empty()) {
+            // The options are those of other content.
+            (Some(_), _) => spec = raised,
+            (None, false) => spec.expire_at = raised.expire_at,
+            // Like an unpin of the CID, its expiry is meant for all names.
+            (None, true) => {}
+        }
     }
     Ok(spec)
 }
@@ -320,12 +326,24 @@ mod tests {
     }
 
     #[test]
-    fn update_does_not_end_another_name() {
-        let mut update = spec("tmp", 1, None, Some(5));
-        update.pin_update = Some(update.cid);
-        for (name, expiry) in [("keep", None), ("tmp", update.expire_at)] {
-            let merged = merge(Existing::Replace, &spec(name, 1, None, None), &update);
-            assert_eq!(merged.unwrap().expire_at, expiry);
+    fn write_under_a_name_does_not_end_another_one() {
+        for (former, name, is_update, expected) in [
+            ("keep", "tmp", false, (1, 9)),
+            ("", "tmp", false, (1, 9)),
+            ("tmp", "tmp", false, (1, 5)),
+            ("keep", "", false, (1, 5)),
+            ("keep", "tmp", true, (2, 9)),
+            ("keep", "", true, (2, 9)),
+            ("tmp", "tmp", true, (1, 5)),
+        ] {
+            let (mut own, mut wanted) =
+                (spec(former, 2, None, Some(9)), spec(name, 1, None, Some(5)));
+            wanted.pin_update = is_update.then_some(wanted.cid);
+            for _ in 0..2 {
+                own = merge(Existing::Replace, &own, &wanted).unwrap();
+                let found = (own.replication.min(), own.expire_at.unwrap().0);
+                assert_eq!(found, expected, "{former} {name} {is_update}");
+            }
         }
     }
 
@@ -346,13 +364,16 @@ mod tests {
             ..known.clone()
         };
         for (existing, expected) in [
-            (Existing::Replace, Some(also("old", wanted.clone()))),
+            (
+                Existing::Replace,
+                Some(also("old", spec("new", 1, us, None))),
+            ),
             (
                 Existing::ReplaceKeepingRules {
                     requested: (1, 1),
                     default: (-1, -1),
                 },
-                Some(also("old", spec("new", 1, eu, Some(5)))),
+                Some(also("old", spec("new", 1, eu, None))),
             ),
             (
                 Existing::RaiseByUpload { relabels: true },

@@ -207,7 +207,7 @@ impl Search {
     fn matches(&self, state: &dyn StateRead, pin: &Pin) -> Result<bool, StoreError> {
         let conditions = &self.list.conditions;
         let is_named = self.list.types.contains(pin.spec.pin_type)
-            && (conditions.matches_name(&pin.spec.name) || self.matches_site(state, pin)?)
+            && (conditions.matches_name_of(&pin.spec) || self.matches_site(state, pin)?)
             && conditions.matches_metadata(&pin.spec.metadata);
         if !is_named || !self.has_bitmaps() {
             return Ok(is_named);

@@ -133,7 +133,10 @@ impl Cluster {
                 }
                 (None, Some(tenant)) => {
                     match query::tenant_requests(state, tenant, PinRequestKey::Cid(cid))?.pop() {
-                        Some(newest) => return Ok(Some(cluster.seen(newest))),
+                        Some(mut newest) => {
+                            query::add_tenant_names(state, tenant, &mut newest)?;
+                            return Ok(Some(cluster.seen(newest)));
+                        }
                         None => query::tenant_claim(state, tenant, &cid)?,
                     }
                 }
@@ -178,7 +181,11 @@ impl Cluster {
         let tenant = tenant.to_owned();
         let page = self
             .read_state(move |state| {
-                query::tenant_requests_page(state, &tenant, from, order, limit)
+                let mut page = query::tenant_requests_page(state, &tenant, from, order, limit)?;
+                for request in &mut page {
+                    query::add_tenant_names(state, &tenant, request)?;
+                }
+                Ok(page)
             })
             .await?;
         let next = page
@@ -244,7 +251,7 @@ impl Cluster {
                 .any(|peer| peer.attempt_count > 0 && !peer.error.is_empty())
         };
         list.types.contains(pin.spec.pin_type)
-            && conditions.matches_name(&pin.spec.name)
+            && conditions.matches_name_of(&pin.spec)
             && conditions.matches_metadata(&pin.spec.metadata)
             && conditions
                 .peer

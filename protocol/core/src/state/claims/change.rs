@@ -85,19 +85,10 @@ impl CommandContext<'_> {
         Ok(claim)
     }
 
-    /// Gives a claim the names of one that it takes in. If they do not fit, the empty name stands for them.
+    /// Gives a claim the names of one that it takes in.
     pub(super) fn join_names(&self, spec: &mut PinSpec, other: &PinSpec) {
-        if self.header.feature_level < LEVEL_VERSIONS || spec.has_names_of(other) {
-            return;
-        }
-        let (mut named, mut marked) = (spec.clone(), spec.clone());
-        named.keep_names(other);
-        marked.add_name("");
-        if let Some(fitting) = [named, marked]
-            .into_iter()
-            .find(|spec| spec.check_restored_limits().is_ok())
-        {
-            *spec = fitting;
+        if self.header.feature_level >= LEVEL_VERSIONS {
+            spec.keep_names(other);
         }
     }
 

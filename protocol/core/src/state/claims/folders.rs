@@ -77,16 +77,17 @@ impl CommandContext<'_> {
     pub(super) fn continue_history(
         &mut self,
         mut folder: Site,
-        newest: u64,
+        newest: (u64, &str),
         saved: &VersionOptions,
-    ) -> Result<(), StoreError> {
-        let Some(history) = folder.history.continued_by(newest, saved) else {
+    ) -> Result<(), CommandError> {
+        let history = query::restored_history(self.tx, &folder, newest, saved)??;
+        if history == folder.history {
             return Ok(());
-        };
+        }
         let note = (history.retention != folder.history.retention).then(|| "retention".to_owned());
         folder.history = history;
         self.reschedule_expiry(&mut folder)?;
-        self.write_site(folder, note)
+        Ok(self.write_site(folder, note)?)
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.

@@ -98,7 +98,7 @@ impl CommandContext<'_> {
             && let (Some(folder), Some(options), Some(number)) =
                 (&old, &deployment.folder, deployment.number)
         {
-            return Ok(self.continue_history(folder.clone(), number, options)?);
+            return self.continue_history(folder.clone(), (number, target), options);
         }
         let tenant = self.check_preview(deployment, old.as_ref())?;
         let mut site = old.unwrap_or_else(|| Site {
@@ -399,7 +399,7 @@ impl CommandContext<'_> {
         if site.preview.is_some() {
             return Ok(());
         }
-        if let Some(conflict) = query::history_conflict(self.tx, &site, version)? {
+        if let Some(conflict) = query::folders::history_conflict(self.tx, &site, version)? {
             return Err(conflict.into());
         }
         let is_successor = query::folders::is_successor(self.tx, &site, version)?;

@@ -4,16 +4,41 @@ use super::version;
 use crate::{
     command::{LEVEL_VERSIONS, Rejection},
     records::{
-        folder::{BRANCHES_MAX, Branch, branch_of, split_key},
+        folder::{BRANCHES_MAX, VersionOptions, branch_of, split_key},
         version::Version,
     },
-    site::Site,
+    site::{History, Site},
     state::{
         StateHeader,
         tx::{StateRead, StoreError},
     },
     tree::is_tree,
 };
+
+/// Relation of a saved version to the present history of its folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kinship {
+    Same,
+    Other,
+    /// The folder has neither the version nor its branch.
+    Unproven,
+}
+
+/// Compares a saved version with a folder. An empty target stands for an unknown one.
+fn kinship(read: &dyn StateRead, folder: &Site, saved: &Version) -> Result<Kinship, StoreError> {
+    let present = version(read, &folder.host, saved.number)?.filter(|_| !saved.target.is_empty());
+    let has_target = present.map(|present| present.target == saved.target);
+    let branches = &folder.history.branches;
+    Ok(match (has_target, branch_of(branches, saved.number)) {
+        (Some(false), _) => Kinship::Other,
+        (_, Some(own)) if Some(own) == saved.begun_at => Kinship::Same,
+        (_, Some(_)) => Kinship::Other,
+        // Only a full list can lack the branch of an own version.
+        (_, None) if saved.begun_at.is_some() && branches.len() < BRANCHES_MAX => Kinship::Other,
+        (Some(true), None) => Kinship::Same,
+        (None, None) => Kinship::Unproven,
+    })
+}
 
 /// Returns whether a saved version becomes the newest one, so that no retention prefers an earlier one.
 pub(crate) fn is_successor(
@@ -27,53 +52,69 @@ pub(crate) fn is_successor(
         && StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS)
 }
 
-fn has_other_history(
-    read: &dyn StateRead,
-    folder: &Site,
-    saved: &Version,
-) -> Result<bool, StoreError> {
-    let branch = branch_of(&folder.history.branches, saved.number);
-    if branch != saved.begun_at && (branch.is_some() || saved.number > folder.history.live) {
-        return Ok(true);
-    }
-    if let Some(current) = version(read, &folder.host, saved.number)? {
-        return Ok(current.target != saved.target);
-    }
-    let Some(live) = version(read, &folder.host, folder.history.live)?.filter(|_| branch.is_none())
-    else {
-        return Ok(false);
-    };
-    // Trees have no branches, and neither have versions of an earlier feature level.
-    // A restored version keeps its earlier time. One that was saved here has no successor elsewhere.
-    let is_saved_here = live.deployed_at == folder.updated_at;
-    Ok(
-        live.number < saved.number && live.deployed_at > saved.deployed_at
-            || is_saved_here && is_successor(read, folder, saved)?,
-    )
-}
-
 /// Returns the rejection of a saved version that belongs to another folder of the same name.
-pub fn history_conflict(
+pub(crate) fn history_conflict(
     read: &dyn StateRead,
     folder: &Site,
     saved: &Version,
 ) -> Result<Option<Rejection>, StoreError> {
-    let is_other = split_key(&folder.host).is_some() && has_other_history(read, folder, saved)?;
+    let is_other = split_key(&folder.host).is_some()
+        && match kinship(read, folder, saved)? {
+            Kinship::Same => false,
+            Kinship::Other => true,
+            // Trees have no branches, and neither have versions of an earlier feature level.
+            Kinship::Unproven => {
+                is_successor(read, folder, saved)?
+                    || version(read, &folder.host, folder.history.live)?.is_some_and(|live| {
+                        live.number < saved.number && live.deployed_at > saved.deployed_at
+                    })
+            }
+        };
     Ok(is_other.then(|| other_history(&folder.host, &saved.target)))
 }
 
-/// Returns the rejection of a saved folder that has parted from the present one, or was never the same.
-#[must_use]
-pub fn branch_conflict(folder: &Site, saved: &Site) -> Option<Rejection> {
-    let shared = folder.history.live.min(saved.history.live);
-    let [own, other] = [folder, saved].map(|site| &site.history.branches);
-    let is_forgotten = |branches: &[Branch]| {
-        branches.len() >= BRANCHES_MAX && branch_of(branches, shared).is_none()
+/// Returns the history of a folder after the restore of its record, whose newest version has a number and a target.
+/// Rejects the record unless the last version that both have reached is provably the same.
+pub fn restored_history(
+    read: &dyn StateRead,
+    folder: &Site,
+    (newest, target): (u64, &str),
+    saved: &VersionOptions,
+) -> Result<Result<History, Rejection>, StoreError> {
+    let number = folder.history.live.min(newest);
+    let shared = Version {
+        number,
+        target: if number == newest { target } else { "" }.to_owned(),
+        begun_at: branch_of(&saved.branches, number),
+        ..Version::default()
     };
-    (branch_of(own, shared) != branch_of(other, shared)
-        && !is_forgotten(own)
-        && !is_forgotten(other))
-    .then(|| other_history(&folder.host, &saved.target))
+    // Edits change the versions of a tree.
+    let is_same = is_tree(&folder.host) || kinship(read, folder, &shared)? == Kinship::Same;
+    Ok(match is_same {
+        true => Ok(folder.history.continued_by(newest, saved)),
+        false => Err(other_history(&folder.host, target)),
+    })
+}
+
+/// Returns the rejection that a saved version gets after the restore of `record`, the folder in its backup.
+/// The record has to vouch for a version that cannot prove its history.
+pub fn version_conflict(
+    read: &dyn StateRead,
+    mut folder: Site,
+    record: Option<&Site>,
+    saved: &Version,
+) -> Result<Option<Rejection>, StoreError> {
+    if let Some(record) = record {
+        let newest = (record.history.live, record.target.as_str());
+        match restored_history(read, &folder, newest, &record.history.saved_options())? {
+            Ok(history) => folder.history = history,
+            Err(_) if kinship(read, &folder, saved)? == Kinship::Unproven => {
+                return Ok(Some(other_history(&folder.host, &saved.target)));
+            }
+            Err(_) => {}
+        }
+    }
+    history_conflict(read, &folder, saved)
 }
 
 fn other_history(key: &str, target: &str) -> Rejection {

@@ -8,7 +8,6 @@ use crate::{
         rows::{self, PinRow},
         tx::{StateRead, StoreError, Table},
     },
-    time::Timestamp,
 };
 
 /// Required replicas of a live pin.
@@ -21,16 +20,12 @@ pub struct Replicas {
     pub has_size: bool,
     /// Number of copies that the repair keeps.
     pub target_copies: u32,
-    /// Time of the submission, which a restore keeps.
-    #[doc(hidden)]
-    pub submitted_at: Timestamp,
 }
 
 fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
     row.live().map(|row| Replicas {
         holders: row.spec.holders(),
         has_size: row.spec.size > 0,
-        submitted_at: row.timestamp,
         target_copies: row.target_copies,
     })
 }

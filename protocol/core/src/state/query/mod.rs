@@ -54,10 +54,10 @@ pub use unpins::{UnpinPlan, plan_unpin, unpin_plan, unpinned_versions};
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]
 pub use {
-    folders::{branch_conflict, history_conflict},
+    folders::{restored_history, version_conflict},
     records::site,
     shares::{families, newest_named, share},
-    tenants::leases,
+    tenants::{add_tenant_names, leases},
     trees::{changing_trees, other_roots, paid_for_link, passing_roots, tree_root},
 };
 

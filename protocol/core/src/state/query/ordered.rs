@@ -13,6 +13,7 @@ use super::{
 use crate::{
     claim::Owner,
     id::PinSeq,
+    other_names::name_entry,
     pin::Pin,
     state::{
         claims::store,
@@ -59,7 +60,7 @@ impl PinOrder {
 pub enum PinIndex<'a> {
     /// All pins, by their numbers.
     Number,
-    /// Pins with exactly this name, and the versions of a website with this host.
+    /// Pins with exactly this name or further name, and the versions of a website with this host.
     Name(&'a str),
     /// Pins with this metadata key and value. The index contains only a prefix of long texts, so
     /// the caller has to check the pins.
@@ -133,6 +134,13 @@ pub fn pins_in_index(
                 Table::Claim,
                 key.get(..8).unwrap_or_default(),
             )?);
+        }
+        let (key, value) = name_entry(host);
+        for (key, _) in PinIndex::Metadata(&key, &value)
+            .rows(read, from, order, limit)?
+            .1
+        {
+            seqs.push(rows::seq_of_key(Table::Meta, &key)?);
         }
         seqs.sort_unstable();
         if order == PinOrder::NewestFirst {

@@ -130,6 +130,21 @@ pub fn tenant_requests(
         .collect()
 }
 
+/// Gives the request that stands for a pin the names of the other requests of its tenant.
+pub fn add_tenant_names(
+    read: &dyn StateRead,
+    tenant: &str,
+    request: &mut TenantRequest,
+) -> Result<(), StoreError> {
+    let claims = request.pin.claims.as_ref();
+    if request.is_newest && claims.is_some_and(|claims| claims.of_tenants > 1) {
+        for other in requests_on(read, tenant, request.pin.seq)? {
+            request.claim.spec.keep_names(&other.spec);
+        }
+    }
+    Ok(())
+}
+
 /// Returns up to `limit` requests of a tenant, starting at the ID `from`.
 pub fn tenant_requests_page(
     read: &dyn StateRead,

@@ -429,6 +429,7 @@ impl BulkRun {
             KnownPin::OfOthers { rules } => (None, rules.as_deref()),
             KnownPin::Unknown | KnownPin::Absent => (None, None),
         };
+        let (keeps_rules, expiry) = (existing != Existing::Replace, wanted.expire_at);
         if let Some(own) = own {
             let Ok(merged) = merge(existing, own, wanted) else {
                 return (intent, None);
@@ -437,7 +438,7 @@ impl BulkRun {
         }
         (
             intent,
-            ReplacedPin::new(own, rules, wanted, existing != Existing::Replace),
+            ReplacedPin::new(own, rules, wanted, keeps_rules, expiry),
         )
     }
 

@@ -342,7 +342,7 @@ fn restore_all(state: &mut TestState, (saved, versions): &Backup) -> Vec<u64> {
         branches,
         ..
     } = saved.history.clone();
-    state.apply_ok(saved_folder(
+    state.run(saved_folder(
         saved.target.clone(),
         live,
         retention,
@@ -350,19 +350,50 @@ fn restore_all(state: &mut TestState, (saved, versions): &Backup) -> Vec<u64> {
     ));
     let mut refused = Vec::new();
     for version in versions {
+        let conflict = query::version_conflict(&state.model, folder(state), Some(saved), version);
         let command = Command::from(RecordChange::new::<Version>(version));
-        if query::history_conflict(&state.model, &folder(state), version)
-            .unwrap()
-            .is_none()
-        {
+        let Some(refusal) = conflict.unwrap() else {
             state.apply_ok(command);
             continue;
+        };
+        if version.begun_at.is_some() || version.number > folder(state).history.live {
+            assert_eq!(state.rejected(command), refusal);
         }
-        let refusal = state.rejected(command).to_string();
+        let refusal = refusal.to_string();
         assert!(refusal.contains("--tenant a folder rm photos"), "{refusal}");
         refused.push(version.number);
     }
     refused
+}
+
+fn is_continued_by(state: &TestState, (saved, _): &Backup) -> bool {
+    let newest = (saved.history.live, saved.target.as_str());
+    let options = saved.history.saved_options();
+    let history = query::restored_history(&state.model, &folder(state), newest, &options);
+    history.unwrap().is_ok()
+}
+
+#[test]
+fn backup_without_branches_joins_only_a_folder_with_its_newest_version() {
+    let without_branches = |clock| {
+        let mut state = with_quota(1000);
+        state.clock += clock;
+        state
+    };
+    let (origin, heir) = (&mut without_branches(0), &mut new_cluster(10_000));
+    save_all(origin, &[1, 2, 3]);
+    origin.apply_ok(retain(3, 0));
+    let whole = save_all(origin, &[]);
+    assert!(restore_all(heir, &whole).is_empty());
+    heir.apply_ok(end_version(2));
+    let before = folder(heir);
+    let other = &mut without_branches(50_000);
+    let (short, long) = (save_all(other, &[4, 5]), save_all(other, &[6, 7]));
+    assert_eq!(restore_all(heir, &short), [1, 2]);
+    assert_eq!(restore_all(heir, &long), [1, 2, 3, 4]);
+    assert_eq!(folder(heir), before);
+    assert!(restore_all(heir, &whole).is_empty());
+    assert_eq!(versions_after(heir, Vec::new(), 3), [1, 2, 3]);
 }
 
 #[test]
@@ -381,7 +412,7 @@ fn unrelated_backup_changes_nothing_after_an_interrupted_restore() {
     first.apply_ok(retain(1, 0));
     restore_all(heir, &(folder(first), Vec::new()));
     let (before, other) = (folder(heir), save_all(&mut new_cluster(50_000), &[2, 3, 4]));
-    assert!(query::branch_conflict(&before, &other.0).is_some());
+    assert!(!is_continued_by(heir, &other));
     assert_eq!(restore_all(heir, &other), [1, 2, 3]);
     assert_eq!(folder(heir), before);
 }
@@ -413,9 +444,9 @@ fn only_one_continuation_of_a_backup_is_restored() {
     for (first, other, refused) in [(&short, &long, vec![3, 4, 5]), (&long, &short, vec![3])] {
         let heir = &mut new_cluster(90_000);
         assert!(restore_all(heir, &shared).is_empty());
-        assert_eq!(query::branch_conflict(&folder(heir), &first.0), None);
+        assert!(is_continued_by(heir, first));
         assert!(restore_all(heir, first).is_empty());
-        assert!(query::branch_conflict(&folder(heir), &other.0).is_some());
+        assert!(!is_continued_by(heir, other));
         assert_eq!(restore_all(heir, other), refused);
         assert_eq!(folder(heir).target, first.0.target);
     }

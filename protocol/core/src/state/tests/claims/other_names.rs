@@ -113,3 +113,19 @@ fn unpin_of_a_name_spares_versions() {
     state.apply_ok(by_name("own", unpin(1)));
     assert_eq!(owners(&state, 1), [Owner::Operator]);
 }
+
+#[test]
+fn index_finds_a_further_name() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    for (n, name, other) in [(1, "b", "a"), (2, "c", "ab"), (3, "a", "d")] {
+        state.pin(named(spec(n, 1, 1), name, &[other]), &[1]);
+    }
+    let (index, order) = (query::PinIndex::Name("a"), query::PinOrder::OldestFirst);
+    let (mut from, mut found) = (Some(order.first_position()), Vec::new());
+    while let Some(position) = from {
+        let page = query::pins_in_index(&state.model, index, position, order, 1).unwrap();
+        found.extend(page.items.iter().map(|pin| pin.spec.cid));
+        from = page.next;
+    }
+    assert_eq!(found, [cid(1), cid(3)]);
+}

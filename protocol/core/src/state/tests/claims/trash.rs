@@ -353,3 +353,20 @@ fn repeated_unpin_of_a_tenant_ends_no_version() {
     state.apply_ok(release("a", 1));
     assert_eq!(owners(&state, 1), []);
 }
+
+#[test]
+fn entry_tells_restored_pins_from_new_ones() {
+    let mut state = at_level(3, crate::command::LEVEL_VERSIONS);
+    state.pin(spec(1, 1, 1), &[1]);
+    let pin = state.get(1);
+    state.apply_ok(unpin(1));
+    assert!(state.log.iter().all(|(_, entry)| entry.restored.is_empty()));
+    state.apply_ok(Command::RestorePin {
+        spec: pin.spec,
+        allocations: pin.allocations,
+        if_rev: IfRev::Any,
+        submitted_at: pin.submitted_at,
+        requests: Vec::new(),
+    });
+    assert_eq!(state.log.last().unwrap().1.restored, [state.get(1).seq]);
+}
