@@ -111,11 +111,11 @@ impl CommandContext {
         let Some(mut new) = own.as_ref().and_then(spec_of) else {
             return Ok(());
         };
-        // Pins do not show their further names, and an older peer keeps none.
-        if let Some(old) = old.as_ref().filter(|old| old.name != new.name)
-            && matches!(self.client.trash_info().await, Ok(Some(info)) if info.enabled)
-        {
-            new.add_name(&old.name);
+        if old.as_ref().is_some_and(|old| old.name != new.name) {
+            // The write has succeeded, so a failed read only changes the wording.
+            for name in self.client.other_names(new.cid).await.unwrap_or_default() {
+                new.add_name(&name);
+            }
         }
         let (rules, expiry) = (rules_of(former), requested.expire_at);
         if let Some(replaced) = ReplacedPin::new(old.as_ref(), rules, &new, keeps_rules, expiry) {

@@ -84,7 +84,7 @@ pub struct ChangeSet {
     pub seqs: RoaringTreemap,
     /// Changed pins of which only the allocations differ.
     pub moved: RoaringTreemap,
-    /// Changed pins that come from a backup or the trash.
+    /// Pins that come from a backup or the trash.
     #[doc(hidden)]
     pub restored: RoaringTreemap,
     /// Whether any pin may have changed, because the state was opened or replaced.

@@ -8,7 +8,7 @@ use super::{
     header::StateHeader,
     members::{MemberInfo, MemberTable},
     pin_commands::{CommandContext, Effects},
-    query,
+    query, rows,
     sessions::Sessions,
     tx::{StateTx, StoreError, Table},
 };
@@ -41,7 +41,7 @@ pub struct EntryResult {
     pub pins: Vec<Option<Pin>>,
     /// Changed pins, in the order of the changes.
     pub changes: Vec<PinChange>,
-    /// Changed pins that come from a backup or the trash.
+    /// Pins that come from a backup or the trash.
     #[doc(hidden)]
     pub restored: Vec<PinSeq>,
     /// Whether the entry changed the members, the cluster ID or the epoch.
@@ -366,7 +366,10 @@ impl EntryRun<'_> {
                 requests,
             } => {
                 context.log_time = log_time.min(*submitted_at);
-                return context.replace_pin(spec, allocations, *if_rev, requests);
+                let changed = context.replace_pin(spec, allocations, *if_rev, requests)?;
+                let seq = rows::seq_of_cid(context.tx, &spec.cid)?;
+                context.effects.restored.extend(seq);
+                return Ok(changed);
             }
             Command::SetBalance { on } => {
                 let since = self.header.balance_since.unwrap_or(log_time);

@@ -62,7 +62,7 @@ pub(crate) struct Effects {
     pub(crate) records: Changes,
     /// Pins whose claims the current command has changed.
     pub(crate) changed: Vec<PinSeq>,
-    /// Pins that have returned with an earlier time.
+    /// Pins that come from a backup or the trash.
     pub(crate) restored: Vec<PinSeq>,
     /// Removed pins and changed roots, on which claims of other pins may depend.
     pub(crate) followed: Vec<Cid>,
@@ -529,6 +529,7 @@ impl CommandContext<'_> {
         }
         let old_live = old.and_then(PinRow::live);
         let new_live = new.and_then(PinRow::live);
+        // Saved claims bring their time.
         if old_live.is_none() && new_live.is_some_and(|row| row.timestamp < self.log_time) {
             self.effects.restored.push(seq);
         }

@@ -378,6 +378,11 @@ impl CommandContext<'_> {
             if let Some(row) = rows::load::<TrashRow>(self.tx, Table::Trash, &row_key(tenant, *id))?
             {
                 is_of_tenant |= row.claim.tenant().is_some();
+                // The pin of a tenant returns as a new one.
+                if why == Disposal::Restored {
+                    let seq = rows::seq_of_cid(self.tx, &row.claim.spec.cid)?;
+                    self.effects.restored.extend(seq);
+                }
                 self.set_row(&row, false)?;
             }
         }

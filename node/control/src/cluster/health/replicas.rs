@@ -196,7 +196,8 @@ impl ReplicaCounter {
                 next = page.next;
             }
         }
-        let mut seqs = changed.seqs.iter().map(PinSeq).peekable();
+        let seqs = &changed.seqs | &changed.restored;
+        let mut seqs = seqs.iter().map(PinSeq).peekable();
         while seqs.peek().is_some() {
             let page: Vec<PinSeq> = seqs.by_ref().take(PAGE_MAX).collect();
             let read = move |state: &dyn StateRead| {

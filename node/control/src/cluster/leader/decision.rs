@@ -179,7 +179,7 @@ pub(in crate::cluster) fn merge(
         spec.keep_names(own);
         spec.add_name(&wanted.name);
     }
-    if spec.other_names().next().is_some() {
+    if own.names().any(|name| name != wanted.name) {
         let raised = spec.raised_to(own);
         match (wanted.pin_update, wanted.name.is_empty()) {
             // The options are those of other content.
@@ -345,6 +345,15 @@ mod tests {
                 assert_eq!(found, expected, "{former} {name} {is_update}");
             }
         }
+    }
+
+    #[test]
+    fn name_that_does_not_fit_keeps_its_life() {
+        let mut wanted = spec("tmp", 1, None, Some(5));
+        let full = (0..1024).map(|n| (n.to_string(), String::new()));
+        wanted.metadata.extend(full);
+        let merged = merge(Existing::Replace, &spec("keep", 1, None, None), &wanted).unwrap();
+        assert_eq!((merged.name.as_str(), merged.expire_at), ("", None));
     }
 
     #[test]

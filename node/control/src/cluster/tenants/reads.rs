@@ -177,12 +177,13 @@ impl Cluster {
         from: PinRequestId,
         order: PinOrder,
         limit: usize,
+        with_names: bool,
     ) -> Result<(Vec<TenantRequest>, Option<PinRequestId>), ClusterError> {
         let tenant = tenant.to_owned();
         let page = self
             .read_state(move |state| {
                 let mut page = query::tenant_requests_page(state, &tenant, from, order, limit)?;
-                for request in &mut page {
+                for request in page.iter_mut().filter(|_| with_names) {
                     query::add_tenant_names(state, &tenant, request)?;
                 }
                 Ok(page)
@@ -203,6 +204,7 @@ impl Cluster {
         show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
         let first = list.order.first_position().0;
+        let with_names = list.conditions.name.is_some() || !list.conditions.metadata.is_empty();
         let mut next = Some(PinRequestId(
             from.to_bytes().try_into().map_or(first, u64::from_be_bytes),
         ));
@@ -211,7 +213,7 @@ impl Cluster {
             (Vec::new(), 0, (limit + 1).min(LIST_PAGE_PINS_MAX));
         while let Some(from) = next.filter(|_| examined < EXAMINED_PINS_MAX) {
             let (page, following) = self
-                .tenant_requests_page(tenant, from, list.order, step)
+                .tenant_requests_page(tenant, from, list.order, step, with_names)
                 .await?;
             for request in page.into_iter().filter(|request| request.is_newest) {
                 let (id, seen) = (request.id, self.seen(request));
@@ -361,7 +363,13 @@ impl Cluster {
         }) && (examined < EXAMINED_PINS_MAX || found.count <= filter.limit as u64)
         {
             let (page, following) = self
-                .tenant_requests_page(tenant, from, PinOrder::NewestFirst, LIST_PAGE_PINS_MAX)
+                .tenant_requests_page(
+                    tenant,
+                    from,
+                    PinOrder::NewestFirst,
+                    LIST_PAGE_PINS_MAX,
+                    false,
+                )
                 .await?;
             add(&mut found, page);
             (next, examined) = (following, examined + LIST_PAGE_PINS_MAX);

@@ -356,7 +356,7 @@ fn repeated_unpin_of_a_tenant_ends_no_version() {
 
 #[test]
 fn entry_tells_restored_pins_from_new_ones() {
-    let mut state = at_level(3, crate::command::LEVEL_VERSIONS);
+    let mut state = at_level(3, LEVEL_VERSIONS);
     state.pin(spec(1, 1, 1), &[1]);
     let pin = state.get(1);
     state.apply_ok(unpin(1));
@@ -369,4 +369,14 @@ fn entry_tells_restored_pins_from_new_ones() {
         requests: Vec::new(),
     });
     assert_eq!(state.log.last().unwrap().1.restored, [state.get(1).seq]);
+    state.apply_ok(set("a", |_| {}));
+    let pin = request("a", sized(2, 5), None, None);
+    for command in [pin.clone(), release("a", 2), pin] {
+        state.apply_ok(command);
+    }
+    let rows = Scan::of_cid(Some("a"), &cid(2)).page(&state.model, 9);
+    let ids = Vec::from_iter(rows.unwrap().iter().map(|row| row.id));
+    let dispose = ClaimCommand::Dispose(Some("a".to_owned()), ids, Disposal::Restored);
+    state.apply_ok(Command::Claim(dispose));
+    assert_eq!(state.log.last().unwrap().1.restored, [state.get(2).seq]);
 }
