@@ -62,7 +62,7 @@ pub(super) fn print_replaced(
     }
     if *is_outlasting {
         eprintln!(
-            "warning: {cid} keeps its longer life, because it was also stored under another name or without one; \
+            "warning: {cid} keeps its longer lifetime, because it was also stored under another name or without one; \
              to let all names expire, run `pin set --expire-in TIME {cid}`"
         );
     }

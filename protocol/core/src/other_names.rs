@@ -88,7 +88,7 @@ impl PinSpec {
         }
     }
 
-    /// Returns whether the claim has a name, after adding it if the metadata has room.
+    /// Returns whether the claim has a name, after adding it if it fits into the metadata.
     fn try_name(&mut self, name: &str) -> bool {
         if !self.has_name(name) {
             self.metadata.extend([name_entry(name)]);

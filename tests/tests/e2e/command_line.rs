@@ -230,10 +230,13 @@ fn expiry_under_a_name_spares_the_other_names() {
         let brief = add(peer, "name=brief&replication=1&expire-in=1h", b"other").await;
         let (flags, path) = ("--name tmp --expire-in 1h --replication 2", path.display());
         for (command, text) in [
-            (format!("pin add {flags} {cid}"), "keeps its longer life"),
+            (
+                format!("pin add {flags} {cid}"),
+                "keeps its longer lifetime",
+            ),
             (
                 format!("pin add {flags} {cid} {cid}"),
-                "keeps its longer life",
+                "keeps its longer lifetime",
             ),
             (format!("add --replace {flags} {path}"), cid.as_str()),
             (format!("pin update {brief} {cid}"), cid.as_str()),

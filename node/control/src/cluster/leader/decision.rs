@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn name_that_does_not_fit_keeps_its_life() {
+    fn name_beyond_the_limits_does_not_expire() {
         let mut wanted = spec("tmp", 1, None, Some(5));
         let full = (0..1024).map(|n| (n.to_string(), String::new()));
         wanted.metadata.extend(full);
