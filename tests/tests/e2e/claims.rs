@@ -137,7 +137,7 @@ fn expiring_upload_leaves_site_and_request() {
     run_test(async {
         let (cluster, site) = peer_with_site().await;
         let peer = &cluster.peers[0];
-        let file = add(peer, "cid-version=1", b"kept for a client").await;
+        let file = add(peer, "cid-version=1&name=preview", b"kept for a client").await;
         let request = request_pin(peer, "/pins", &file).await;
         for cid in [&site, &file] {
             let path = format!("/ipfs/{cid}?format=car");

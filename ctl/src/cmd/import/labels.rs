@@ -1,18 +1,16 @@
 //! Finds names and metadata of the sources that their pins lack.
 //!
-//! A CID has one pin, but a source can list it with several values for one key, or with more names than fit.
+//! A CID has one pin with one name, but a source can list it with several.
 
 use std::{
     collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use futures::{TryStreamExt, future::ready};
+use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::id::Cid;
 use serde_json::{Map, Value};
-
-use crate::cmd::bulk::CONCURRENT_LOOKUPS;
 
 /// Hashes of CIDs, each with the hash of a name or of a pair of metadata.
 #[derive(Debug, Default)]
@@ -49,24 +47,14 @@ impl Labels {
         if self.0.is_empty() {
             return Ok(0);
         }
-        let pins = client.allocations("all").await?;
-        let lacks = pins.map_ok(async |pin| {
+        let (mut pins, mut others) = (client.allocations("all").await?, 0);
+        while let Some(pin) = pins.try_next().await? {
             let metadata = pin.metadata.iter().flatten();
             let metadata = metadata.map(|(key, value)| (key, value.as_str()));
-            let mut own = Vec::from_iter(hashes(&pin.name, metadata));
-            if self.lacks(&pin.cid, &own) {
-                own.extend(client.other_names(pin.cid).await?.iter().map(hash));
-            }
-            Ok(u64::from(self.lacks(&pin.cid, &own)))
-        });
-        lacks
-            .try_buffer_unordered(CONCURRENT_LOOKUPS)
-            .try_fold(0, |sum, lacks| ready(Ok(sum + lacks)))
-            .await
-    }
-
-    fn lacks(&self, cid: &Cid, own: &[u64]) -> bool {
-        let mut wanted = self.0.range((hash(cid), 0)..=(hash(cid), u64::MAX));
-        wanted.any(|(_, label)| !own.contains(label))
+            let (cid, own) = (hash(pin.cid), Vec::from_iter(hashes(&pin.name, metadata)));
+            let mut wanted = self.0.range((cid, 0)..=(cid, u64::MAX));
+            others += u64::from(wanted.any(|(_, label)| !own.contains(label)));
+        }
+        Ok(others)
     }
 }

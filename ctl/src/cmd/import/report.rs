@@ -104,7 +104,7 @@ impl ImportReport {
             return steps;
         };
         if self.other_labels > 0 {
-            steps.push("keep a list of the source for the other names and metadata");
+            steps.push("keep a list of the source for the other metadata; the other names work in commands");
         }
         if copies.fetching > 0 {
             steps.push("keep the source running, and repeat the command with --wait");
@@ -144,7 +144,7 @@ impl ImportReport {
         }
         if self.other_labels > 0 {
             let pins = counted(self.other_labels, "pin");
-            let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
+            let _ = writeln!(text, "not shown: another name or other metadata for {pins}");
         }
         if self.other_cids > 0 {
             let cids = counted(self.other_cids, "CID");
