@@ -178,7 +178,7 @@ impl CommandContext {
         })
     }
 
-    /// Fails if a change through a name would replace or end another name.
+    /// Fails if a change through a name would replace, weaken or end another name.
     async fn check_other_names(
         &self,
         cid: Cid,
@@ -200,15 +200,33 @@ impl CommandContext {
                 );
             }
         }
-        if args.expire_in.is_some() && !self.is_tenant().await {
+        let factors = [args.replication, args.replication_min, args.replication_max];
+        let sets_copies = factors.iter().flatten().any(|factor| *factor > 0);
+        if (args.expire_in.is_some() || sets_copies) && !self.is_tenant().await {
             let claims = self.client.claims(cid, PAGE_LIMIT_MAX, None).await?.claims;
             let edited = claims
                 .iter()
                 .filter(|claim| matches!(&*claim.owner.kind, "operator" | "list"));
+            let is_lower = |new: Option<i32>, old: i32| {
+                args.replication
+                    .or(new)
+                    .is_some_and(|new| new > 0 && (old < 0 || new < old))
+            };
+            let has_fewer_copies = edited.clone().any(|claim| {
+                is_lower(args.replication_min, claim.replication_factor_min)
+                    || is_lower(args.replication_max, claim.replication_factor_max)
+            });
             let names = BTreeSet::from_iter(
                 edited.flat_map(|claim| names_in(&claim.metadata).chain([&*claim.name])),
             );
-            if names.len() > 1 {
+            if names.len() > 1 && has_fewer_copies {
+                let hint = format!("to change all names, repeat the command with {cid}");
+                return refuse(
+                    format!("several names of {cid} would get fewer copies"),
+                    hint,
+                );
+            }
+            if names.len() > 1 && args.expire_in.is_some() {
                 let hint = format!(
                     "remove one name with `pin rm NAME`, or let all expire with `pin set --expire-in TIME {cid}`"
                 );

@@ -168,6 +168,8 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
         run(peer, 0, &format!("backup {root}/other.ndjson"));
         let rehearsal = format!("restore --dry-run {root}/other.ndjson");
         assert_prints(heir, 2, &rehearsal, &["another history"]);
+        let restore = format!("restore {root}/other");
+        assert_prints(heir, 4, &restore, &["0 of 1 folders restored"]);
     });
 }
 
@@ -250,6 +252,33 @@ fn expiry_under_a_name_spares_the_other_names() {
             &format!("pin add --expire-in 1h {cid}"),
             &["an expiry"],
         );
+    });
+}
+
+#[test]
+fn commands_with_one_name_spare_the_other_one() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        add(peer, "name=a&replication=2", b"same").await;
+        let cid = add(peer, "name=b&replication=2", b"same").await;
+        assert_prints(peer, 0, "pin ls --name a", &["| a |"]);
+        assert_prints(peer, 0, "pin rm --dry-run a", &[r#"under "b""#]);
+        assert_prints(peer, 1, "pin set --replication 1 a", &["fewer copies"]);
+        run(peer, 0, "pin set --replication 2 a");
+        let new = add(peer, "no-pin=true", b"new").await;
+        let update = format!("pin update --no-status a {new}");
+        assert_prints(peer, 0, &update, &["| a |"]);
+        let list = peer.dir.join("list.txt");
+        for (names, code, text) in [
+            (&["a"][..], 2, r#"also stored as "b""#),
+            (&["a", "b"], 0, "1 unpinned"),
+        ] {
+            let lines = names.iter().map(|name| [&cid, " ", name, "\n"].concat());
+            fs::write(&list, String::from_iter(lines)).unwrap();
+            let remove = format!("pin rm --from {}", list.display());
+            assert_prints(peer, code, &remove, &[text]);
+        }
     });
 }
 

@@ -150,3 +150,17 @@ fn restore_without_content_is_never_ok() {
         assert!(has_problem(&first, "pins_unconfirmed"), "{first}");
     });
 }
+
+#[test]
+fn overview_is_as_recent_as_the_count_of_the_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["overview"], "no problems").await;
+        let cid = random_cid().to_string();
+        crate::owners::run(peer, 0, &format!("pin add --no-status {cid}"));
+        let pending = ["pin", "ls", "--replicas", "pending"];
+        peer.wait_for_ctl(&pending, &cid).await;
+        assert_eq!(get(peer, "/overview").await["pins"]["total"], 1);
+    });
+}

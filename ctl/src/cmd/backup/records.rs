@@ -233,6 +233,14 @@ impl CommandContext {
         if !options.dry_run
             && result
                 .restored
+                .get(Version::NOUN)
+                .is_some_and(|count| *count > 0)
+        {
+            self.warn_of_excess_versions().await;
+        }
+        if !options.dry_run
+            && result
+                .restored
                 .iter()
                 .any(|(kind, count)| kind.ends_with("token") && *count > 0)
         {
@@ -241,6 +249,26 @@ impl CommandContext {
             );
         }
         Ok(result)
+    }
+
+    /// Names the folders whose next save ends restored versions.
+    async fn warn_of_excess_versions(&self) {
+        // An older peer has no folders.
+        for folder in self.client.folders().await.unwrap_or_default() {
+            if let (Some(count), None) = (folder.retention.count, folder.retention.seconds)
+                && folder.versions > count.get()
+            {
+                let (name, versions) = (printable(&folder.name), folder.versions);
+                let flag = folder
+                    .tenant
+                    .map(|tenant| format!("--tenant {} ", printable(&tenant)));
+                let flag = flag.unwrap_or_default();
+                eprintln!(
+                    "warning: {name} has {versions} versions, and its next save keeps only {count}; \
+                     to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}`"
+                );
+            }
+        }
     }
 
     /// Restores prepared records, and fails if the cluster rejects one.

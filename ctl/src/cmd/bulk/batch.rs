@@ -345,8 +345,7 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
     match action {
         BulkAction::Pin | BulkAction::Import => {}
         BulkAction::Unpin => {
-            keys.clear();
-            keys.insert("unpin".to_owned(), true.into());
+            keys = unpin_keys(keys.remove("name").unwrap_or_default());
         }
         BulkAction::Restore => {
             let path = link.to_string();
@@ -357,6 +356,15 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
         ContentLink::Cid(cid) => (Some(cid), Line::Json(encode_cid(cid, keys))),
         ContentLink::Path(path) => (None, Line::Path(path, keys)),
     })
+}
+
+/// Returns the keys of an unpin. With a name, the peer checks that the pin has no other one.
+fn unpin_keys(name: Value) -> Map<String, Value> {
+    let mut keys = Map::from_iter([("unpin".to_owned(), true.into())]);
+    if name.as_str().is_some_and(|name| !name.is_empty()) {
+        keys.insert("name".to_owned(), name);
+    }
+    keys
 }
 
 pub(super) fn encode_cid(cid: Cid, keys: Map<String, Value>) -> Vec<u8> {
@@ -372,6 +380,8 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
         cid: Value,
         #[serde(default)]
         unpin: Value,
+        #[serde(default)]
+        name: Value,
         /// Only present in the output of `status`.
         peer_map: Option<IgnoredAny>,
         claims: Option<IgnoredAny>,
@@ -384,9 +394,11 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
         other => other["/"].as_str().unwrap_or_default(),
     };
     let json = match action {
-        BulkAction::Unpin => json!({ "cid": cid, "unpin": true })
-            .to_string()
-            .into_bytes(),
+        BulkAction::Unpin => {
+            let mut keys = unpin_keys(pin.name);
+            keys.insert("cid".to_owned(), cid.into());
+            Value::Object(keys).to_string().into_bytes()
+        }
         _ if pin.unpin == Value::Bool(true) => {
             let message = "the line removes a pin; use `pin rm`";
             return Err(InvalidLine::new(cid, message));
@@ -451,8 +463,12 @@ mod tests {
         assert_eq!(lines(Pin, CID), [format!("{{\"cid\":\"{CID}\"}}")]);
         assert_eq!(lines(Pin, &object), std::slice::from_ref(&object));
         assert_eq!(lines(Restore, &object), std::slice::from_ref(&object));
-        for line in [CID, &format!("{CID} name"), &object, &format!("x,1,{CID}")] {
+        for line in [CID, &format!("x,1,{CID}")] {
             assert_eq!(lines(Unpin, line), std::slice::from_ref(&removal));
+        }
+        for line in [&format!("{CID} x"), &object, &format!("cid,name\n{CID},x")] {
+            let found: Value = serde_json::from_str(&lines(Unpin, line)[0]).unwrap();
+            assert_eq!(found, json!({ "cid": CID, "name": "x", "unpin": true }));
         }
         let path = format!("/ipfs/{CID}/a");
         assert_eq!(

@@ -311,8 +311,10 @@ impl Headings {
             }
             None => {
                 let cid = self.cid_column(cids)?;
-                let name = selection.needs_names.then(|| self.name_column(cid));
-                (cid, name.transpose()?.flatten())
+                match self.name_column(cid) {
+                    Err(_) if !selection.needs_names => (cid, None),
+                    name => (cid, name?),
+                }
             }
         };
         let others = self.titles.iter().enumerate();

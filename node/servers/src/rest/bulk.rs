@@ -294,9 +294,14 @@ fn to_change(
 ) -> Result<BulkChange, ApiError> {
     let list = defaults.list.clone();
     if line.unpin {
+        let (name, label) = match defaults.only_name {
+            true => (line.name.unwrap_or_default(), String::new()),
+            false => (String::new(), line.name.unwrap_or_default()),
+        };
         return Ok(BulkChange {
             list,
-            name: line.name.filter(|_| defaults.only_name).unwrap_or_default(),
+            name,
+            label,
             ..PinChange::Unpin(cid).into()
         });
     }
@@ -318,9 +323,8 @@ fn to_change(
         change => change,
     };
     Ok(BulkChange {
-        change,
         existing,
         list,
-        name: String::new(),
+        ..change.into()
     })
 }

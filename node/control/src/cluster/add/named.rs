@@ -79,7 +79,7 @@ impl ReplicatedUpload {
         };
         let rest = match existing {
             Existing::Replace => "both names get the new options, but no earlier expiry",
-            _ => "it stays until you unpin both names, or its CID",
+            _ => "the unpin of one name keeps the content",
         };
         let further = match others.len() {
             0 | 1 => String::new(),

@@ -68,6 +68,8 @@ const NAMED_PINS_MAX: usize = 3;
 #[derive(Debug)]
 struct Observation {
     at: Instant,
+    /// Revision of the count of the pins.
+    counted: Rev,
     leader: Option<PeerId>,
     quorum: bool,
     voters: u32,
@@ -273,8 +275,16 @@ impl Cluster {
     /// Returns a recent observation. Clients often ask just after a start or a change of pins.
     async fn observe_for_client(&self) -> Arc<Observation> {
         let counter = &self.0.replica_counter;
-        let is_counted = self.check_recovered().is_ok()
-            && (counter.wait_for_first_count().await || counter.count_recent_pins().await);
+        let is_first = self.check_recovered().is_ok() && counter.wait_for_first_count().await;
+        counter.count_recent_pins().await;
+        let counted = self
+            .0
+            .observer
+            .latest
+            .lock()
+            .as_ref()
+            .map(|latest| latest.counted);
+        let is_counted = is_first || counted != Some(counter.counted());
         let is_starting = |code: &ProblemCode| {
             matches!(code, ProblemCode::Recovering | ProblemCode::StatusUnknown)
         };
@@ -356,7 +366,7 @@ impl Cluster {
         // The time of the requests does not count, because an election can take as long.
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
-        let counts = self.0.replicas.counts();
+        let (counted, counts) = (self.0.replica_counter.counted(), self.0.replicas.counts());
         let without_copy = self.0.replicas.unconfirmed_pins();
         let restored = self.0.replicas.unconfirmed_restores();
         let lost = self.first_lost_pins().await;
@@ -400,6 +410,7 @@ impl Cluster {
         let up = situation.voters.iter().filter(|(_, is_up)| *is_up);
         Observation {
             at: started,
+            counted,
             leader,
             quorum,
             voters: count(situation.voters.len()),

@@ -74,19 +74,23 @@ impl ReplicaCounter {
         }
     }
 
-    /// Waits until a small index contains the changes that this peer has applied. Returns whether the
-    /// index was counted again.
-    pub(crate) async fn count_recent_pins(&self) -> bool {
+    /// Waits until a small index contains the changes that this peer has applied.
+    pub(crate) async fn count_recent_pins(&self) {
         let rev = self.state.applied().borrow().rev;
         let mut counted = self.counted.subscribe();
         let index = &self.index;
         let is_fast = index.counts().is_some() && index.block_count() <= SMALL_INDEX_BLOCKS;
         if *counted.borrow() >= rev || !is_fast {
-            return false;
+            return;
         }
         self.wanted.notify_one();
         let recent = counted.wait_for(|counted| *counted >= rev);
-        matches!(timeout(RECENT_COUNT_TIMEOUT, recent).await, Ok(Ok(_)))
+        let _ = timeout(RECENT_COUNT_TIMEOUT, recent).await;
+    }
+
+    /// Returns the revision of the last count.
+    pub(crate) fn counted(&self) -> Rev {
+        *self.counted.borrow()
     }
 
     pub(crate) async fn next_count(&self) {

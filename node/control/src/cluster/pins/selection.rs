@@ -412,6 +412,15 @@ impl Cluster {
         limit: usize,
         show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
+        // A pin appears under the name for which the client has asked.
+        let show = |mut seen: SeenPin| {
+            let (spec, wanted) = (&mut seen.pin.spec, list.conditions.name.as_ref());
+            if let Some(name) = wanted.filter(|name| spec.has_name(name)) {
+                let shown = std::mem::replace(&mut spec.name, name.clone());
+                spec.add_name(&shown);
+            }
+            show(seen)
+        };
         if let Some(tenant) = self.tenant() {
             let is_wanted = |seen: &SeenPin| {
                 cid_prefix.is_empty() || seen.pin.spec.cid.to_string().starts_with(cid_prefix)

@@ -189,9 +189,11 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
 
 /// Returns the end of the role of a claim with several names.
 fn named(spec: &PinSpec) -> String {
-    if spec.other_names().next().is_none() {
-        return String::new();
-    }
+    let several = spec.other_names().next();
+    several.map(|_| listed_names(spec)).unwrap_or_default()
+}
+
+pub(super) fn listed_names(spec: &PinSpec) -> String {
     let mut names = spec.names().map(|name| match name {
         "" => "no name".to_owned(),
         name => format!("{name:?}"),

@@ -1,6 +1,6 @@
 //! Decides which claims an unpin ends.
 
-use super::claims::{DescribedClaim, describe, is_live};
+use super::claims::{DescribedClaim, describe, is_live, listed_names};
 use crate::{
     claim::{Claim, Owner},
     command::{LEVEL_VERSIONS, Rejection},
@@ -140,10 +140,16 @@ pub(super) fn describe_keeper(
     mut claim: Claim,
     scope: &UnpinScope,
 ) -> Result<DescribedClaim, StoreError> {
-    if !scope.name.is_empty() && claim.spec.other_names().next().is_some() {
-        claim.spec.remove_name(&scope.name);
+    if scope.name.is_empty() || claim.spec.other_names().next().is_none() {
+        return describe(read, claim);
     }
-    describe(read, claim)
+    claim.spec.remove_name(&scope.name);
+    let mut keeper = describe(read, claim)?;
+    // The role lists only several names.
+    if keeper.claim.spec.other_names().next().is_none() {
+        keeper.role += &listed_names(&keeper.claim.spec);
+    }
+    Ok(keeper)
 }
 
 /// Returns the versions of websites that an unpin by the operator or a tenant would end.
