@@ -37,8 +37,7 @@ pub struct BulkLine {
     /// CID to pin or to unpin.
     #[serde(default, deserialize_with = "json::cid_text")]
     pub cid: String,
-    /// Whether to remove the pin. Of the other keys, only `name` then counts: the line fails if the pin has further names
-    /// that no line has, or removes only this name with `only-name=true`.
+    /// Whether to remove the pin. The other keys then have no effect, except `name` with `only-name=true`.
     #[serde(default)]
     pub unpin: bool,
     /// Minimum number of copies. -1: all peers.

@@ -270,12 +270,13 @@ fn commands_with_one_name_spare_the_other_one() {
         let update = format!("pin update --no-status a {new}");
         assert_prints(peer, 0, &update, &["| a |"]);
         let list = peer.dir.join("list.txt");
-        for (names, code, text) in [
-            (&["a"][..], 2, r#"also stored as "b""#),
-            (&["a", "b"], 0, "1 unpinned"),
+        for (name, code, text) in [
+            ("a", 0, "1 kept"),
+            ("a", 2, "give its CID without a name"),
+            ("b", 0, "1 unpinned"),
+            ("b", 0, "1 unchanged"),
         ] {
-            let lines = names.iter().map(|name| [&cid, " ", name, "\n"].concat());
-            fs::write(&list, String::from_iter(lines)).unwrap();
+            fs::write(&list, format!("{cid} {name}\n")).unwrap();
             let remove = format!("pin rm --from {}", list.display());
             assert_prints(peer, code, &remove, &[text]);
         }

@@ -358,7 +358,7 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
     })
 }
 
-/// Returns the keys of an unpin. With a name, the peer checks that the pin has no other one.
+/// Returns the keys of an unpin. With a name, it only removes that.
 fn unpin_keys(name: Value) -> Map<String, Value> {
     let mut keys = Map::from_iter([("unpin".to_owned(), true.into())]);
     if name.as_str().is_some_and(|name| !name.is_empty()) {

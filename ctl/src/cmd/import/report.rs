@@ -104,7 +104,7 @@ impl ImportReport {
             return steps;
         };
         if self.other_labels > 0 {
-            steps.push("keep a list of the source for the other metadata; the other names work in commands");
+            steps.push("keep a list of the source for the other names and metadata");
         }
         if copies.fetching > 0 {
             steps.push("keep the source running, and repeat the command with --wait");

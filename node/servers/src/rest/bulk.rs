@@ -294,14 +294,9 @@ fn to_change(
 ) -> Result<BulkChange, ApiError> {
     let list = defaults.list.clone();
     if line.unpin {
-        let (name, label) = match defaults.only_name {
-            true => (line.name.unwrap_or_default(), String::new()),
-            false => (String::new(), line.name.unwrap_or_default()),
-        };
         return Ok(BulkChange {
             list,
-            name,
-            label,
+            name: line.name.filter(|_| defaults.only_name).unwrap_or_default(),
             ..PinChange::Unpin(cid).into()
         });
     }
@@ -323,8 +318,9 @@ fn to_change(
         change => change,
     };
     Ok(BulkChange {
+        change,
         existing,
         list,
-        ..change.into()
+        name: String::new(),
     })
 }

@@ -204,7 +204,6 @@ impl Cluster {
         show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
         let first = list.order.first_position().0;
-        let with_names = list.conditions.name.is_some() || !list.conditions.metadata.is_empty();
         let mut next = Some(PinRequestId(
             from.to_bytes().try_into().map_or(first, u64::from_be_bytes),
         ));
@@ -213,7 +212,7 @@ impl Cluster {
             (Vec::new(), 0, (limit + 1).min(LIST_PAGE_PINS_MAX));
         while let Some(from) = next.filter(|_| examined < EXAMINED_PINS_MAX) {
             let (page, following) = self
-                .tenant_requests_page(tenant, from, list.order, step, with_names)
+                .tenant_requests_page(tenant, from, list.order, step, true)
                 .await?;
             for request in page.into_iter().filter(|request| request.is_newest) {
                 let (id, seen) = (request.id, self.seen(request));

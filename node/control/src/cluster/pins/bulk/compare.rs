@@ -1,9 +1,6 @@
 //! Compares changes with the pins that exist, to find those that need no write.
 
-use std::collections::BTreeSet;
-
 use ipfs_cluster_protocol::{
-    api::{error::truncate_for_error, hint::with_hint},
     id::Cid,
     list::ListId,
     pin::PinSpec,
@@ -14,8 +11,8 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 
-use super::{BulkChange, PinChange};
-use crate::cluster::{ClusterError, leader::decision::raised_by_import};
+use super::PinChange;
+use crate::cluster::leader::decision::raised_by_import;
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -124,32 +121,6 @@ impl PinChange {
             })),
         }
     }
-}
-
-/// Returns the refusal for unpins that list only some of the names of a pin.
-/// Taking these names would be no solution, because a repetition of the list would then remove the last one.
-pub(super) fn unlisted_name(
-    pin: &KnownPin,
-    changes: &[(usize, BulkChange)],
-) -> Option<ClusterError> {
-    let KnownPin::Exists { spec, .. } = pin else {
-        return None;
-    };
-    spec.other_names().next()?;
-    let unpins = changes.iter().map(|(_, line)| line);
-    let unpins = unpins.filter(|line| matches!(line.change, PinChange::Unpin(_)));
-    let labels = BTreeSet::from_iter(unpins.map(|line| line.label.as_str()));
-    let name = spec
-        .names()
-        .find(|name| !labels.contains(name) && !labels.contains(""))?;
-    let stored = match name {
-        "" => "without a name".to_owned(),
-        name => format!("as {:?}", truncate_for_error(name)),
-    };
-    Some(ClusterError::invalid(with_hint(
-        format!("cannot unpin {}: it was also stored {stored}", spec.cid),
-        "remove one name with \"pin rm NAME\", or list the CID without a name to remove all",
-    )))
 }
 
 pub(super) fn has_expired(spec: &PinSpec, now: Timestamp) -> bool {

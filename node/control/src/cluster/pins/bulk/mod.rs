@@ -35,7 +35,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 
-use self::compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant, unlisted_name};
+use self::compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant};
 use crate::cluster::{
     Cluster, ClusterError, Commit, ReadConsistency,
     leader::{decision::merge, pin_writes::check_request},
@@ -75,8 +75,6 @@ pub struct BulkChange {
     pub list: Option<ListId>,
     /// Name to which an unpin is limited, or empty.
     pub name: String,
-    /// Name that the line of an unlimited unpin has for its CID, or empty.
-    pub label: String,
 }
 
 impl From<PinChange> for BulkChange {
@@ -86,7 +84,6 @@ impl From<PinChange> for BulkChange {
             existing: Existing::Replace,
             list: None,
             name: String::new(),
-            label: String::new(),
         }
     }
 }
@@ -339,24 +336,27 @@ impl BulkRun {
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
         let mut results: Vec<(usize, Result<_, _>)> = Vec::with_capacity(changes.len());
         let (last, mut unpinned_names) = (changes.len().saturating_sub(1), Vec::new());
-        let unlisted = unlisted_name(&pin, &changes);
-        for (n, (position, line)) in changes.into_iter().enumerate() {
-            let BulkChange {
-                mut change,
-                existing,
-                list,
-                name,
-                label,
-            } = line;
+        for (
+            n,
+            (
+                position,
+                BulkChange {
+                    mut change,
+                    existing,
+                    list,
+                    name,
+                },
+            ),
+        ) in changes.into_iter().enumerate()
+        {
             if let Some(list) = list {
                 results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
             }
-            if let Some(error) = unlisted.as_ref().filter(|_| !label.is_empty()) {
-                results.push((position, Err(error.clone())));
-                continue;
-            }
-            if let (PinChange::Unpin(cid), false) = (&change, name.is_empty()) {
+            if let PinChange::Unpin(cid) = &change
+                && !name.is_empty()
+                && pin != KnownPin::Absent
+            {
                 let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
                 if matches!(result, Ok(ChangeEffect::Applied)) {
                     // The pin does not stay for the earlier names either.
@@ -525,6 +525,9 @@ impl BulkRun {
             return self
                 .write_through(&cluster, WriteRequest::Unpin { cid })
                 .await;
+        }
+        if planned.contains(&name) {
+            return Ok(ChangeEffect::Unchanged);
         }
         cluster.2.scope.planned.clone_from(planned);
         let effect = Self::planned_unpin(&cluster, cid).await?;
