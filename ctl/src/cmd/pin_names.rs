@@ -166,11 +166,16 @@ impl CommandContext {
             return Err(CommandError::local("selecting the pin", text)
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
         }
+        Ok(self.with_only_name(name))
+    }
+
+    /// Like [`Self::unpinning_names`], for peers that are known to keep names.
+    pub(super) fn with_only_name(&self, name: Option<&str>) -> Self {
         let mut query = Query::parse("only-name=true");
         if let Some(name) = name {
             query.push("name", name);
         }
-        Ok(self.pinning_with(&query))
+        self.pinning_with(&query)
     }
 
     pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {

@@ -111,7 +111,10 @@ impl CommandContext {
         let Some(mut new) = own.as_ref().and_then(spec_of) else {
             return Ok(());
         };
-        if old.as_ref().is_some_and(|old| old.name != new.name) {
+        if old
+            .as_ref()
+            .is_some_and(|old| old.name != new.name || new.expire_at.is_some())
+        {
             // The write has succeeded, so a failed read only changes the wording.
             for name in self.client.other_names(new.cid).await.unwrap_or_default() {
                 new.add_name(&name);

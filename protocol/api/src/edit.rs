@@ -115,8 +115,7 @@ impl ReplacedPin {
         };
         let mut weaker = weakenings(old, new);
         let is_renamed = new.name != old.name && !old.name.is_empty();
-        let kept_name = (is_renamed && !new.name.is_empty() && new.has_name(&old.name))
-            .then(|| old.name.clone());
+        let kept_name = (is_renamed && new.has_name(&old.name)).then(|| old.name.clone());
         if is_renamed && kept_name.is_none() {
             let new = match &*new.name {
                 "" => "no name".to_owned(),
@@ -126,6 +125,11 @@ impl ReplacedPin {
                 "{new} instead of {:?}",
                 truncate_for_error(&old.name)
             ));
+        }
+        let others = Vec::from_iter(new.other_names().filter(|name| !name.is_empty()));
+        if is_sooner(old, new) && !others.is_empty() {
+            let names = truncate_for_error(&others.join(", "));
+            weaker.push(format!("the same expiry for all of its names ({names})"));
         }
         let labels = without_names(&old.metadata);
         let erased = labels
@@ -189,9 +193,7 @@ pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
             });
         found.push(format!("fewer copies ({new} instead of {old})"));
     }
-    if let Some(at) = new.expire_at
-        && old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000)
-    {
+    if let Some(at) = new.expire_at.filter(|_| is_sooner(old, new)) {
         found.push(format!("an expiry ({})", Time::from(at).whole_seconds()));
     }
     if new.pin_type == PinType::Data && !new.mode.covers(old.mode) {
@@ -199,6 +201,12 @@ pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
     }
     found.extend(rules(old).and_then(|old| other_rules(old, new)));
     found
+}
+
+/// Returns whether `new` expires before `old`.
+fn is_sooner(old: &PinSpec, new: &PinSpec) -> bool {
+    let is_before = |at: Timestamp| old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000);
+    new.expire_at.is_some_and(is_before)
 }
 
 fn other_rules(old: &str, new: &PinSpec) -> Option<String> {

@@ -250,7 +250,7 @@ fn expiry_under_a_name_spares_the_other_names() {
             peer,
             0,
             &format!("pin add --expire-in 1h {cid}"),
-            &["an expiry"],
+            &["an expiry", "all of its names (brief, keep, tmp)"],
         );
     });
 }
@@ -270,15 +270,17 @@ fn commands_with_one_name_spare_the_other_one() {
         let update = format!("pin update --no-status a {new}");
         assert_prints(peer, 0, &update, &["| a |"]);
         let list = peer.dir.join("list.txt");
-        for (name, code, text) in [
-            ("a", 0, "1 kept"),
-            ("a", 2, "give its CID without a name"),
-            ("b", 0, "1 unpinned"),
-            ("b", 0, "1 unchanged"),
+        for (name, text) in [
+            ("a", r#"under "b""#),
+            ("a", r#"under "b""#),
+            ("b", "1 lines: 1 "),
+            ("b", "1 unchanged"),
         ] {
             fs::write(&list, format!("{cid} {name}\n")).unwrap();
-            let remove = format!("pin rm --from {}", list.display());
-            assert_prints(peer, code, &remove, &[text]);
+            for flag in ["--dry-run ", ""] {
+                let remove = format!("pin rm {flag}--from {}", list.display());
+                assert_prints(peer, 0, &remove, &[text]);
+            }
         }
     });
 }

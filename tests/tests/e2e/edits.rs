@@ -56,7 +56,7 @@ fn list_keeps_rules_and_names_erased_options() {
         .await;
         let texts = [
             "keeps the rules group=default",
-            "no name instead of \"survey\"",
+            "also keeps the name \"survey\"",
             "no metadata doi=1",
         ];
         assert_prints(

@@ -14,7 +14,12 @@ use ipfs_cluster_protocol::{
         export,
         input::decode_file,
     },
-    records::{Record, folder::Folder, share::Share, version::Version},
+    records::{
+        Record,
+        folder::{Folder, Retention},
+        share::Share,
+        version::Version,
+    },
     site::Site,
     units::format_count,
 };
@@ -251,20 +256,19 @@ impl CommandContext {
         Ok(result)
     }
 
-    /// Names the folders whose next save ends restored versions.
+    /// Names the folders whose next save can end restored versions.
     async fn warn_of_excess_versions(&self) {
         // An older peer has no folders.
         for folder in self.client.folders().await.unwrap_or_default() {
-            if let (Some(count), None) = (folder.retention.count, folder.retention.seconds)
-                && folder.versions > count.get()
-            {
+            let Retention { count, seconds, .. } = folder.retention;
+            if count.or(seconds).is_some() && folder.versions > count.map_or(1, u64::from) {
                 let (name, versions) = (printable(&folder.name), folder.versions);
                 let flag = folder
                     .tenant
                     .map(|tenant| format!("--tenant {} ", printable(&tenant)));
                 let flag = flag.unwrap_or_default();
                 eprintln!(
-                    "warning: {name} has {versions} versions, and its next save keeps only {count}; \
+                    "note: {name} has {versions} versions, and its next save ends those that its retention does not keep; \
                      to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}`"
                 );
             }

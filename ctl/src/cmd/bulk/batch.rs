@@ -361,7 +361,8 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
 /// Returns the keys of an unpin. With a name, it only removes that.
 fn unpin_keys(name: Value) -> Map<String, Value> {
     let mut keys = Map::from_iter([("unpin".to_owned(), true.into())]);
-    if name.as_str().is_some_and(|name| !name.is_empty()) {
+    // The peer refuses a name that is no text.
+    if !(name.is_null() || name == "") {
         keys.insert("name".to_owned(), name);
     }
     keys
@@ -380,7 +381,7 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
         cid: Value,
         #[serde(default)]
         unpin: Value,
-        #[serde(default)]
+        #[serde(default, alias = "Name", alias = "NAME")]
         name: Value,
         /// Only present in the output of `status`.
         peer_map: Option<IgnoredAny>,

@@ -205,14 +205,13 @@ impl Progress {
     }
 
     fn print_failure(&mut self, failed: &FailedLine) {
-        let hint = Some(failed.hint.clone()).filter(|hint| !hint.is_empty());
-        let hint = hint.or_else(|| crate::exit::known_hint(&failed.message));
-        let new =
-            hint.filter(|hint| self.hints.len() < HINTS_MAX && self.hints.insert(hint.clone()));
+        let is_new = !failed.hint.is_empty()
+            && self.hints.len() < HINTS_MAX
+            && self.hints.insert(failed.hint.clone());
         self.bar.suspend(|| {
             eprintln!("{}", describe_failure(failed));
-            if let Some(hint) = new {
-                eprintln!("next: {hint}");
+            if is_new {
+                eprintln!("next: {}", failed.hint);
             }
         });
     }

@@ -430,7 +430,8 @@ impl Table {
                 sink(number, entry)?;
             }
         }
-        if !self.needs_names {
+        // Without a column of names, an unpin removes all names.
+        if !self.needs_names && self.name.is_some() {
             unread.columns.clear();
         }
         Ok(unread)

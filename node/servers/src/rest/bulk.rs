@@ -1,5 +1,7 @@
 //! Handler of `POST /pins`.
 
+use std::collections::BTreeMap;
+
 use futures::{StreamExt, stream};
 use http::StatusCode;
 use ipfs_cluster_control::cluster::{
@@ -145,6 +147,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     }
     let outcome;
     (outcome, result.replaced) = cluster.apply_bulk(changes, bulk).await?;
+    let mut planned = BTreeMap::<Cid, Vec<String>>::new();
     for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
         let effect = match effect {
             Ok(effect) => effect,
@@ -155,7 +158,10 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         };
         count(&mut result, effect);
         if let Some((cid, name)) = unpin {
-            let (cluster, list) = (cluster.clone().unpinning_name(name), defaults.list.clone());
+            let earlier = planned.entry(cid).or_default();
+            let cluster = cluster.clone().after_unpins_of(earlier.clone());
+            earlier.extend(bulk.dry_run.then(|| name.clone()));
+            let (cluster, list) = (cluster.unpinning_name(name), defaults.list.clone());
             if bulk.dry_run && list.is_none() {
                 let versions = cluster.unpinned_versions(cid).await?;
                 result

@@ -133,7 +133,7 @@ parameters! {
     }
     ONLY_NAME {
         "only-name", Boolean, "Let an unpin remove only the name in the parameter or the key `name`. A pin stays for its \
-            other names, and no version of a website ends. Default: false.";
+            other names, and no version of a website ends. A line with a name that its pin lacks counts as kept. Default: false.";
     }
     UNPINNED_NAME {
         "name", Text, "Name to remove with only-name=true.";

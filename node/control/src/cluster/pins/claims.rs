@@ -59,6 +59,14 @@ impl Cluster {
         self
     }
 
+    /// Returns a handle whose plans count these names as removed, as a dry run needs it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_unpins_of(mut self, names: Vec<String>) -> Self {
+        self.2.scope.planned = names;
+        self
+    }
+
     /// Returns the result that an unpin would have in the local state.
     pub async fn unpin_plan(&self, cid: Cid) -> Result<UnpinPlan, ClusterError> {
         let (scope, tenant) = (self.2.scope.clone(), self.tenant().map(str::to_owned));

@@ -46,10 +46,10 @@ pub use records::{denied_hashes, deny_rules, names, records, sites, tokens};
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 pub use tenants::{
-    TenantFetch, TenantRequest, has_tenants, plan_tenant_unpin, tenant, tenant_claim, tenant_fetch,
-    tenant_keeper, tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
+    TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_keeper,
+    tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
-pub use unpins::{UnpinPlan, plan_unpin, unpin_plan, unpinned_versions};
+pub use unpins::{UnpinPlan, plan_unpin, planned_refusal, unpin_plan, unpinned_versions};
 
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]

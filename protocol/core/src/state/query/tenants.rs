@@ -483,8 +483,7 @@ pub fn tenant_unpin_refusal(
 }
 
 /// Like [`tenant_unpin_refusal`], for an unpin with limits.
-#[doc(hidden)]
-pub fn plan_tenant_unpin(
+pub(super) fn plan_tenant_unpin(
     read: &dyn StateRead,
     tenant: &str,
     cid: &Cid,

@@ -98,6 +98,23 @@ pub(crate) fn refusal(
     )
 }
 
+/// Returns the rejection that an unpin by the operator or a tenant would get.
+#[doc(hidden)]
+pub fn planned_refusal(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+    scope: &UnpinScope,
+) -> Result<Option<Rejection>, StoreError> {
+    match (tenant, rows::live_row_of_cid(read, cid)?) {
+        (Some(tenant), _) => super::tenants::plan_tenant_unpin(read, tenant, cid, scope),
+        (None, Some((seq, row))) if affected_by_unpin(read, seq, &row, scope)?.is_empty() => {
+            refusal(read, seq, &row, scope).map(Some)
+        }
+        (None, _) => Ok(None),
+    }
+}
+
 /// Returns the result that an unpin would have.
 pub fn unpin_plan(read: &dyn StateRead, cid: &Cid) -> Result<UnpinPlan, StoreError> {
     plan_unpin(read, cid, &UnpinScope::default())
@@ -140,13 +157,18 @@ pub(super) fn describe_keeper(
     mut claim: Claim,
     scope: &UnpinScope,
 ) -> Result<DescribedClaim, StoreError> {
-    if scope.name.is_empty() || claim.spec.other_names().next().is_none() {
+    if scope.name.is_empty() {
         return describe(read, claim);
     }
-    claim.spec.remove_name(&scope.name);
+    for name in scope.planned.iter().chain([&scope.name]) {
+        if claim.spec.other_names().next().is_some() {
+            claim.spec.remove_name(name);
+        }
+    }
+    let has_role_with_names = matches!(claim.owner, Owner::Operator | Owner::Tenant(..));
     let mut keeper = describe(read, claim)?;
     // The role lists only several names.
-    if keeper.claim.spec.other_names().next().is_none() {
+    if has_role_with_names && keeper.claim.spec.other_names().next().is_none() {
         keeper.role += &listed_names(&keeper.claim.spec);
     }
     Ok(keeper)

@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
     api::edit::ReplacedPin,
     claim::ClaimCommand,
     codec,
+    command::Rejection,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
     limits::PIN_BYTES_MAX,
@@ -358,22 +359,16 @@ impl BulkRun {
                 && pin != KnownPin::Absent
             {
                 let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
-                if matches!(result, Ok(ChangeEffect::Applied)) {
-                    // The pin does not stay for the earlier names either.
-                    let earlier = results
-                        .iter_mut()
-                        .filter_map(|(_, result)| result.as_mut().ok());
-                    earlier
-                        .filter(|effect| **effect == ChangeEffect::Kept)
-                        .for_each(|effect| *effect = ChangeEffect::Applied);
-                }
+                pin = match result {
+                    Ok(ChangeEffect::Applied) => KnownPin::Absent,
+                    _ => KnownPin::Unknown,
+                };
                 results.push((position, result));
-                pin = KnownPin::Unknown;
                 continue;
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
             // Most CIDs have a single change, which needs no copy of the new pin.
-            let changed = match n < last {
+            let changed = match n < last || matches!(change, PinChange::Unpin(_)) {
                 true => change.result(),
                 false => KnownPin::Unknown,
             };
@@ -392,6 +387,15 @@ impl BulkRun {
                 _ => pin = KnownPin::Unknown,
             }
             results.push((position, result));
+        }
+        // The pin does not stay for the earlier names either.
+        if pin == KnownPin::Absent {
+            let effects = results
+                .iter_mut()
+                .filter_map(|(_, result)| result.as_mut().ok());
+            for effect in effects.filter(|effect| **effect == ChangeEffect::Kept) {
+                *effect = ChangeEffect::Applied;
+            }
         }
         results
     }
@@ -520,32 +524,34 @@ impl BulkRun {
         name: String,
         planned: &mut Vec<String>,
     ) -> Result<ChangeEffect, ClusterError> {
-        let mut cluster = self.cluster.clone().unpinning_name(name.clone());
+        let cluster = self.cluster.clone().unpinning_name(name.clone());
+        // The repetition of a list finds names that are already gone.
+        if let Some(Rejection::UnknownRecord(_)) = Self::refusal(&cluster, cid).await? {
+            return Ok(ChangeEffect::Kept);
+        }
         if !self.options.dry_run {
             return self
                 .write_through(&cluster, WriteRequest::Unpin { cid })
                 .await;
         }
-        if planned.contains(&name) {
-            return Ok(ChangeEffect::Unchanged);
-        }
-        cluster.2.scope.planned.clone_from(planned);
+        let cluster = cluster.after_unpins_of(planned.clone());
         let effect = Self::planned_unpin(&cluster, cid).await?;
         planned.push(name);
         Ok(effect)
     }
 
+    async fn refusal(cluster: &Cluster, cid: Cid) -> Result<Option<Rejection>, ClusterError> {
+        let (scope, tenant) = (cluster.2.scope.clone(), cluster.tenant().map(str::to_owned));
+        cluster
+            .read_state(move |state| query::planned_refusal(state, tenant.as_deref(), &cid, &scope))
+            .await
+    }
+
     async fn planned_unpin(cluster: &Cluster, cid: Cid) -> Result<ChangeEffect, ClusterError> {
-        let scope = cluster.2.scope.clone();
-        if let Some(tenant) = cluster.tenant().map(str::to_owned)
-            && let Some(refusal) = cluster
-                .read_state(move |state| query::plan_tenant_unpin(state, &tenant, &cid, &scope))
-                .await?
-        {
+        if let Some(refusal) = Self::refusal(cluster, cid).await? {
             return Err(WriteError::from(refusal).into());
         }
         match cluster.unpin_plan(cid).await? {
-            UnpinPlan::Refused(keeper) => Err(WriteError::Rejected(keeper.refusal()).into()),
             UnpinPlan::Kept(_) => Ok(ChangeEffect::Kept),
             _ => Ok(ChangeEffect::Applied),
         }
