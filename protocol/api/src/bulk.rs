@@ -171,7 +171,7 @@ fn or_clone<T: Default + PartialEq + Clone>(value: Option<T>, default: &T) -> T 
 pub struct BulkResult {
     /// Number of lines.
     pub lines: u64,
-    /// Number of changed pins. With `dry-run=true`, the number of pins that would change.
+    /// Number of changed pins, including those in `kept`. With `dry-run=true`, the number of pins that would change.
     pub applied: u64,
     /// Number of lines without a change.
     pub unchanged: u64,
@@ -180,7 +180,7 @@ pub struct BulkResult {
     /// Number of the changed pins that had weaker options.
     #[serde(default)]
     pub raised: u64,
-    /// Applied unpins after which other owners keep the pin, in their order.
+    /// Unpins after which other owners or names keep the pin, in their order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptLine>,
     /// Pins that got weaker options or kept their rules, in their order.

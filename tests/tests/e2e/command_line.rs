@@ -270,6 +270,9 @@ fn commands_with_one_name_spare_the_other_one() {
         let update = format!("pin update --no-status a {new}");
         assert_prints(peer, 0, &update, &["| a |"]);
         let list = peer.dir.join("list.txt");
+        fs::write(&list, format!("{cid} x\n{cid} x\n")).unwrap();
+        let unknown = format!("pin rm --from {}", list.display());
+        assert_prints(&cluster.peers[1], 0, &unknown, &["2 kept"]);
         for (name, text) in [
             ("a", r#"under "b""#),
             ("a", r#"under "b""#),

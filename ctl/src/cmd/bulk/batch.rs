@@ -361,7 +361,7 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
 /// Returns the keys of an unpin. With a name, it only removes that.
 fn unpin_keys(name: Value) -> Map<String, Value> {
     let mut keys = Map::from_iter([("unpin".to_owned(), true.into())]);
-    // The peer refuses a name that is no text.
+    // The peer refuses a name that is not a text.
     if !(name.is_null() || name == "") {
         keys.insert("name".to_owned(), name);
     }

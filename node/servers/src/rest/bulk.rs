@@ -1,6 +1,6 @@
 //! Handler of `POST /pins`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
     list::{ListId, NAME_BYTES_MAX},
     placement::RULES_KEY,
     rpc::Existing,
+    state::query::DescribedClaim,
     tenant::Refusal,
     token::TokenScope,
 };
@@ -147,7 +148,10 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     }
     let outcome;
     (outcome, result.replaced) = cluster.apply_bulk(changes, bulk).await?;
-    let mut planned = BTreeMap::<Cid, Vec<String>>::new();
+    let unpins = changed_lines
+        .iter()
+        .filter_map(|(.., unpin)| unpin.as_ref());
+    let mut keepers = NameKeepers::of(unpins.filter(|_| bulk.dry_run));
     for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
         let effect = match effect {
             Ok(effect) => effect,
@@ -157,23 +161,22 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             }
         };
         count(&mut result, effect);
-        if let Some((cid, name)) = unpin {
-            let earlier = planned.entry(cid).or_default();
-            let cluster = cluster.clone().after_unpins_of(earlier.clone());
-            earlier.extend(bulk.dry_run.then(|| name.clone()));
-            let (cluster, list) = (cluster.unpinning_name(name), defaults.list.clone());
-            if bulk.dry_run && list.is_none() {
-                let versions = cluster.unpinned_versions(cid).await?;
-                result
-                    .deleted_versions
-                    .extend(versions.iter().map(Into::into));
-            }
-            if effect == ChangeEffect::Kept
-                && let Ok(Some(keeper)) = cluster.keeper(cid, list).await
-            {
-                result.kept.push(KeptLine::new(number, text, keeper.into()));
-            }
+        let Some((cid, name)) = unpin else { continue };
+        let list = defaults.list.clone();
+        if bulk.dry_run && list.is_none() && name.is_empty() {
+            let versions = cluster.unpinned_versions(cid).await?;
+            let versions = versions.iter().map(Into::into);
+            result.deleted_versions.extend(versions);
         }
+        let keeper = match effect {
+            ChangeEffect::Kept if name.is_empty() || list.is_some() => {
+                cluster.keeper(cid, list).await.ok().flatten()
+            }
+            ChangeEffect::Kept => keepers.find(cluster, cid, name).await,
+            _ => None,
+        };
+        let line = keeper.map(|keeper| KeptLine::new(number, text, keeper.into()));
+        result.kept.extend(line);
     }
     failures.lines.sort_by_key(|failed| failed.line);
     result.failed = failures.lines;
@@ -186,6 +189,36 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         "bulk request finished"
     );
     Ok(with_position(ok(&result)?, outcome.commit))
+}
+
+/// Finds the claim that keeps a pin after the unpins of its names, once for each CID.
+#[derive(Default)]
+struct NameKeepers {
+    /// Names that a dry run has not really removed.
+    planned: BTreeMap<Cid, Vec<String>>,
+    found: BTreeMap<Cid, Option<DescribedClaim>>,
+}
+
+impl NameKeepers {
+    fn of<'a>(planned: impl Iterator<Item = &'a (Cid, String)>) -> Self {
+        let mut keepers = Self::default();
+        for (cid, name) in planned.filter(|(_, name)| !name.is_empty()) {
+            keepers.planned.entry(*cid).or_default().push(name.clone());
+        }
+        keepers
+    }
+
+    async fn find(&mut self, cluster: &Cluster, cid: Cid, name: String) -> Option<DescribedClaim> {
+        if let Entry::Vacant(entry) = self.found.entry(cid) {
+            let planned = self.planned.remove(&cid).unwrap_or_default();
+            let cluster = cluster
+                .clone()
+                .unpinning_name(name)
+                .after_unpins_of(planned);
+            entry.insert(cluster.keeper(cid, None).await.ok().flatten());
+        }
+        self.found.get(&cid)?.clone()
+    }
 }
 
 /// Adds the effect of a line to the result.

@@ -358,6 +358,11 @@ impl BulkRun {
                 && !name.is_empty()
                 && pin != KnownPin::Absent
             {
+                if n > 0 {
+                    // The check for the name needs the earlier writes.
+                    let written = LogIndex(self.last_index.load(Ordering::Relaxed));
+                    self.cluster.wait_for_events(written).await;
+                }
                 let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
                 pin = match result {
                     Ok(ChangeEffect::Applied) => KnownPin::Absent,
@@ -536,7 +541,9 @@ impl BulkRun {
         }
         let cluster = cluster.after_unpins_of(planned.clone());
         let effect = Self::planned_unpin(&cluster, cid).await?;
-        planned.push(name);
+        if !planned.contains(&name) {
+            planned.push(name);
+        }
         Ok(effect)
     }
 
