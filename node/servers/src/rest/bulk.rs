@@ -151,7 +151,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     let unpins = changed_lines
         .iter()
         .filter_map(|(.., unpin)| unpin.as_ref());
-    let mut keepers = NameKeepers::of(unpins.filter(|_| bulk.dry_run));
+    let mut keepers = Keepers::of(unpins.filter(|_| bulk.dry_run));
     for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
         let effect = match effect {
             Ok(effect) => effect,
@@ -168,15 +168,11 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);
         }
-        let keeper = match effect {
-            ChangeEffect::Kept if name.is_empty() || list.is_some() => {
-                cluster.keeper(cid, list).await.ok().flatten()
-            }
-            ChangeEffect::Kept => keepers.find(cluster, cid, name).await,
-            _ => None,
-        };
-        let line = keeper.map(|keeper| KeptLine::new(number, text, keeper.into()));
-        result.kept.extend(line);
+        if effect == ChangeEffect::Kept
+            && let Some(keeper) = keepers.find(cluster, cid, name, list).await
+        {
+            result.kept.push(KeptLine::new(number, text, keeper.into()));
+        }
     }
     failures.lines.sort_by_key(|failed| failed.line);
     result.failed = failures.lines;
@@ -191,15 +187,15 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     Ok(with_position(ok(&result)?, outcome.commit))
 }
 
-/// Finds the claim that keeps a pin after the unpins of its names, once for each CID.
+/// Finds the claim that keeps a pin after its unpins. The lines with names of one CID share a search.
 #[derive(Default)]
-struct NameKeepers {
+struct Keepers {
     /// Names that a dry run has not really removed.
     planned: BTreeMap<Cid, Vec<String>>,
     found: BTreeMap<Cid, Option<DescribedClaim>>,
 }
 
-impl NameKeepers {
+impl Keepers {
     fn of<'a>(planned: impl Iterator<Item = &'a (Cid, String)>) -> Self {
         let mut keepers = Self::default();
         for (cid, name) in planned.filter(|(_, name)| !name.is_empty()) {
@@ -208,7 +204,16 @@ impl NameKeepers {
         keepers
     }
 
-    async fn find(&mut self, cluster: &Cluster, cid: Cid, name: String) -> Option<DescribedClaim> {
+    async fn find(
+        &mut self,
+        cluster: &Cluster,
+        cid: Cid,
+        name: String,
+        list: Option<ListId>,
+    ) -> Option<DescribedClaim> {
+        if name.is_empty() || list.is_some() {
+            return cluster.keeper(cid, list).await.ok().flatten();
+        }
         if let Entry::Vacant(entry) = self.found.entry(cid) {
             let planned = self.planned.remove(&cid).unwrap_or_default();
             let cluster = cluster
