@@ -303,6 +303,15 @@ fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
         for name in ["old", "new"] {
             assert_eq!(run(peer, 0, &format!("--tenant acme cat {name}")), "same");
         }
+        // A name that is gone leaves a version as it is.
+        fs::create_dir(peer.dir.join("docs")).unwrap();
+        fs::write(peer.dir.join("docs/file"), "text").unwrap();
+        let docs = peer.dir.join("docs").display().to_string();
+        run(peer, 0, &format!("--tenant acme folder save {docs} docs"));
+        let version = run(peer, 0, "pin ls -q --name docs");
+        fs::write(&file, format!("{} gone\n", version.trim())).unwrap();
+        let remove = format!("--tenant acme pin rm --from {}", file.display());
+        assert_prints(peer, 0, &remove, &["1 kept"]);
     });
 }
 

@@ -285,6 +285,12 @@ impl BatchReader {
         number: u64,
         line: Result<(Option<Cid>, Line), InvalidLine>,
     ) -> Result<(), Ended> {
+        // The peer reports the unpins of adjacent names of a CID together.
+        let last = self.batch.lines.last().and_then(|last| last.cid);
+        let is_continued = last.is_some() && matches!(&line, Ok((cid, _)) if *cid == last);
+        if self.is_full(1) && !is_continued {
+            self.send()?;
+        }
         match line {
             Ok((cid, line)) => {
                 if let Some(cid) = cid {
@@ -305,13 +311,17 @@ impl BatchReader {
                 hint: String::new(),
             }),
         }
-        let batch = &mut self.batch;
-        batch.last_line = number;
-        let lines = batch.lines.len() + batch.failed.len();
-        if lines >= BATCH_LINES_MAX || batch.bytes >= BATCH_BYTES {
-            self.send()?;
+        self.batch.last_line = number;
+        match self.is_full(1 + usize::from(self.action == BulkAction::Unpin)) {
+            true => self.send(),
+            false => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Returns whether the batch has reached a multiple of its usual size.
+    fn is_full(&self, factor: usize) -> bool {
+        let lines = self.batch.lines.len() + self.batch.failed.len();
+        lines >= factor * BATCH_LINES_MAX || self.batch.bytes >= factor * BATCH_BYTES
     }
 
     fn send(&mut self) -> Result<(), Ended> {
@@ -449,6 +459,17 @@ mod tests {
         });
         let errors = batch.failed.into_iter().map(|failed| failed.message);
         (lines.collect(), errors.collect())
+    }
+
+    #[test]
+    fn adjacent_names_of_a_cid_share_a_batch() {
+        let others = "bafkqaaa\n".repeat(BATCH_LINES_MAX - 1);
+        let all = batches(
+            BulkAction::Unpin,
+            &format!("{others}{CID} a\n{CID} b\nbafkqaaa\n"),
+        );
+        let sizes = Vec::from_iter(all.iter().map(|batch| batch.lines.len()));
+        assert_eq!(sizes, [BATCH_LINES_MAX + 1, 1]);
     }
 
     #[test]

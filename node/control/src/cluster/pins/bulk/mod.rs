@@ -531,7 +531,10 @@ impl BulkRun {
     ) -> Result<ChangeEffect, ClusterError> {
         let cluster = self.cluster.clone().unpinning_name(name.clone());
         // The repetition of a list finds names that are already gone.
-        if let Some(Rejection::UnknownRecord(_)) = Self::refusal(&cluster, cid).await? {
+        if Self::refusal(&cluster, cid).await?.is_some()
+            && let Some(keeper) = cluster.keeper(cid, None).await?
+            && !keeper.claim.spec.has_name(&name)
+        {
             return Ok(ChangeEffect::Kept);
         }
         if !self.options.dry_run {
