@@ -1,6 +1,6 @@
 //! Handler of `POST /pins`.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -151,6 +151,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     let unpins = changed_lines
         .iter()
         .filter_map(|(.., unpin)| unpin.as_ref());
+    let mut examined = BTreeSet::new();
     let mut keepers = Keepers::of(unpins.filter(|_| bulk.dry_run));
     for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
         let effect = match effect {
@@ -163,7 +164,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         count(&mut result, effect);
         let Some((cid, name)) = unpin else { continue };
         let list = defaults.list.clone();
-        if bulk.dry_run && list.is_none() && name.is_empty() {
+        if bulk.dry_run && list.is_none() && name.is_empty() && examined.insert(cid) {
             let versions = cluster.unpinned_versions(cid).await?;
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);

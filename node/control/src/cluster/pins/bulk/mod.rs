@@ -337,19 +337,14 @@ impl BulkRun {
     ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
         let mut results: Vec<(usize, Result<_, _>)> = Vec::with_capacity(changes.len());
         let (last, mut unpinned_names) = (changes.len().saturating_sub(1), Vec::new());
-        for (
-            n,
-            (
-                position,
-                BulkChange {
-                    mut change,
-                    existing,
-                    list,
-                    name,
-                },
-            ),
-        ) in changes.into_iter().enumerate()
-        {
+        let mut awaited = 0;
+        for (n, (position, line)) in changes.into_iter().enumerate() {
+            let BulkChange {
+                mut change,
+                existing,
+                list,
+                name,
+            } = line;
             if let Some(list) = list {
                 results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
@@ -358,10 +353,10 @@ impl BulkRun {
                 && !name.is_empty()
                 && pin != KnownPin::Absent
             {
-                if n > 0 {
-                    // The check for the name needs the earlier writes.
-                    let written = LogIndex(self.last_index.load(Ordering::Relaxed));
-                    self.cluster.wait_for_events(written).await;
+                // The check for the name needs the earlier writes.
+                let written = self.last_index.load(Ordering::Relaxed);
+                if n > 0 && std::mem::replace(&mut awaited, written) < written {
+                    self.cluster.wait_for_events(LogIndex(written)).await;
                 }
                 let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
                 pin = match result {
@@ -531,10 +526,16 @@ impl BulkRun {
     ) -> Result<ChangeEffect, ClusterError> {
         let cluster = self.cluster.clone().unpinning_name(name.clone());
         // The repetition of a list finds names that are already gone.
-        if Self::refusal(&cluster, cid).await?.is_some()
-            && let Some(keeper) = cluster.keeper(cid, None).await?
-            && !keeper.claim.spec.has_name(&name)
-        {
+        let is_gone = match Self::refusal(&cluster, cid).await? {
+            Some(Rejection::UnknownRecord(_)) => true,
+            // The tenant has no request, and the refusal is about one of its versions.
+            Some(_) if cluster.tenant().is_some() => {
+                let keeper = cluster.keeper(cid, None).await?;
+                keeper.is_some_and(|keeper| !keeper.claim.spec.has_name(&name))
+            }
+            _ => false,
+        };
+        if is_gone {
             return Ok(ChangeEffect::Kept);
         }
         if !self.options.dry_run {
