@@ -111,7 +111,11 @@ impl<'a> Round<'a> {
             {
                 Threat::End
             }
-            Action::Pin { .. } | Action::Update { .. } if later.action.claimed() == file => {
+            // Its expiry spares the name of the claim.
+            Action::Pin { factors, .. } if later.action.claimed() == file => {
+                Threat::Factors(Factors::requested(factors))
+            }
+            Action::Update { .. } if later.action.claimed() == file => {
                 let factors = self.lasting_factors(later.action);
                 factors.map_or(Threat::End, Threat::Factors)
             }
@@ -249,6 +253,11 @@ impl<'a> Round<'a> {
             _ if !op.is_acknowledged() || op.only_raises() => false,
             action if is_request => withdraws(action, number),
             Action::Update { from, .. } if from == file => true,
+            // Each write has its own name, whose expiry does not end the other ones.
+            Action::Pin {
+                expires_at: Some(_),
+                ..
+            } => false,
             Action::Pin { file: own, .. } | Action::Update { to: own, .. } => own == file,
             _ => false,
         })
@@ -377,7 +386,7 @@ mod tests {
         );
         assert_eq!(
             verdict(&[first, (pin(file, 1, Some(9)), DONE)]),
-            (None, false)
+            (Some(1), true)
         );
         assert_eq!(verdict(&[first, (unpin, DONE)]), (None, false));
         assert_eq!(
