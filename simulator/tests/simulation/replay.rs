@@ -2,11 +2,12 @@
 
 use std::process::Command;
 
-/// Runs a seed in its own process with its own environment. Returns the hash of the trace.
+/// Runs a seed in its own process with its own environment, and every other time with logs. Returns the hash of the trace.
 fn trace_hash(seed: u64, process: u32) -> String {
     let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-sim").unwrap())
         .args(["run", "no-faults", "--for", "1s", "--seed"])
         .arg(seed.to_string())
+        .args((process % 2 == 1).then_some("--log=info"))
         .env("IRRELEVANT", "x".repeat(process as usize * 100))
         .output()
         .unwrap();
