@@ -66,8 +66,10 @@ impl NoNeedlessMoves {
         self.expects_balance &= self.was_balancing || !is_balancing;
         let may_move = std::mem::replace(&mut self.was_balancing, is_balancing) || is_balancing;
         for pin in view.pins.iter().filter(|_| is_complete && !may_move) {
-            // Clients change the spec with each write.
-            let Some(before) = self.pins.get(&pin.seq).filter(|b| b.spec == pin.spec) else {
+            // Clients change the spec or the owners with each write, and an upload adds its own holders.
+            let is_same =
+                |before: &&Pin| (&before.spec, &before.claims) == (&pin.spec, &pin.claims);
+            let Some(before) = self.pins.get(&pin.seq).filter(is_same) else {
                 continue;
             };
             // A claim with higher factors may start and end between two snapshots.
@@ -172,6 +174,22 @@ mod tests {
             Ok(())
         );
         assert!(invariant.check(&view(3, 3)).is_err());
+    }
+
+    #[test]
+    fn new_owner_may_add_a_holder() {
+        let view = |rev, holders: &[usize], has_claims| {
+            let mut pin = pin(1, rev, (1, 1));
+            (pin.allocations, pin.target_copies) = (holders.iter().map(|n| peer(*n)).collect(), 1);
+            state(1, rev, |view| {
+                view.members = members(3);
+                view.pins = vec![if has_claims { pin.with_claims() } else { pin }];
+            })
+        };
+        let mut invariant = NoNeedlessMoves::default();
+        assert_eq!(invariant.check(&view(1, &[1], false)), Ok(()));
+        assert_eq!(invariant.check(&view(2, &[1, 2], true)), Ok(()));
+        assert!(invariant.check(&view(3, &[1, 2, 3], true)).is_err());
     }
 
     #[test]
