@@ -49,6 +49,9 @@ fn render(overview: &Overview, now: Duration, style: Style) -> String {
     );
     out.push_str(&peers(&overview.peers, now, &style));
     let peers = overview.peers.iter();
+    if (overview.peers.len(), overview.voters) == (2, 1) {
+        out.push_str("only one of two peers votes, and its failure stops all writes; a third peer makes all of them vote\n");
+    }
     out.push_str(&network::reachability(
         peers.map(|p| (&p.id, &*p.name, p.reachability)),
     ));

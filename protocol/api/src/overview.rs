@@ -454,6 +454,8 @@ pub enum ProblemCode {
     FolderIncomplete,
     /// Only the Kubo node of one peer has some mutable files or keys.
     NotReplicated,
+    /// Pins that had their minimum of copies have fewer now, although their peers are up.
+    PinsBelowMinimum,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -461,7 +463,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -504,6 +506,7 @@ impl ProblemCode {
         Self::StoreLoading,
         Self::FolderIncomplete,
         Self::NotReplicated,
+        Self::PinsBelowMinimum,
     ];
 
     /// Returns the name in the API.
@@ -550,6 +553,7 @@ impl ProblemCode {
             Self::SinglePeer => "single_peer",
             Self::IgnoredKey => "ignored_key",
             Self::Notifications => "notifications",
+            Self::PinsBelowMinimum => "pins_below_minimum",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

@@ -152,6 +152,30 @@ fn restore_without_content_is_never_ok() {
 }
 
 #[test]
+fn pin_below_its_minimum_is_a_problem_although_all_peers_are_up() {
+    run_test(async {
+        let setup = Setup::with_peers(3).with_env("CLUSTER_DISABLEREPINNING", "true");
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "replication=3", b"content").await;
+        cluster.wait_for_status(0, &cid, "pinned", 3).await;
+        crate::owners::run(peer, 0, "peers rm --no-drain peer3");
+        let is_below = |overview: &Value| has_problem(overview, "pins_below_minimum");
+        let found = wait_for_overview(peer, "warning", is_below).await;
+        assert_eq!(found["status"], "warning");
+        let text = peer
+            .wait_for_ctl(&["overview"], "only one of two peers votes")
+            .await;
+        assert!(
+            text.contains("next: set cluster.disable_repinning"),
+            "{text}"
+        );
+        crate::owners::run(peer, 0, &format!("pin set --replication 2 {cid}"));
+        wait_for_overview(peer, "end", |overview| overview["status"] == "ok").await;
+    });
+}
+
+#[test]
 fn overview_is_as_recent_as_the_count_of_the_pins() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -120,6 +120,8 @@ struct Block {
     sized: RoaringBitmap,
     /// Pins that may come from a backup or the trash, until they have their replicas.
     restored: RoaringBitmap,
+    /// Pins that are not new: they were restored, had their replicas, or have lost a holder.
+    settled: RoaringBitmap,
     count: Option<(CountInput, BlockCount)>,
 }
 
@@ -186,6 +188,19 @@ impl ReplicaIndex {
         })
     }
 
+    /// Returns the readable pins with too few replicas, except for new ones that the holders still fetch.
+    pub(crate) fn pins_below_minimum(&self) -> RoaringTreemap {
+        self.collect(|block| Some(&block.settled & &block.count.as_ref()?.1.below_minimum))
+    }
+
+    /// Returns the pins below their minimum that have a holder which is not live.
+    pub(crate) fn pins_missing_a_holder(&self) -> RoaringTreemap {
+        self.collect(|block| {
+            let (_, count) = block.count.as_ref()?;
+            Some(&count.below_minimum & &count.of_absent)
+        })
+    }
+
     /// Remembers the restored ones among changed pins.
     pub(crate) fn mark_restored(
         &self,
@@ -195,11 +210,13 @@ impl ReplicaIndex {
         let blocks = &mut self.0.lock().blocks;
         for (seq, pin) in pins {
             let (segment, low) = seq.segment_and_offset();
-            let restored = &mut blocks.entry(segment).or_default().restored;
-            if pin.is_none() {
-                restored.remove(low);
-            } else if is_restored(*seq) {
-                restored.insert(low);
+            let block = blocks.entry(segment).or_default();
+            for marked in [&mut block.restored, &mut block.settled] {
+                if pin.is_none() {
+                    marked.remove(low);
+                } else if is_restored(*seq) {
+                    marked.insert(low);
+                }
             }
         }
     }
@@ -431,6 +448,8 @@ impl ReplicaIndex {
         let had_copy = state.set_segment(PinSet::HadCopy, segment)?;
         let count = self.classify_block(state, tables, members, segment)?;
         if let Some(block) = self.0.lock().blocks.get_mut(&segment) {
+            block.settled |= &count.classes[ReplicaClass::Replicated as usize];
+            block.settled |= &count.classes[ReplicaClass::UnderReplicated as usize];
             block.restored -= had_copy;
             block.restored -= &count.classes[ReplicaClass::Replicated as usize];
             block.count = Some((input, count));

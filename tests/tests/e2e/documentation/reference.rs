@@ -28,7 +28,7 @@ const PROBLEM_PAGES: [(&str, &str); 23] = [
     ("[peer down](../emergencies/peer-down.md)", "peer_down pins_unavailable task_stalled"),
     ("[full disk](../emergencies/disk-full.md)", "disk_full no_target"),
     ("[damage](../emergencies/damage.md)", "pins_lost content_lost damage_repaired"),
-    ("[overview](monitoring.md#overview)", "recovering status_unknown pins_unconfirmed store_loading"),
+    ("[overview](monitoring.md#overview)", "recovering status_unknown pins_unconfirmed pins_below_minimum store_loading"),
     ("[causes](../operate/watch.md#find-a-cause)", "pins_failing queue_stalled clock_off"),
     ("[recovery](peer-files.md#recover-a-peer)", "fenced history_differs"),
     ("[IPFS nodes](peers.md#when-an-ipfs-node-fails)", "ipfs_unreachable ipfs_unwritable shared_store"),

@@ -3,6 +3,7 @@
 mod explain;
 pub(crate) mod hints;
 mod history;
+mod lasting;
 mod membership;
 mod metrics;
 pub(super) mod notify;
@@ -12,7 +13,6 @@ mod problems;
 pub(super) mod replicas;
 mod shards;
 pub(super) mod stalls;
-mod unconfirmed;
 mod unreplicated;
 
 use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};

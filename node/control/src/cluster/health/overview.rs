@@ -40,12 +40,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     history::History,
+    lasting::LastingPins,
     problems::{MemberSituation, ProblemLog, Situation},
-    unconfirmed::UnconfirmedPins,
 };
 use crate::{
     cluster::{Cluster, ClusterError, entries_left},
     monitor::StoreFault,
+    status::ReplicaIndex,
     status::replicas::{MemberPins, ReplicaCounts},
 };
 
@@ -96,9 +97,26 @@ pub(crate) struct Observer {
 #[derive(Debug)]
 struct ObserverState {
     problems: ProblemLog,
-    unconfirmed: UnconfirmedPins,
+    unconfirmed: LastingPins,
+    below_minimum: LastingPins,
     /// Last time at which a leader with a quorum was available.
     quorum_at: Instant,
+}
+
+impl ObserverState {
+    /// Returns the numbers of pins that stay without a reported copy, and below their minimum.
+    fn lasting_pins(&mut self, replicas: &ReplicaIndex, now: Instant) -> (u64, u64) {
+        let unconfirmed = self.unconfirmed.update(replicas.unconfirmed_pins(), now);
+        let below_minimum = self
+            .below_minimum
+            .update(replicas.pins_below_minimum(), now);
+        // Their holder has its own problem. They still count as lasting, so that its removal leaves no gap.
+        let below_minimum = below_minimum - replicas.pins_missing_a_holder();
+        (
+            (replicas.unconfirmed_restores() | unconfirmed).len(),
+            below_minimum.len(),
+        )
+    }
 }
 
 impl Default for Observer {
@@ -110,7 +128,8 @@ impl Default for Observer {
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
-                unconfirmed: UnconfirmedPins::default(),
+                unconfirmed: LastingPins::default(),
+                below_minimum: LastingPins::default(),
                 quorum_at: Instant::now(),
             }),
         }
@@ -367,8 +386,8 @@ impl Cluster {
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
         let (counted, counts) = (self.0.replica_counter.counted(), self.0.replicas.counts());
-        let without_copy = self.0.replicas.unconfirmed_pins();
-        let restored = self.0.replicas.unconfirmed_restores();
+        let (unconfirmed_pins, pins_below_minimum) =
+            observer.lasting_pins(&self.0.replicas, started);
         let lost = self.first_lost_pins().await;
 
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
@@ -398,7 +417,8 @@ impl Cluster {
             pins: stored.pins,
             has_lost_shard: lost.iter().any(|spec| spec.pin_type != PinType::Data),
             lost_pins: lost.into_iter().map(|spec| (spec.name, spec.cid)).collect(),
-            unconfirmed_pins: (restored | observer.unconfirmed.update(without_copy, started)).len(),
+            unconfirmed_pins,
+            pins_below_minimum,
             pin_error: self.last_pin_error(),
             counts,
             repair,

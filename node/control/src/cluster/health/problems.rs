@@ -58,6 +58,8 @@ pub(super) struct Situation {
     pub(super) has_lost_shard: bool,
     /// Number of pins whose holders are late with their first report of received content.
     pub(super) unconfirmed_pins: u64,
+    /// Number of pins that are not new, and have had too few copies for some seconds.
+    pub(super) pins_below_minimum: u64,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<PinFailure>,
     /// Report of the leader.
@@ -219,6 +221,7 @@ fn detect(situation: &Situation, known: &dyn Fn(&ProblemKey) -> Option<Timestamp
     detector.check_knowledge();
     detector.check_pins();
     detector.check_repair();
+    detector.check_minimum();
     for (code, cause) in &situation.reported {
         detector.add_general(*code, Severity::Warning, cause.clone());
     }

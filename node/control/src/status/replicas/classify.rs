@@ -93,6 +93,10 @@ pub(super) struct BlockCount {
     pub(super) without_copy: RoaringBitmap,
     /// Pins without a replica whose content the cluster has received before.
     pub(super) unconfirmed: RoaringBitmap,
+    /// Pins with a live replica, but certainly fewer than their minimum.
+    pub(super) below_minimum: RoaringBitmap,
+    /// Pins of members that are not live.
+    pub(super) of_absent: RoaringBitmap,
     /// Unavailable pins that had a replica, and have none on any member.
     pub(super) lost: RoaringBitmap,
     /// Pins with a replica that the state does not know.
@@ -180,11 +184,7 @@ pub(super) fn classify(
     let mut live = CopyCounts::default();
     // Pins that a member without a response may hold, pins that a live member may hold although its
     // status is unknown, and pins of members without a response.
-    let (mut held_by_silent, mut uncertain, mut silent) = (
-        RoaringBitmap::new(),
-        RoaringBitmap::new(),
-        of_removed.clone(),
-    );
+    let [mut held_by_silent, mut uncertain, mut of_absent] = [(); 3].map(|()| RoaringBitmap::new());
     let mut unrecorded = RoaringBitmap::new();
     for member in members {
         unrecorded |= &member.allocated & &member.pinned;
@@ -195,7 +195,7 @@ pub(super) fn classify(
                 false => member.allocated.clone(),
             };
         } else {
-            silent |= &member.allocated;
+            of_absent |= &member.allocated;
             held_by_silent |= member.possible_replicas();
         }
     }
@@ -206,7 +206,7 @@ pub(super) fn classify(
     let readable = live.with_at_least(1, &all);
     let others = &all - &replicated;
     let unavailable = (&others & &held_by_silent) - &readable - &uncertain;
-    let under_replicated = &others & &readable & &silent;
+    let under_replicated = &others & &readable & (&of_absent | of_removed);
     let pending = &others - &unavailable - &under_replicated;
     let without_copy = &pending - &readable - &uncertain;
     let lost = history.lost(&without_copy, members);
@@ -220,6 +220,8 @@ pub(super) fn classify(
             under_replicated,
             unavailable | &lost,
         ],
+        below_minimum: (&others & &readable) - &uncertain,
+        of_absent,
         stuck: (others & &readable).intersection_len(&failing),
         failing,
         unconfirmed: (&without_copy - &lost) & (&history.sized | &history.had_copy),

@@ -96,6 +96,35 @@ fn replacement_without_content_does_not_count() {
 }
 
 #[test]
+fn pin_below_its_minimum_has_a_copy_and_no_doubtful_holder() {
+    let all = RoaringBitmap::from([1, 2, 3, 4, 5]);
+    let member = |is_live, allocated: &RoaringBitmap, pinned: &[u32]| MemberBlock {
+        is_live,
+        is_known: true,
+        allocated: allocated.clone(),
+        pinned: pinned.iter().copied().collect(),
+        ..MemberBlock::default()
+    };
+    let mut members = [
+        member(true, &all, &[1, 2, 3, 4]),
+        member(true, &all, &[1]),
+        member(false, &[3].into(), &[3]),
+    ];
+    members[1].requeued.insert(4);
+    let by_minimum = BTreeMap::from([(2, all)]);
+    let count = classify(
+        &by_minimum,
+        &members,
+        &RoaringBitmap::new(),
+        &History::default(),
+    );
+    assert_eq!(
+        (count.below_minimum, count.of_absent),
+        ([2, 3].into(), [3].into())
+    );
+}
+
+#[test]
 fn pin_that_its_live_holder_checks_again_is_not_unavailable() {
     let both = RoaringBitmap::from([1, 2]);
     let member = |is_live, pinned: &RoaringBitmap| MemberBlock {

@@ -1,7 +1,7 @@
 //! Problems of pins that lack copies.
 
 use ipfs_cluster_protocol::{
-    api::overview::{ProblemCode, Severity},
+    api::overview::{Problem, ProblemCode, Severity},
     id::Cid,
 };
 
@@ -55,6 +55,32 @@ impl Detector<'_> {
             );
         }
         self.check_failing_pins(counts);
+    }
+
+    /// Reports missing copies, unless a problem that was found before explains them.
+    pub(super) fn check_minimum(&mut self) {
+        let pins = self.situation.pins_below_minimum;
+        let explains = |problem: &Problem| {
+            let is_cause = matches!(
+                problem.code,
+                ProblemCode::ContentLost
+                    | ProblemCode::NoTarget
+                    | ProblemCode::PinsFailing
+                    | ProblemCode::RepairPaused
+            );
+            is_cause && problem.severity > Severity::Info
+        };
+        if pins > 0 && !self.found.iter().any(explains) {
+            let message = format!("{} fewer copies than the minimum", pins_have(pins));
+            let hint = match &self.situation.repair {
+                Some(repair) if !repair.enabled && repair.urgent > 0 => causes::ENABLE_REPAIR,
+                _ => {
+                    "wait while the peers copy the content, and stop none of them: ipfs-cluster-ctl overview --watch"
+                }
+            };
+            let cause = Finding::new(message, hint);
+            self.add_general(ProblemCode::PinsBelowMinimum, Severity::Warning, cause);
+        }
     }
 
     fn check_failing_pins(&mut self, counts: &ReplicaCounts) {

@@ -354,9 +354,24 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
             s.members[0].report.problems.insert(code, own);
         }
         ProblemCode::PinsUnconfirmed => s.unconfirmed_pins = 1,
+        ProblemCode::PinsBelowMinimum => s.pins_below_minimum = 2,
         ProblemCode::Unknown => {}
     }
     s.counts = Some(Arc::new(counts));
+}
+
+#[test]
+fn missing_copies_have_one_problem() {
+    let found = problems(|s| s.pins_below_minimum = 2).concat();
+    let text = "warning pins_below_minimum: 2 pins have fewer copies than the minimum";
+    assert!(found.starts_with(text), "{found}");
+    for cause in [ProblemCode::ContentLost, ProblemCode::NoTarget] {
+        let found = problems(|s| {
+            add_problem(cause, s);
+            s.pins_below_minimum = 2;
+        });
+        assert!(!found.concat().contains("pins_below_minimum"), "{found:?}");
+    }
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! Finds pins whose content the cluster has received, but of which no holder reports a copy.
-//!
-//! Each upload is in this state for a moment. If it lasts, the holders search for content that may be lost.
+//! Finds the pins that stay in a state which each write passes for a moment, such as the lack of a reported copy.
 
 use std::time::Duration;
 
@@ -11,15 +9,15 @@ use tokio::time::Instant;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(super) struct UnconfirmedPins {
+pub(super) struct LastingPins {
     sampled_at: Option<Instant>,
-    /// Pins that have had no copy since that time.
+    /// Pins that have been in the state since that time.
     sampled: RoaringTreemap,
     overdue: RoaringTreemap,
 }
 
-impl UnconfirmedPins {
-    /// Takes the pins that have no copy now. Returns the overdue ones.
+impl LastingPins {
+    /// Takes the pins that are in the state now. Returns the overdue ones.
     pub(super) fn update(&mut self, current: RoaringTreemap, now: Instant) -> &RoaringTreemap {
         self.sampled &= &current;
         self.overdue &= &current;
@@ -37,7 +35,7 @@ mod tests {
 
     #[test]
     fn only_lasting_lack_of_a_copy_counts() {
-        let (mut pins, start) = (UnconfirmedPins::default(), Instant::now());
+        let (mut pins, start) = (LastingPins::default(), Instant::now());
         for (second, current, overdue) in [
             (0, [1, 2], 0),
             (4, [2, 3], 0),
