@@ -212,7 +212,10 @@ impl PinTable {
         let name = match owned.filter(|_| info.name.is_empty()) {
             Some(owner) => format!("{}: {}", owner.tenant, owner.name),
             None if info.name.is_empty() => info.cid.to_string(),
-            None => info.name.clone(),
+            None => match details.as_ref().and_then(|details| details.version) {
+                Some(number) => format!("{}@{number}", info.name),
+                None => info.name.clone(),
+            },
         };
         let mut cells = vec![printable(&name), or_dash(size.map(format_size))];
         let copies = info

@@ -300,6 +300,18 @@ impl Search {
     }
 }
 
+/// Returns the number of the version that gives a pin its name.
+fn version_of(pin: &Pin) -> Option<u64> {
+    let claims = pin
+        .claims
+        .as_ref()
+        .filter(|claims| claims.operator.is_none())?;
+    claims.owners.iter().rev().find_map(|owner| match owner {
+        Owner::Version(key, number) if label(key) == pin.spec.name => Some(*number),
+        _ => None,
+    })
+}
+
 impl Cluster {
     /// Fails if the conditions name a class, and this peer has not counted the copies yet.
     pub fn check_conditions(&self, conditions: &PinConditions) -> Result<(), ClusterError> {
@@ -378,6 +390,7 @@ impl Cluster {
                 class: replicas.class_of(pin.seq),
                 size: pin.spec.size,
                 owner: None,
+                version: version_of(&pin),
             });
             let has_tenant = pin.claims.is_some_and(|claims| claims.of_tenants > 0);
             Some((
