@@ -1,14 +1,17 @@
 //! `pin set`: changes only the named options of pins.
 
-use std::collections::BTreeSet;
-
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::selection::PAGE_LIMIT_MAX,
-    api::{edit::PinChanges, pin::Pin, query::Query},
+    api::{
+        claim::ClaimInfo,
+        edit::{PinChanges, weakenings},
+        pin::Pin,
+        query::Query,
+    },
     id::Cid,
-    other_names::names_in,
+    pin::{PinSpec, Replication},
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     units::format_count,
 };
@@ -23,7 +26,10 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{table::printable, units::counted},
+    output::{
+        table::printable,
+        units::{self, counted},
+    },
 };
 
 /// Number of pins that change at a time.
@@ -86,7 +92,7 @@ pub(crate) struct SetArgs {
 impl CommandContext {
     pub(super) async fn set_pins(&self, args: SetArgs) -> Result<ExitReason, CommandError> {
         let changes = self.pin_changes(&args).await?;
-        let cids = self.pins_to_set(&args).await?;
+        let cids = self.pins_to_set(&args, &changes).await?;
         if args.targets.is_empty() {
             eprintln!("{} selected", counted(cids.len() as u64, "pin"));
             if !args.yes && !confirm()? {
@@ -183,12 +189,12 @@ impl CommandContext {
         &self,
         cid: Cid,
         name: Option<&str>,
-        args: &SetArgs,
+        changes: &PinChanges,
     ) -> Result<(), CommandError> {
         let refuse = |text: String, hint: String| {
             Err(CommandError::local(ACTION, printable(&text)).with_hint(hint))
         };
-        if let (Some(name), Some(_)) = (name, &args.name) {
+        if let (Some(name), Some(_)) = (name, &changes.name) {
             let shown = self.client.allocation(cid).await?.name;
             if shown != name {
                 let hint = format!(
@@ -200,55 +206,54 @@ impl CommandContext {
                 );
             }
         }
-        let factors = [args.replication, args.replication_min, args.replication_max];
-        let sets_copies = factors.iter().flatten().any(|factor| *factor > 0);
-        if (args.expire_in.is_some() || sets_copies) && !self.is_tenant().await {
-            let claims = self.client.claims(cid, PAGE_LIMIT_MAX, None).await?.claims;
-            let edited = claims
-                .iter()
-                .filter(|claim| matches!(&*claim.owner.kind, "operator" | "list"));
-            let is_lower = |new: Option<i32>, old: i32| {
-                args.replication
-                    .or(new)
-                    .is_some_and(|new| new > 0 && (old < 0 || new < old))
-            };
-            let has_fewer_copies = edited.clone().any(|claim| {
-                is_lower(args.replication_min, claim.replication_factor_min)
-                    || is_lower(args.replication_max, claim.replication_factor_max)
-            });
-            let names = BTreeSet::from_iter(
-                edited.flat_map(|claim| names_in(&claim.metadata).chain([&*claim.name])),
-            );
-            if names.len() > 1 && has_fewer_copies {
-                let hint = format!("to change all names, repeat the command with {cid}");
-                return refuse(
-                    format!("several names of {cid} would get fewer copies"),
-                    hint,
-                );
-            }
-            if names.len() > 1 && args.expire_in.is_some() {
+        let edit = changes.clone().into_edit(units::now()).unwrap_or_default();
+        if edit.has_only_labels() || self.is_tenant().await {
+            return Ok(());
+        }
+        let mut claims = self.client.claims(cid, PAGE_LIMIT_MAX, None).await?.claims;
+        claims.retain(|claim| matches!(&*claim.owner.kind, "operator" | "list"));
+        let specs = Vec::from_iter(
+            claims
+                .into_iter()
+                .filter_map(|claim| spec_of_claim(cid, claim)),
+        );
+        // A pattern has matched the name that lists show.
+        let name = name.or(specs.first().map(|spec| &*spec.name));
+        for old in specs
+            .iter()
+            .filter(|spec| spec.names().any(|own| Some(own) != name))
+        {
+            let mut new = old.clone();
+            // The peer reports an invalid change.
+            let weaker = edit.apply(&mut new).map(|()| weakenings(old, &new));
+            if let Some(weaker) = weaker.ok().filter(|weaker| !weaker.is_empty()) {
                 let hint = format!(
-                    "remove one name with `pin rm NAME`, or let all expire with `pin set --expire-in TIME {cid}`"
+                    "to change all names, repeat the command with {cid}; to remove one name, use `pin rm NAME`"
                 );
-                return refuse(format!("the expiry would end several names of {cid}"), hint);
+                let weaker = weaker.join(", ");
+                return refuse(format!("other names of {cid} would get {weaker}"), hint);
             }
         }
         Ok(())
     }
 
-    async fn pin_to_set(&self, target: &str, args: &SetArgs) -> Result<Cid, CommandError> {
+    async fn pin_to_set(&self, target: &str, changes: &PinChanges) -> Result<Cid, CommandError> {
         let cid = self.cid(target).await?;
         if parse_link(target).is_err() {
-            self.check_other_names(cid, Some(target), args).await?;
+            self.check_other_names(cid, Some(target), changes).await?;
         }
         Ok(cid)
     }
 
     /// The selection is complete before the first change, which could alter it.
-    async fn pins_to_set(&self, args: &SetArgs) -> Result<Vec<Cid>, CommandError> {
+    async fn pins_to_set(
+        &self,
+        args: &SetArgs,
+        changes: &PinChanges,
+    ) -> Result<Vec<Cid>, CommandError> {
         if !args.targets.is_empty() {
             return stream::iter(&args.targets)
-                .then(|target| self.pin_to_set(target, args))
+                .then(|target| self.pin_to_set(target, changes))
                 .try_collect()
                 .await;
         }
@@ -270,7 +275,7 @@ impl CommandContext {
             .try_collect()
             .await?;
         let name = conditions.name.as_deref();
-        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, name, args));
+        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, name, changes));
         checks
             .buffered(CONCURRENT_EDITS)
             .try_collect::<()>()
@@ -281,6 +286,17 @@ impl CommandContext {
             false => Ok(cids),
         }
     }
+}
+
+/// Returns the options of a claim that an edit can weaken.
+fn spec_of_claim(cid: Cid, claim: ClaimInfo) -> Option<PinSpec> {
+    let factors = Replication::new(claim.replication_factor_min, claim.replication_factor_max);
+    Some(PinSpec {
+        name: claim.name,
+        expire_at: claim.expire_at.and_then(|at| at.timestamp()),
+        metadata: claim.metadata,
+        ..PinSpec::new(cid, factors.ok()?)
+    })
 }
 
 fn warn_of_other_owners(pin: &Pin, changes: &PinChanges) {

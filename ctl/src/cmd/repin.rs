@@ -46,7 +46,7 @@ pub(super) fn print_replaced(
         weaker,
         kept_rules,
         kept_name,
-        is_outlasting,
+        spared,
     }: &ReplacedPin,
     dry_run: bool,
 ) {
@@ -60,10 +60,11 @@ pub(super) fn print_replaced(
     if let Some(name) = kept_name {
         eprintln!("{cid} also keeps the name \"{}\"", printable(name));
     }
-    if *is_outlasting {
+    if !spared.is_empty() {
         eprintln!(
-            "warning: {cid} keeps its longer lifetime, because it was also stored under another name or without one; \
-             to let all names expire, run `pin set --expire-in TIME {cid}`"
+            "warning: {cid} keeps its {}, because it was also stored under another name or without one; \
+             to change all names, use `pin set` with the CID",
+            printable(&spared.join(" and its "))
         );
     }
     if !weaker.is_empty() {
@@ -111,17 +112,19 @@ impl CommandContext {
         let Some(mut new) = own.as_ref().and_then(spec_of) else {
             return Ok(());
         };
-        if old
-            .as_ref()
-            .is_some_and(|old| old.name != new.name || new.expire_at.is_some())
-        {
+        if old.as_ref().is_some_and(|old| old.name != new.name) {
             // The write has succeeded, so a failed read only changes the wording.
             for name in self.client.other_names(new.cid).await.unwrap_or_default() {
                 new.add_name(&name);
             }
         }
-        let (rules, expiry) = (rules_of(former), requested.expire_at);
-        if let Some(replaced) = ReplacedPin::new(old.as_ref(), rules, &new, keeps_rules, expiry) {
+        let factors = (
+            requested.replication_factor_min,
+            requested.replication_factor_max,
+        );
+        let (rules, requested) = (rules_of(former), (requested.expire_at, factors));
+        if let Some(replaced) = ReplacedPin::new(old.as_ref(), rules, &new, keeps_rules, requested)
+        {
             print_replaced(&replaced, false);
         }
         Ok(())

@@ -86,21 +86,21 @@ pub struct ReplacedPin {
     /// Former name, which stays as a further one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_name: Option<String>,
-    /// Whether the pin outlasts the requested expiry, because it has other names.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_outlasting: bool,
+    /// What the pin keeps for its other names, against the request: `longer lifetime` or `copies`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<String>,
 }
 
 impl ReplacedPin {
     /// Compares the options of the operator. A first claim has no `old` ones, and displaces the rules of the pin.
-    /// `expiry` is the requested one. Returns `None` if there is nothing to tell.
+    /// `expiry` and `factors` are the requested ones, with 0 for a default. Returns `None` if there is nothing to tell.
     #[must_use]
     pub fn new(
         old: Option<&PinSpec>,
         pin_rules: Option<&str>,
         new: &PinSpec,
         keeps_rules: bool,
-        expiry: Option<Timestamp>,
+        (expiry, factors): (Option<Timestamp>, (i32, i32)),
     ) -> Option<Self> {
         let Some(old) = old else {
             let is_kept = keeps_rules && !new.metadata.contains_key(RULES_KEY);
@@ -110,7 +110,7 @@ impl ReplacedPin {
                 weaker,
                 kept_rules: None,
                 kept_name: None,
-                is_outlasting: false,
+                spared: Vec::new(),
             });
         };
         let mut weaker = weakenings(old, new);
@@ -125,11 +125,6 @@ impl ReplacedPin {
                 "{new} instead of {:?}",
                 truncate_for_error(&old.name)
             ));
-        }
-        let others = Vec::from_iter(new.other_names().filter(|name| !name.is_empty()));
-        if is_sooner(old, new) && !others.is_empty() {
-            let names = truncate_for_error(&others.join(", "));
-            weaker.push(format!("the same expiry for all of its names ({names})"));
         }
         let labels = without_names(&old.metadata);
         let erased = labels
@@ -159,18 +154,29 @@ impl ReplacedPin {
             weaker.extend(is_erased.then(|| option.to_owned()));
         }
         let kept_rules = rules(old).filter(|_| keeps_rules).cloned();
-        let is_outlasting =
-            expiry.is_some_and(|at| new.expire_at.is_none_or(|end| end.0 / 1000 > at.0 / 1000));
+        let spared = spared(new, expiry, factors);
         let is_notable =
-            kept_rules.is_some() || kept_name.is_some() || is_outlasting || !weaker.is_empty();
+            kept_rules.is_some() || kept_name.is_some() || !spared.is_empty() || !weaker.is_empty();
         is_notable.then_some(Self {
             cid: new.cid,
             weaker,
             kept_rules,
             kept_name,
-            is_outlasting,
+            spared,
         })
     }
+}
+
+/// Returns the options in which a pin is stronger than requested.
+fn spared(pin: &PinSpec, expiry: Option<Timestamp>, (min, max): (i32, i32)) -> Vec<String> {
+    let lasts = |at: Timestamp| pin.expire_at.is_none_or(|end| end.0 / 1000 > at.0 / 1000);
+    let exceeds = |own: i32, requested: i32| requested > 0 && (own < 0 || own > requested);
+    let (own_min, own_max) = pin.replication.into();
+    // Rules raise the minimum, too.
+    let has_copies = exceeds(own_max, max) || exceeds(own_min, min) && rules(pin).is_none();
+    let lifetime = expiry.is_some_and(lasts).then_some("longer lifetime");
+    let options = lifetime.into_iter().chain(has_copies.then_some("copies"));
+    options.map(str::to_owned).collect()
 }
 
 fn rules(spec: &PinSpec) -> Option<&String> {

@@ -55,7 +55,9 @@ impl PinEdit {
     }
 
     /// Returns whether the edit changes only the name and ordinary metadata.
-    pub(crate) fn has_only_labels(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_only_labels(&self) -> bool {
         self.of_copies() == Self::default()
             && self.expire_at.is_none()
             && !self.metadata.contains_key(MAX_SIZE_KEY)

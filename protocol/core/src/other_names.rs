@@ -62,6 +62,15 @@ impl PinSpec {
         other.names().all(|name| self.has_name(name))
     }
 
+    /// Returns whether a change under a name would affect other names. Without a name, it is meant for the only one.
+    #[must_use]
+    pub fn is_shared_beyond(&self, name: &str) -> bool {
+        match name {
+            "" => self.names().filter(|own| !own.is_empty()).count() > 1,
+            _ => self.names().any(|own| own != name),
+        }
+    }
+
     /// Adds a further name, unless the claim has it.
     pub fn add_name(&mut self, name: &str) {
         self.add_names([name]);

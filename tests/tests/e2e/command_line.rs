@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, tenants::start_with_login};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, random_cid, tenants::start_with_login};
 use serde_json::Value;
 
 use crate::{
@@ -246,12 +246,26 @@ fn expiry_under_a_name_spares_the_other_names() {
             assert_prints(peer, 0, &command, &[text]);
             assert_prints(peer, 0, "pin ls keep", &["Exp: ∞", "Factor: 2--2"]);
         }
+        for name in ["", "--name tmp "] {
+            for cids in [cid.clone(), format!("{cid} {cid}")] {
+                let command = format!("pin add {name}--expire-in 1h --replication 1 {cids}");
+                assert_prints(
+                    peer,
+                    0,
+                    &command,
+                    &["keeps its longer lifetime and its copies"],
+                );
+                assert_prints(peer, 0, "pin ls keep", &["Exp: ∞", "Factor: 2--2"]);
+            }
+        }
         assert_prints(
             peer,
-            0,
-            &format!("pin add --expire-in 1h {cid}"),
-            &["an expiry", "all of its names (brief, keep, tmp)"],
+            1,
+            "pin set --expire-in 1h tmp",
+            &["would get an expiry"],
         );
+        run(peer, 0, &format!("pin set --expire-in 1h {cid}"));
+        run(peer, 0, "pin set --expire-in 2h tmp");
     });
 }
 
@@ -285,6 +299,42 @@ fn commands_with_one_name_spare_the_other_one() {
                 assert_prints(peer, 0, &remove, &[text]);
             }
         }
+    });
+}
+
+#[test]
+fn list_that_does_not_tell_the_name_removes_no_pin_with_several() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        add(peer, "name=a", b"same").await;
+        let cid = add(peer, "name=b", b"same").await;
+        let list = peer.dir.join("list.csv");
+        let remove = format!("pin rm --from {}", list.display());
+        for (heading, name) in [("Label", "a"), ("Name", "")] {
+            let single = add(peer, "name=single", b"other").await;
+            fs::write(&list, format!("CID,{heading}\n{cid},{name}\n{single},\n")).unwrap();
+            for command in [format!("{remove} --dry-run"), remove.clone()] {
+                assert_prints(peer, 2, &command, &["it has several names", "2 lines: 1 "]);
+            }
+        }
+        let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
+        fs::write(&synced, format!("{listed} keep\n")).unwrap();
+        run(peer, 0, &format!("pin sync --yes {}", synced.display()));
+        run(peer, 0, &format!("pin set --metadata k=v {listed}"));
+        let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
+        assert_prints(peer, 1, expire, &["would get an expiry"]);
+        run(peer, 0, &format!("pin add --name own {listed}"));
+        fs::write(&list, format!("CID,Label\n{listed},own\n")).unwrap();
+        assert_prints(peer, 2, &remove, &["it has several names"]);
+        run(peer, 0, &format!("pin rm {listed}"));
+        let others = format!("{}\n", random_cid()).repeat(10_000);
+        fs::write(&list, format!("{cid} a\n{others}{cid} b\n")).unwrap();
+        let dry_run = format!("{remove} --dry-run");
+        assert_prints(peer, 0, &dry_run, &["may remove all of its names"]);
+        fs::write(&list, format!("CID,Label\n{cid},a\n")).unwrap();
+        assert_prints(peer, 0, &format!("{remove} --columns 1"), &["1 lines: 1 "]);
+        assert_eq!(run(peer, 0, "pin ls"), "");
     });
 }
 
@@ -347,7 +397,7 @@ fn names_of_backups_and_lists_join_those_of_a_pin() {
         );
         run(peer, 0, "--tenant acme pin rm y");
         assert_prints(peer, 0, "pin explain b", &[r#"under "a", "b", no name"#]);
-        assert_prints(peer, 1, "pin set --expire-in 1h a", &["several names"]);
+        assert_prints(peer, 1, "pin set --expire-in 1h a", &["other names"]);
         run(peer, 0, &format!("pin rm {cid}"));
         run(peer, 0, "trash restore b");
         assert_prints(peer, 0, "pin rm a", &[r#"it also has the name "b""#]);
@@ -378,6 +428,25 @@ fn only_the_unpin_of_a_cid_deletes_a_version_of_a_site() {
         assert_prints(peer, 0, &format!("pin rm --dry-run {old}"), &planned);
         let deleted = "deleted version 1 of site example.org";
         assert_prints(peer, 0, &format!("pin rm {old}"), &[deleted]);
+    });
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
+fn table_of_pins_tells_versions_apart() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, folder) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        for text in ["one", "two"] {
+            fs::write(folder.path().join("file"), text).unwrap();
+            let save = format!("folder save {} work", folder.path().display());
+            run(peer, 0, &save);
+        }
+        let table = on_terminal(peer, 120, "pin ls");
+        assert!(
+            table.contains("work@1 ") && table.contains("work@2 "),
+            "{table}"
+        );
     });
 }
 

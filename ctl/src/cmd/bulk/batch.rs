@@ -368,11 +368,11 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
     })
 }
 
-/// Returns the keys of an unpin. With a name, it only removes that.
+/// Returns the keys of an unpin. With a name, it only removes that. With an empty one, it removes no pin with several names.
 fn unpin_keys(name: Value) -> Map<String, Value> {
     let mut keys = Map::from_iter([("unpin".to_owned(), true.into())]);
     // The peer refuses a name that is not a text.
-    if !(name.is_null() || name == "") {
+    if !name.is_null() {
         keys.insert("name".to_owned(), name);
     }
     keys

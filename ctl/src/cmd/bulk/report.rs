@@ -1,11 +1,15 @@
 //! Progress and result of a change of many pins.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    hash::BuildHasher,
+    time::Duration,
+};
 
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::{
-    api::bulk::{BulkResult, FailedLine},
+    api::bulk::{BulkResult, FailedLine, KeptLine},
     id::Cid,
     units::{format_count, format_span},
 };
@@ -119,6 +123,8 @@ pub(super) struct Progress {
     pub(super) bar: ProgressBar,
     /// Printed hints.
     hints: BTreeSet<String>,
+    /// Hashes of the CIDs that earlier requests of a dry run have reported as kept.
+    kept_cids: HashSet<u64>,
 }
 
 impl Progress {
@@ -141,6 +147,7 @@ impl Progress {
                 _ => "{spinner} {human_pos} lines, {per_sec} {elapsed}",
             }),
             hints: BTreeSet::new(),
+            kept_cids: HashSet::new(),
         }
     }
 
@@ -153,6 +160,9 @@ impl Progress {
                 .iter()
                 .for_each(|pin| print_replaced(pin, self.report.mode.dry_run))
         });
+        if self.report.mode.dry_run {
+            self.check_kept(&result.kept);
+        }
         let sum = &mut self.report.sum;
         sum.lines += result.lines + count(batch.failed.len());
         sum.applied += result.applied;
@@ -202,6 +212,20 @@ impl Progress {
         let done = self.report.sum.lines;
         self.bar.set_length(batch.expected.max(done));
         self.bar.set_position(done);
+    }
+
+    /// Names the pins whose names are in several requests. Each request of a dry run sees the other names stay.
+    fn check_kept(&mut self, kept: &[KeptLine]) {
+        for cid in BTreeSet::from_iter(kept.iter().map(|line| &line.cid)) {
+            if !self.kept_cids.insert(self.kept_cids.hasher().hash_one(cid)) {
+                self.bar.suspend(|| {
+                    eprintln!(
+                        "warning: {} counts as kept, but the list may remove all of its names; to know, sort the list by CID",
+                        printable(cid)
+                    );
+                });
+            }
+        }
     }
 
     fn print_failure(&mut self, failed: &FailedLine) {

@@ -93,6 +93,8 @@ pub(super) struct Table {
     heading: Option<usize>,
     /// Whether the command uses more than the CIDs.
     needs_names: bool,
+    /// Whether a column that is not read may have the names.
+    may_hide_names: bool,
 }
 
 /// Returns whether a line is the heading of a list with one column.
@@ -303,6 +305,7 @@ struct Headings {
 
 impl Headings {
     fn select(self, cids: &[usize], selection: ColumnSelection<'_>) -> Result<Table, ListError> {
+        let mut may_hide_names = false;
         let (cid, name) = match selection.columns {
             Some(columns) => {
                 let name = columns.name.as_deref().filter(|name| !name.is_empty());
@@ -312,7 +315,10 @@ impl Headings {
             None => {
                 let cid = self.cid_column(cids)?;
                 match self.name_column(cid) {
-                    Err(_) if !selection.needs_names => (cid, None),
+                    Err(_) if !selection.needs_names => {
+                        may_hide_names = true;
+                        (cid, None)
+                    }
                     name => (cid, name?),
                 }
             }
@@ -331,6 +337,7 @@ impl Headings {
             options: options.collect(),
             heading: self.position,
             needs_names: selection.needs_names,
+            may_hide_names,
             titles: self.titles,
         })
     }
@@ -430,7 +437,7 @@ impl Table {
                 sink(number, entry)?;
             }
         }
-        // Without a column of names, an unpin removes all names.
+        // Without a column of names, an unused one may have them.
         if !self.needs_names && self.name.is_some() {
             unread.columns.clear();
         }
@@ -480,7 +487,10 @@ impl Table {
             .parse()
             .map_err(|e| InvalidLine::new(&truncate_for_error(cid), e))?;
         let mut keys = Map::new();
-        if let Some(name) = self.name.map(field).transpose()?.filter(|n| !n.is_empty()) {
+        let name = self.name.map(field).transpose()?;
+        // An unpin with an empty name spares pins with several names.
+        let name = name.or(self.may_hide_names.then_some(""));
+        if let Some(name) = name.filter(|name| !(name.is_empty() && self.needs_names)) {
             keys.insert("name".to_owned(), name.into());
         }
         for at in &self.deleted {

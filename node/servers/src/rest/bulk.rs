@@ -139,7 +139,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         match line.change {
             Ok(change) => {
                 let is_unpin = matches!(change.change, PinChange::Unpin(_));
-                let unpin = is_unpin.then(|| (change.change.cid(), change.name.clone()));
+                let unpin = is_unpin.then(|| unpinned_name(&change));
                 changed_lines.push((line.number, line.cid, unpin));
                 changes.push(change);
             }
@@ -186,6 +186,10 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         "bulk request finished"
     );
     Ok(with_position(ok(&result)?, outcome.commit))
+}
+
+fn unpinned_name(unpin: &BulkChange) -> (Cid, String) {
+    (unpin.change.cid(), unpin.name.clone().unwrap_or_default())
 }
 
 /// Finds the claim that keeps a pin after its unpins. The lines with names of one CID share a search.
@@ -341,7 +345,7 @@ fn to_change(
     if line.unpin {
         return Ok(BulkChange {
             list,
-            name: line.name.filter(|_| defaults.only_name).unwrap_or_default(),
+            name: line.name.filter(|_| defaults.only_name),
             ..PinChange::Unpin(cid).into()
         });
     }
@@ -366,6 +370,6 @@ fn to_change(
         change,
         existing,
         list,
-        name: String::new(),
+        name: None,
     })
 }

@@ -126,14 +126,15 @@ parameters! {
         "list", Text, "Name of a synced list. Pins and unpins then concern only its claims.";
     }
     KEEP_RULES {
-        "keep-rules", Boolean, "Without rules, keep those of an existing pin. Default: false.";
+        "keep-rules", Boolean, "Without rules, keep those of an existing pin, and the copies of its other names. Default: false.";
     }
     NAMES {
         "names", Boolean, "Show the further names in the metadata, as `also-named:NAME`. Default: false.";
     }
     ONLY_NAME {
         "only-name", Boolean, "Let an unpin remove only the name in the parameter or the key `name`. A pin stays for its \
-            other names, and no version of a website ends. A line with a name that its pin lacks counts as kept. Default: false.";
+            other names, and no version of a website ends. A line with a name that its pin lacks counts as kept, and one with an empty name fails \
+            for a pin with several names. Default: false.";
     }
     UNPINNED_NAME {
         "name", Text, "Name to remove with only-name=true.";

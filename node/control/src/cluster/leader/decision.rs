@@ -179,14 +179,15 @@ pub(in crate::cluster) fn merge(
         spec.keep_names(own);
         spec.add_name(&wanted.name);
     }
-    if own.names().any(|name| name != wanted.name) {
+    // The options of an update are those of other content.
+    if wanted.pin_update.is_some() && own.names().any(|name| name != wanted.name) {
+        spec = spec.raised_to(own);
+    } else if own.is_shared_beyond(&wanted.name) {
         let raised = spec.raised_to(own);
-        match (wanted.pin_update, wanted.name.is_empty()) {
-            // The options are those of other content.
-            (Some(_), _) => spec = raised,
-            (None, false) => spec.expire_at = raised.expire_at,
-            // Like an unpin of the CID, its expiry is meant for all names.
-            (None, true) => {}
+        spec.expire_at = raised.expire_at;
+        // Clients of Go IPFS Cluster have no other way to lower the copies than a replacement.
+        if matches!(existing, Existing::ReplaceKeepingRules { .. }) {
+            spec.replication = raised.replication;
         }
     }
     Ok(spec)
@@ -348,6 +349,28 @@ mod tests {
     }
 
     #[test]
+    fn write_spares_lifetime_and_copies_of_several_names() {
+        let keeping = Existing::ReplaceKeepingRules {
+            requested: (1, 1),
+            default: (-1, -1),
+        };
+        for (further, name, existing, expected) in [
+            ("keep", "", keeping, (1, Some(5))),
+            ("", "", keeping, (1, Some(5))),
+            ("other", "", keeping, (2, None)),
+            ("other", "", Existing::Replace, (1, None)),
+            ("other", "keep", keeping, (2, None)),
+            ("keep", "tmp", keeping, (2, None)),
+        ] {
+            let mut own = spec("keep", 2, None, None);
+            own.add_name(further);
+            let new = merge(existing, &own, &spec(name, 1, None, Some(5))).unwrap();
+            let found = (new.replication.min(), new.expire_at.map(|at| at.0));
+            assert_eq!(found, expected, "{further} {name} {existing:?}");
+        }
+    }
+
+    #[test]
     fn name_beyond_the_limits_does_not_expire() {
         let mut wanted = spec("tmp", 1, None, Some(5));
         let full = (0..1024).map(|n| (n.to_string(), String::new()));
@@ -382,7 +405,7 @@ mod tests {
                     requested: (1, 1),
                     default: (-1, -1),
                 },
-                Some(also("old", spec("new", 1, eu, None))),
+                Some(also("old", spec("new", 2, eu, None))),
             ),
             (
                 Existing::RaiseByUpload { relabels: true },

@@ -49,7 +49,9 @@ pub use tenants::{
     TenantFetch, TenantRequest, has_tenants, tenant, tenant_claim, tenant_fetch, tenant_keeper,
     tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
-pub use unpins::{UnpinPlan, plan_unpin, planned_refusal, unpin_plan, unpinned_versions};
+pub use unpins::{
+    UnpinPlan, plan_unpin, planned_refusal, unpin_plan, unpinned_names, unpinned_versions,
+};
 
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! Decides which claims an unpin ends.
 
+use std::collections::BTreeSet;
+
 use super::claims::{DescribedClaim, describe, is_live, listed_names};
 use crate::{
     claim::{Claim, Owner},
@@ -113,6 +115,25 @@ pub fn planned_refusal(
         }
         (None, _) => Ok(None),
     }
+}
+
+/// Returns the names that an unpin by the operator or a tenant would remove, except for the empty one.
+#[doc(hidden)]
+pub fn unpinned_names(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+) -> Result<BTreeSet<String>, StoreError> {
+    let claims = match (rows::live_row_of_cid(read, cid)?, tenant) {
+        (None, _) => Vec::new(),
+        (Some((seq, _)), Some(tenant)) => super::tenants::requests_on(read, tenant, seq)?,
+        (Some((seq, row)), None) => affected_by_unpin(read, seq, &row, &UnpinScope::default())?,
+    };
+    let names = claims.iter().flat_map(|claim| claim.spec.names());
+    Ok(names
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Returns the result that an unpin would have.

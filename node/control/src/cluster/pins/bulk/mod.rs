@@ -74,8 +74,8 @@ pub struct BulkChange {
     pub existing: Existing,
     /// List whose claim a pin or an unpin changes.
     pub list: Option<ListId>,
-    /// Name to which an unpin is limited, or empty.
-    pub name: String,
+    /// Name to which an unpin is limited. An empty one is unknown, and stands for the only name of the pin.
+    pub name: Option<String>,
 }
 
 impl From<PinChange> for BulkChange {
@@ -84,7 +84,7 @@ impl From<PinChange> for BulkChange {
             change,
             existing: Existing::Replace,
             list: None,
-            name: String::new(),
+            name: None,
         }
     }
 }
@@ -349,8 +349,7 @@ impl BulkRun {
                 results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
             }
-            if let PinChange::Unpin(cid) = &change
-                && !name.is_empty()
+            if let (PinChange::Unpin(cid), Some(name)) = (&change, name)
                 && pin != KnownPin::Absent
             {
                 // The check for the name needs the earlier writes.
@@ -358,13 +357,19 @@ impl BulkRun {
                 if n > 0 && std::mem::replace(&mut awaited, written) < written {
                     self.cluster.wait_for_events(LogIndex(written)).await;
                 }
-                let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
-                pin = match result {
-                    Ok(ChangeEffect::Applied) => KnownPin::Absent,
-                    _ => KnownPin::Unknown,
-                };
-                results.push((position, result));
-                continue;
+                if !name.is_empty() {
+                    let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
+                    pin = match result {
+                        Ok(ChangeEffect::Applied) => KnownPin::Absent,
+                        _ => KnownPin::Unknown,
+                    };
+                    results.push((position, result));
+                    continue;
+                }
+                if let Err(error) = Box::pin(self.check_single_name(*cid, &unpinned_names)).await {
+                    results.push((position, Err(error)));
+                    continue;
+                }
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
             // Most CIDs have a single change, which needs no copy of the new pin.
@@ -436,7 +441,12 @@ impl BulkRun {
             KnownPin::OfOthers { rules } => (None, rules.as_deref()),
             KnownPin::Unknown | KnownPin::Absent => (None, None),
         };
-        let (keeps_rules, expiry) = (existing != Existing::Replace, wanted.expire_at);
+        let (keeps_rules, requested) = match existing {
+            Existing::ReplaceKeepingRules { requested, .. } => {
+                (true, (wanted.expire_at, requested))
+            }
+            _ => (false, (wanted.expire_at, (0, 0))),
+        };
         if let Some(own) = own {
             let Ok(merged) = merge(existing, own, wanted) else {
                 return (intent, None);
@@ -445,7 +455,7 @@ impl BulkRun {
         }
         (
             intent,
-            ReplacedPin::new(own, rules, wanted, keeps_rules, expiry),
+            ReplacedPin::new(own, rules, wanted, keeps_rules, requested),
         )
     }
 
@@ -549,6 +559,26 @@ impl BulkRun {
             planned.push(name);
         }
         Ok(effect)
+    }
+
+    /// Fails if an unpin of the CID would remove several names besides the `planned` ones.
+    async fn check_single_name(&self, cid: Cid, planned: &[String]) -> Result<(), ClusterError> {
+        let tenant = self.cluster.tenant().map(str::to_owned);
+        let names = self
+            .cluster
+            .read_state(move |state| query::unpinned_names(state, tenant.as_deref(), &cid));
+        match names
+            .await?
+            .iter()
+            .filter(|name| !planned.contains(name))
+            .count()
+        {
+            0 | 1 => Ok(()),
+            _ => Err(ClusterError::invalid(format!(
+                "cannot unpin {cid}: it has several names, and the line has none; select the column of the names \
+                 with --columns, or unpin all names with \"pin rm {cid}\""
+            ))),
+        }
     }
 
     async fn refusal(cluster: &Cluster, cid: Cid) -> Result<Option<Rejection>, ClusterError> {
