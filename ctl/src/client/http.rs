@@ -210,15 +210,15 @@ impl Client {
 
     /// Opens a separate connection to the first reachable target.
     pub async fn open_connection(&self) -> Result<Connection, Error> {
-        let mut last = None;
+        let mut failed = Vec::new();
         for (_, server) in self.servers() {
             let server = Server::new(&self.0.connector, server.target.clone(), 1);
             match server.http.connect().await {
                 Ok(()) => return Ok(Connection(server)),
-                Err(e) => last = Some(server.error(e)),
+                Err(e) => failed.push(server.error(e)),
             }
         }
-        Err(last.expect("a client has at least one target"))
+        Err(Error::of_all_targets(failed))
     }
 
     /// Returns the timeout for the next chunk of a response.
@@ -341,7 +341,7 @@ impl Client {
     ) -> Result<(&Server, Response<ResponseBody>), Error> {
         self.log_text(&format!("{method} {path}"));
         let mut request = self.request(method, path, content_type, body)?;
-        let mut last = None;
+        let mut failed = Vec::new();
         for (index, server) in self.servers() {
             match server.send(request, self.timeout()).await {
                 Ok(response) => {
@@ -353,12 +353,12 @@ impl Client {
                 Err((error, None)) => return Err(error),
                 // The request never reached this server.
                 Err((error, Some(unsent))) => {
-                    last = Some(error);
+                    failed.push(error);
                     request = unsent;
                 }
             }
         }
-        Err(last.expect("a client has at least one target"))
+        Err(Error::of_all_targets(failed))
     }
 
     fn request(

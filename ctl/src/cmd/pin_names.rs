@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     other_names::{name_entry, names_in},
+    records::folder::check_name,
 };
 
 use super::{CommandContext, parse_link};
@@ -111,9 +112,27 @@ impl CommandContext {
         match parse_link(text) {
             Err(invalid) => match self.cid_of_name(text).await? {
                 Some(cid) => Ok(ContentLink::Cid(cid)),
-                None => Err(unknown_name(text, invalid, "pin", "pin ls")),
+                None => {
+                    let version = self.version_named(text).await?;
+                    version.ok_or_else(|| unknown_name(text, invalid, "pin", "pin ls"))
+                }
             },
             link => link,
+        }
+    }
+
+    /// Returns the root of `NAME@VERSION`, as tables show the version of a folder.
+    pub(super) async fn version_named(
+        &self,
+        text: &str,
+    ) -> Result<Option<ContentLink>, CommandError> {
+        let name = text.split_once('@').map(|(name, _)| name);
+        match name.filter(|name| check_name(name).is_ok() && !text.contains('/')) {
+            Some(name) if matches!(self.client.folder(name).await, Ok(Some(_))) => {
+                let path = self.named_path(text).await?;
+                Ok(path.and_then(|(path, _)| parse_link(&path).ok()))
+            }
+            _ => Ok(None),
         }
     }
 

@@ -361,6 +361,11 @@ fn errors_print_the_next_step_to_stderr() {
         "{none:?}"
     );
     assert!(none.err.starts_with("next: start the peer"), "{none:?}");
+    let both = run(&["--host", "127.0.0.1:1,127.0.0.1:2", "id"], &[]);
+    assert!(
+        both.err.contains("; also failed to connect to 127.0.0.1:1"),
+        "{both:?}"
+    );
     let invalid = run(&["--host", "ftp://x", "id"], &[]);
     let text = "error parsing host: \"ftp://x\" is not an API address\nnext: use HOST:PORT, ";
     assert!(invalid.err.starts_with(text), "{invalid:?}");

@@ -203,13 +203,21 @@ pub struct KeptLine {
     pub cid: String,
     /// One of the claims that keep the pin.
     pub claim: ClaimInfo,
+    /// Name in the line, if the pin lacks it. The line then counts as unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown_name: Option<String>,
 }
 
 impl KeptLine {
     /// Creates the entry of a line.
     #[must_use]
     pub fn new(line: u64, cid: String, claim: ClaimInfo) -> Self {
-        Self { line, cid, claim }
+        Self {
+            line,
+            cid,
+            claim,
+            unknown_name: None,
+        }
     }
 }
 

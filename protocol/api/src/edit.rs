@@ -86,7 +86,7 @@ pub struct ReplacedPin {
     /// Former name, which stays as a further one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_name: Option<String>,
-    /// What the pin keeps for its other names, against the request: `longer lifetime` or `copies`.
+    /// Options that the pin keeps for its other names, against the request: `longer lifetime` or `copies`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spared: Vec<String>,
 }

@@ -181,7 +181,7 @@ pub struct PinDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub owner: Option<PinOwner>,
-    /// Number of the version, if the pin has the name of its folder or site.
+    /// Number of the version, if the pin has the name of its folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub version: Option<u64>,

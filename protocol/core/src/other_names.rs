@@ -126,16 +126,23 @@ pub struct UnpinScope {
     pub keeps_versions: bool,
     /// If not empty, the unpin only takes this name from the claims. A claim ends with its last name, and no version ends.
     pub name: String,
-    /// Names that a dry run counts as removed.
-    pub planned: Vec<String>,
+    /// Names that the unpin takes together with `name`, so that a claim comes into the trash with all of them.
+    pub further_names: Vec<String>,
 }
 
 impl UnpinScope {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.further_names
+            .iter()
+            .chain([&self.name])
+            .map(String::as_str)
+    }
+
     /// Returns whether the unpin ends a claim or takes a name from it.
     pub(crate) fn includes(&self, claim: &Claim) -> bool {
         match claim.owner {
             Owner::Version(..) => *self == Self::default(),
-            _ => self.name.is_empty() || claim.spec.has_name(&self.name),
+            _ => self.name.is_empty() || self.names().any(|name| claim.spec.has_name(name)),
         }
     }
 
@@ -150,9 +157,10 @@ impl UnpinScope {
             Owner::Version(..) => self.includes(claim),
             _ => {
                 self.name.is_empty()
-                    || claim.spec.names().all(|name| {
-                        name == self.name || self.planned.iter().any(|gone| gone == name)
-                    })
+                    || claim
+                        .spec
+                        .names()
+                        .all(|own| self.names().any(|name| name == own))
             }
         }
     }

@@ -125,6 +125,9 @@ pub struct Remover {
     /// Name to which an unpin is limited. Never set in a row.
     #[serde(rename = "n", default, skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// Names that the unpin takes together with `name`. Never set in a row.
+    #[serde(rename = "m", default, skip_serializing_if = "Vec::is_empty")]
+    pub further_names: Vec<String>,
 }
 
 impl Remover {

@@ -2,17 +2,17 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, random_cid, tenants::start_with_login};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, tenants::start_with_login};
 use serde_json::Value;
 
 use crate::{
-    add, get,
+    add,
     owners::{assert_prints, run},
     run_test,
 };
 
 /// Returns the output of a command on a terminal with this number of columns.
-fn on_terminal(peer: &Peer, columns: usize, command: &str) -> String {
+pub(crate) fn on_terminal(peer: &Peer, columns: usize, command: &str) -> String {
     let (ctl, port) = (binary::ctl(), peer.rest_port());
     let line = format!(
         "stty cols {columns} rows 40; '{}' --host 127.0.0.1:{port} {command} 2>/dev/null",
@@ -174,238 +174,6 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
 }
 
 #[test]
-fn content_stays_until_its_last_name_is_unpinned() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let peer = &cluster.peers[0];
-        run(peer, 0, "tenant create acme");
-        // A large upload takes other requests.
-        for (owner, bytes) in [("", 5), ("", 5_000_000), ("--tenant acme ", 5)] {
-            let path = peer.dir.join("file");
-            fs::write(&path, vec![7; bytes]).unwrap();
-            let add = |flags| format!("{owner}add -Q {flags}{}", path.display());
-            let cid = run(peer, 0, &add("--name a "));
-            let renamed = r#"the pin "a" has the same content, and is now named "b""#;
-            assert_prints(peer, 0, &add("--name b "), &[renamed]);
-            let kept = r#"the pin "b" has the same content, and keeps its name"#;
-            assert_prints(peer, 0, &add(""), &[kept]);
-            let repin = format!("{owner}pin add --no-status --name c {}", cid.trim());
-            assert_prints(peer, 0, &repin, &[r#"also keeps the name "b""#]);
-            let found = run(peer, 0, &format!("{owner}pin ls -q --name a"));
-            assert_eq!(found, cid);
-            let shown = on_terminal(peer, 300, &format!("{owner}pin ls c"));
-            assert!(shown.contains("also named: a"), "{shown}");
-            let listed = run(peer, 0, &format!("{owner}--json pin ls {}", cid.trim()));
-            assert!(listed.contains(r#""metadata":null"#), "{listed}");
-            let rm = |names| format!("{owner}pin rm {names}");
-            assert_prints(peer, 0, &rm("c c --dry-run"), &["1 would be kept"]);
-            assert_prints(
-                peer,
-                0,
-                &rm("a b c file --dry-run"),
-                &["4 would be unpinned"],
-            );
-            assert_prints(
-                peer,
-                1,
-                &format!("{owner}pin set a --name z"),
-                &["further name"],
-            );
-            assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
-            assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
-            assert_prints(peer, 0, &rm("b file"), &["2 kept"]);
-            assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
-            assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
-            assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
-        }
-    });
-}
-
-#[test]
-fn expiry_under_a_name_spares_the_other_names() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(2)).await;
-        let peer = &cluster.peers[0];
-        let path = peer.dir.join("file");
-        fs::write(&path, "same").unwrap();
-        let cid = add(peer, "name=keep&replication=2", b"same").await;
-        let brief = add(peer, "name=brief&replication=1&expire-in=1h", b"other").await;
-        let (flags, path) = ("--name tmp --expire-in 1h --replication 2", path.display());
-        for (command, text) in [
-            (
-                format!("pin add {flags} {cid}"),
-                "keeps its longer lifetime",
-            ),
-            (
-                format!("pin add {flags} {cid} {cid}"),
-                "keeps its longer lifetime",
-            ),
-            (format!("add --replace {flags} {path}"), cid.as_str()),
-            (format!("pin update {brief} {cid}"), cid.as_str()),
-        ] {
-            assert_prints(peer, 0, &command, &[text]);
-            assert_prints(peer, 0, "pin ls keep", &["Exp: ∞", "Factor: 2--2"]);
-        }
-        for name in ["", "--name tmp "] {
-            for cids in [cid.clone(), format!("{cid} {cid}")] {
-                let command = format!("pin add {name}--expire-in 1h --replication 1 {cids}");
-                assert_prints(
-                    peer,
-                    0,
-                    &command,
-                    &["keeps its longer lifetime and its copies"],
-                );
-                assert_prints(peer, 0, "pin ls keep", &["Exp: ∞", "Factor: 2--2"]);
-            }
-        }
-        assert_prints(
-            peer,
-            1,
-            "pin set --expire-in 1h tmp",
-            &["would get an expiry"],
-        );
-        run(peer, 0, &format!("pin set --expire-in 1h {cid}"));
-        run(peer, 0, "pin set --expire-in 2h tmp");
-    });
-}
-
-#[test]
-fn commands_with_one_name_spare_the_other_one() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(2)).await;
-        let peer = &cluster.peers[0];
-        add(peer, "name=a&replication=2", b"same").await;
-        let cid = add(peer, "name=b&replication=2", b"same").await;
-        assert_prints(peer, 0, "pin ls --name a", &["| a |"]);
-        assert_prints(peer, 0, "pin rm --dry-run a", &[r#"under "b""#]);
-        assert_prints(peer, 1, "pin set --replication 1 a", &["fewer copies"]);
-        run(peer, 0, "pin set --replication 2 a");
-        let new = add(peer, "no-pin=true", b"new").await;
-        let update = format!("pin update --no-status a {new}");
-        assert_prints(peer, 0, &update, &["| a |"]);
-        let list = peer.dir.join("list.txt");
-        fs::write(&list, format!("{cid} x\n{cid} x\n")).unwrap();
-        let unknown = format!("pin rm --from {}", list.display());
-        assert_prints(&cluster.peers[1], 0, &unknown, &["2 kept"]);
-        for (name, text) in [
-            ("a", r#"under "b""#),
-            ("a", r#"under "b""#),
-            ("b", "1 lines: 1 "),
-            ("b", "1 unchanged"),
-        ] {
-            fs::write(&list, format!("{cid} {name}\n")).unwrap();
-            for flag in ["--dry-run ", ""] {
-                let remove = format!("pin rm {flag}--from {}", list.display());
-                assert_prints(peer, 0, &remove, &[text]);
-            }
-        }
-    });
-}
-
-#[test]
-fn list_that_does_not_tell_the_name_removes_no_pin_with_several() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let peer = &cluster.peers[0];
-        add(peer, "name=a", b"same").await;
-        let cid = add(peer, "name=b", b"same").await;
-        let list = peer.dir.join("list.csv");
-        let remove = format!("pin rm --from {}", list.display());
-        for (heading, name) in [("Label", "a"), ("Name", "")] {
-            let single = add(peer, "name=single", b"other").await;
-            fs::write(&list, format!("CID,{heading}\n{cid},{name}\n{single},\n")).unwrap();
-            for command in [format!("{remove} --dry-run"), remove.clone()] {
-                assert_prints(peer, 2, &command, &["it has several names", "2 lines: 1 "]);
-            }
-        }
-        let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
-        fs::write(&synced, format!("{listed} keep\n")).unwrap();
-        run(peer, 0, &format!("pin sync --yes {}", synced.display()));
-        run(peer, 0, &format!("pin set --metadata k=v {listed}"));
-        let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
-        assert_prints(peer, 1, expire, &["would get an expiry"]);
-        run(peer, 0, &format!("pin add --name own {listed}"));
-        fs::write(&list, format!("CID,Label\n{listed},own\n")).unwrap();
-        assert_prints(peer, 2, &remove, &["it has several names"]);
-        run(peer, 0, &format!("pin rm {listed}"));
-        let others = format!("{}\n", random_cid()).repeat(10_000);
-        fs::write(&list, format!("{cid} a\n{others}{cid} b\n")).unwrap();
-        let dry_run = format!("{remove} --dry-run");
-        assert_prints(peer, 0, &dry_run, &["may remove all of its names"]);
-        fs::write(&list, format!("CID,Label\n{cid},a\n")).unwrap();
-        assert_prints(peer, 0, &format!("{remove} --columns 1"), &["1 lines: 1 "]);
-        assert_eq!(run(peer, 0, "pin ls"), "");
-    });
-}
-
-#[test]
-fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let peer = &cluster.peers[0];
-        let (cid, file) = (add(peer, "", b"same").await, peer.dir.join("pins.ndjson"));
-        run(peer, 0, "tenant create acme");
-        run(peer, 0, &format!("--tenant acme pin add --name old {cid}"));
-        run(peer, 0, &format!("backup {}", file.display()));
-        run(peer, 0, "--tenant acme pin rm old");
-        run(peer, 0, &format!("--tenant acme pin add --name new {cid}"));
-        run(peer, 0, &format!("restore {}", file.display()));
-        for name in ["old", "new"] {
-            assert_eq!(run(peer, 0, &format!("--tenant acme cat {name}")), "same");
-        }
-        // A name that is gone leaves a version as it is.
-        fs::create_dir(peer.dir.join("docs")).unwrap();
-        fs::write(peer.dir.join("docs/file"), "text").unwrap();
-        let docs = peer.dir.join("docs").display().to_string();
-        run(peer, 0, &format!("--tenant acme folder save {docs} docs"));
-        let version = run(peer, 0, "pin ls -q --name docs");
-        fs::write(&file, format!("{} gone\n", version.trim())).unwrap();
-        let remove = format!("--tenant acme pin rm --from {}", file.display());
-        assert_prints(peer, 0, &remove, &["1 kept"]);
-    });
-}
-
-#[test]
-fn names_of_backups_and_lists_join_those_of_a_pin() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let peer = &cluster.peers[0];
-        let [file, list] = ["pins.ndjson", "list.txt"].map(|name| peer.dir.join(name));
-        let cid = add(peer, "", b"same").await;
-        run(peer, 0, "tenant create acme");
-        for name in ["x", "y"] {
-            run(
-                peer,
-                0,
-                &format!("--tenant acme pin add --name {name} {cid}"),
-            );
-        }
-        run(peer, 0, &format!("backup {}", file.display()));
-        run(peer, 0, &format!("pin rm {cid}"));
-        run(peer, 0, "--tenant acme pin rm y");
-        fs::write(&list, format!("{cid} a\n{cid} b\n")).unwrap();
-        let report = run(peer, 0, &format!("import {}", list.display()));
-        assert!(!report.contains("not taken"), "{report}");
-        run(peer, 0, &format!("restore {}", file.display()));
-        let named = get(peer, &format!("/allocations/{cid}?names=true")).await;
-        assert_eq!(named["metadata"]["also-named:b"], "1");
-        assert_prints(
-            peer,
-            0,
-            "--tenant acme pin rm x",
-            &[r#"it also has the name "y""#],
-        );
-        run(peer, 0, "--tenant acme pin rm y");
-        assert_prints(peer, 0, "pin explain b", &[r#"under "a", "b", no name"#]);
-        assert_prints(peer, 1, "pin set --expire-in 1h a", &["other names"]);
-        run(peer, 0, &format!("pin rm {cid}"));
-        run(peer, 0, "trash restore b");
-        assert_prints(peer, 0, "pin rm a", &[r#"it also has the name "b""#]);
-        assert_prints(peer, 0, "pin rm b", &["also stored without a name"]);
-    });
-}
-
-#[test]
 fn only_the_unpin_of_a_cid_deletes_a_version_of_a_site() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(2)).await;
@@ -442,6 +210,8 @@ fn table_of_pins_tells_versions_apart() {
             let save = format!("folder save {} work", folder.path().display());
             run(peer, 0, &save);
         }
+        assert_prints(peer, 0, "status work@1", &["PINNED"]);
+        assert_prints(peer, 1, "pin rm work@1", &["folder rm"]);
         let table = on_terminal(peer, 120, "pin ls");
         assert!(
             table.contains("work@1 ") && table.contains("work@2 "),

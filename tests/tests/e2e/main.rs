@@ -66,6 +66,7 @@ mod recover;
 mod repair;
 mod restart;
 mod service;
+mod several_names;
 mod sharded;
 mod site_rules;
 mod sites;

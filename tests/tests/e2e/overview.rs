@@ -157,8 +157,8 @@ fn pin_below_its_minimum_is_a_problem_although_all_peers_are_up() {
         let setup = Setup::with_peers(3).with_env("CLUSTER_DISABLEREPINNING", "true");
         let cluster = Cluster::start(setup).await;
         let peer = &cluster.peers[0];
-        let cid = add(peer, "replication=3", b"content").await;
-        cluster.wait_for_status(0, &cid, "pinned", 3).await;
+        let cid = add(&cluster.peers[2], "replication=2&local=true", b"content").await;
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
         crate::owners::run(peer, 0, "peers rm --no-drain peer3");
         let is_below = |overview: &Value| has_problem(overview, "pins_below_minimum");
         let found = wait_for_overview(peer, "warning", is_below).await;
@@ -170,7 +170,7 @@ fn pin_below_its_minimum_is_a_problem_although_all_peers_are_up() {
             text.contains("next: set cluster.disable_repinning"),
             "{text}"
         );
-        crate::owners::run(peer, 0, &format!("pin set --replication 2 {cid}"));
+        crate::owners::run(peer, 0, &format!("pin set --replication 1 {cid}"));
         wait_for_overview(peer, "end", |overview| overview["status"] == "ok").await;
     });
 }

@@ -23,7 +23,8 @@ use tokio::sync::mpsc;
 use super::{BulkAction, CONCURRENT_REQUESTS};
 use crate::{
     cmd::list::{
-        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, Unread, read_list,
+        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, Unread, name_heading_rank,
+        read_list,
     },
     exit::CommandError,
 };
@@ -378,6 +379,18 @@ fn unpin_keys(name: Value) -> Map<String, Value> {
     keys
 }
 
+/// Returns the name in an object. It is empty if another key may have it, and `null` for a mere CID.
+fn name_to_unpin(mut object: Map<String, Value>) -> Value {
+    object.retain(|key, _| !["cid", "unpin"].contains(&key.as_str()));
+    let names = object.iter().filter(|(_, value)| !value.is_null());
+    let names = names.filter_map(|(key, value)| Some((name_heading_rank(key)?, value)));
+    match names.min_by_key(|(rank, _)| *rank) {
+        Some((_, name)) => name.clone(),
+        None if object.is_empty() => Value::Null,
+        None => "".into(),
+    }
+}
+
 pub(super) fn encode_cid(cid: Cid, keys: Map<String, Value>) -> Vec<u8> {
     let mut object = Map::from_iter([("cid".to_owned(), cid.to_string().into())]);
     object.extend(keys);
@@ -391,8 +404,6 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
         cid: Value,
         #[serde(default)]
         unpin: Value,
-        #[serde(default, alias = "Name", alias = "NAME")]
-        name: Value,
         /// Only present in the output of `status`.
         peer_map: Option<IgnoredAny>,
         claims: Option<IgnoredAny>,
@@ -406,7 +417,9 @@ fn encode_object(action: BulkAction, json: Vec<u8>) -> Result<(Option<Cid>, Line
     };
     let json = match action {
         BulkAction::Unpin => {
-            let mut keys = unpin_keys(pin.name);
+            let mut keys = unpin_keys(name_to_unpin(
+                serde_json::from_slice(&json).map_err(invalid)?,
+            ));
             keys.insert("cid".to_owned(), cid.into());
             Value::Object(keys).to_string().into_bytes()
         }

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{claims::describe_kept, table::printable},
+    output::{claims::describe_kept, table::printable, units::counted},
 };
 
 /// Number of requests in flight.
@@ -102,6 +102,12 @@ impl CommandContext {
             return Ok(ExitReason::Cancelled);
         };
         for kept in &report.sum.kept {
+            if let Some(name) = &kept.unknown_name {
+                eprintln!(
+                    "{}",
+                    printable(&format!("{} is not named {name:?}", kept.cid))
+                );
+            }
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
         for version in &report.sum.deleted_versions {
@@ -112,6 +118,12 @@ impl CommandContext {
             );
         }
         self.encoding.print(&report)?;
+        if report.uncertain > 0 {
+            eprintln!(
+                "warning: the list may remove all names of {} that would count as kept; to know, sort it by CID",
+                counted(report.uncertain, "pin")
+            );
+        }
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {
                 "tenant show"

@@ -1,7 +1,7 @@
 //! Progress and result of a change of many pins.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap},
     hash::BuildHasher,
     time::Duration,
 };
@@ -41,6 +41,9 @@ pub(in crate::cmd) struct BulkReport {
     /// Number of pins that stay after their unpin, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) kept: u64,
+    /// Number of pins that a dry run counts as kept, although the list may remove all of their names.
+    #[serde(skip)]
+    pub(in crate::cmd) uncertain: u64,
     #[serde(skip)]
     pub(in crate::cmd) elapsed: Duration,
     /// Binary CIDs of all imported pins.
@@ -123,8 +126,8 @@ pub(super) struct Progress {
     pub(super) bar: ProgressBar,
     /// Printed hints.
     hints: BTreeSet<String>,
-    /// Hashes of the CIDs that earlier requests of a dry run have reported as kept.
-    kept_cids: HashSet<u64>,
+    /// Hashes of the CIDs that a dry run has reported as kept, with the number of such requests.
+    kept_cids: HashMap<u64, u32>,
 }
 
 impl Progress {
@@ -136,6 +139,7 @@ impl Progress {
                 mode: job.mode,
                 failures: 0,
                 kept: 0,
+                uncertain: 0,
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
@@ -147,7 +151,7 @@ impl Progress {
                 _ => "{spinner} {human_pos} lines, {per_sec} {elapsed}",
             }),
             hints: BTreeSet::new(),
-            kept_cids: HashSet::new(),
+            kept_cids: HashMap::new(),
         }
     }
 
@@ -168,7 +172,11 @@ impl Progress {
         sum.applied += result.applied;
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
-        self.report.kept += count(result.kept.len());
+        let kept = result
+            .kept
+            .iter()
+            .filter(|line| line.unknown_name.is_none());
+        self.report.kept += count(kept.count());
         let room = LISTED_FAILURES_MAX.saturating_sub(sum.deleted_versions.len());
         sum.deleted_versions
             .extend(result.deleted_versions.into_iter().take(room));
@@ -214,17 +222,14 @@ impl Progress {
         self.bar.set_position(done);
     }
 
-    /// Names the pins whose names are in several requests. Each request of a dry run sees the other names stay.
+    /// Counts the pins whose names are in several requests. Each request of a dry run sees the other names stay.
     fn check_kept(&mut self, kept: &[KeptLine]) {
-        for cid in BTreeSet::from_iter(kept.iter().map(|line| &line.cid)) {
-            if !self.kept_cids.insert(self.kept_cids.hasher().hash_one(cid)) {
-                self.bar.suspend(|| {
-                    eprintln!(
-                        "warning: {} counts as kept, but the list may remove all of its names; to know, sort the list by CID",
-                        printable(cid)
-                    );
-                });
-            }
+        let kept = kept.iter().filter(|line| line.unknown_name.is_none());
+        for cid in BTreeSet::from_iter(kept.map(|line| &line.cid)) {
+            let hash = self.kept_cids.hasher().hash_one(cid);
+            let requests = self.kept_cids.entry(hash).or_default();
+            *requests += 1;
+            self.report.uncertain += u64::from(*requests == 2);
         }
     }
 
@@ -312,6 +317,7 @@ mod tests {
             },
             failures: 1,
             kept: 0,
+            uncertain: 0,
             elapsed: Duration::from_millis(29_400),
             imported: Vec::new(),
         };

@@ -26,7 +26,7 @@ pub(super) use self::{
     export::read_export,
     page::ExportPage,
     row::{DELETED_KEY, pin_of_object, text_values},
-    table::{ColumnSelection, Columns, OPTIONS},
+    table::{ColumnSelection, Columns, OPTIONS, name_heading_rank},
     unread::Unread,
 };
 use crate::exit::CommandError;
@@ -131,7 +131,7 @@ pub(super) fn read_list(
         return table.read(file, sink);
     }
     let mut unread = Unread::default();
-    read_lines(file, &start, &mut |number, entry| {
+    read_lines(file, &start, selection.needs_names, &mut |number, entry| {
         let entry = match entry {
             Ok(Entry::Object(json)) if selection.is_export => {
                 let row = serde_json::from_slice(&json).ok();
@@ -186,11 +186,17 @@ fn is_link(text: &str) -> bool {
 }
 
 /// Reads lines with CIDs, and objects.
-fn read_lines(mut file: impl BufRead, start: &[Vec<u8>], sink: Sink<'_>) -> Result<(), ListError> {
+fn read_lines(
+    mut file: impl BufRead,
+    start: &[Vec<u8>],
+    needs_names: bool,
+    sink: Sink<'_>,
+) -> Result<(), ListError> {
     let first = start.last().map(|line| String::from_utf8_lossy(line));
     let first = first.unwrap_or_default();
     let second_word = first.split_whitespace().nth(1).unwrap_or_default();
     let has_types = KUBO_TYPES.contains(&second_word);
+    let is_array = first.trim_start().starts_with('[');
     let mut objects = ObjectReader::default();
     let (mut number, mut line) = (0, Vec::new());
     while let Some(is_complete) = read_line(&mut file, &mut line)? {
@@ -200,6 +206,13 @@ fn read_lines(mut file: impl BufRead, start: &[Vec<u8>], sink: Sink<'_>) -> Resu
             sink(number, Err(InvalidLine::new("", message)))?;
             continue;
         }
+        // The unpin of a row with an empty name spares pins with several names.
+        let is_row = !needs_names
+            && !is_array
+            && line
+                .trim_ascii_start()
+                .iter()
+                .any(|byte| b",;\t".contains(byte));
         // Some old programs end lines with a carriage return only.
         let parts = line.trim_ascii_end().split(|byte| *byte == b'\r');
         for (at, text) in parts.enumerate() {
@@ -209,7 +222,7 @@ fn read_lines(mut file: impl BufRead, start: &[Vec<u8>], sink: Sink<'_>) -> Resu
             let is_heading = number < start.len() as u64
                 && std::str::from_utf8(rest).is_ok_and(table::is_cid_heading);
             if !is_heading {
-                read_text(number, rest, has_types, sink)?;
+                read_text(number, rest, has_types, is_row, sink)?;
             }
         }
     }
@@ -218,7 +231,13 @@ fn read_lines(mut file: impl BufRead, start: &[Vec<u8>], sink: Sink<'_>) -> Resu
 }
 
 /// Reads a line that is not JSON.
-fn read_text(number: u64, line: &[u8], has_types: bool, sink: Sink<'_>) -> Result<(), Ended> {
+fn read_text(
+    number: u64,
+    line: &[u8],
+    has_types: bool,
+    is_row: bool,
+    sink: Sink<'_>,
+) -> Result<(), Ended> {
     if line.is_empty() || line.starts_with(b"#") {
         return Ok(());
     }
@@ -228,8 +247,13 @@ fn read_text(number: u64, line: &[u8], has_types: bool, sink: Sink<'_>) -> Resul
     if is_shard_line(text) {
         return Ok(());
     }
-    let entries = parse_line(text, has_types).into_iter();
-    { entries }.try_for_each(|entry| sink(number, entry))
+    let mut entries = parse_line(text, has_types);
+    if let ([Ok(Entry::Link(_, keys))], true) = (&mut entries[..], is_row) {
+        keys.entry("name").or_insert("".into());
+    }
+    entries
+        .into_iter()
+        .try_for_each(|entry| sink(number, entry))
 }
 
 /// Returns whether a line of `w3 ls --shards` concerns the CAR files of the previous root.

@@ -109,7 +109,7 @@ pub(super) fn cid_heading_rank(heading: &str) -> Option<usize> {
 }
 
 /// Returns the priority of a heading of names, starting with 0.
-pub(super) fn name_heading_rank(heading: &str) -> Option<usize> {
+pub(in crate::cmd) fn name_heading_rank(heading: &str) -> Option<usize> {
     let heading = normalize(heading);
     NAME_HEADINGS.iter().position(|known| *known == heading)
 }

@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, LogIndex, PeerId},
     mutation::{Mutation, is_injected},
     other_names::UnpinScope,
+    pin::Pin,
     rpc::{ClaimRequest, WriteError, WriteRequest, Written},
     state::query,
     trash::Remover,
@@ -175,6 +176,7 @@ impl Cluster {
             at: self.now(),
             keeps_versions: self.2.scope.keeps_versions,
             name: self.2.scope.name.clone(),
+            further_names: self.2.scope.further_names.clone(),
         };
         Ok(Claim(ClaimRequest::Removal(remover, request.into()).into()))
     }
@@ -190,6 +192,7 @@ impl Cluster {
     ) -> Option<Written> {
         let index = self.0.consensus.read_barrier(deadline).await.ok()?;
         let session = number.session();
+        let spares_names = !self.2.scope.name.is_empty() && self.tenant().is_none();
         let read = self.read_state(move |state| {
             if query::applied_rev(state, &session)?.is_none() {
                 return Ok(None);
@@ -198,7 +201,10 @@ impl Cluster {
                 return Ok(Some(Written { index, pin: None }));
             };
             let pin = query::pin_by_cid(state, &cid)?;
-            let pin = pin.filter(|pin| !is_unpin || pin.operator_spec().is_none());
+            let pin = match is_unpin && spares_names {
+                true => pin.map(Pin::with_claims),
+                false => pin.filter(|pin| !is_unpin || pin.operator_spec().is_none()),
+            };
             Ok(Some(Written { index, pin }))
         });
         read.await.ok()?

@@ -146,14 +146,15 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             Err(e) => failures.add(line.number, line.cid, e).await,
         }
     }
-    let outcome;
-    (outcome, result.replaced) = cluster.apply_bulk(changes, bulk).await?;
+    let (outcome, unknown_names);
+    (outcome, result.replaced, unknown_names) = cluster.apply_bulk(changes, bulk).await?;
     let unpins = changed_lines
         .iter()
         .filter_map(|(.., unpin)| unpin.as_ref());
     let mut examined = BTreeSet::new();
     let mut keepers = Keepers::of(unpins.filter(|_| bulk.dry_run));
-    for (effect, (number, text, unpin)) in outcome.results.into_iter().zip(changed_lines) {
+    let lines = outcome.results.into_iter().zip(changed_lines);
+    for (position, (effect, (number, text, unpin))) in lines.enumerate() {
         let effect = match effect {
             Ok(effect) => effect,
             Err(e) => {
@@ -169,14 +170,24 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);
         }
-        if effect == ChangeEffect::Kept
+        let unknown_name = unknown_names
+            .contains(&position)
+            .then(|| truncate_for_error(&name));
+        if (effect == ChangeEffect::Kept || unknown_name.is_some())
             && let Some(keeper) = keepers.find(cluster, cid, name, list).await
         {
-            result.kept.push(KeptLine::new(number, text, keeper.into()));
+            let mut kept = KeptLine::new(number, text, keeper.into());
+            kept.unknown_name = unknown_name;
+            result.kept.push(kept);
         }
     }
     failures.lines.sort_by_key(|failed| failed.line);
     result.failed = failures.lines;
+    log_result(&request, &result);
+    Ok(with_position(ok(&result)?, outcome.commit))
+}
+
+fn log_result(request: &ApiRequest, result: &BulkResult) {
     let (lines, applied, failed) = (result.lines, result.applied, result.failed.len());
     tracing::info!(
         lines,
@@ -185,7 +196,6 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         user = request.user,
         "bulk request finished"
     );
-    Ok(with_position(ok(&result)?, outcome.commit))
 }
 
 fn unpinned_name(unpin: &BulkChange) -> (Cid, String) {
@@ -224,7 +234,7 @@ impl Keepers {
             let cluster = cluster
                 .clone()
                 .unpinning_name(name)
-                .after_unpins_of(planned);
+                .unpinning_further_names(planned);
             entry.insert(cluster.keeper(cid, None).await.ok().flatten());
         }
         self.found.get(&cid)?.clone()

@@ -133,7 +133,7 @@ parameters! {
     }
     ONLY_NAME {
         "only-name", Boolean, "Let an unpin remove only the name in the parameter or the key `name`. A pin stays for its \
-            other names, and no version of a website ends. A line with a name that its pin lacks counts as kept, and one with an empty name fails \
+            other names, and no version of a website ends. A line with a name that its pin lacks counts as unchanged, and one with an empty name fails \
             for a pin with several names. Default: false.";
     }
     UNPINNED_NAME {

@@ -59,7 +59,7 @@ pub(super) async fn check_config(
         Err(e) => {
             let mut finding = Finding::from_error("config", &e.text);
             if !context.env.disk.exists(&dir.join(init::CONFIG_FILE)) {
-                "create the configuration: `ipfs-cluster-service init`"
+                "create the configuration: `ipfs-cluster-service init`; to join a cluster, run `ipfs-cluster-service invite` on a member"
                     .clone_into(&mut finding.next);
             }
             return (None, vec![finding]);

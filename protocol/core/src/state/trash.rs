@@ -222,7 +222,7 @@ impl CommandContext<'_> {
                 scope: UnpinScope {
                     keeps_versions: std::mem::take(&mut remover.keeps_versions),
                     name: std::mem::take(&mut remover.name),
-                    planned: Vec::new(),
+                    further_names: std::mem::take(&mut remover.further_names),
                 },
                 remover,
                 is_of_tenant: matches!(command, Command::Tenant(..)),

@@ -165,8 +165,15 @@ impl TrashClient {
         )
         .await;
         ensure!(raced == (true, true), "a write has failed");
+        let is_bulk = self.draw(1) == 0;
         for (name, left) in [("c", Some("b")), ("b", None)] {
-            self.once(|api| unpin(api, name)).await?;
+            if is_bulk {
+                self.once(|api| self.upload(api, &a)).await?;
+                self.once(|api| self.unpin_together(api, ["a", name]))
+                    .await?;
+            } else {
+                self.once(|api| unpin(api, name)).await?;
+            }
             let found = self.pin().await.map(|pin| pin.name);
             self.require(
                 "other-names-kept",
@@ -174,6 +181,18 @@ impl TrashClient {
                 &format!("{found:?} after the unpin of {name}"),
             )?;
         }
+        Ok(())
+    }
+
+    async fn unpin_together(&self, api: Client, names: [&str; 2]) -> Result<()> {
+        let line =
+            |name| json!({"cid": self.cid.to_string(), "unpin": true, "name": name}).to_string();
+        let api = api.pinning_with(&Query::parse("only-name=true"));
+        let (lines, options) = (names.map(line).join("\n"), PinOptions::default());
+        let result = api
+            .change_pins(lines.into(), &options, BulkMode::default())
+            .await?;
+        ensure!(result.failed.is_empty(), "{result:?}");
         Ok(())
     }
 

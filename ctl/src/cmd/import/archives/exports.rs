@@ -203,7 +203,8 @@ impl PinImport<'_> {
             .inspect_err(|error| {
                 if error.to_string().contains("not enough peers") {
                     let line = format!(
-                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them"
+                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them. \
+                         Earlier pins of the file stay, and a repetition continues with these"
                     );
                     self.uploader.bar.suspend(|| eprintln!("{line}"));
                 }

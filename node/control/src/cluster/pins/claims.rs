@@ -59,11 +59,11 @@ impl Cluster {
         self
     }
 
-    /// Returns a handle whose plans count these names as removed, as a dry run needs it.
+    /// Returns a handle whose unpins of a name also remove these names.
     #[doc(hidden)]
     #[must_use]
-    pub fn after_unpins_of(mut self, names: Vec<String>) -> Self {
-        self.2.scope.planned = names;
+    pub fn unpinning_further_names(mut self, names: Vec<String>) -> Self {
+        self.2.scope.further_names = names;
         self
     }
 

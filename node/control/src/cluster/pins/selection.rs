@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinPhase},
-    records::folder::label,
+    records::folder::{label, split_key},
     state::{
         PinSet, StateRead, StoreError,
         query::{self, PinIndex, PinOrder},
@@ -300,14 +300,16 @@ impl Search {
     }
 }
 
-/// Returns the number of the version that gives a pin its name.
+/// Returns the number of the version of a folder that gives a pin its name.
 fn version_of(pin: &Pin) -> Option<u64> {
     let claims = pin
         .claims
         .as_ref()
         .filter(|claims| claims.operator.is_none())?;
     claims.owners.iter().rev().find_map(|owner| match owner {
-        Owner::Version(key, number) if label(key) == pin.spec.name => Some(*number),
+        Owner::Version(key, number) if split_key(key).is_some() && label(key) == pin.spec.name => {
+            Some(*number)
+        }
         _ => None,
     })
 }

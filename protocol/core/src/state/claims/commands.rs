@@ -344,7 +344,7 @@ impl CommandContext<'_> {
             affected.into_iter().partition(|claim| scope.ends(claim));
         if !kept.is_empty() {
             for claim in &mut kept {
-                claim.spec.remove_name(&scope.name);
+                scope.names().for_each(|name| claim.spec.remove_name(name));
             }
             // The new revision makes the leader decide a concurrent upload of the operator again.
             let is_submission = kept.iter().any(|claim| claim.owner == Owner::Operator);

@@ -181,7 +181,7 @@ pub(super) fn describe_keeper(
     if scope.name.is_empty() {
         return describe(read, claim);
     }
-    for name in scope.planned.iter().chain([&scope.name]) {
+    for name in scope.names() {
         if claim.spec.other_names().next().is_some() {
             claim.spec.remove_name(name);
         }

@@ -5,9 +5,10 @@
 //! concurrently, and each counts by itself. Changes of the same CID take effect in their order.
 
 mod compare;
+mod unpins;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -20,15 +21,14 @@ use ipfs_cluster_protocol::{
     api::edit::ReplacedPin,
     claim::ClaimCommand,
     codec,
-    command::Rejection,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
     limits::PIN_BYTES_MAX,
     list::ListId,
     pin::{PinSpec, PinType},
-    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteError, WriteRequest},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
     state::{
-        query::{self, UnpinPlan},
+        query,
         restore::{RestoredPin, SavedPin},
     },
     time::Timestamp,
@@ -36,7 +36,10 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 
-use self::compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant};
+use self::{
+    compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant},
+    unpins::adjacent_names,
+};
 use crate::cluster::{
     Cluster, ClusterError, Commit, ReadConsistency,
     leader::{decision::merge, pin_writes::check_request},
@@ -208,18 +211,18 @@ impl Cluster {
             .0)
     }
 
-    /// Like [`Self::change_pins`]. Also returns what the replaced pins have lost.
+    /// Like [`Self::change_pins`]. Also returns what the replaced pins have lost, and the positions of the names that their pins lack.
     #[doc(hidden)]
     pub async fn apply_bulk(
         &self,
         changes: Vec<BulkChange>,
         options: BulkOptions,
-    ) -> Result<(BulkOutcome, Vec<ReplacedPin>), ClusterError> {
+    ) -> Result<(BulkOutcome, Vec<ReplacedPin>, BTreeSet<usize>), ClusterError> {
         let mut results = Vec::new();
         results.resize_with(changes.len(), || Ok(ChangeEffect::Unchanged));
         if changes.is_empty() {
             let commit = None;
-            return Ok((BulkOutcome { results, commit }, Vec::new()));
+            return Ok((BulkOutcome { results, commit }, Vec::new(), BTreeSet::new()));
         }
         self.wait_for_current_pins(options).await?;
         let mut groups = group_by_cid(changes).into_iter();
@@ -234,6 +237,7 @@ impl Cluster {
             last_index: AtomicU64::new(0),
             unavailable: OnceLock::new(),
             replaced: Mutex::default(),
+            unknown_names: Mutex::default(),
         });
         let reader = run.clone();
         let loaded = stream::iter(batches.collect::<Vec<_>>()).then(move |batch| {
@@ -254,11 +258,9 @@ impl Cluster {
             }
         }
         let index = run.last_index.load(Ordering::Relaxed);
-        if index > 0
-            && results
-                .iter()
-                .any(|effect| matches!(effect, Ok(ChangeEffect::Kept)))
-        {
+        let unknown_names = std::mem::take(&mut *run.unknown_names.lock());
+        let is_kept = |effect: &Result<_, _>| matches!(effect, Ok(ChangeEffect::Kept));
+        if index > 0 && (!unknown_names.is_empty() || results.iter().any(is_kept)) {
             // The caller then finds the remaining owners in the state of this peer.
             self.wait_for_events(LogIndex(index)).await;
         }
@@ -270,6 +272,7 @@ impl Cluster {
         Ok((
             BulkOutcome { results, commit },
             replaced.into_values().collect(),
+            unknown_names,
         ))
     }
 
@@ -298,6 +301,9 @@ impl Cluster {
     }
 }
 
+/// Results of changes, with their positions in the request.
+type LineResults = Vec<(usize, Result<ChangeEffect, ClusterError>)>;
+
 /// Bulk request in progress.
 struct BulkRun {
     cluster: Cluster,
@@ -311,6 +317,8 @@ struct BulkRun {
     unavailable: OnceLock<ClusterError>,
     /// Effects on existing pins, by the positions of their changes.
     replaced: Mutex<BTreeMap<usize, ReplacedPin>>,
+    /// Positions of the unpins whose pin lacks their name.
+    unknown_names: Mutex<BTreeSet<usize>>,
 }
 
 impl BulkRun {
@@ -334,46 +342,48 @@ impl BulkRun {
         &self,
         mut pin: KnownPin,
         changes: Vec<(usize, BulkChange)>,
-    ) -> Vec<(usize, Result<ChangeEffect, ClusterError>)> {
-        let mut results: Vec<(usize, Result<_, _>)> = Vec::with_capacity(changes.len());
-        let (last, mut unpinned_names) = (changes.len().saturating_sub(1), Vec::new());
-        let mut awaited = 0;
-        for (n, (position, line)) in changes.into_iter().enumerate() {
+    ) -> LineResults {
+        let mut results = Vec::with_capacity(changes.len());
+        let (mut changes, mut planned) = (changes.into_iter().peekable(), Vec::new());
+        while let Some((position, line)) = changes.next() {
+            if let Some(name) = line.unpinned_name().filter(|_| pin != KnownPin::Absent) {
+                let cid = line.change.cid();
+                // The checks of the names need the earlier writes.
+                let written = self.last_index.load(Ordering::Relaxed);
+                if !results.is_empty() && written > 0 {
+                    self.cluster.wait_for_events(LogIndex(written)).await;
+                }
+                if !name.is_empty() {
+                    let names = adjacent_names((position, name), &mut changes);
+                    let unpinned = Box::pin(self.unpin_names(cid, names, &mut planned)).await;
+                    pin = match unpinned
+                        .iter()
+                        .any(|(_, r)| matches!(r, Ok(ChangeEffect::Applied)))
+                    {
+                        true => KnownPin::Absent,
+                        false => KnownPin::Unknown,
+                    };
+                    results.extend(unpinned);
+                    continue;
+                }
+                if let Err(error) = Box::pin(self.check_single_name(cid, &planned)).await {
+                    results.push((position, Err(error)));
+                    continue;
+                }
+            }
             let BulkChange {
                 mut change,
                 existing,
                 list,
-                name,
+                ..
             } = line;
             if let Some(list) = list {
                 results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
             }
-            if let (PinChange::Unpin(cid), Some(name)) = (&change, name)
-                && pin != KnownPin::Absent
-            {
-                // The check for the name needs the earlier writes.
-                let written = self.last_index.load(Ordering::Relaxed);
-                if n > 0 && std::mem::replace(&mut awaited, written) < written {
-                    self.cluster.wait_for_events(LogIndex(written)).await;
-                }
-                if !name.is_empty() {
-                    let result = Box::pin(self.unpin_name(*cid, name, &mut unpinned_names)).await;
-                    pin = match result {
-                        Ok(ChangeEffect::Applied) => KnownPin::Absent,
-                        _ => KnownPin::Unknown,
-                    };
-                    results.push((position, result));
-                    continue;
-                }
-                if let Err(error) = Box::pin(self.check_single_name(*cid, &unpinned_names)).await {
-                    results.push((position, Err(error)));
-                    continue;
-                }
-            }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
             // Most CIDs have a single change, which needs no copy of the new pin.
-            let changed = match n < last || matches!(change, PinChange::Unpin(_)) {
+            let changed = match changes.peek().is_some() || matches!(change, PinChange::Unpin(_)) {
                 true => change.result(),
                 false => KnownPin::Unknown,
             };
@@ -525,77 +535,6 @@ impl BulkRun {
             }
         };
         self.write(WriteRequest::Claim(request.into())).await
-    }
-
-    /// `planned` has the names of the CID that a dry run has not really removed.
-    async fn unpin_name(
-        &self,
-        cid: Cid,
-        name: String,
-        planned: &mut Vec<String>,
-    ) -> Result<ChangeEffect, ClusterError> {
-        let cluster = self.cluster.clone().unpinning_name(name.clone());
-        // The repetition of a list finds names that are already gone.
-        let is_gone = match Self::refusal(&cluster, cid).await? {
-            Some(Rejection::UnknownRecord(_)) => true,
-            // The tenant has no request, and the refusal is about one of its versions.
-            Some(_) if cluster.tenant().is_some() => {
-                let keeper = cluster.keeper(cid, None).await?;
-                keeper.is_some_and(|keeper| !keeper.claim.spec.has_name(&name))
-            }
-            _ => false,
-        };
-        if is_gone {
-            return Ok(ChangeEffect::Kept);
-        }
-        if !self.options.dry_run {
-            return self
-                .write_through(&cluster, WriteRequest::Unpin { cid })
-                .await;
-        }
-        let cluster = cluster.after_unpins_of(planned.clone());
-        let effect = Self::planned_unpin(&cluster, cid).await?;
-        if !planned.contains(&name) {
-            planned.push(name);
-        }
-        Ok(effect)
-    }
-
-    /// Fails if an unpin of the CID would remove several names besides the `planned` ones.
-    async fn check_single_name(&self, cid: Cid, planned: &[String]) -> Result<(), ClusterError> {
-        let tenant = self.cluster.tenant().map(str::to_owned);
-        let names = self
-            .cluster
-            .read_state(move |state| query::unpinned_names(state, tenant.as_deref(), &cid));
-        match names
-            .await?
-            .iter()
-            .filter(|name| !planned.contains(name))
-            .count()
-        {
-            0 | 1 => Ok(()),
-            _ => Err(ClusterError::invalid(format!(
-                "cannot unpin {cid}: it has several names, and the line has none; select the column of the names \
-                 with --columns, or unpin all names with \"pin rm {cid}\""
-            ))),
-        }
-    }
-
-    async fn refusal(cluster: &Cluster, cid: Cid) -> Result<Option<Rejection>, ClusterError> {
-        let (scope, tenant) = (cluster.2.scope.clone(), cluster.tenant().map(str::to_owned));
-        cluster
-            .read_state(move |state| query::planned_refusal(state, tenant.as_deref(), &cid, &scope))
-            .await
-    }
-
-    async fn planned_unpin(cluster: &Cluster, cid: Cid) -> Result<ChangeEffect, ClusterError> {
-        if let Some(refusal) = Self::refusal(cluster, cid).await? {
-            return Err(WriteError::from(refusal).into());
-        }
-        match cluster.unpin_plan(cid).await? {
-            UnpinPlan::Kept(_) => Ok(ChangeEffect::Kept),
-            _ => Ok(ChangeEffect::Applied),
-        }
     }
 
     /// Restores the missing claims of a pin, and then that of the operator.

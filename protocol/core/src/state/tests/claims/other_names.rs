@@ -78,6 +78,24 @@ fn pin_ends_with_its_last_name() {
 }
 
 #[test]
+fn unpin_of_several_names_leaves_all_of_them_in_the_trash() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.pin(named(spec(1, 1, 1), "d", &["a", "b", "c"]), &[1]);
+    for ([name, further], left) in [(["d", "c"], Some("b")), (["a", "b"], None)] {
+        let remover = Remover {
+            name: name.to_owned(),
+            further_names: vec![further.to_owned()],
+            ..Remover::default()
+        };
+        state.apply_ok(Command::Removal(remover, unpin(1).into()));
+        let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap();
+        assert_eq!(pin.map(|pin| pin.spec.name).as_deref(), left);
+    }
+    let row = super::trash::rows(&state, None).remove(0);
+    assert_eq!(Vec::from_iter(row.claim.spec.names()), ["b", "a"]);
+}
+
+#[test]
 fn unpin_of_a_name_spares_requests_with_other_names() {
     let mut state = at_level(3, LEVEL_VERSIONS);
     state.apply_ok(set("a", |_| {}));

@@ -25,7 +25,7 @@ use crate::{
     trash::{Disposal, Removal, Remover, TrashRow},
 };
 
-fn rows(state: &TestState, tenant: Option<&str>) -> Vec<TrashRow> {
+pub(super) fn rows(state: &TestState, tenant: Option<&str>) -> Vec<TrashRow> {
     Scan::oldest_first(tenant).page(&state.model, 1000).unwrap()
 }
 
