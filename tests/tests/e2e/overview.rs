@@ -154,23 +154,20 @@ fn restore_without_content_is_never_ok() {
 #[test]
 fn pin_below_its_minimum_is_a_problem_although_all_peers_are_up() {
     run_test(async {
-        let setup = Setup::with_peers(3).with_env("CLUSTER_DISABLEREPINNING", "true");
+        let setup = Setup::with_peers(3).with_env("CLUSTER_REPAIR_PINSPERSECOND", "0.01");
         let cluster = Cluster::start(setup).await;
         let peer = &cluster.peers[0];
-        let cid = add(&cluster.peers[2], "replication=2&local=true", b"content").await;
-        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        for n in 0..10 {
+            let cid = add(&cluster.peers[2], "replication=2&local=true", &[n]).await;
+            cluster.wait_for_status(0, &cid, "pinned", 2).await;
+        }
         crate::owners::run(peer, 0, "peers rm --no-drain peer3");
         let is_below = |overview: &Value| has_problem(overview, "pins_below_minimum");
         let found = wait_for_overview(peer, "warning", is_below).await;
         assert_eq!(found["status"], "warning");
-        let text = peer
-            .wait_for_ctl(&["overview"], "only one of two peers votes")
+        peer.wait_for_ctl(&["overview"], "only one of two peers votes")
             .await;
-        assert!(
-            text.contains("next: set cluster.disable_repinning"),
-            "{text}"
-        );
-        crate::owners::run(peer, 0, &format!("pin set --replication 1 {cid}"));
+        crate::owners::run(peer, 0, "pin set --replication 1 --where-name * --yes");
         wait_for_overview(peer, "end", |overview| overview["status"] == "ok").await;
     });
 }

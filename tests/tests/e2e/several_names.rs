@@ -189,9 +189,16 @@ fn line_without_name_spares_pin_with_several_names() {
             fs::write(&list, line).unwrap();
             assert_prints(peer, code, &format!("{remove} --dry-run"), &[text]);
         }
-        assert_prints(peer, 0, "pin rm a b", &["2 unpinned"]);
-        run(peer, 0, "trash restore a");
-        assert_prints(peer, 0, "pin rm --dry-run b", &[r#"under "a""#]);
+        for (lines, code, command) in [
+            (String::new(), 0, "pin rm a b"),
+            (format!("{cid} a\n{cid}\n"), 0, &remove),
+            (format!("cid,name\n{cid},a\n{cid},\n{cid},b\n"), 2, &remove),
+        ] {
+            fs::write(&list, lines).unwrap();
+            run(peer, code, command);
+            assert_prints(peer, 0, "trash restore a", &["1 restored"]);
+            assert_prints(peer, 0, "pin rm --dry-run b", &[r#"under "a""#]);
+        }
         let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
         fs::write(&synced, format!("{listed} keep\n")).unwrap();
         run(peer, 0, &format!("pin sync --yes {}", synced.display()));
@@ -206,6 +213,8 @@ fn line_without_name_spares_pin_with_several_names() {
         fs::write(&list, format!("{cid} a\n{others}{cid} b\n")).unwrap();
         let dry_run = format!("{remove} --dry-run");
         assert_prints(peer, 0, &dry_run, &["may remove all names of 1 pin"]);
+        fs::write(&list, format!("{cid} a\n{others}{cid},\n")).unwrap();
+        assert_prints(peer, 2, &dry_run, &["may remove all names of 1 pin"]);
         fs::write(&list, format!("CID,Label\n{cid},a\n")).unwrap();
         assert_prints(peer, 0, &format!("{remove} --columns 1"), &["1 lines: 1 "]);
         assert_eq!(run(peer, 0, "pin ls"), "");

@@ -120,7 +120,7 @@ impl CommandContext {
         self.encoding.print(&report)?;
         if report.uncertain > 0 {
             eprintln!(
-                "warning: the list may remove all names of {} that would count as kept; to know, sort it by CID",
+                "warning: the list may remove all names of {}, against this result; to know, sort it by CID",
                 counted(report.uncertain, "pin")
             );
         }

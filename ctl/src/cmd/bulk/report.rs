@@ -9,7 +9,7 @@ use std::{
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::{
-    api::bulk::{BulkResult, FailedLine, KeptLine},
+    api::bulk::{BulkResult, FailedLine},
     id::Cid,
     units::{format_count, format_span},
 };
@@ -126,7 +126,7 @@ pub(super) struct Progress {
     pub(super) bar: ProgressBar,
     /// Printed hints.
     hints: BTreeSet<String>,
-    /// Hashes of the CIDs that a dry run has reported as kept, with the number of such requests.
+    /// Hashes of the CIDs that a dry run has reported as kept or failed, with the number of such requests.
     kept_cids: HashMap<u64, u32>,
 }
 
@@ -164,8 +164,8 @@ impl Progress {
                 .iter()
                 .for_each(|pin| print_replaced(pin, self.report.mode.dry_run))
         });
-        if self.report.mode.dry_run {
-            self.check_kept(&result.kept);
+        if self.report.mode.dry_run && self.report.action == BulkAction::Unpin {
+            self.check_kept(&result);
         }
         let sum = &mut self.report.sum;
         sum.lines += result.lines + count(batch.failed.len());
@@ -223,9 +223,14 @@ impl Progress {
     }
 
     /// Counts the pins whose names are in several requests. Each request of a dry run sees the other names stay.
-    fn check_kept(&mut self, kept: &[KeptLine]) {
-        let kept = kept.iter().filter(|line| line.unknown_name.is_none());
-        for cid in BTreeSet::from_iter(kept.map(|line| &line.cid)) {
+    fn check_kept(&mut self, result: &BulkResult) {
+        let kept = result
+            .kept
+            .iter()
+            .filter(|line| line.unknown_name.is_none());
+        // A line without a name fails only while its pin has several.
+        let failed = result.failed.iter().map(|line| &line.cid);
+        for cid in BTreeSet::from_iter(kept.map(|line| &line.cid).chain(failed)) {
             let hash = self.kept_cids.hasher().hash_one(cid);
             let requests = self.kept_cids.entry(hash).or_default();
             *requests += 1;

@@ -72,12 +72,7 @@ impl Detector<'_> {
         };
         if pins > 0 && !self.found.iter().any(explains) {
             let message = format!("{} fewer copies than the minimum", pins_have(pins));
-            let hint = match &self.situation.repair {
-                Some(repair) if !repair.enabled && repair.urgent > 0 => causes::ENABLE_REPAIR,
-                _ => {
-                    "wait while the peers copy the content, and stop none of them: ipfs-cluster-ctl overview --watch"
-                }
-            };
+            let hint = "wait while the peers copy the content, and stop none of them";
             let cause = Finding::new(message, hint);
             self.add_general(ProblemCode::PinsBelowMinimum, Severity::Warning, cause);
         }

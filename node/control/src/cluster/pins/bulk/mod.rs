@@ -2,7 +2,8 @@
 //!
 //! A request first reads the pins that its changes concern, as of a time after the start of the
 //! request. Changes that the state already contains need no write. The other changes are committed
-//! concurrently, and each counts by itself. Changes of the same CID take effect in their order.
+//! concurrently, and each counts by itself. Changes of the same CID take effect in their order,
+//! unless all of them are unpins.
 
 mod compare;
 mod unpins;
@@ -38,7 +39,7 @@ use parking_lot::Mutex;
 
 use self::{
     compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant},
-    unpins::adjacent_names,
+    unpins::{adjacent_names, sort_unpins},
 };
 use crate::cluster::{
     Cluster, ClusterError, Commit, ReadConsistency,
@@ -337,12 +338,13 @@ impl BulkRun {
         Ok(pins.await?.into_iter().zip(changes).collect())
     }
 
-    /// Applies the changes of one CID in their order.
+    /// Applies the changes of one CID.
     async fn apply_changes(
         &self,
         mut pin: KnownPin,
-        changes: Vec<(usize, BulkChange)>,
+        mut changes: Vec<(usize, BulkChange)>,
     ) -> LineResults {
+        sort_unpins(&mut changes);
         let mut results = Vec::with_capacity(changes.len());
         let (mut changes, mut planned) = (changes.into_iter().peekable(), Vec::new());
         while let Some((position, line)) = changes.next() {

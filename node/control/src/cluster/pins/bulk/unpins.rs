@@ -18,8 +18,18 @@ const NAMES_BYTES_MAX: usize = 16 * 1024;
 impl BulkChange {
     /// Returns the name to which the change limits an unpin.
     pub(super) fn unpinned_name(&self) -> Option<&str> {
-        let is_unpin = matches!(self.change, PinChange::Unpin(_)) && self.list.is_none();
-        self.name.as_deref().filter(|_| is_unpin)
+        self.name.as_deref().filter(|_| self.is_unpin())
+    }
+
+    fn is_unpin(&self) -> bool {
+        matches!(self.change, PinChange::Unpin(_)) && self.list.is_none()
+    }
+}
+
+/// Puts the lines with names last if a CID has only unpins. One write then ends the pin with all of its names.
+pub(super) fn sort_unpins(changes: &mut [(usize, BulkChange)]) {
+    if changes.iter().all(|(_, line)| line.is_unpin()) {
+        changes.sort_by_key(|(_, line)| line.name.as_ref().map(|name| !name.is_empty()));
     }
 }
 
