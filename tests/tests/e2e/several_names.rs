@@ -199,16 +199,6 @@ fn line_without_name_spares_pin_with_several_names() {
             assert_prints(peer, 0, "trash restore a", &["1 restored"]);
             assert_prints(peer, 0, "pin rm --dry-run b", &[r#"under "a""#]);
         }
-        let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
-        fs::write(&synced, format!("{listed} keep\n")).unwrap();
-        run(peer, 0, &format!("pin sync --yes {}", synced.display()));
-        run(peer, 0, &format!("pin set --metadata k=v {listed}"));
-        let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
-        assert_prints(peer, 1, expire, &["would get an expiry"]);
-        run(peer, 0, &format!("pin add --name own {listed}"));
-        fs::write(&list, format!("CID,Label\n{listed},own\n")).unwrap();
-        assert_prints(peer, 2, &remove, &["it has several names"]);
-        run(peer, 0, &format!("pin rm {listed}"));
         let others = format!("{}\n", random_cid()).repeat(10_000);
         fs::write(&list, format!("{cid} a\n{others}{cid} b\n")).unwrap();
         let dry_run = format!("{remove} --dry-run");
@@ -218,6 +208,25 @@ fn line_without_name_spares_pin_with_several_names() {
         fs::write(&list, format!("CID,Label\n{cid},a\n")).unwrap();
         assert_prints(peer, 0, &format!("{remove} --columns 1"), &["1 lines: 1 "]);
         assert_eq!(run(peer, 0, "pin ls"), "");
+    });
+}
+
+#[test]
+fn name_in_a_synced_list_counts_as_another_name() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let list = peer.dir.join("list.csv");
+        let remove = format!("pin rm --from {}", list.display());
+        let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
+        fs::write(&synced, format!("{listed} keep\n")).unwrap();
+        run(peer, 0, &format!("pin sync --yes {}", synced.display()));
+        run(peer, 0, &format!("pin set --metadata k=v {listed}"));
+        let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
+        assert_prints(peer, 1, expire, &["would get an expiry"]);
+        run(peer, 0, &format!("pin add --name own {listed}"));
+        fs::write(&list, format!("CID,Label\n{listed},own\n")).unwrap();
+        assert_prints(peer, 2, &remove, &["it has several names"]);
     });
 }
 
