@@ -498,9 +498,9 @@ mod tests {
         assert_eq!(lines(Pin, CID), [format!("{{\"cid\":\"{CID}\"}}")]);
         assert_eq!(lines(Pin, &object), std::slice::from_ref(&object));
         assert_eq!(lines(Restore, &object), std::slice::from_ref(&object));
-        for line in [CID, &format!("x,1,{CID}")] {
-            assert_eq!(lines(Unpin, line), std::slice::from_ref(&removal));
-        }
+        assert_eq!(lines(Unpin, CID), std::slice::from_ref(&removal));
+        let unnamed = removal.replace('}', r#","name":""}"#);
+        assert_eq!(lines(Unpin, &format!("x,1,{CID}")), [unnamed]);
         for line in [&format!("{CID} x"), &object, &format!("cid,name\n{CID},x")] {
             let found: Value = serde_json::from_str(&lines(Unpin, line)[0]).unwrap();
             assert_eq!(found, json!({ "cid": CID, "name": "x", "unpin": true }));
