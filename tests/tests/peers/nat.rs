@@ -263,12 +263,13 @@ impl Peer {
         containing(doctor, &format!("public    the IPFS node is {way}")).unwrap();
         let content = write_file(self.dir.path());
         let cid = self.ctl(&["add", "--quieter", "file"]).unwrap();
-        let explain = || containing(self.ctl(&["pin", "explain", &cid])? + "\n", "announced it");
-        containing(
-            until("announcement", || containing(explain()?, " ago")),
-            &line,
-        )
-        .unwrap();
+        let explain = || {
+            containing(
+                self.ctl(&["pin", "explain", &cid])? + "\n",
+                "can find the pin",
+            )
+        };
+        containing(until("announcement", explain), &line).unwrap();
         (cid, content)
     }
 }
@@ -307,11 +308,20 @@ pub(crate) fn kubo_fetches_through_nat() {
     let peers = [json!({}), without_quic]
         .map(|settings| Peer::start(servers.internet.host_behind_nat(), &servers, &settings));
     let way = "reachable through a relay and hole punching";
-    for (peer, kubo) in [
+    let kubos = [
         (&peers[0], servers.public_kubo(&[TCP, QUIC])),
         (&peers[0], servers.kubo_behind_nat(true)),
         (&peers[1], servers.kubo_behind_nat(false)),
-    ] {
+    ];
+    // At this time, the checks of AutoNAT have further connections to the relays.
+    for peer in &peers {
+        let id = until("relays", || containing(peer.ctl(&["id"])?, "/p2p-circuit"));
+        for address in id.split_whitespace().filter(|a| a.contains("/p2p-circuit")) {
+            let visitor = Kubo::start(servers.internet.public_host(), &[], &[], &json!({}));
+            visitor.run(&["swarm", "connect", address]).unwrap();
+        }
+    }
+    for (peer, kubo) in kubos {
         kubo.fetch(&peer.provide(way));
     }
     // The peer replaces relays that are gone.

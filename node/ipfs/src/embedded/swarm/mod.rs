@@ -23,6 +23,7 @@ mod nat;
 mod paced;
 mod peers;
 mod reachability;
+mod relay_client;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -336,7 +337,7 @@ struct Behaviour {
     dht: streams::Behaviour<DhtProtocol>,
     /// Disabled if the node announces nothing, or if the configuration contains its addresses.
     reachability: Toggle<reachability::Behaviour>,
-    relay: relay::client::Behaviour,
+    relay: relay_client::Behaviour,
     hole_punching: Toggle<hole_punching::Behaviour>,
 }
 
@@ -451,7 +452,7 @@ fn build(
         reachability: (address_source == AddressSource::AutoNat)
             .then(|| reachability::Behaviour::new(dialable.filter.clone()))
             .into(),
-        relay,
+        relay: relay_client::Behaviour::new(relay),
         hole_punching: (settings.relay && settings.hole_punching)
             .then(|| hole_punching::Behaviour::new(local))
             .into(),
