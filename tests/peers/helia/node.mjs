@@ -64,10 +64,17 @@ const commands = {
     await helia.routing.provide(cid)
     return cid.toString()
   },
-  async get (cid, file) {
+  // Unlike Kubo, Helia never repeats a search or a request.
+  async get (cid, file, attempts = 3) {
     const parts = []
-    const signal = AbortSignal.timeout(60_000)
-    for await (const part of files.cat(CID.parse(cid), { signal })) parts.push(part)
+    try {
+      const signal = AbortSignal.timeout(20_000)
+      for await (const part of files.cat(CID.parse(cid), { signal })) parts.push(part)
+    } catch (error) {
+      console.error(`Helia failed to get ${cid} after ${parts.length} blocks:`, error)
+      if (attempts === 1) throw error
+      return commands.get(cid, file, attempts - 1)
+    }
     await writeFile(file, Buffer.concat(parts))
     return 0
   }
