@@ -44,11 +44,20 @@ impl Client {
             .await
     }
 
-    pub async fn edit_pin(&self, cid: Cid, changes: &PinChanges) -> Result<Pin, Error> {
-        self.post_json(&format!("/pins/{cid}/options"), changes)
-            .await?
-            .json()
-            .await
+    pub async fn edit_pin(
+        &self,
+        cid: Cid,
+        name: Option<&str>,
+        changes: &PinChanges,
+    ) -> Result<Pin, Error> {
+        let query = name.map(|name| format!("?only-name=true&name={}", escape_component(name)));
+        self.post_json(
+            &format!("/pins/{cid}/options{}", query.unwrap_or_default()),
+            changes,
+        )
+        .await?
+        .json()
+        .await
     }
 
     pub async fn synced_pins(&self, list: &str) -> Result<ItemStream<Pin>, Error> {

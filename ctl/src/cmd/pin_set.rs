@@ -3,15 +3,8 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::selection::PAGE_LIMIT_MAX,
-    api::{
-        claim::ClaimInfo,
-        edit::{PinChanges, weakenings},
-        pin::Pin,
-        query::Query,
-    },
+    api::{edit::PinChanges, pin::Pin, query::Query},
     id::Cid,
-    pin::{PinSpec, Replication},
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     units::format_count,
 };
@@ -26,10 +19,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{
-        table::printable,
-        units::{self, counted},
-    },
+    output::{table::printable, units::counted},
 };
 
 /// Number of pins that change at a time.
@@ -92,15 +82,19 @@ pub(crate) struct SetArgs {
 impl CommandContext {
     pub(super) async fn set_pins(&self, args: SetArgs) -> Result<ExitReason, CommandError> {
         let changes = self.pin_changes(&args).await?;
-        let cids = self.pins_to_set(&args, &changes).await?;
+        let pins = self.pins_to_set(&args).await?;
         if args.targets.is_empty() {
-            eprintln!("{} selected", counted(cids.len() as u64, "pin"));
+            eprintln!("{} selected", counted(pins.len() as u64, "pin"));
             if !args.yes && !confirm()? {
                 return Ok(ExitReason::Cancelled);
             }
         }
-        let edits =
-            stream::iter(&cids).map(async |cid| (*cid, self.client.edit_pin(*cid, &changes).await));
+        let edits = stream::iter(&pins).map(async |(cid, name)| {
+            (
+                *cid,
+                self.client.edit_pin(*cid, name.as_deref(), &changes).await,
+            )
+        });
         let (mut edits, mut failed) = (std::pin::pin!(edits.buffered(CONCURRENT_EDITS)), 0);
         while let Some((cid, result)) = edits.next().await {
             match result {
@@ -108,17 +102,17 @@ impl CommandContext {
                     warn_of_other_owners(&pin, &changes);
                     self.encoding.print(&pin)?;
                 }
-                Err(error @ Error::Api { code: ..503, .. }) if cids.len() > 1 => {
+                Err(error @ Error::Api { code: ..503, .. }) if pins.len() > 1 => {
                     eprintln!("{cid}: {}", printable(&error.to_string()));
                     failed += 1;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        if cids.len() > 1 {
+        if pins.len() > 1 {
             eprintln!(
                 "{} set, {} failed",
-                format_count(cids.len() as u64 - failed),
+                format_count(pins.len() as u64 - failed),
                 format_count(failed)
             );
         }
@@ -184,78 +178,18 @@ impl CommandContext {
         })
     }
 
-    /// Fails if a change through a name would replace, weaken or end another name.
-    async fn check_other_names(
-        &self,
-        cid: Cid,
-        name: Option<&str>,
-        changes: &PinChanges,
-    ) -> Result<(), CommandError> {
-        let refuse = |text: String, hint: String| {
-            Err(CommandError::local(ACTION, printable(&text)).with_hint(hint))
-        };
-        if let (Some(name), Some(_)) = (name, &changes.name) {
-            let shown = self.client.allocation(cid).await?.name;
-            if shown != name {
-                let hint = format!(
-                    "add the new name with `pin add --name NAME {cid}`, and remove this one with `pin rm`"
-                );
-                return refuse(
-                    format!("{name:?} is a further name of the pin {shown:?}"),
-                    hint,
-                );
-            }
-        }
-        let edit = changes.clone().into_edit(units::now()).unwrap_or_default();
-        if edit.has_only_labels() || self.is_tenant().await {
-            return Ok(());
-        }
-        let mut claims = self.client.claims(cid, PAGE_LIMIT_MAX, None).await?.claims;
-        claims.retain(|claim| matches!(&*claim.owner.kind, "operator" | "list"));
-        let specs = Vec::from_iter(
-            claims
-                .into_iter()
-                .filter_map(|claim| spec_of_claim(cid, claim)),
-        );
-        // A pattern has matched the name that lists show.
-        let name = name.or(specs.first().map(|spec| &*spec.name));
-        for old in specs
-            .iter()
-            .filter(|spec| spec.names().any(|own| Some(own) != name))
-        {
-            let mut new = old.clone();
-            // The peer reports an invalid change.
-            let weaker = edit.apply(&mut new).map(|()| weakenings(old, &new));
-            if let Some(weaker) = weaker.ok().filter(|weaker| !weaker.is_empty()) {
-                let hint = format!(
-                    "to change all names, repeat the command with {cid}; to remove one name, use `pin rm NAME`"
-                );
-                let weaker = weaker.join(", ");
-                return refuse(format!("other names of {cid} would get {weaker}"), hint);
-            }
-        }
-        Ok(())
-    }
-
-    async fn pin_to_set(&self, target: &str, changes: &PinChanges) -> Result<Cid, CommandError> {
-        let cid = self.cid(target).await?;
-        if parse_link(target).is_err() {
-            self.check_other_names(cid, Some(target), changes).await?;
-        }
-        Ok(cid)
-    }
-
-    /// The selection is complete before the first change, which could alter it.
+    /// Returns the CIDs, each with the name that has selected it. The selection is complete before the first change,
+    /// which could alter it.
     async fn pins_to_set(
         &self,
         args: &SetArgs,
-        changes: &PinChanges,
-    ) -> Result<Vec<Cid>, CommandError> {
+    ) -> Result<Vec<(Cid, Option<String>)>, CommandError> {
         if !args.targets.is_empty() {
-            return stream::iter(&args.targets)
-                .then(|target| self.pin_to_set(target, changes))
-                .try_collect()
-                .await;
+            let pin_of = async |target: &String| {
+                let name = parse_link(target).is_err().then(|| target.clone());
+                Ok((self.cid(target).await?, name))
+            };
+            return stream::iter(&args.targets).then(pin_of).try_collect().await;
         }
         let mut conditions = args
             .where_name
@@ -266,37 +200,16 @@ impl CommandContext {
         conditions.metadata.extend(args.where_meta.iter().cloned());
         let mut query = Query::parse("filter=pin,meta-pin&consistency=linearizable");
         conditions.add_to(&mut query);
-        let cids: Vec<Cid> = self
-            .client
-            .select_pins(&query)
-            .await?
-            .pins
-            .map_ok(|pin| pin.cid)
-            .try_collect()
-            .await?;
-        let name = conditions.name.as_deref();
-        let checks = stream::iter(&cids).map(|cid| self.check_other_names(*cid, name, changes));
-        checks
-            .buffered(CONCURRENT_EDITS)
-            .try_collect::<()>()
-            .await?;
-        match cids.is_empty() {
+        let pins = self.client.select_pins(&query).await?.pins;
+        // A pattern has matched the name that lists show.
+        let named = pins.map_ok(|pin| (pin.cid, conditions.name.clone().or(Some(pin.name))));
+        let pins: Vec<_> = named.try_collect().await?;
+        match pins.is_empty() {
             true => Err(CommandError::local(ACTION, "no pin is selected")
                 .with_hint("list the pins: `ipfs-cluster-ctl pin ls`")),
-            false => Ok(cids),
+            false => Ok(pins),
         }
     }
-}
-
-/// Returns the options of a claim that an edit can weaken.
-fn spec_of_claim(cid: Cid, claim: ClaimInfo) -> Option<PinSpec> {
-    let factors = Replication::new(claim.replication_factor_min, claim.replication_factor_max);
-    Some(PinSpec {
-        name: claim.name,
-        expire_at: claim.expire_at.and_then(|at| at.timestamp()),
-        metadata: claim.metadata,
-        ..PinSpec::new(cid, factors.ok()?)
-    })
 }
 
 fn warn_of_other_owners(pin: &Pin, changes: &PinChanges) {

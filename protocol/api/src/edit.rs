@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
-    edit::PinEdit,
+    edit::{PinEdit, Weakening},
     id::{Cid, PeerId},
     other_names::without_names,
-    pin::{PinMode, PinSpec, PinType, Replication},
+    pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     time::{Timestamp, millis},
 };
@@ -70,6 +70,7 @@ impl PinChanges {
             metadata: self.metadata,
             user_allocations: self.user_allocations,
             all_owners: self.all_owners,
+            only_name: None,
         })
     }
 }
@@ -188,31 +189,25 @@ fn rules(spec: &PinSpec) -> Option<&String> {
 /// Describes the options in which `new` keeps the content less well than `old`.
 #[must_use]
 pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
-    let mut found = Vec::new();
-    if new.replication.join(old.replication) != new.replication {
-        let [new, old] = [new, old]
-            .map(|spec| Replication::into(spec.replication))
-            .map(|(min, max): (i32, i32)| match min {
-                -1 => "one on each peer".to_owned(),
-                _ if min == max => min.to_string(),
-                _ => format!("{min} to {max}"),
-            });
-        found.push(format!("fewer copies ({new} instead of {old})"));
-    }
-    if let Some(at) = new.expire_at.filter(|_| is_sooner(old, new)) {
-        found.push(format!("an expiry ({})", Time::from(at).whole_seconds()));
-    }
-    if new.pin_type == PinType::Data && !new.mode.covers(old.mode) {
-        found.push(format!("the mode {}", PinMode::Direct));
-    }
-    found.extend(rules(old).and_then(|old| other_rules(old, new)));
-    found
-}
-
-/// Returns whether `new` expires before `old`.
-fn is_sooner(old: &PinSpec, new: &PinSpec) -> bool {
-    let is_before = |at: Timestamp| old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000);
-    new.expire_at.is_some_and(is_before)
+    let copies = |spec: &PinSpec| match <(i32, i32)>::from(spec.replication) {
+        (-1, _) => "one on each peer".to_owned(),
+        (min, max) if min == max => format!("{min}"),
+        (min, max) => format!("{min} to {max}"),
+    };
+    let describe = |weakening| match weakening {
+        Weakening::Copies => Some(format!(
+            "{weakening} ({} instead of {})",
+            copies(new),
+            copies(old)
+        )),
+        Weakening::Expiry => Some(format!(
+            "{weakening} ({})",
+            Time::from(new.expire_at?).whole_seconds()
+        )),
+        Weakening::Mode => Some(weakening.to_string()),
+        Weakening::Rules => other_rules(rules(old)?, new),
+    };
+    Weakening::between(old, new).filter_map(describe).collect()
 }
 
 fn other_rules(old: &str, new: &PinSpec) -> Option<String> {

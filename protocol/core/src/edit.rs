@@ -38,6 +38,51 @@ pub struct PinEdit {
     /// Whether sites, names and requests get the factors and rules even if the operator has a claim.
     #[serde(rename = "a")]
     pub all_owners: bool,
+    /// Name through which the client has selected the pin. The edit then replaces and weakens no other one.
+    #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
+    pub only_name: Option<String>,
+}
+
+/// Option in which a claim keeps its content less well than before.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Weakening {
+    #[error("fewer copies")]
+    Copies,
+    #[error("an expiry")]
+    Expiry,
+    #[error("the mode direct")]
+    Mode,
+    #[error("other rules")]
+    Rules,
+}
+
+impl Weakening {
+    /// Compares the options of a claim before and after a change.
+    pub fn between(old: &PinSpec, new: &PinSpec) -> impl Iterator<Item = Self> + use<> {
+        let is_sooner = |at: Timestamp| old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000);
+        let rules = old
+            .metadata
+            .get(RULES_KEY)
+            .filter(|rules| !rules.is_empty());
+        [
+            (
+                Self::Copies,
+                new.replication.join(old.replication) != new.replication,
+            ),
+            (Self::Expiry, new.expire_at.is_some_and(is_sooner)),
+            (
+                Self::Mode,
+                new.pin_type == PinType::Data && !new.mode.covers(old.mode),
+            ),
+            (
+                Self::Rules,
+                rules.is_some() && rules != new.metadata.get(RULES_KEY),
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(weakening, is_found)| is_found.then_some(weakening))
+    }
 }
 
 impl PinEdit {
@@ -55,10 +100,12 @@ impl PinEdit {
     }
 
     /// Returns whether the edit changes only the name and ordinary metadata.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_only_labels(&self) -> bool {
-        self.of_copies() == Self::default()
+    pub(crate) fn has_only_labels(&self) -> bool {
+        let nothing = Self {
+            only_name: self.only_name.clone(),
+            ..Self::default()
+        };
+        self.of_copies() == nothing
             && self.expire_at.is_none()
             && !self.metadata.contains_key(MAX_SIZE_KEY)
     }
@@ -77,7 +124,7 @@ impl PinEdit {
                 .extend(value.clone().map(|value| (key.clone(), value)));
         }
         if let Some(name) = &self.name {
-            spec.name.clone_from(name);
+            spec.rename(self.only_name.as_deref(), name);
             spec.check_limits().map_err(|e| e.to_string())?;
         }
         if let Some(peers) = &self.user_allocations {

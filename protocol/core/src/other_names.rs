@@ -67,8 +67,14 @@ impl PinSpec {
     pub fn is_shared_beyond(&self, name: &str) -> bool {
         match name {
             "" => self.names().filter(|own| !own.is_empty()).count() > 1,
-            _ => self.names().any(|own| own != name),
+            _ => self.has_other_name(name),
         }
+    }
+
+    /// Returns whether the claim has a name besides this one, which may be the empty one.
+    #[must_use]
+    pub fn has_other_name(&self, name: &str) -> bool {
+        self.names().any(|own| own != name)
     }
 
     /// Adds a further name, unless the claim has it.
@@ -106,6 +112,19 @@ impl PinSpec {
             }
         }
         self.has_name(name)
+    }
+
+    /// Replaces one name, if the claim has it. Without `old`, this is the name that lists show.
+    pub(crate) fn rename(&mut self, old: Option<&str>, new: &str) {
+        match old.filter(|old| *old != self.name) {
+            None => new.clone_into(&mut self.name),
+            Some(old) if self.has_name(old) => {
+                self.remove_name(old);
+                let shown = std::mem::replace(&mut self.name, new.to_owned());
+                self.add_name(&shown);
+            }
+            Some(_) => {}
+        }
     }
 
     /// Removes one of several names.

@@ -219,3 +219,19 @@ fn blocks_below_inline_blocks_belong_to_their_root() {
         }
     });
 }
+
+#[test]
+fn root_of_an_archive_has_only_its_name_in_the_list() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dag) = (&cluster.peers[0], dag());
+        let archive = write_car(&peer.dir, "x.car", &[dag.root], &dag.blocks);
+        let list = peer.dir.join("list.txt");
+        fs::write(&list, format!("{} photo\n", dag.root)).unwrap();
+        for _ in 0..2 {
+            expect(peer, 0, &format!("import {archive} {}", list.display()));
+        }
+        expect(peer, 0, "pin rm photo");
+        assert_eq!(expect(peer, 0, "pin ls -q"), "");
+    });
+}

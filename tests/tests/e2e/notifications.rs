@@ -68,6 +68,8 @@ fn each_problem_is_sent_once_without_quorum() {
         ] {
             assert_eq!(count(text), 1, "{text}: {received:?}");
         }
+        let title = format!("IPFS cluster of {}", cluster.peers[0].name);
+        assert_eq!(count(&title), count("POST /hook"), "{received:?}");
         let lost = format!("/peers/{}?drain=false", id(&cluster, order[2]));
         let removal = cluster.peers[order[1]].request("DELETE", &lost).await;
         assert_eq!(removal.unwrap().status, 204);

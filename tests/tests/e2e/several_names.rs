@@ -44,12 +44,6 @@ fn content_stays_until_its_last_name_is_unpinned() {
                 &rm("a b c file --dry-run"),
                 &["4 would be unpinned"],
             );
-            assert_prints(
-                peer,
-                1,
-                &format!("{owner}pin set a --name z"),
-                &["further name"],
-            );
             assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
             assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
             assert_prints(peer, 0, &rm("b file"), &["2 kept"]);
@@ -99,7 +93,7 @@ fn expiry_under_a_name_spares_the_other_names() {
         }
         assert_prints(
             peer,
-            1,
+            2,
             "pin set --expire-in 1h tmp",
             &["would get an expiry"],
         );
@@ -117,7 +111,7 @@ fn commands_with_one_name_spare_the_other_one() {
         let cid = add(peer, "name=b&replication=2", b"same").await;
         assert_prints(peer, 0, "pin ls --name a", &["| a |"]);
         assert_prints(peer, 0, "pin rm --dry-run a", &[r#"under "b""#]);
-        assert_prints(peer, 1, "pin set --replication 1 a", &["fewer copies"]);
+        assert_prints(peer, 2, "pin set --replication 1 a", &["fewer copies"]);
         run(peer, 0, "pin set --replication 2 a");
         let new = add(peer, "no-pin=true", b"new").await;
         let update = format!("pin update --no-status a {new}");
@@ -199,12 +193,6 @@ fn line_without_name_spares_pin_with_several_names() {
             assert_prints(peer, 0, "trash restore a", &["1 restored"]);
             assert_prints(peer, 0, "pin rm --dry-run b", &[r#"under "a""#]);
         }
-        let others = format!("{}\n", random_cid()).repeat(10_000);
-        fs::write(&list, format!("{cid} a\n{others}{cid} b\n")).unwrap();
-        let dry_run = format!("{remove} --dry-run");
-        assert_prints(peer, 0, &dry_run, &["may remove all names of 1 pin"]);
-        fs::write(&list, format!("{cid} a\n{others}{cid},\n")).unwrap();
-        assert_prints(peer, 2, &dry_run, &["may remove all names of 1 pin"]);
         fs::write(&list, format!("CID,Label\n{cid},a\n")).unwrap();
         assert_prints(peer, 0, &format!("{remove} --columns 1"), &["1 lines: 1 "]);
         assert_eq!(run(peer, 0, "pin ls"), "");
@@ -223,7 +211,7 @@ fn name_in_a_synced_list_counts_as_another_name() {
         run(peer, 0, &format!("pin sync --yes {}", synced.display()));
         run(peer, 0, &format!("pin set --metadata k=v {listed}"));
         let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
-        assert_prints(peer, 1, expire, &["would get an expiry"]);
+        assert_prints(peer, 2, expire, &["would get an expiry"]);
         run(peer, 0, &format!("pin add --name own {listed}"));
         fs::write(&list, format!("CID,Label\n{listed},own\n")).unwrap();
         assert_prints(peer, 2, &remove, &["it has several names"]);
@@ -289,10 +277,126 @@ fn names_of_backups_and_lists_join_those_of_a_pin() {
         );
         run(peer, 0, "--tenant acme pin rm y");
         assert_prints(peer, 0, "pin explain b", &[r#"under "a", "b", no name"#]);
-        assert_prints(peer, 1, "pin set --expire-in 1h a", &["other names"]);
+        assert_prints(peer, 2, "pin set --expire-in 1h a", &["other names"]);
         run(peer, 0, &format!("pin rm {cid}"));
         run(peer, 0, "trash restore b");
         assert_prints(peer, 0, "pin rm a", &[r#"it also has the name "b""#]);
         assert_prints(peer, 0, "pin rm b", &["also stored without a name"]);
+    });
+}
+
+#[test]
+fn distant_lines_of_a_list_act_like_adjacent_ones() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        add(peer, "name=a", b"same").await;
+        let cid = add(peer, "name=b", b"same").await;
+        let list = peer.dir.join("list.csv");
+        let others = String::from_iter((0..11_000).map(|_| random_cid() + ",x\n"));
+        let write = |last| fs::write(&list, format!("cid,name\n{cid},a\n{others}{cid},{last}\n"));
+        let remove = format!("pin rm --from {}", list.display());
+        write("b").unwrap();
+        assert_prints(
+            peer,
+            0,
+            &format!("{remove} --dry-run"),
+            &["2 would be unpinned"],
+        );
+        assert_prints(peer, 0, &remove, &["2 unpinned"]);
+        run(peer, 0, "trash restore a");
+        write("").unwrap();
+        assert_prints(peer, 2, &remove, &["line 11003", "it has several names"]);
+        assert_prints(peer, 0, "pin ls b", &[&cid]);
+    });
+}
+
+#[test]
+fn restore_reports_a_name_that_it_brings_back() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        add(peer, "name=a", b"same").await;
+        add(peer, "name=b", b"same").await;
+        let file = peer.dir.join("pins.backup");
+        run(peer, 0, &format!("backup {}", file.display()));
+        run(peer, 0, "pin rm a");
+        let restore = format!("restore {}", file.display());
+        assert_prints(
+            peer,
+            0,
+            &format!("{restore} --dry-run"),
+            &["1 have weaker options or fewer names"],
+        );
+        assert_prints(peer, 0, &restore, &["1 raised, 0 unchanged"]);
+        assert_prints(peer, 0, &restore, &["1 unchanged"]);
+    });
+}
+
+#[test]
+fn each_folder_with_the_same_content_is_found_by_its_name() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        fs::write(dir.path().join("file"), "same").unwrap();
+        for name in ["first", "second"] {
+            run(
+                peer,
+                0,
+                &format!(
+                    "folder save --replication 2 {} {name}",
+                    dir.path().display()
+                ),
+            );
+        }
+        for name in ["first", "second"] {
+            assert_prints(
+                peer,
+                0,
+                &format!("pin ls --name {name}"),
+                &[&format!("| {name} |")],
+            );
+        }
+        let lower = |name| format!("pin set --yes --where-name {name} --replication 1");
+        assert_prints(peer, 0, &lower("first"), &["Factor: 2--2", "other owners"]);
+        assert_prints(peer, 0, &lower("second"), &["Factor: 1--1"]);
+        let cid = run(peer, 0, "pin ls --quiet");
+        run(peer, 0, &format!("pin add --name own {}", cid.trim()));
+        assert_eq!(run(peer, 0, "pin ls --name first"), "");
+    });
+}
+
+#[test]
+fn each_name_is_renamed_by_itself() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (file, list) = (peer.dir.join("file"), peer.dir.join("list.txt"));
+        fs::write(&file, "same").unwrap();
+        run(peer, 0, "tenant create acme");
+        for owner in ["--tenant acme ", ""] {
+            let add = |name| {
+                run(
+                    peer,
+                    0,
+                    &format!("{owner}add -Q --name {name} {}", file.display()),
+                )
+            };
+            let [cid, _] = ["a", "b"].map(add);
+            fs::write(&list, format!("{} listed\n", cid.trim())).unwrap();
+            run(
+                peer,
+                0,
+                &format!("{owner}pin sync --yes {}", list.display()),
+            );
+            for (old, new) in [("a", "y"), ("y", "z")] {
+                run(peer, 0, &format!("{owner}pin set {old} --name {new}"));
+                assert_eq!(run(peer, 0, &format!("{owner}pin ls --name {old}")), "");
+            }
+            for name in ["z", "b"] {
+                run(peer, 0, &format!("{owner}pin rm {name}"));
+            }
+            assert_prints(peer, 0, &format!("{owner}pin ls"), &["| listed |"]);
+        }
     });
 }

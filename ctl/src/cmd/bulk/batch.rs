@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Maximum number of lines per request.
-const BATCH_LINES_MAX: usize = 5000;
+pub(super) const BATCH_LINES_MAX: usize = 5000;
 /// Size in bytes from which on a request takes no further line.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
@@ -108,7 +108,7 @@ pub(super) struct Batch {
     bytes: usize,
     /// Lines that are invalid and not sent.
     pub(super) failed: Vec<FailedLine>,
-    /// Number of the last line.
+    /// Line up to which this batch and the earlier ones contain all lines.
     pub(super) last_line: u64,
     /// Whether one of the previous batches contains a CID of this one.
     pub(super) has_earlier_cid: bool,
@@ -118,6 +118,21 @@ pub(super) struct Batch {
     pub(super) expected: u64,
     /// Unused parts of the file, in the last batch.
     pub(super) unread: Unread,
+}
+
+impl Batch {
+    pub(super) fn push(&mut self, line: NumberedLine) {
+        if let Line::Json(json) = &line.line {
+            self.bytes += json.len();
+        }
+        self.lines.push(line);
+    }
+
+    /// Returns whether the batch has reached a multiple of its usual size.
+    pub(super) fn is_full(&self, factor: usize) -> bool {
+        let lines = self.lines.len() + self.failed.len();
+        lines >= factor * BATCH_LINES_MAX || self.bytes >= factor * BATCH_BYTES
+    }
 }
 
 /// Starts a thread that reads the input. Unlike a task, the thread does not delay the exit of the
@@ -286,12 +301,6 @@ impl BatchReader {
         number: u64,
         line: Result<(Option<Cid>, Line), InvalidLine>,
     ) -> Result<(), Ended> {
-        // The peer reports the unpins of adjacent names of a CID together.
-        let last = self.batch.lines.last().and_then(|last| last.cid);
-        let is_continued = last.is_some() && matches!(&line, Ok((cid, _)) if *cid == last);
-        if self.is_full(1) && !is_continued {
-            self.send()?;
-        }
         match line {
             Ok((cid, line)) => {
                 if let Some(cid) = cid {
@@ -299,10 +308,7 @@ impl BatchReader {
                     self.batch.has_earlier_cid |= earlier.iter().any(|cids| cids.contains(&cid));
                     self.cids.insert(cid);
                 }
-                if let Line::Json(json) = &line {
-                    self.batch.bytes += json.len();
-                }
-                self.batch.lines.push(NumberedLine { number, cid, line });
+                self.batch.push(NumberedLine { number, cid, line });
             }
             Err(InvalidLine { cid, message }) => self.batch.failed.push(FailedLine {
                 line: number,
@@ -313,16 +319,10 @@ impl BatchReader {
             }),
         }
         self.batch.last_line = number;
-        match self.is_full(1 + usize::from(self.action == BulkAction::Unpin)) {
+        match self.batch.is_full(1) {
             true => self.send(),
             false => Ok(()),
         }
-    }
-
-    /// Returns whether the batch has reached a multiple of its usual size.
-    fn is_full(&self, factor: usize) -> bool {
-        let lines = self.batch.lines.len() + self.batch.failed.len();
-        lines >= factor * BATCH_LINES_MAX || self.batch.bytes >= factor * BATCH_BYTES
     }
 
     fn send(&mut self) -> Result<(), Ended> {
@@ -472,17 +472,6 @@ mod tests {
         });
         let errors = batch.failed.into_iter().map(|failed| failed.message);
         (lines.collect(), errors.collect())
-    }
-
-    #[test]
-    fn adjacent_names_of_a_cid_share_a_batch() {
-        let others = "bafkqaaa\n".repeat(BATCH_LINES_MAX - 1);
-        let all = batches(
-            BulkAction::Unpin,
-            &format!("{others}{CID} a\n{CID} b\nbafkqaaa\n"),
-        );
-        let sizes = Vec::from_iter(all.iter().map(|batch| batch.lines.len()));
-        assert_eq!(sizes, [BATCH_LINES_MAX + 1, 1]);
     }
 
     #[test]

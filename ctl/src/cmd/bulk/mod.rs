@@ -2,16 +2,17 @@
 //!
 //! A thread reads the [list](super::list) and divides it into batches. Up to [`CONCURRENT_REQUESTS`]
 //! batches are sent at a time. A batch that contains a CID of a previous one waits for it, so the last
-//! line of a CID decides.
+//! line of a CID decides. Unpins start after the end of the list, [grouped by CID](by_cid).
 
 mod batch;
+mod by_cid;
 mod pending;
 mod raise;
 mod report;
 
 use std::{path::PathBuf, time::Instant};
 
-use futures::{StreamExt, stream, stream::FuturesOrdered};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream, stream::FuturesOrdered};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::{
@@ -26,6 +27,7 @@ use ipfs_cluster_protocol::{
 
 use self::{
     batch::{Batch, Line, encode_cid, start_reader},
+    by_cid::Unpins,
     report::{Progress, SentBatch, describe_failure},
 };
 pub(super) use self::{
@@ -39,7 +41,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{claims::describe_kept, table::printable, units::counted},
+    output::{claims::describe_kept, table::printable},
 };
 
 /// Number of requests in flight.
@@ -118,12 +120,6 @@ impl CommandContext {
             );
         }
         self.encoding.print(&report)?;
-        if report.uncertain > 0 {
-            eprintln!(
-                "warning: the list may remove all names of {}, against this result; to know, sort it by CID",
-                counted(report.uncertain, "pin")
-            );
-        }
         if job.action == BulkAction::Pin && !job.mode.dry_run && report.sum.applied > 0 {
             let command = if self.is_tenant().await {
                 "tenant show"
@@ -148,7 +144,7 @@ impl CommandContext {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
         }
-        let mut batches = start_reader(job.action, input)?;
+        let mut batches = Box::pin(self.batches(job.action, input)?);
         let started_at = Instant::now();
         let mut progress = Progress::new(job);
         let interrupted = tokio::signal::ctrl_c();
@@ -175,7 +171,7 @@ impl CommandContext {
                         return Err(e.into());
                     }
                 },
-                next = batches.recv(), if !is_complete && is_free && waiting.is_none() => match next {
+                next = batches.next(), if !is_complete && is_free && waiting.is_none() => match next {
                     Some(Ok(batch)) => waiting = Some(batch),
                     Some(Err(e)) => {
                         // The last complete batches are not lost.
@@ -197,6 +193,27 @@ impl CommandContext {
         let mut report = progress.report;
         report.elapsed = started_at.elapsed();
         Ok(Some(report))
+    }
+
+    /// Returns the requests for an input.
+    fn batches(
+        &self,
+        action: BulkAction,
+        input: BulkInput,
+    ) -> Result<impl Stream<Item = Result<Batch, CommandError>>, CommandError> {
+        let mut reader = start_reader(action, input)?;
+        let mut batches = stream::poll_fn(move |cx| reader.poll_recv(cx));
+        if action != BulkAction::Unpin {
+            return Ok(batches.left_stream());
+        }
+        let grouped = async move {
+            let mut unpins = Unpins::default();
+            while let Some(batch) = batches.try_next().await? {
+                unpins.add(self.encode_batch(batch).await?);
+            }
+            Ok(stream::iter(unpins.into_batches().map(Ok)))
+        };
+        Ok(grouped.try_flatten_stream().right_stream())
     }
 
     /// Reads all pins of an input without changing them. Fails if a line is invalid, after printing all

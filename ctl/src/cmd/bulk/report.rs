@@ -1,10 +1,6 @@
 //! Progress and result of a change of many pins.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    hash::BuildHasher,
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::BulkMode;
@@ -41,9 +37,6 @@ pub(in crate::cmd) struct BulkReport {
     /// Number of pins that stay after their unpin, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) kept: u64,
-    /// Number of pins that a dry run counts as kept, although the list may remove all of their names.
-    #[serde(skip)]
-    pub(in crate::cmd) uncertain: u64,
     #[serde(skip)]
     pub(in crate::cmd) elapsed: Duration,
     /// Binary CIDs of all imported pins.
@@ -72,7 +65,7 @@ impl Text for BulkReport {
                 0 => String::new(),
                 _ => format!(", {failed} failed"),
             };
-            let weaker = count_if_any(*raised, "have weaker options");
+            let weaker = count_if_any(*raised, "have weaker options or fewer names");
             return format!(
                 "{lines} pins in the file: {applied} are missing from the cluster{differ}{weaker}, \
                  {unchanged} are unchanged{failed}.\n"
@@ -126,8 +119,6 @@ pub(super) struct Progress {
     pub(super) bar: ProgressBar,
     /// Printed hints.
     hints: BTreeSet<String>,
-    /// Hashes of the CIDs that a dry run has reported as kept or failed, with the number of such requests.
-    kept_cids: HashMap<u64, u32>,
 }
 
 impl Progress {
@@ -139,7 +130,6 @@ impl Progress {
                 mode: job.mode,
                 failures: 0,
                 kept: 0,
-                uncertain: 0,
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
@@ -151,7 +141,6 @@ impl Progress {
                 _ => "{spinner} {human_pos} lines, {per_sec} {elapsed}",
             }),
             hints: BTreeSet::new(),
-            kept_cids: HashMap::new(),
         }
     }
 
@@ -164,9 +153,6 @@ impl Progress {
                 .iter()
                 .for_each(|pin| print_replaced(pin, self.report.mode.dry_run))
         });
-        if self.report.mode.dry_run && self.report.action == BulkAction::Unpin {
-            self.check_kept(&result);
-        }
         let sum = &mut self.report.sum;
         sum.lines += result.lines + count(batch.failed.len());
         sum.applied += result.applied;
@@ -220,22 +206,6 @@ impl Progress {
         let done = self.report.sum.lines;
         self.bar.set_length(batch.expected.max(done));
         self.bar.set_position(done);
-    }
-
-    /// Counts the pins whose names are in several requests. Each request of a dry run sees the other names stay.
-    fn check_kept(&mut self, result: &BulkResult) {
-        let kept = result
-            .kept
-            .iter()
-            .filter(|line| line.unknown_name.is_none());
-        // A line without a name fails only while its pin has several.
-        let failed = result.failed.iter().map(|line| &line.cid);
-        for cid in BTreeSet::from_iter(kept.map(|line| &line.cid).chain(failed)) {
-            let hash = self.kept_cids.hasher().hash_one(cid);
-            let requests = self.kept_cids.entry(hash).or_default();
-            *requests += 1;
-            self.report.uncertain += u64::from(*requests == 2);
-        }
     }
 
     fn print_failure(&mut self, failed: &FailedLine) {
@@ -322,7 +292,6 @@ mod tests {
             },
             failures: 1,
             kept: 0,
-            uncertain: 0,
             elapsed: Duration::from_millis(29_400),
             imported: Vec::new(),
         };

@@ -180,7 +180,13 @@ impl CommandContext {
         let job = import_job(pin.options(args.replication.unwrap_or(0))?, dry_run);
 
         let mut account = Account::new(args.only != OnlyFlags::default());
-        let archives = self.import_archives(&job, &mut paths, &services, &args.only, &mut account);
+        let archives = self.import_archives(
+            &job,
+            (&mut paths, args.columns.as_ref()),
+            &services,
+            &args.only,
+            &mut account,
+        );
         if !archives.await? {
             return Ok(ExitReason::Cancelled);
         }

@@ -72,10 +72,10 @@ use serde_json::{Map, Value};
 
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
-    EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE, PAUSE, PIN,
-    PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL, SITE_VERSION,
-    STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY,
-    VERSIONS,
+    EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE,
+    PAUSE, PIN, PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL,
+    SITE_VERSION, STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD,
+    VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -314,8 +314,8 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "status", "Return the status of a CID on all peers", parameters(&[LOCAL, READ]),
         json::<GlobalPinInfo>(), position(), errors(&[400, 404, 409, 500, 503]);
     POST "/pins/{hash}/options" Pin, tenants => pins::edit(r).await;
-        "pinSet", "Change only the named options of a pin", body::<PinChanges>(), json::<Pin>(),
-        position(), errors(&[400, 404, 409, 410, 500, 503]);
+        "pinSet", "Change only the named options of a pin", parameters(&[EDITED_NAME]), body::<PinChanges>(),
+        json::<Pin>(), position(), errors(&[400, 404, 409, 410, 500, 503]);
     GET "/pins/{hash}/explain" Read => pins::explain(r).await;
         "explain", "Explain why a pin is not replicated", parameters(&[READ]),
         json::<PinExplanation>(), position(), errors(&[400, 404, 409, 410, 500, 503]);

@@ -139,6 +139,10 @@ parameters! {
     UNPINNED_NAME {
         "name", Text, "Name to remove with only-name=true.";
     }
+    EDITED_NAME {
+        "only-name", Boolean, "Replace and weaken no other name than the parameter `name`. Default: false.";
+        "name", Text, "Name through which the client has selected the pin, with only-name=true.";
+    }
     /// Effect of a bulk request.
     BULK {
         "if-absent", Boolean, "Leave existing pins unchanged. Default: false.";

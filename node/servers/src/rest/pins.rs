@@ -143,9 +143,10 @@ async fn pin_cid(request: ApiRequest, cid: Cid, options: PinOptions) -> Result<R
 
 pub(super) async fn edit(mut request: ApiRequest) -> Result<Response, ApiError> {
     let changes: PinChanges = request.read_json().await?;
-    let edit = changes
+    let mut edit = changes
         .into_edit(request.cluster.now())
         .map_err(ApiError::bad_request)?;
+    edit.only_name = only_name(&request)?;
     let (pin, commit) = request.cluster.edit_pin(request.cid().await?, edit).await?;
     written(&Pin::from(&pin), commit)
 }
@@ -164,18 +165,24 @@ pub(super) async fn pin_path(request: ApiRequest) -> Result<Response, ApiError> 
     pin_cid(request, cid, options).await
 }
 
+/// Returns the name to which a request is limited.
+fn only_name(request: &ApiRequest) -> Result<Option<String>, ApiError> {
+    let is_limited = request.query.bool("only-name", false);
+    let name = || request.query.get("name").to_owned();
+    Ok(is_limited.map_err(ApiError::bad_request)?.then(name))
+}
+
 /// Returns the handle for the unpin of a request.
 fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
-    let only_name = request
-        .query
-        .bool("only-name", false)
-        .map_err(ApiError::bad_request)?;
-    let name = match (only_name, request.query.get("name")) {
-        (false, _) => "",
-        (true, "") => return Err(ApiError::bad_request("only-name needs the parameter name")),
-        (true, name) => name,
-    };
-    Ok(request.cluster.clone().unpinning_name(name.to_owned()))
+    match only_name(request)? {
+        Some(name) if name.is_empty() => {
+            Err(ApiError::bad_request("only-name needs the parameter name"))
+        }
+        name => Ok(request
+            .cluster
+            .clone()
+            .unpinning_name(name.unwrap_or_default())),
+    }
 }
 
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {

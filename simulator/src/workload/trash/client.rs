@@ -158,7 +158,7 @@ impl TrashClient {
             self.unpin(api.pinning_with(&Query::parse(&format!("only-name=true&name={name}"))))
         };
         self.once(|api| self.upload(api, &a)).await?;
-        self.once(|api| self.upload(api, &b)).await?;
+        self.race_with_expiry(&a, &b).await?;
         let raced = join(
             self.soon(|api| unpin(api, "a")),
             self.soon(|api| self.upload(api, &c)),
@@ -182,6 +182,26 @@ impl TrashClient {
             )?;
         }
         Ok(())
+    }
+
+    /// Gives the only name an expiry during the upload under another one. In each order, the pin must last.
+    async fn race_with_expiry(&self, only: &PinOptions, other: &PinOptions) -> Result<()> {
+        let changes = &PinChanges {
+            expire_in: Some("1000h".to_owned()),
+            ..PinChanges::default()
+        };
+        let edit = |api: Client| async move {
+            Ok(api.edit_pin(self.cid, Some(&only.name), changes).await?)
+        };
+        let (_, is_uploaded) =
+            join(self.soon(edit), self.soon(|api| self.upload(api, other))).await;
+        ensure!(is_uploaded, "the upload has failed");
+        let expiry = self.pin().await.map(|pin| pin.expire_at.timestamp());
+        self.require(
+            "other-names-kept",
+            expiry == Some(None),
+            &format!("expiry {expiry:?}"),
+        )
     }
 
     async fn unpin_together(&self, api: Client, names: [&str; 2]) -> Result<()> {
@@ -278,7 +298,7 @@ impl TrashClient {
         let (is_imported, is_uploaded, is_edited) = join3(
             self.soon(|api| self.change(api, "raise=true", &import, false)),
             self.soon(|api| self.upload(api, &upload)),
-            self.soon(|api| async move { Ok(api.edit_pin(self.cid, changes).await?) }),
+            self.soon(|api| async move { Ok(api.edit_pin(self.cid, None, changes).await?) }),
         )
         .await;
         let writes = [

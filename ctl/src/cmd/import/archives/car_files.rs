@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs::File,
     path::PathBuf,
 };
 
@@ -18,9 +19,10 @@ use ipfs_cluster_protocol::{
         links::with_inline_links,
     },
     id::Cid,
+    limits::NAME_CHARS_MAX,
     placement::MAX_SIZE_KEY,
 };
-use serde_json::Map;
+use serde_json::{Map, Value};
 
 use super::upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence};
 use crate::{
@@ -28,7 +30,7 @@ use crate::{
         CommandContext,
         bulk::{BulkJob, PinSource},
         import::account::Account,
-        list::Entry,
+        list::{Columns, DELETED_KEY, Entry, read_export},
         status::progress_bar,
     },
     exit::CommandError,
@@ -121,6 +123,42 @@ fn stem_of(paths: &[PathBuf], file: usize) -> Option<String> {
     Some(paths.get(file)?.file_stem()?.to_string_lossy().into_owned())
 }
 
+/// Source of the names of the roots.
+#[derive(Clone, Copy)]
+pub(super) enum Naming<'a> {
+    Flag,
+    Files,
+    /// Lists that the command imports next.
+    Lists(&'a [PathBuf], Option<&'a Columns>),
+}
+
+/// Returns the first name that lists have for each root. The import of the lists reports their errors.
+fn listed_names(
+    lists: &[PathBuf],
+    columns: Option<&Columns>,
+    roots: &Roots,
+) -> BTreeMap<Cid, String> {
+    let mut names = BTreeMap::new();
+    // A pipe can be read only once.
+    let lists = lists
+        .iter()
+        .filter(|path| path.is_file() && !roots.is_empty());
+    for file in lists.flat_map(File::open) {
+        let _ = read_export(file, columns, &mut |_, entry| {
+            if let Ok(Entry::Link(ContentLink::Cid(cid), keys)) = entry
+                && let Some(name) = keys.get("name").and_then(Value::as_str)
+                && (1..=NAME_CHARS_MAX).contains(&name.chars().count())
+                && !keys.contains_key(DELETED_KEY)
+                && roots.contains_key(&cid.to_bytes()[..])
+            {
+                names.entry(cid).or_insert_with(|| name.to_owned());
+            }
+            Ok(())
+        });
+    }
+    names
+}
+
 /// Uploads roots. An upload that pins them has their name, because a pin without one would outlast the unpin of the name.
 async fn upload_roots(
     uploader: &Uploader<'_>,
@@ -149,16 +187,35 @@ async fn upload_roots(
     Ok(())
 }
 
+fn add_incomplete(account: &mut Account, roots: u64) {
+    if roots > 0 {
+        let problem = format!(
+            "{} with missing blocks cannot be pinned",
+            counted(roots, "root")
+        );
+        let next = "import all parts with one command, or name a node with the rest in --origin";
+        account.add_gap(roots, problem, next);
+    }
+}
+
 impl CommandContext {
-    /// Returns `false` after an interruption. With `is_named`, pins get the names of their files.
+    /// Returns `false` after an interruption.
     pub(super) async fn import_car_files(
         &self,
         job: &BulkJob,
         paths: &[PathBuf],
-        is_named: bool,
+        naming: Naming<'_>,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
+        let listed = match naming {
+            Naming::Lists(lists, columns) => listed_names(lists, columns, &roots),
+            Naming::Flag | Naming::Files => BTreeMap::new(),
+        };
+        let name_of = |cid: &Cid| match naming {
+            Naming::Files => stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?),
+            Naming::Flag | Naming::Lists(..) => listed.get(cid).cloned(),
+        };
         let mut uploader = Uploader::new(&self.client, archives);
         uploader.pins_roots = self.is_tenant().await;
         let (mut walk, mut incomplete) = (Walk::default(), 0);
@@ -194,9 +251,6 @@ impl CommandContext {
                 }
             }
             while let batch @ [_, ..] = &next_upload(&mut wanted)[..] {
-                let name_of = |cid: &Cid| {
-                    stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?).filter(|_| is_named)
-                };
                 let lacking = batch
                     .iter()
                     .filter(|(_, is_held)| !is_held && !job.mode.dry_run);
@@ -213,15 +267,7 @@ impl CommandContext {
                 }
             }
         }
-        if incomplete > 0 {
-            let problem = format!(
-                "{} with missing blocks cannot be pinned",
-                counted(incomplete, "root")
-            );
-            let next =
-                "import all parts with one command, or name a node with the rest in --origin";
-            account.add_gap(incomplete, problem, next);
-        }
+        add_incomplete(account, incomplete);
         Ok(true)
     }
 }

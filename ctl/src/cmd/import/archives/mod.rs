@@ -21,13 +21,14 @@ use ipfs_cluster_ctl::files::{
     },
 };
 
+use self::car_files::Naming;
 pub(super) use self::only::OnlyFlags;
 use super::{
     account::Account,
     source::{ServerKind, Service},
 };
 use crate::{
-    cmd::{CommandContext, bulk::BulkJob},
+    cmd::{CommandContext, bulk::BulkJob, list::Columns},
     exit::CommandError,
     output::units::counted,
 };
@@ -141,7 +142,7 @@ impl CommandContext {
     pub(super) async fn import_archives(
         &self,
         job: &BulkJob,
-        paths: &mut Vec<PathBuf>,
+        (paths, columns): (&mut Vec<PathBuf>, Option<&Columns>),
         services: &[(Service, ServerKind)],
         only: &OnlyFlags,
         account: &mut Account,
@@ -172,10 +173,14 @@ impl CommandContext {
         let has_others = !services.is_empty() || !paths.is_empty() || !cars.is_empty();
         let selections = only.select(self, &exports, has_others).await?;
         // Lists have better names than files.
-        let is_named = job.options.name.is_empty() && paths.is_empty() && services.is_empty();
+        let naming = match job.options.name.is_empty() {
+            true if paths.is_empty() && services.is_empty() => Naming::Files,
+            true => Naming::Lists(paths, columns),
+            false => Naming::Flag,
+        };
         let imported = async {
             // The rules of an export could reject other content.
-            let mut goes_on = self.import_car_files(job, &cars, is_named, account).await?;
+            let mut goes_on = self.import_car_files(job, &cars, naming, account).await?;
             for (export, only) in selections {
                 goes_on = goes_on && self.import_export(job, export, only, account).await?;
             }

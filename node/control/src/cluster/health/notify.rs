@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use ipfs_cluster_protocol::{
     api::{
         hint::Reason,
+        input::printable,
         overview::{Problem, ProblemCode, Severity},
     },
     id::PeerId,
@@ -144,7 +145,7 @@ impl Cluster {
         })?;
         let mut reached = Vec::new();
         for (key, result) in [
-            (URL_KEY, hooks.send_test().await),
+            (URL_KEY, hooks.send_test(&self.title().await).await),
             (HEARTBEAT_KEY, hooks.beat().await),
         ] {
             let failed = |e| {
@@ -156,6 +157,19 @@ impl Cluster {
             reached.extend(result.map_err(failed)?.then(|| key.to_owned()));
         }
         Ok(reached)
+    }
+
+    /// Returns the title of the messages. It has the name of the oldest member, so that all senders use the same one.
+    async fn title(&self) -> String {
+        // A disk that hangs must not stop the message.
+        let members = timeout(ROUND_INTERVAL, self.members()).await;
+        let oldest = members
+            .iter()
+            .flatten()
+            .flatten()
+            .find(|member| !member.name.is_empty());
+        let name = oldest.map_or(&self.0.settings.peer_name, |member| &member.name);
+        format!("IPFS cluster of {}", printable(name))
     }
 
     async fn send_heartbeats(&self, hooks: &Hooks, interval: Duration) {
@@ -196,7 +210,7 @@ impl Cluster {
                     .keys()
                     .cloned()
                     .collect();
-                match hooks.send(&due, &members).await {
+                match hooks.send(&self.title().await, &due, &members).await {
                     Ok(_) => state.lock().outbox.merge(due, wall_clock()),
                     Err(error) => state.lock().failure = Some((Instant::now(), error)),
                 }

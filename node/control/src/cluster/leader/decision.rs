@@ -180,7 +180,7 @@ pub(in crate::cluster) fn merge(
         spec.add_name(&wanted.name);
     }
     // The options of an update are those of other content.
-    if wanted.pin_update.is_some() && own.names().any(|name| name != wanted.name) {
+    if wanted.pin_update.is_some() && own.has_other_name(&wanted.name) {
         spec = spec.raised_to(own);
     } else if own.is_shared_beyond(&wanted.name) {
         let raised = spec.raised_to(own);

@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinPhase},
-    records::folder::{label, split_key},
+    records::folder::{folder_key, label, split_key},
     state::{
         PinSet, StateRead, StoreError,
         query::{self, PinIndex, PinOrder},
@@ -220,13 +220,17 @@ impl Search {
         Ok(self.selected(state, segment)?.contains(low))
     }
 
-    /// Returns whether a pin is a version of a website whose host matches the wanted name.
+    /// Returns whether a pin is a version of a website or a folder with the wanted name.
     fn matches_site(&self, state: &dyn StateRead, pin: &Pin) -> Result<bool, StoreError> {
         let conditions = &self.list.conditions;
         Ok(match (&pin.claims, &conditions.name) {
             (None, _) => false,
             (Some(_), Some(host)) => {
-                conditions.matches_name(host) && query::is_version_of(state, pin.seq, host)?
+                // A folder does not select a pin that someone has named, because commands would change that.
+                let is_of_folder = version_of(pin, &pin.spec.name).is_some()
+                    && query::is_version_of(state, pin.seq, &folder_key(None, host))?;
+                conditions.matches_name(host)
+                    && (is_of_folder || query::is_version_of(state, pin.seq, host)?)
             }
             (Some(claims), None) => claims.owners.iter().any(
                 |owner| matches!(owner, Owner::Version(host, _) if conditions.matches_name(host)),
@@ -300,14 +304,14 @@ impl Search {
     }
 }
 
-/// Returns the number of the version of a folder that gives a pin its name.
-fn version_of(pin: &Pin) -> Option<u64> {
+/// Returns the number of the version of a folder with this name, unless the operator gives the pin its name.
+fn version_of(pin: &Pin, name: &str) -> Option<u64> {
     let claims = pin
         .claims
         .as_ref()
         .filter(|claims| claims.operator.is_none())?;
     claims.owners.iter().rev().find_map(|owner| match owner {
-        Owner::Version(key, number) if split_key(key).is_some() && label(key) == pin.spec.name => {
+        Owner::Version(key, number) if split_key(key).is_some() && label(key) == name => {
             Some(*number)
         }
         _ => None,
@@ -392,7 +396,7 @@ impl Cluster {
                 class: replicas.class_of(pin.seq),
                 size: pin.spec.size,
                 owner: None,
-                version: version_of(&pin),
+                version: version_of(&pin, &pin.spec.name),
             });
             let has_tenant = pin.claims.is_some_and(|claims| claims.of_tenants > 0);
             Some((
@@ -433,6 +437,8 @@ impl Cluster {
             if let Some(name) = wanted.filter(|name| spec.has_name(name)) {
                 let shown = std::mem::replace(&mut spec.name, name.clone());
                 spec.add_name(&shown);
+            } else if let Some(name) = wanted.filter(|name| version_of(&seen.pin, name).is_some()) {
+                seen.pin.spec.name.clone_from(name);
             }
             show(seen)
         };

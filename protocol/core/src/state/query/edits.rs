@@ -4,10 +4,12 @@ use super::{DescribedClaim, catalog_of, claims::describe, tenants::requests_on};
 use crate::{
     claim::{Claim, Owner},
     command::Rejection,
-    edit::PinEdit,
+    edit::{PinEdit, Weakening},
     id::Cid,
     limits::PAGE_MAX,
     list::{LIST_KEY, ListId},
+    pin::PinSpec,
+    records::folder::label,
     state::{
         apply::CommandError,
         claims::store::{self, kind},
@@ -68,14 +70,42 @@ pub fn edited_claims(
              requests can change; use \"pin add\" for a pin of your own")).into()),
         (false, _) => {}
     }
+    if let (Some(name), Some(_)) = (&edit.only_name, &edit.name)
+        && !edited.iter().any(|(claim, _)| claim.spec.has_name(name))
+    {
+        let text = format!("cannot rename {cid}: you have not pinned it under this name");
+        return Err(Rejection::UnknownRecord(text).into());
+    }
     let mut changed = Vec::new();
     for (mut claim, edit) in edited {
         let before = claim.spec.clone();
         edit.apply(&mut claim.spec)
             .map_err(Rejection::LimitExceeded)?;
-        changed.extend((claim.spec != before).then_some(claim));
+        if claim.spec != before && !is_spared(&claim, &before, edit)? {
+            changed.push(claim);
+        }
     }
     Ok(changed)
+}
+
+/// Returns whether an edit through a name leaves out a claim, which it would weaken for another site or folder. Fails if
+/// it would weaken another name of the operator, whose names share their options.
+fn is_spared(edited: &Claim, before: &PinSpec, edit: &PinEdit) -> Result<bool, Rejection> {
+    let weaker = Vec::from_iter(Weakening::between(before, &edited.spec).map(|w| w.to_string()));
+    let Some(name) = edit.only_name.as_ref().filter(|_| !weaker.is_empty()) else {
+        return Ok(false);
+    };
+    match &edited.owner {
+        Owner::Operator | Owner::List(..) if before.has_other_name(name) => {
+            let (cid, weaker) = (before.cid, weaker.join(", "));
+            Err(Rejection::Claimed(format!(
+                "other names of {cid} would get {weaker}; to change all names, repeat the command with the CID; \
+                 to remove one name, use \"pin rm NAME\""
+            )))
+        }
+        Owner::Version(key, _) => Ok(label(key) != name && !edit.all_owners),
+        _ => Ok(false),
+    }
 }
 
 /// Returns the claims that a prune ends. Before lists had claims, they marked that of the operator.

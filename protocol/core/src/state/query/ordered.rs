@@ -15,6 +15,7 @@ use crate::{
     id::PinSeq,
     other_names::name_entry,
     pin::Pin,
+    records::folder::folder_key,
     state::{
         claims::store,
         index, rows,
@@ -128,12 +129,14 @@ pub fn pins_in_index(
         seqs.push(rows::seq_of_key(table, key)?);
     }
     if let PinIndex::Name(host) = index {
-        let prefix = store::owned_prefix(&Owner::Version(host.to_owned(), 0));
-        for (_, key) in index_rows(read, (Table::ClaimIndex, &prefix), from, order, limit)? {
-            seqs.push(rows::seq_of_key(
-                Table::Claim,
-                key.get(..8).unwrap_or_default(),
-            )?);
+        for key in [host.to_owned(), folder_key(None, host)] {
+            let prefix = store::owned_prefix(&Owner::Version(key, 0));
+            for (_, key) in index_rows(read, (Table::ClaimIndex, &prefix), from, order, limit)? {
+                seqs.push(rows::seq_of_key(
+                    Table::Claim,
+                    key.get(..8).unwrap_or_default(),
+                )?);
+            }
         }
         let (key, value) = name_entry(host);
         for (key, _) in PinIndex::Metadata(&key, &value)

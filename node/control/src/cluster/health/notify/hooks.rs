@@ -32,7 +32,6 @@ const LISTED_PROBLEMS_MAX: usize = 100;
 #[derive(Debug)]
 pub(super) struct Hooks {
     urls: Notifications,
-    title: String,
     env: Env,
 }
 
@@ -101,10 +100,8 @@ fn body(title: &str, mut message: String, notices: &[Notice]) -> Value {
 impl Hooks {
     pub(super) fn new(config: &Config, env: &Env) -> Option<Self> {
         let urls = config.notifications.clone();
-        let title = format!("IPFS cluster of {}", printable(&config.cluster.peername));
         (urls.url.is_some() || urls.heartbeat_url.is_some()).then(|| Self {
             urls,
-            title,
             env: env.clone(),
         })
     }
@@ -125,8 +122,9 @@ impl Hooks {
         check(&response.map_err(|e| e.split('"').step_by(2).collect::<Vec<_>>().join("…"))?)
     }
 
-    pub(super) async fn send_test(&self) -> Result<bool, String> {
+    pub(super) async fn send_test(&self, title: &str) -> Result<bool, String> {
         self.post(
+            title,
             "This is a test. Problems of the cluster will appear here.".to_owned(),
             &[],
         )
@@ -135,10 +133,12 @@ impl Hooks {
 
     pub(super) async fn send(
         &self,
+        title: &str,
         notices: &[Notice],
         members: &BTreeSet<PeerId>,
     ) -> Result<bool, String> {
         self.post(
+            title,
             Vec::from_iter(
                 notices
                     .iter()
@@ -150,7 +150,7 @@ impl Hooks {
         .await
     }
 
-    async fn post(&self, message: String, notices: &[Notice]) -> Result<bool, String> {
+    async fn post(&self, title: &str, message: String, notices: &[Notice]) -> Result<bool, String> {
         let Some(url) = &self.urls.url else {
             return Ok(false);
         };
@@ -164,7 +164,7 @@ impl Hooks {
             .header("X-Title", "{{.title}}")
             .header("X-Message", "{{.message}}")
             .header("X-Priority", if is_urgent { "urgent" } else { "default" })
-            .body(full_body(body(&self.title, message, notices).to_string()));
+            .body(full_body(body(title, message, notices).to_string()));
         let (client, request) = (
             url.client(&self.env.connect)?,
             request.map_err(|e| e.to_string())?,

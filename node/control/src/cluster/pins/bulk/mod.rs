@@ -109,7 +109,7 @@ pub enum ChangeEffect {
     Applied,
     /// The state already contained the change.
     Unchanged,
-    /// The operator's pin had weaker options.
+    /// The operator's pin had weaker options, or lacked a name of its backup.
     Raised,
     /// The unpin has ended claims, and others keep the pin.
     Kept,
@@ -400,7 +400,7 @@ impl BulkRun {
             }
             match result {
                 Ok(ChangeEffect::Applied) => pin = changed,
-                Ok(ChangeEffect::Unchanged) if is_skipped => {}
+                Ok(ChangeEffect::Unchanged | ChangeEffect::Raised) if is_skipped => {}
                 _ => pin = KnownPin::Unknown,
             }
             results.push((position, result));
@@ -428,7 +428,12 @@ impl BulkRun {
         pin: &KnownPin,
     ) -> Result<ChangeEffect, ClusterError> {
         if change.adds_names(pin, self.options.if_absent) && !change.is_expired(self.now) {
-            Box::pin(self.apply(change, None, pin)).await?;
+            let is_restore = matches!(change, PinChange::Restore(_));
+            let effect = Box::pin(self.apply(change, None, pin)).await?;
+            // The report of an import has its own line for further names.
+            if is_restore {
+                return Ok(effect);
+            }
         }
         Ok(ChangeEffect::Unchanged)
     }
