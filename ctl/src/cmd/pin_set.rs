@@ -186,8 +186,12 @@ impl CommandContext {
     ) -> Result<Vec<(Cid, Option<String>)>, CommandError> {
         if !args.targets.is_empty() {
             let pin_of = async |target: &String| {
-                let name = parse_link(target).is_err().then(|| target.clone());
-                Ok((self.cid(target).await?, name))
+                let name = match target.split_once('@') {
+                    _ if parse_link(target).is_ok() => None,
+                    Some((folder, _)) if self.pin_named(target).await?.is_none() => Some(folder),
+                    _ => Some(target.as_str()),
+                };
+                Ok((self.cid(target).await?, name.map(str::to_owned)))
             };
             return stream::iter(&args.targets).then(pin_of).try_collect().await;
         }
@@ -201,8 +205,11 @@ impl CommandContext {
         let mut query = Query::parse("filter=pin,meta-pin&consistency=linearizable");
         conditions.add_to(&mut query);
         let pins = self.client.select_pins(&query).await?.pins;
-        // A pattern has matched the name that lists show.
-        let named = pins.map_ok(|pin| (pin.cid, conditions.name.clone().or(Some(pin.name))));
+        // A pin can also match through a further name, or through a site.
+        let named = pins.map_ok(|pin| match conditions.matches_name(&pin.name) {
+            true => (pin.cid, Some(pin.name)),
+            false => (pin.cid, args.where_name.clone()),
+        });
         let pins: Vec<_> = named.try_collect().await?;
         match pins.is_empty() {
             true => Err(CommandError::local(ACTION, "no pin is selected")
@@ -219,7 +226,13 @@ fn warn_of_other_owners(pin: &Pin, changes: &PinChanges) {
     let ignores_rules = pin.replication_factor_max == -1 && rules_of(pin).is_some();
     if pin.claims.is_some() && (has_more_copies || ignores_rules) {
         eprintln!(
-            "warning: other owners of {0} need more copies; list them with `pin ls {0}`, and change them with --all-owners",
+            "warning: other owners of {0} need more copies; list them with `pin ls {0}`, and change those of sites, names and requests with --all-owners",
+            pin.cid
+        );
+    }
+    if changes.expire_in.is_some() && pin.expire_at.timestamp().is_none() {
+        eprintln!(
+            "warning: other owners keep {0} after this time; list them with `pin ls {0}`",
             pin.cid
         );
     }

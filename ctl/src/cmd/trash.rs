@@ -413,6 +413,9 @@ impl CommandContext {
                 );
             }
             // The removal itself has succeeded.
+            Err(_) if self.client.last_index() > 0 => {
+                return eprintln!("undo: see `ipfs-cluster-ctl trash ls`");
+            }
             Err(_) => return,
         };
         // The leader continues the removal of a tenant, with its own clock.

@@ -177,7 +177,7 @@ pub struct BulkResult {
     pub unchanged: u64,
     /// Lines with an error, in their order.
     pub failed: Vec<FailedLine>,
-    /// Number of the changed pins that had weaker options.
+    /// Number of the changed pins that had weaker options, or lacked a name of their backup.
     #[serde(default)]
     pub raised: u64,
     /// Unpins after which other owners or names keep the pin, in their order.

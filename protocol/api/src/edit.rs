@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     edit::{PinEdit, Weakening},
     id::{Cid, PeerId},
-    other_names::without_names,
+    other_names::{is_name_key, without_names},
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     time::{Timestamp, millis},
@@ -61,6 +61,9 @@ impl PinChanges {
             return Err(
                 "invalid number of copies 0: use at least 1, or -1 for all peers".to_owned(),
             );
+        }
+        if self.metadata.keys().any(|key| is_name_key(key)) {
+            return Err("the metadata also-named:NAME is a name of the pin; use \"pin add --name\" or \"pin rm NAME\"".to_owned());
         }
         Ok(PinEdit {
             name: self.name,

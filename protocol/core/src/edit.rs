@@ -38,7 +38,7 @@ pub struct PinEdit {
     /// Whether sites, names and requests get the factors and rules even if the operator has a claim.
     #[serde(rename = "a")]
     pub all_owners: bool,
-    /// Name through which the client has selected the pin. The edit then replaces and weakens no other one.
+    /// Name through which the client has selected the pin. The edit fails if it would weaken another one.
     #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
     pub only_name: Option<String>,
 }
@@ -110,8 +110,8 @@ impl PinEdit {
             && !self.metadata.contains_key(MAX_SIZE_KEY)
     }
 
-    /// Changes options. The result is part of the state hash.
-    pub fn apply(&self, spec: &mut PinSpec) -> Result<(), String> {
+    /// Changes options. A new name replaces the `selected` one. The result is part of the state hash.
+    pub(crate) fn apply(&self, spec: &mut PinSpec, selected: &str) -> Result<(), String> {
         for (key, value) in &self.metadata {
             if [LIST_KEY, FILE_KEY].contains(&key.as_str()) {
                 return Err(format!("only \"pin sync\" changes the metadata {key}"));
@@ -124,7 +124,7 @@ impl PinEdit {
                 .extend(value.clone().map(|value| (key.clone(), value)));
         }
         if let Some(name) = &self.name {
-            spec.rename(self.only_name.as_deref(), name);
+            spec.rename(selected, name);
             spec.check_limits().map_err(|e| e.to_string())?;
         }
         if let Some(peers) = &self.user_allocations {

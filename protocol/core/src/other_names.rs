@@ -23,6 +23,12 @@ pub fn name_entry(name: &str) -> (String, String) {
     (format!("{KEY_PREFIX}{name}"), "1".to_owned())
 }
 
+/// Returns whether a key of the metadata stands for a further name.
+#[must_use]
+pub fn is_name_key(key: &str) -> bool {
+    key.starts_with(KEY_PREFIX)
+}
+
 /// Returns the further names in metadata.
 pub fn names_in(metadata: &BTreeMap<String, String>) -> impl DoubleEndedIterator<Item = &str> {
     metadata
@@ -34,7 +40,7 @@ pub fn names_in(metadata: &BTreeMap<String, String>) -> impl DoubleEndedIterator
 #[must_use]
 pub fn without_names(metadata: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut metadata = metadata.clone();
-    metadata.retain(|key, _| !key.starts_with(KEY_PREFIX));
+    metadata.retain(|key, _| !is_name_key(key));
     metadata
 }
 
@@ -114,16 +120,14 @@ impl PinSpec {
         self.has_name(name)
     }
 
-    /// Replaces one name, if the claim has it. Without `old`, this is the name that lists show.
-    pub(crate) fn rename(&mut self, old: Option<&str>, new: &str) {
-        match old.filter(|old| *old != self.name) {
-            None => new.clone_into(&mut self.name),
-            Some(old) if self.has_name(old) => {
-                self.remove_name(old);
-                let shown = std::mem::replace(&mut self.name, new.to_owned());
-                self.add_name(&shown);
+    /// Replaces one name, if the claim has it. Lists then show the new one. The caller checks the limits.
+    pub(crate) fn rename(&mut self, old: &str, new: &str) {
+        if self.has_name(old) {
+            let shown = std::mem::replace(&mut self.name, new.to_owned());
+            self.metadata.extend([name_entry(&shown)]);
+            for name in [old, new] {
+                self.metadata.remove(&name_entry(name).0);
             }
-            Some(_) => {}
         }
     }
 

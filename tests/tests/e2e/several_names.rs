@@ -46,7 +46,7 @@ fn content_stays_until_its_last_name_is_unpinned() {
             );
             assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
             assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
-            assert_prints(peer, 0, &rm("b file"), &["2 kept"]);
+            assert_prints(peer, 0, &rm("b file"), &["2 kept", "is not in the trash"]);
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
             assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
             assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
@@ -334,7 +334,7 @@ fn restore_reports_a_name_that_it_brings_back() {
 }
 
 #[test]
-fn each_folder_with_the_same_content_is_found_by_its_name() {
+fn folders_with_the_same_content_keep_their_names() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(2)).await;
         let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
@@ -357,10 +357,28 @@ fn each_folder_with_the_same_content_is_found_by_its_name() {
                 &[&format!("| {name} |")],
             );
         }
-        let lower = |name| format!("pin set --yes --where-name {name} --replication 1");
-        assert_prints(peer, 0, &lower("first"), &["Factor: 2--2", "other owners"]);
-        assert_prints(peer, 0, &lower("second"), &["Factor: 1--1"]);
-        let cid = run(peer, 0, "pin ls --quiet");
+        for target in ["--yes --where-name second", "first@1"] {
+            assert_prints(
+                peer,
+                2,
+                &format!("pin set {target} -r 1"),
+                &["fewer copies"],
+            );
+        }
+        assert_prints(
+            peer,
+            0,
+            "pin set first@1 -r 1 --all-owners",
+            &["Factor: 1--1"],
+        );
+        fs::write(dir.path().join("file"), "new").unwrap();
+        run(
+            peer,
+            0,
+            &format!("folder save --replication 2 {} third", dir.path().display()),
+        );
+        assert_prints(peer, 0, "pin set third@1 -r 1", &["Factor: 1--1"]);
+        let cid = run(peer, 0, "pin ls --quiet --name first");
         run(peer, 0, &format!("pin add --name own {}", cid.trim()));
         assert_eq!(run(peer, 0, "pin ls --name first"), "");
     });
@@ -393,10 +411,37 @@ fn each_name_is_renamed_by_itself() {
                 run(peer, 0, &format!("{owner}pin set {old} --name {new}"));
                 assert_eq!(run(peer, 0, &format!("{owner}pin ls --name {old}")), "");
             }
+            run(
+                peer,
+                2,
+                &format!("{owner}pin set z --remove-metadata also-named:b"),
+            );
             for name in ["z", "b"] {
                 run(peer, 0, &format!("{owner}pin rm {name}"));
             }
             assert_prints(peer, 0, &format!("{owner}pin ls"), &["| listed |"]);
         }
+    });
+}
+
+#[test]
+fn rename_of_a_cid_spares_the_name_in_a_list() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (cid, list) = (
+            add(peer, "name=own", b"same").await,
+            peer.dir.join("list.txt"),
+        );
+        fs::write(&list, format!("{cid} listed\n")).unwrap();
+        run(peer, 0, &format!("pin sync --yes {}", list.display()));
+        assert_prints(
+            peer,
+            0,
+            &format!("pin set {cid} --name new --expire-in 1h"),
+            &["| new |"],
+        );
+        run(peer, 0, "pin rm new");
+        assert_prints(peer, 0, "pin ls", &["| listed |"]);
     });
 }

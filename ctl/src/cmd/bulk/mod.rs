@@ -112,6 +112,17 @@ impl CommandContext {
             }
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
         }
+        let is_kept_by = |kind: &str| {
+            let mut kept = report.sum.kept.iter();
+            kept.any(|line| line.unknown_name.is_none() && line.claim.owner.kind == kind)
+        };
+        if !job.mode.dry_run
+            && (is_kept_by("operator") || is_kept_by("tenant") && self.is_tenant().await)
+        {
+            eprintln!(
+                "note: a name is not in the trash if its pin keeps another one; add it again with `pin add --name NAME CID`"
+            );
+        }
         for version in &report.sum.deleted_versions {
             eprintln!(
                 "would delete version {} of site {}",

@@ -140,7 +140,7 @@ parameters! {
         "name", Text, "Name to remove with only-name=true.";
     }
     EDITED_NAME {
-        "only-name", Boolean, "Replace and weaken no other name than the parameter `name`. Default: false.";
+        "only-name", Boolean, "Rename only the name in the parameter `name`, and fail if another one would get weaker options. Default: false.";
         "name", Text, "Name through which the client has selected the pin, with only-name=true.";
     }
     /// Effect of a bulk request.

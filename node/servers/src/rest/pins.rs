@@ -165,19 +165,25 @@ pub(super) async fn pin_path(request: ApiRequest) -> Result<Response, ApiError> 
     pin_cid(request, cid, options).await
 }
 
+const MISSING_NAME: &str = "only-name needs the parameter name";
+
 /// Returns the name to which a request is limited.
 fn only_name(request: &ApiRequest) -> Result<Option<String>, ApiError> {
     let is_limited = request.query.bool("only-name", false);
-    let name = || request.query.get("name").to_owned();
-    Ok(is_limited.map_err(ApiError::bad_request)?.then(name))
+    match (
+        is_limited.map_err(ApiError::bad_request)?,
+        request.query.get_all("name").next(),
+    ) {
+        (false, _) => Ok(None),
+        (true, None) => Err(ApiError::bad_request(MISSING_NAME)),
+        (true, name) => Ok(name.map(str::to_owned)),
+    }
 }
 
 /// Returns the handle for the unpin of a request.
 fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
     match only_name(request)? {
-        Some(name) if name.is_empty() => {
-            Err(ApiError::bad_request("only-name needs the parameter name"))
-        }
+        Some(name) if name.is_empty() => Err(ApiError::bad_request(MISSING_NAME)),
         name => Ok(request
             .cluster
             .clone()

@@ -521,7 +521,6 @@ impl Cluster {
             is_local: member.peer == self.0.local_peer,
             is_silent: self.is_silent(&member.peer),
             down_since: member.down_since,
-            last_seen: monitor.last_seen(&member.peer),
             awaited_until: match member.maintenance {
                 Some(Maintenance::Cordoned { until }) => until.filter(|until| *until > now),
                 _ => None,

@@ -104,8 +104,6 @@ pub(super) struct MemberSituation {
     /// Whether the member has not responded to a request since its last ping.
     pub(super) is_silent: bool,
     pub(super) down_since: Option<Timestamp>,
-    /// Time of the last ping that this peer has received.
-    pub(super) last_seen: Option<Timestamp>,
     /// End of a cordon during which the repair waits for the member.
     pub(super) awaited_until: Option<Timestamp>,
     pub(super) ipfs_error: Option<String>,
@@ -438,9 +436,7 @@ impl Detector<'_> {
         let situation = self.situation;
         let (code, peer, name) = (ProblemCode::PeerDown, member.peer.as_ref(), &member.name);
         let since = member.down_since.unwrap_or_else(|| self.since(code, peer));
-        // The cluster notices an outage only after a ping has expired.
-        let start = member.last_seen.map_or(since, |seen| seen.min(since));
-        let down = format_span(Duration::from_millis(situation.now.ms_since(start)));
+        let down = format_span(Duration::from_millis(situation.now.ms_since(since)));
         let down = format!("{name} has been down for {down}");
         let counts = situation.counts.as_ref();
         let pins = counts.and_then(|counts| counts.members.get(peer?));

@@ -225,12 +225,14 @@ impl Search {
         let conditions = &self.list.conditions;
         Ok(match (&pin.claims, &conditions.name) {
             (None, _) => false,
-            (Some(_), Some(host)) => {
+            (Some(claims), Some(host)) => {
+                let has_version = |key: &str| query::is_version_of(state, pin.seq, key);
+                let in_folder = |name| has_version(&folder_key(None, name));
                 // A folder does not select a pin that someone has named, because commands would change that.
-                let is_of_folder = version_of(pin, &pin.spec.name).is_some()
-                    && query::is_version_of(state, pin.seq, &folder_key(None, host))?;
-                conditions.matches_name(host)
-                    && (is_of_folder || query::is_version_of(state, pin.seq, host)?)
+                let is_of_folder = claims.operator.is_none()
+                    && in_folder(host)?
+                    && (in_folder(&pin.spec.name)? || has_version(&pin.spec.name)?);
+                conditions.matches_name(host) && (is_of_folder || has_version(host)?)
             }
             (Some(claims), None) => claims.owners.iter().any(
                 |owner| matches!(owner, Owner::Version(host, _) if conditions.matches_name(host)),

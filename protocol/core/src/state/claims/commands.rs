@@ -334,6 +334,7 @@ impl CommandContext<'_> {
     }
 
     /// Takes the name of an unpin from those claims that have further names. Returns the others, which have to end.
+    /// The name leaves no row in the trash, which would push out removed content and keep erased blocks.
     pub(super) fn take_name(
         &mut self,
         cid: &Cid,

@@ -3,14 +3,14 @@
 use super::{DescribedClaim, catalog_of, claims::describe, tenants::requests_on};
 use crate::{
     claim::{Claim, Owner},
-    command::Rejection,
+    command::{LEVEL_VERSIONS, Rejection},
     edit::{PinEdit, Weakening},
     id::Cid,
     limits::PAGE_MAX,
     list::{LIST_KEY, ListId},
     pin::PinSpec,
-    records::folder::label,
     state::{
+        StateHeader,
         apply::CommandError,
         claims::store::{self, kind},
         rows,
@@ -45,7 +45,7 @@ pub fn edited_claims(
     if tenant.is_some() && !edit.has_only_labels() {
         return Err(Refusal::Option("tenants change only the name and the metadata".into()).into());
     }
-    let (seq, _) = rows::live_row_of_cid(read, cid)?.ok_or(Rejection::NotPinned)?;
+    let (seq, row) = rows::live_row_of_cid(read, cid)?.ok_or(Rejection::NotPinned)?;
     let (own, of_copies) = (own_claims(read, tenant, cid)?, edit.of_copies());
     let has_others = tenant.is_none()
         && if own.is_empty() {
@@ -53,6 +53,27 @@ pub fn edited_claims(
         } else {
             edit.all_owners
         };
+    // Lists show the newest request of a tenant.
+    let shown = match tenant {
+        Some(_) => own.last(),
+        None => own
+            .iter()
+            .find(|claim| claim.spec.name == row.spec.name)
+            .or(own.first()),
+    };
+    // Below this level, an edit renames all claims.
+    let keeps_names = StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
+    let shown = shown
+        .filter(|_| keeps_names)
+        .map(|claim| claim.spec.name.clone());
+    let selected = edit.only_name.clone().or(shown);
+    if let (Some(name), Some(_)) = (&selected, &edit.name)
+        && !own.is_empty()
+        && !own.iter().any(|claim| claim.spec.has_name(name))
+    {
+        let text = format!("cannot rename {cid}: you have not pinned it under this name");
+        return Err(Rejection::UnknownRecord(text).into());
+    }
     let mut edited = Vec::from_iter(own.into_iter().map(|claim| (claim, edit)));
     if has_others {
         for kind in [kind::VERSION, kind::NAME, kind::BACKUP, kind::REQUEST] {
@@ -70,42 +91,33 @@ pub fn edited_claims(
              requests can change; use \"pin add\" for a pin of your own")).into()),
         (false, _) => {}
     }
-    if let (Some(name), Some(_)) = (&edit.only_name, &edit.name)
-        && !edited.iter().any(|(claim, _)| claim.spec.has_name(name))
-    {
-        let text = format!("cannot rename {cid}: you have not pinned it under this name");
-        return Err(Rejection::UnknownRecord(text).into());
-    }
     let mut changed = Vec::new();
     for (mut claim, edit) in edited {
         let before = claim.spec.clone();
-        edit.apply(&mut claim.spec)
+        edit.apply(&mut claim.spec, selected.as_ref().unwrap_or(&before.name))
             .map_err(Rejection::LimitExceeded)?;
-        if claim.spec != before && !is_spared(&claim, &before, edit)? {
-            changed.push(claim);
-        }
+        check_other_names(&claim, &before, edit)?;
+        changed.extend((claim.spec != before).then_some(claim));
     }
     Ok(changed)
 }
 
-/// Returns whether an edit through a name leaves out a claim, which it would weaken for another site or folder. Fails if
-/// it would weaken another name of the operator, whose names share their options.
-fn is_spared(edited: &Claim, before: &PinSpec, edit: &PinEdit) -> Result<bool, Rejection> {
+/// Fails if an edit through a name has weakened a claim with another name.
+fn check_other_names(edited: &Claim, before: &PinSpec, edit: &PinEdit) -> Result<(), Rejection> {
+    let is_own = matches!(edited.owner, Owner::Operator | Owner::List(..));
+    let is_other = edit
+        .only_name
+        .as_ref()
+        .is_some_and(|name| before.has_other_name(name));
     let weaker = Vec::from_iter(Weakening::between(before, &edited.spec).map(|w| w.to_string()));
-    let Some(name) = edit.only_name.as_ref().filter(|_| !weaker.is_empty()) else {
-        return Ok(false);
-    };
-    match &edited.owner {
-        Owner::Operator | Owner::List(..) if before.has_other_name(name) => {
-            let (cid, weaker) = (before.cid, weaker.join(", "));
-            Err(Rejection::Claimed(format!(
-                "other names of {cid} would get {weaker}; to change all names, repeat the command with the CID; \
-                 to remove one name, use \"pin rm NAME\""
-            )))
-        }
-        Owner::Version(key, _) => Ok(label(key) != name && !edit.all_owners),
-        _ => Ok(false),
+    if weaker.is_empty() || !is_other || edit.all_owners && !is_own {
+        return Ok(());
     }
+    Err(Rejection::Claimed(format!(
+        "other names of {} would get {}; list them with \"pin ls CID\", and repeat the command with the CID to change all",
+        before.cid,
+        weaker.join(", ")
+    )))
 }
 
 /// Returns the claims that a prune ends. Before lists had claims, they marked that of the operator.

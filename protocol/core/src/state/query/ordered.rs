@@ -61,7 +61,7 @@ impl PinOrder {
 pub enum PinIndex<'a> {
     /// All pins, by their numbers.
     Number,
-    /// Pins with exactly this name or further name, and the versions of a website with this host.
+    /// Pins with exactly this name or further name, and the versions of a website or a folder with this name.
     Name(&'a str),
     /// Pins with this metadata key and value. The index contains only a prefix of long texts, so
     /// the caller has to check the pins.

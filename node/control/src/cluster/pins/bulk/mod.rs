@@ -430,7 +430,7 @@ impl BulkRun {
         if change.adds_names(pin, self.options.if_absent) && !change.is_expired(self.now) {
             let is_restore = matches!(change, PinChange::Restore(_));
             let effect = Box::pin(self.apply(change, None, pin)).await?;
-            // The report of an import has its own line for further names.
+            // An import of a list reports further names in its own line.
             if is_restore {
                 return Ok(effect);
             }

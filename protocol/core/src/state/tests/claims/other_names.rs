@@ -147,3 +147,51 @@ fn index_finds_a_further_name() {
     }
     assert_eq!(found, [cid(1), cid(3)]);
 }
+
+fn edit_of(only_name: Option<&str>, edit: PinEdit) -> Command {
+    let only_name = only_name.map(str::to_owned);
+    Command::Claim(super::trash::edit(1, PinEdit { only_name, ..edit }))
+}
+
+#[test]
+fn rename_replaces_exactly_one_name() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.pin(named(spec(1, 1, 1), "c", &["a", "b"]), &[1]);
+    let rename = |old, new: &str| {
+        let name = Some(new.to_owned());
+        edit_of(
+            old,
+            PinEdit {
+                name,
+                ..PinEdit::default()
+            },
+        )
+    };
+    for (old, new, names) in [
+        (Some("a"), "x", &["x", "c", "b"][..]),
+        (None, "b", &["b", "c"]),
+        (Some("b"), "y", &["y", "c"]),
+    ] {
+        state.apply_ok(rename(old, new));
+        let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap().unwrap();
+        assert_eq!(Vec::from_iter(pin.spec.names()), names);
+    }
+    state.rejected(rename(Some("b"), "z"));
+    state.rejected(rename(Some("c"), &"z".repeat(256)));
+}
+
+#[test]
+fn edit_through_a_name_weakens_no_list_that_has_just_arrived() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.pin(named(spec(1, 2, 2), "a", &[]), &[1, 2]);
+    state.apply_ok(super::trash::sync("list", named(spec(1, 2, 2), "b", &[])));
+    let lower = PinEdit {
+        factors: (1, 1),
+        ..PinEdit::default()
+    };
+    let refusal = state
+        .rejected(edit_of(Some("a"), lower.clone()))
+        .to_string();
+    assert!(refusal.contains("would get fewer copies"), "{refusal}");
+    state.apply_ok(edit_of(None, lower));
+}

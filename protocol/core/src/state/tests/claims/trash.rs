@@ -41,7 +41,7 @@ fn listed(name: &str, mut spec: PinSpec) -> PinSpec {
     spec
 }
 
-fn sync(name: &str, spec: PinSpec) -> Command {
+pub(super) fn sync(name: &str, spec: PinSpec) -> Command {
     let peers = first_members(&spec);
     Command::Claim(ClaimCommand::Sync(
         listed(name, spec).into(),
