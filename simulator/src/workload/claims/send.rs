@@ -129,9 +129,19 @@ impl ClaimClient {
                 return Box::pin(self.act_for_tenant(tenant, action)).await;
             }
             Action::RemoveKey => (REST_PORT, format!("DELETE /keys/{key}")),
-            Action::CollectGarbage => (REST_PORT, "POST /ipfs/gc?local=true".to_owned()),
+            Action::CollectGarbage => return self.collect_garbage().await,
         };
         self.send(port, &request, Body::empty()).await.map(drop)
+    }
+
+    /// Follows the advice of a peer that keeps the content of interrupted writes, so that a later collection can succeed.
+    async fn collect_garbage(&self) -> Result<(), Failed> {
+        let send = |request| self.send(REST_PORT, request, Body::empty());
+        let collected = send("POST /ipfs/gc?local=true").await;
+        if matches!(&collected, Err((_, cause)) if cause.contains("--reason interrupted")) {
+            send("POST /trash/empty?all=true&reason=interrupted").await?;
+        }
+        collected.map(drop)
     }
 
     pub(super) fn host(&self, site: u64) -> String {
