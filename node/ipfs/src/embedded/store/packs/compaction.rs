@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{content::hash::verify, id::Cid};
 
 use super::{
     super::files::StoredBlock, BlockKey, Location, OpenMode, PackContents, PackEntry, Packs,
-    Record, StoreError, batches, index::Pack, read_pack,
+    Record, SMALL_PACK_BYTES, StoreError, batches, index::Pack, read_pack,
 };
 
 /// A pack is compacted if at least `1 / WASTE_DIVISOR` of its bytes are unused.
@@ -101,17 +101,16 @@ impl Packs {
     /// footer so that a restart does not restore them.
     pub(in super::super) fn compact_if_needed(&self, number: u32) -> Result<(), StoreError> {
         let found = self.contents(number)?;
-        if self.pack(number).is_some_and(|pack| pack.is_wasteful()) {
+        let pack = self.pack(number);
+        let has_removals = self.index.read().removed.contains_key(&number);
+        // Only a footer records removals, so an open pack ends. Frequent collections would leave many small ones.
+        let is_small = has_removals
+            && self.take_open(number).is_some()
+            && pack.is_some_and(|pack| pack.end <= SMALL_PACK_BYTES);
+        if is_small || pack.is_some_and(|pack| pack.is_wasteful()) {
             return self.move_blocks(number, &self.without_removed(number, found.entries));
         }
-        // An open pack has no footer. Blocks that a restart restores are garbage again.
-        let is_open = self
-            .open
-            .lock()
-            .iter()
-            .flatten()
-            .any(|open| open.number == number);
-        if is_open || !self.index.read().removed.contains_key(&number) {
+        if !has_removals {
             return Ok(());
         }
         let path = self.path(number);

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
 
-use super::{Index, OpenMode, OpenPack, PACK_BYTES, Packs, Part, StoreError, file_name, read_pack};
-
-/// Maximum size of a pack that stays open after a stop.
-const RESUMED_BYTES_MAX: u32 = 256 * 1024;
+use super::{
+    Index, OpenMode, OpenPack, PACK_BYTES, Packs, Part, SMALL_PACK_BYTES, StoreError, file_name,
+    read_pack,
+};
 
 impl Packs {
     pub(super) fn numbered_files(&self, dir: &Path) -> io::Result<BTreeSet<u32>> {
@@ -204,7 +204,7 @@ impl Packs {
         self.seal_if(|number| {
             let is_large = self
                 .pack(number)
-                .is_some_and(|pack| pack.end > RESUMED_BYTES_MAX);
+                .is_some_and(|pack| pack.end > SMALL_PACK_BYTES);
             is_large || self.index.read().removed.contains_key(&number)
         });
         if self.index.read().unsaved == 0 {

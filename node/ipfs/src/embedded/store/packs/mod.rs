@@ -59,6 +59,8 @@ pub(super) use self::index::Location;
 /// Size in bytes at which a new pack begins. The last batch may exceed it. On a full disk, the
 /// remaining blocks of a pack must fit into the reserve.
 const PACK_BYTES: u64 = 16 * 1024 * 1024;
+/// Size in bytes up to which neither a stop nor a collection gives an open pack its footer.
+const SMALL_PACK_BYTES: u32 = 256 * 1024;
 /// Number of blocks at which a new pack begins.
 const PACK_RECORDS_MAX: usize = 8 * 1024;
 /// Maximum number of blocks that are written with one sync.

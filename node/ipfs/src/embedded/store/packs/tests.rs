@@ -235,6 +235,22 @@ fn blocks_removed_from_open_pack_stay_removed_after_close() {
 }
 
 #[test]
+fn blocks_collected_from_open_pack_stay_removed_after_crash() {
+    for (len, expected_files) in [(1000, 1), (LEN, 2)] {
+        let (dir, all) = (tempfile::tempdir().unwrap(), blocks(21, len));
+        let packs = load(dir.path());
+        write(&packs, &all[..20]).unwrap();
+        forget(&packs, &all[..1]);
+        packs.compact_if_needed(1).unwrap();
+        write(&packs, &all[20..]).unwrap();
+        let packs = load(dir.path());
+        assert_eq!(packs.read(&all[0].0).unwrap(), None);
+        has(&packs, &all[1..]);
+        assert_eq!(files(&dir).len(), expected_files);
+    }
+}
+
+#[test]
 fn start_after_stop_reads_only_small_packs() {
     for (len, unread) in [(100, vec![1]), (LEN, vec![])] {
         let dir = tempfile::tempdir().unwrap();
