@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     },
     records::{
         Record,
-        folder::{Folder, Retention},
+        folder::{Folder, Retention, label},
         share::Share,
         version::Version,
     },
@@ -235,13 +235,14 @@ impl CommandContext {
             );
         }
         warn_of_catalogs(&result.restored);
-        if !options.dry_run
-            && result
-                .restored
-                .get(Version::NOUN)
-                .is_some_and(|count| *count > 0)
+        if result
+            .restored
+            .get(Version::NOUN)
+            .is_some_and(|count| *count > 0)
         {
-            self.warn_of_excess_versions().await;
+            let planned = options.dry_run.then(|| backup.of_kind());
+            self.warn_of_excess_versions(planned.unwrap_or_default())
+                .await;
         }
         if !options.dry_run
             && result
@@ -256,21 +257,30 @@ impl CommandContext {
         Ok(result)
     }
 
-    /// Names the folders whose next save can end restored versions.
-    async fn warn_of_excess_versions(&self) {
+    /// Names the folders whose next save can end restored versions. A dry run has not restored the `planned` ones.
+    async fn warn_of_excess_versions(&self, planned: Vec<Folder>) {
+        let mut folders = BTreeMap::new();
         // An older peer has no folders.
         for folder in self.client.folders().await.unwrap_or_default() {
-            let Retention { count, seconds, .. } = folder.retention;
-            if count.or(seconds).is_some() && folder.versions > count.map_or(1, u64::from) {
-                let (name, versions) = (printable(&folder.name), folder.versions);
-                let flag = folder
-                    .tenant
-                    .map(|tenant| format!("--tenant {} ", printable(&tenant)));
+            folders.insert(
+                (folder.tenant, folder.name),
+                (folder.retention, folder.versions),
+            );
+        }
+        for Folder(saved) in planned {
+            let key = (saved.tenant, label(&saved.host).to_owned());
+            // Both may have the same versions, so the sum is an upper limit.
+            folders.entry(key).or_insert((saved.history.retention, 0)).1 += saved.history.count;
+        }
+        for ((tenant, name), (Retention { count, seconds, .. }, versions)) in folders {
+            if count.or(seconds).is_some() && versions > count.map_or(1, u64::from) {
+                let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
                 let flag = flag.unwrap_or_default();
-                eprintln!(
-                    "note: {name} has {versions} versions, and its next save ends those that its retention does not keep; \
-                     to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}`"
+                let note = format!(
+                    "note: the next save of {name} ends the restored versions that its retention does not keep; \
+                     to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}` after the restore"
                 );
+                eprintln!("{}", printable(&note));
             }
         }
     }

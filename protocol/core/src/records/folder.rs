@@ -20,8 +20,8 @@ use crate::{
 
 /// Maximum length of the name of a folder in bytes.
 const NAME_BYTES_MAX: usize = 128;
-/// Maximum number of branches that a folder remembers.
-pub(crate) const BRANCHES_MAX: usize = 64;
+/// Maximum number of branches that a folder remembers. A restore sends all of them in one command, with 20 bytes each.
+pub(crate) const BRANCHES_MAX: usize = 4096;
 /// Maximum length of the message of a version in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1024;
 

@@ -485,6 +485,28 @@ fn overwriting_restore_keeps_the_present_retention() {
 }
 
 #[test]
+fn restore_and_its_dry_run_name_a_retention_that_ends_versions() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        for text in ["1", "2", "3"] {
+            write(peer, "data/log", text);
+            save(&user, peer, "");
+        }
+        user.ctl(peer, "backup pins.ndjson");
+        user.ctl(peer, "folder rm photos@1");
+        user.ctl(peer, "folder set --keep 2 photos");
+        for flag in ["--dry-run ", ""] {
+            let printed = user.ctl(peer, &format!("restore {flag}pins.ndjson"));
+            assert!(
+                printed.contains("folder set --keep all photos"),
+                "{printed}"
+            );
+        }
+    });
+}
+
+#[test]
 fn full_peer_accepts_unchanged_save() {
     run_test(async {
         let setup = Setup::with_peers(1)
