@@ -1,6 +1,6 @@
 //! CAR files as tools write them, for `import` and `add`. Also `add URL`.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
 use ipfs_cluster_protocol::{
     content::{
@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
 };
-use ipfs_cluster_tests::{Cluster, Setup, http, import_file, random_bytes, run_test};
+use ipfs_cluster_tests::{Cluster, Setup, binary, http, import_file, random_bytes, run_test};
 
 use crate::{add, cat, export::expect};
 
@@ -227,11 +227,37 @@ fn root_of_an_archive_has_only_its_name_in_the_list() {
         let (peer, dag) = (&cluster.peers[0], dag());
         let archive = write_car(&peer.dir, "x.car", &[dag.root], &dag.blocks);
         let list = peer.dir.join("list.txt");
-        fs::write(&list, format!("{} photo\n", dag.root)).unwrap();
+        let expired = r#""name":"old","expire_at":"2020-01-01T00:00:00Z""#;
+        let rows = [expired, r#""name":"photo""#]
+            .map(|keys| format!(r#"{{"cid":"{}",{keys}}}"#, dag.root));
+        fs::write(&list, rows.join("\n")).unwrap();
         for _ in 0..2 {
             expect(peer, 0, &format!("import {archive} {}", list.display()));
         }
-        expect(peer, 0, "pin rm photo");
-        assert_eq!(expect(peer, 0, "pin ls -q"), "");
+        let remove = || {
+            expect(peer, 0, "pin rm photo");
+            assert_eq!(expect(peer, 0, "pin ls -q"), "");
+        };
+        remove();
+        let piped = Command::new(binary::ctl())
+            .args(["--host", &peer.addresses().rest[0], "import", &archive, "-"])
+            .stdin(fs::File::open(&list).unwrap())
+            .output();
+        assert!(piped.as_ref().unwrap().status.success(), "{piped:?}");
+        remove();
+        let source = Cluster::start(Setup::with_peers(1)).await;
+        let source = &source.peers[0];
+        expect(source, 0, &format!("import --name photo {archive}"));
+        let port = source.addresses().rest[0]
+            .rsplit('/')
+            .next()
+            .unwrap()
+            .to_owned();
+        expect(
+            peer,
+            0,
+            &format!("import {archive} http://127.0.0.1:{port}"),
+        );
+        remove();
     });
 }

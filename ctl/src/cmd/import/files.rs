@@ -2,19 +2,17 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
+use futures::TryFutureExt;
 use ipfs_cluster_ctl::client::Client;
 use ipfs_cluster_protocol::units::format_count;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{account::Account, intake::Intake, records::compare_backup};
+use super::{account::Account, intake::Intake, lists::Lists, records::compare_backup};
 use crate::{
-    cmd::{
-        bulk::open,
-        list::{Columns, Ended, ExportPage, Unread, read_export},
-    },
+    cmd::list::{Ended, ExportPage, ListError, Unread, read_export},
     exit::CommandError,
     output::units::counted,
 };
@@ -25,21 +23,16 @@ const WAITING_ENTRIES_MAX: usize = 1000;
 /// Lists the entries of all files.
 pub(super) async fn list_files(
     client: &Client,
-    paths: &[PathBuf],
-    columns: Option<&Columns>,
+    sources: &Lists,
     intake: &mut Intake<'_>,
 ) -> Result<(), CommandError> {
     let mut lists = PagedLists::default();
     let mut all_unread = Unread::default();
-    for path in paths {
+    for path in &sources.paths {
         let (name, before) = (path.display().to_string(), intake.listed);
-        let prefix = match paths.len() {
-            1 => String::new(),
-            _ => format!("{name}: "),
-        };
-        let (pages, unread) = list_file(path, &prefix, columns.cloned(), intake).await?;
+        let (pages, unread) = list_file(sources, path, intake).await?;
         for note in unread.notes() {
-            eprintln!("note: {prefix}{note}");
+            eprintln!("note: {}{note}", prefix(sources, path));
         }
         all_unread.merge(unread);
         if pages.is_empty() && intake.listed == before {
@@ -54,26 +47,41 @@ pub(super) async fn list_files(
     for (count, cids) in all_unread.other_cids() {
         intake
             .account
-            .add_other_cids(count, &cids, columns.is_some());
+            .add_other_cids(count, &cids, sources.columns.is_some());
     }
     Ok(())
 }
 
-/// Lists the entries of a file. `prefix` precedes the errors. Unlike a task, the thread does not delay
-/// the exit of the program while it waits for standard input.
-async fn list_file(
+/// Returns the start of the messages about a file.
+fn prefix(sources: &Lists, path: &Path) -> String {
+    match sources.paths.len() {
+        1 => String::new(),
+        _ => format!("{}: ", path.display()),
+    }
+}
+
+/// Starts a read. Unlike a task, its thread does not delay the exit of the program while it waits for standard input.
+pub(super) fn on_thread<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, CommandError>> {
+    let (finish, result) = oneshot::channel();
+    // Sending fails if the command has ended.
+    std::thread::spawn(move || drop(finish.send(read())));
+    result.map_err(|_| ListError::Ended.into_error(""))
+}
+
+/// Lists the entries of a file.
+pub(super) async fn list_file(
+    sources: &Lists,
     path: &Path,
-    prefix: &str,
-    columns: Option<Columns>,
     intake: &mut Intake<'_>,
 ) -> Result<(Vec<ExportPage>, Unread), CommandError> {
-    let file = open(path)?;
+    let (file, columns) = (sources.open(path)?, sources.columns.clone());
+    let prefix = &prefix(sources, path);
     let (sender, mut entries) = mpsc::channel(WAITING_ENTRIES_MAX);
-    let (finish, result) = oneshot::channel();
-    std::thread::spawn(move || {
+    let result = on_thread(move || {
         let mut sink = |number, entry| sender.blocking_send((number, entry)).map_err(|_| Ended);
-        // Fails if the command has ended.
-        let _ = finish.send(read_export(file, columns.as_ref(), &mut sink));
+        read_export(file, columns.as_ref(), &mut sink)
     });
     let mut chunk = Vec::new();
     while entries.recv_many(&mut chunk, WAITING_ENTRIES_MAX).await > 0 {
@@ -84,8 +92,7 @@ async fn list_file(
         }
         intake.take(chunk.drain(..)).await;
     }
-    let result = result.await.unwrap_or_else(|_| Err(Ended.into()));
-    result.map_err(|e| e.into_error(prefix))
+    result.await?.map_err(|e| e.into_error(prefix))
 }
 
 /// Lists of services by the key of their rows, so that the pages of one service do not complete those

@@ -49,14 +49,7 @@ impl CommandContext {
         account: &mut Account,
         list: impl AsyncFnOnce(&mut Intake<'_>) -> Result<(), CommandError>,
     ) -> Result<bool, CommandError> {
-        let (pages, receiver) = mpsc::channel(PAGES_MAX);
-        let mut intake = Intake {
-            account,
-            expected: 0,
-            listed: 0,
-            selection: Selection::new(&job.options),
-            pages,
-        };
+        let (mut intake, receiver) = Intake::new(account, &job.options);
         let listing = async {
             let end = match list(&mut intake).await {
                 Ok(()) => ServicePins::End,
@@ -74,7 +67,23 @@ impl CommandContext {
     }
 }
 
-impl Intake<'_> {
+impl<'a> Intake<'a> {
+    /// Also returns the receiver of the selected entries.
+    pub(super) fn new(
+        account: &'a mut Account,
+        options: &'a PinOptions,
+    ) -> (Self, mpsc::Receiver<ServicePins>) {
+        let (pages, receiver) = mpsc::channel(PAGES_MAX);
+        let intake = Self {
+            account,
+            expected: 0,
+            listed: 0,
+            selection: Selection::new(options),
+            pages,
+        };
+        (intake, receiver)
+    }
+
     /// Sends the entries that need a pin to the cluster, and counts the others.
     pub(super) async fn take(&mut self, entries: impl Iterator<Item = Listed>) {
         let mut pins = Vec::new();

@@ -1,6 +1,6 @@
 //! Finds names and metadata of the sources that their pins lack.
 //!
-//! A CID has one pin with one name, but a source can list it with several.
+//! A CID has one pin with a limited number of names and one value for each key, but a source can list it with more.
 
 use std::{
     collections::BTreeSet,
@@ -11,6 +11,8 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::id::Cid;
 use serde_json::{Map, Value};
+
+use crate::cmd::bulk::CONCURRENT_LOOKUPS;
 
 /// Hashes of CIDs, each with the hash of a name or of a pair of metadata.
 #[derive(Debug, Default)]
@@ -47,14 +49,22 @@ impl Labels {
         if self.0.is_empty() {
             return Ok(0);
         }
-        let (mut pins, mut others) = (client.allocations("all").await?, 0);
-        while let Some(pin) = pins.try_next().await? {
+        let pins = client.allocations("all").await?;
+        let checks = pins.map_ok(async |pin| {
             let metadata = pin.metadata.iter().flatten();
             let metadata = metadata.map(|(key, value)| (key, value.as_str()));
             let (cid, own) = (hash(pin.cid), Vec::from_iter(hashes(&pin.name, metadata)));
-            let mut wanted = self.0.range((cid, 0)..=(cid, u64::MAX));
-            others += u64::from(wanted.any(|(_, label)| !own.contains(label)));
-        }
-        Ok(others)
+            let wanted = self.0.range((cid, 0)..=(cid, u64::MAX));
+            let mut lacking = BTreeSet::from_iter(wanted.map(|(_, label)| *label));
+            lacking.retain(|label| !own.contains(label));
+            if !lacking.is_empty() {
+                for name in client.other_names(pin.cid).await? {
+                    lacking.remove(&hash(name.as_str()));
+                }
+            }
+            Ok(u64::from(!lacking.is_empty()))
+        });
+        let checks = checks.try_buffer_unordered(CONCURRENT_LOOKUPS);
+        checks.try_fold(0, async |sum, one| Ok(sum + one)).await
     }
 }

@@ -18,12 +18,14 @@ mod intake;
 mod kubo;
 mod labels;
 mod listing;
+mod lists;
 mod pins;
 mod records;
 mod report;
 mod source;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Instant,
 };
@@ -37,6 +39,7 @@ use self::{
     account::{Account, LeftOut},
     archives::OnlyFlags,
     intake::Intake,
+    lists::Lists,
     report::ImportReport,
     source::{KUBO_PATH, ServerKind, Service, Source, read_token},
 };
@@ -174,19 +177,13 @@ impl CommandContext {
         let timeout = optional_duration("parsing wait-timeout", &args.wait_timeout)?;
         let token = read_token(args.token_file.as_deref())?;
 
-        let (mut paths, mut services) = open_sources(&args.sources, &token).await?;
+        let mut lists = open_sources(&args.sources, args.columns, &token).await?;
         self.read_clock().await;
         let (pin, dry_run) = (args.pin.with_peer_ids(&self.client).await?, args.dry_run);
         let job = import_job(pin.options(args.replication.unwrap_or(0))?, dry_run);
 
         let mut account = Account::new(args.only != OnlyFlags::default());
-        let archives = self.import_archives(
-            &job,
-            (&mut paths, args.columns.as_ref()),
-            &services,
-            &args.only,
-            &mut account,
-        );
+        let archives = self.import_archives(&job, &mut lists, &args.only, &mut account);
         if !archives.await? {
             return Ok(ExitReason::Cancelled);
         }
@@ -196,8 +193,8 @@ impl CommandContext {
         }
         // All paths from here on are lists.
         let list = async |intake: &mut Intake<'_>| {
-            self.list_services(&mut services, intake).await?;
-            files::list_files(&self.client, &paths, args.columns.as_ref(), intake).await
+            self.list_services(&mut lists.services, intake).await?;
+            files::list_files(&self.client, &lists, intake).await
         };
         if !self.import_entries(&job, &mut account, list).await? {
             return Ok(ExitReason::Cancelled);
@@ -228,7 +225,8 @@ impl CommandContext {
                 && account.gaps.is_empty()
                 && copies.safe == imported.len() as u64
             {
-                self.find_new_pins(job, &mut services, &mut account).await;
+                self.find_new_pins(job, &mut lists.services, &mut account)
+                    .await;
             }
             Ok(copies)
         };
@@ -347,8 +345,9 @@ impl CommandContext {
 /// Returns the local paths and the services in the arguments.
 async fn open_sources(
     sources: &[String],
+    columns: Option<Columns>,
     token: &str,
-) -> Result<(Vec<PathBuf>, Vec<(Service, ServerKind)>), CommandError> {
+) -> Result<Lists, CommandError> {
     let (mut paths, mut services) = (Vec::new(), Vec::new());
     for source in sources {
         match Source::parse(source)? {
@@ -363,5 +362,10 @@ async fn open_sources(
             }
         }
     }
-    Ok((paths, services))
+    Ok(Lists {
+        services,
+        paths,
+        columns,
+        piped: BTreeMap::new(),
+    })
 }

@@ -144,7 +144,7 @@ impl ImportReport {
         }
         if self.other_labels > 0 {
             let pins = counted(self.other_labels, "pin");
-            let _ = writeln!(text, "not shown: another name or other metadata for {pins}");
+            let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
         }
         if self.other_cids > 0 {
             let cids = counted(self.other_cids, "CID");

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::File,
     path::PathBuf,
 };
 
@@ -19,18 +18,17 @@ use ipfs_cluster_protocol::{
         links::with_inline_links,
     },
     id::Cid,
-    limits::NAME_CHARS_MAX,
     placement::MAX_SIZE_KEY,
 };
-use serde_json::{Map, Value};
+use serde_json::Map;
 
 use super::upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence};
 use crate::{
     cmd::{
         CommandContext,
         bulk::{BulkJob, PinSource},
-        import::account::Account,
-        list::{Columns, DELETED_KEY, Entry, read_export},
+        import::{account::Account, lists::Lists},
+        list::Entry,
         status::progress_bar,
     },
     exit::CommandError,
@@ -124,39 +122,11 @@ fn stem_of(paths: &[PathBuf], file: usize) -> Option<String> {
 }
 
 /// Source of the names of the roots.
-#[derive(Clone, Copy)]
 pub(super) enum Naming<'a> {
     Flag,
     Files,
     /// Lists that the command imports next.
-    Lists(&'a [PathBuf], Option<&'a Columns>),
-}
-
-/// Returns the first name that lists have for each root. The import of the lists reports their errors.
-fn listed_names(
-    lists: &[PathBuf],
-    columns: Option<&Columns>,
-    roots: &Roots,
-) -> BTreeMap<Cid, String> {
-    let mut names = BTreeMap::new();
-    // A pipe can be read only once.
-    let lists = lists
-        .iter()
-        .filter(|path| path.is_file() && !roots.is_empty());
-    for file in lists.flat_map(File::open) {
-        let _ = read_export(file, columns, &mut |_, entry| {
-            if let Ok(Entry::Link(ContentLink::Cid(cid), keys)) = entry
-                && let Some(name) = keys.get("name").and_then(Value::as_str)
-                && (1..=NAME_CHARS_MAX).contains(&name.chars().count())
-                && !keys.contains_key(DELETED_KEY)
-                && roots.contains_key(&cid.to_bytes()[..])
-            {
-                names.entry(cid).or_insert_with(|| name.to_owned());
-            }
-            Ok(())
-        });
-    }
-    names
+    Lists(&'a mut Lists),
 }
 
 /// Uploads roots. An upload that pins them has their name, because a pin without one would outlast the unpin of the name.
@@ -208,13 +178,17 @@ impl CommandContext {
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
+        let has_names_of_files = matches!(naming, Naming::Files);
         let listed = match naming {
-            Naming::Lists(lists, columns) => listed_names(lists, columns, &roots),
-            Naming::Flag | Naming::Files => BTreeMap::new(),
+            Naming::Lists(lists) if !roots.is_empty() => {
+                let is_root = |cid: &Cid| roots.contains_key(&cid.to_bytes()[..]);
+                self.listed_names(lists, &job.options, is_root).await?
+            }
+            _ => BTreeMap::new(),
         };
-        let name_of = |cid: &Cid| match naming {
-            Naming::Files => stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?),
-            Naming::Flag | Naming::Lists(..) => listed.get(cid).cloned(),
+        let name_of = |cid: &Cid| match has_names_of_files {
+            true => stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?),
+            false => listed.get(cid).cloned(),
         };
         let mut uploader = Uploader::new(&self.client, archives);
         uploader.pins_roots = self.is_tenant().await;

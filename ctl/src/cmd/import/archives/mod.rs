@@ -23,12 +23,9 @@ use ipfs_cluster_ctl::files::{
 
 use self::car_files::Naming;
 pub(super) use self::only::OnlyFlags;
-use super::{
-    account::Account,
-    source::{ServerKind, Service},
-};
+use super::{account::Account, lists::Lists};
 use crate::{
-    cmd::{CommandContext, bulk::BulkJob, list::Columns},
+    cmd::{CommandContext, bulk::BulkJob},
     exit::CommandError,
     output::units::counted,
 };
@@ -142,13 +139,15 @@ impl CommandContext {
     pub(super) async fn import_archives(
         &self,
         job: &BulkJob,
-        (paths, columns): (&mut Vec<PathBuf>, Option<&Columns>),
-        services: &[(Service, ServerKind)],
+        lists: &mut Lists,
         only: &OnlyFlags,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (mut exports, mut cars) = (Vec::new(), Vec::new());
-        for path in paths.extract_if(.., |path| path.is_dir() || is_car_file(path)) {
+        for path in lists
+            .paths
+            .extract_if(.., |path| path.is_dir() || is_car_file(path))
+        {
             if path.is_file() {
                 cars.push(path);
             } else if let Some(export) = Export::open(&path)? {
@@ -170,12 +169,12 @@ impl CommandContext {
             }
         }
         check_not_of_export(&cars, account)?;
-        let has_others = !services.is_empty() || !paths.is_empty() || !cars.is_empty();
+        let has_others = !lists.is_empty() || !cars.is_empty();
         let selections = only.select(self, &exports, has_others).await?;
         // Lists have better names than files.
         let naming = match job.options.name.is_empty() {
-            true if paths.is_empty() && services.is_empty() => Naming::Files,
-            true => Naming::Lists(paths, columns),
+            true if lists.is_empty() => Naming::Files,
+            true => Naming::Lists(lists),
             false => Naming::Flag,
         };
         let imported = async {
