@@ -92,6 +92,8 @@ pub(crate) enum Action {
     },
     RemoveKey,
     CollectGarbage,
+    /// Removes all extra pins of the peer.
+    UnpinExtra,
     /// Request of one of the tenants of the round.
     OfTenant {
         tenant: u64,

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     pin::PinSpec,
-    placement::RULES_KEY,
+    placement::rules_in,
     units::format_count,
 };
 
@@ -118,8 +118,7 @@ impl CommandContext {
 
 /// Returns the rules of a pin, if it has any.
 pub(super) fn rules_of(pin: &Pin) -> Option<&str> {
-    let rules = pin.metadata.as_ref()?.get(RULES_KEY)?;
-    Some(rules.as_str()).filter(|rules| !rules.is_empty())
+    rules_in(pin.metadata.as_ref()?)
 }
 
 pub(super) fn spec_of(pin: &Pin) -> Option<PinSpec> {

@@ -19,6 +19,7 @@ use super::{
     CommandContext,
     flags::confirm,
     parse_link,
+    removed_names::RemovedNames,
     selection::{name_conditions, parse_pair},
     status::progress_bar,
 };
@@ -405,6 +406,30 @@ impl CommandContext {
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
     pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
+        self.print_restore(reason, cid, |_| ()).await;
+    }
+
+    /// Like [`Self::print_undo`], for an unpin that may have taken names from pins that stay.
+    pub(super) async fn print_undo_of_unpin(&self, cid: Option<Cid>, mut names: RemovedNames) {
+        self.print_restore(Removal::Unpin, cid, |row| names.leave_out(row))
+            .await;
+        names.print_undo(&self.program());
+    }
+
+    /// Returns the start of a command for the same owner.
+    fn program(&self) -> String {
+        match &self.tenant {
+            Some(name) => format!("ipfs-cluster-ctl --tenant {name}"),
+            None => "ipfs-cluster-ctl".to_owned(),
+        }
+    }
+
+    async fn print_restore(
+        &self,
+        reason: Removal,
+        cid: Option<Cid>,
+        mut each: impl FnMut(&TrashEntry),
+    ) {
         let (now, has_quota) = match self.client.trash_info().await {
             Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
             Ok(_) => {
@@ -443,6 +468,7 @@ impl CommandContext {
             let mut found = self.client.trash(&query).await?;
             while let Some(row) = found.try_next().await? {
                 is_empty = false;
+                each(&row);
                 let owner = &row.claim.owner;
                 if let Some(number) = owner.version.filter(|_| is_unpin) {
                     let (kind, name) = (printable(&owner.kind), printable(&owner.id));
@@ -456,11 +482,6 @@ impl CommandContext {
         if is_read && is_empty && (cid.is_none() || is_unpin) {
             return;
         }
-        let tenant = self
-            .tenant
-            .as_ref()
-            .map(|name| format!(" --tenant {name}"))
-            .unwrap_or_default();
         if has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
@@ -468,6 +489,9 @@ impl CommandContext {
             true => "undo",
             false => "to get the content back as an ordinary pin",
         };
-        eprintln!("{undo} within 7 days: ipfs-cluster-ctl{tenant} trash restore {rows}");
+        eprintln!(
+            "{undo} within 7 days: {} trash restore {rows}",
+            self.program()
+        );
     }
 }

@@ -1,6 +1,12 @@
 //! Tests of all commands: request, output and exit code.
 
-use crate::common::{Routes, StubServer, run, run_with_stdout};
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    process::{Command, Stdio},
+};
+
+use crate::common::{Routes, StubServer, head, response, run, run_with_stdout};
 
 const CID: &str = "QmazuPJPW7GJSLGnJgVTNFUyEXRVng9tk5SF9AHJdyXWmi";
 const OTHER: &str = "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn";
@@ -619,4 +625,45 @@ fn older_peer_gets_no_change_of_versions() {
     let requests = server.requests();
     let is_harmless = |line: &String| line.starts_with("GET ") || line.contains("/rollback?");
     assert!(requests.iter().all(is_harmless), "{requests:?}");
+}
+
+#[test]
+fn failed_download_names_a_peer_that_is_down() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let host = format!(
+        "/ip4/127.0.0.1/tcp/{}",
+        listener.local_addr().unwrap().port()
+    );
+    let mut program = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
+    let program = program.env_clear().args(["--host", &host, "cat", CID]);
+    let mut program = program.stderr(Stdio::piped()).spawn().unwrap();
+    let routes = vec![
+        (
+            "GET /overview",
+            OK,
+            overview("warning").replace(r#"["up"]"#, r#"["down"]"#),
+        ),
+        (
+            "GET /ipfs/",
+            "500 Failed",
+            r#"{"code":500,"message":"no block"}"#.to_owned(),
+        ),
+    ];
+    let accept = || {
+        let mut stream = listener.accept().unwrap().0;
+        (response(&routes, &head(&mut stream)), stream)
+    };
+    let (mut download, mut states) = (accept(), accept());
+    states.1.write_all(states.0.as_bytes()).unwrap();
+    let mut lines = BufReader::new(program.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("does not respond")));
+    download.1.write_all(download.0.as_bytes()).unwrap();
+    let error = String::from_iter(lines);
+    assert!(
+        error.contains("no block; peer1 does not respond"),
+        "{error}"
+    );
+    assert_eq!(program.wait().unwrap().code(), Some(2));
 }

@@ -206,6 +206,9 @@ pub struct KeptLine {
     /// Name in the line, if the pin lacks it. The line then counts as unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_name: Option<String>,
+    /// Name that the line takes from the pin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_name: Option<String>,
 }
 
 impl KeptLine {
@@ -217,6 +220,7 @@ impl KeptLine {
             cid,
             claim,
             unknown_name: None,
+            removed_name: None,
         }
     }
 }

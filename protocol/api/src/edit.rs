@@ -7,7 +7,7 @@ use ipfs_cluster_core::{
     id::{Cid, PeerId},
     other_names::{is_name_key, without_names},
     pin::PinSpec,
-    placement::{MAX_SIZE_KEY, RULES_KEY},
+    placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     time::{Timestamp, millis},
 };
 use schemars::JsonSchema;
@@ -157,7 +157,9 @@ impl ReplacedPin {
         ] {
             weaker.extend(is_erased.then(|| option.to_owned()));
         }
-        let kept_rules = rules(old).filter(|_| keeps_rules).cloned();
+        let kept_rules = rules_in(&old.metadata)
+            .filter(|_| keeps_rules)
+            .map(str::to_owned);
         let spared = spared(new, expiry, factors);
         let is_notable =
             kept_rules.is_some() || kept_name.is_some() || !spared.is_empty() || !weaker.is_empty();
@@ -177,16 +179,11 @@ fn spared(pin: &PinSpec, expiry: Option<Timestamp>, (min, max): (i32, i32)) -> V
     let exceeds = |own: i32, requested: i32| requested > 0 && (own < 0 || own > requested);
     let (own_min, own_max) = pin.replication.into();
     // Rules raise the minimum, too.
-    let has_copies = exceeds(own_max, max) || exceeds(own_min, min) && rules(pin).is_none();
+    let has_copies =
+        exceeds(own_max, max) || exceeds(own_min, min) && rules_in(&pin.metadata).is_none();
     let lifetime = expiry.is_some_and(lasts).then_some("longer lifetime");
     let options = lifetime.into_iter().chain(has_copies.then_some("copies"));
     options.map(str::to_owned).collect()
-}
-
-fn rules(spec: &PinSpec) -> Option<&String> {
-    spec.metadata
-        .get(RULES_KEY)
-        .filter(|rules| !rules.is_empty())
 }
 
 /// Describes the options in which `new` keeps the content less well than `old`.
@@ -208,14 +205,13 @@ pub fn weakenings(old: &PinSpec, new: &PinSpec) -> Vec<String> {
             Time::from(new.expire_at?).whole_seconds()
         )),
         Weakening::Mode => Some(weakening.to_string()),
-        Weakening::Rules => other_rules(rules(old)?, new),
+        Weakening::Rules => other_rules(rules_in(&old.metadata)?, new),
     };
     Weakening::between(old, new).filter_map(describe).collect()
 }
 
 fn other_rules(old: &str, new: &PinSpec) -> Option<String> {
-    match rules(new) {
-        _ if old.is_empty() => None,
+    match rules_in(&new.metadata) {
         None => Some(format!("no rules instead of {old}")),
         Some(new) => (new != old).then(|| format!("the rules {new} instead of {old}")),
     }

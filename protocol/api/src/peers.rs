@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_core::id::{Cid, PeerId};
+use ipfs_cluster_core::{
+    id::{Cid, PeerId},
+    pin::{Holders, Pin},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -226,6 +229,30 @@ impl SparedBlocks {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+/// Pin of an IPFS node that the cluster does not assign to its peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ExtraPin {
+    /// CID of the content.
+    pub cid: Cid,
+    /// Whether the cluster pins the content on other peers.
+    pub pinned_elsewhere: bool,
+}
+
+impl ExtraPin {
+    /// Describes a pin of the IPFS node of `peer`, given that of the cluster. Returns `None` if the peer has to hold it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(cid: Cid, peer: &PeerId, pin: Option<&Pin>) -> Option<Self> {
+        let pinned_elsewhere = pin.is_some_and(|pin| pin.spec.holders() != Holders::NoPeer);
+        let is_held = pin.is_some_and(|pin| pin.is_held_by(peer));
+        (!is_held).then_some(Self {
+            cid,
+            pinned_elsewhere,
+        })
     }
 }
 

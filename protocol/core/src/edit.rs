@@ -9,7 +9,7 @@ use crate::{
     limits::MEMBERS_MAX,
     list::{FILE_KEY, LIST_KEY},
     pin::{PinSpec, PinType, Replication},
-    placement::{MAX_SIZE_KEY, RULES_KEY},
+    placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     time::Timestamp,
 };
 
@@ -61,10 +61,7 @@ impl Weakening {
     /// Compares the options of a claim before and after a change.
     pub fn between(old: &PinSpec, new: &PinSpec) -> impl Iterator<Item = Self> + use<> {
         let is_sooner = |at: Timestamp| old.expire_at.is_none_or(|old| at.0 / 1000 < old.0 / 1000);
-        let rules = old
-            .metadata
-            .get(RULES_KEY)
-            .filter(|rules| !rules.is_empty());
+        let rules = rules_in(&old.metadata);
         [
             (
                 Self::Copies,
@@ -77,7 +74,7 @@ impl Weakening {
             ),
             (
                 Self::Rules,
-                rules.is_some() && rules != new.metadata.get(RULES_KEY),
+                rules.is_some() && rules != rules_in(&new.metadata),
             ),
         ]
         .into_iter()

@@ -55,7 +55,10 @@ impl Run {
     pub(super) fn verify_claims(&mut self, limit: Duration) -> Result<(), Violation> {
         let start = self.sim.now();
         let deadline = start + micros(limit);
-        self.wait_for_claims(deadline, |run| run.check_unclaimed(start))?;
+        self.wait_for_claims(deadline, |run| {
+            let checked = run.check_unclaimed(start);
+            checked.inspect_err(|_| run.unpin_extra())
+        })?;
         let since = self.sim.now();
         self.wait_for_claims(deadline, |run| run.collect_garbage(since))?;
         self.complete_copies.clear();
@@ -163,13 +166,26 @@ impl Run {
             .iter()
             .filter(|(p, _)| !self.kubos.contains_key(p))
         {
-            let held = view.ipfs_pins.iter().flatten().filter(is_checked);
-            let mut held = held.filter(|cid| !self.rollbacks.has_restored(*peer, cid));
+            let mut held = view.ipfs_pins.iter().flatten().filter(is_checked);
             if let Some(cid) = held.find(|cid| !state.pins.contains_key(cid)) {
                 return gone(format!("peer {peer} holds {cid}, which has no pin"));
             }
         }
         Ok(())
+    }
+
+    /// Does what the manual advises for the peers that have returned to a snapshot.
+    fn unpin_extra(&mut self) {
+        for peer in &self.rolled_back {
+            let operations = self.workload.claim_operations();
+            let is_busy = operations
+                .iter()
+                .any(|op| op.peer == *peer && op.end.is_none());
+            drop(operations);
+            if !is_busy && !self.kubos.contains_key(peer) {
+                (self.workload).send_action(&self.sim, *peer, Action::UnpinExtra);
+            }
+        }
     }
 
     /// Returns the CIDs whose pins may have an owner.

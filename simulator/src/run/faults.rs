@@ -155,12 +155,7 @@ impl Run {
                 let is_fair =
                     self.is_calm() && self.observer.statuses(&self.active_peers).is_some();
                 peers.retain(|peer| is_fair && !self.is_required_voter(*peer));
-                for peer in &peers {
-                    let host = self.sim.host(*peer);
-                    if host.is_some_and(|host| host.disk().has_snapshot()) {
-                        self.rollbacks.note_rollback(*peer, self.sim.now());
-                    }
-                }
+                self.rolled_back.extend(&peers);
                 self.replace_disks(&peers, SimDisk::roll_back)?;
                 format!("peers {peers:?} return to their snapshots")
             }

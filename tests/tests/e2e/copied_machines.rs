@@ -7,7 +7,11 @@ use ipfs_cluster_tests::{
 };
 use tempfile::TempDir;
 
-use crate::{add, cat, run_test, until_problem};
+use crate::{
+    add, cat,
+    owners::{assert_prints, run},
+    run_test, until_problem,
+};
 
 fn copy(from: &Path, to: &Path) {
     assert!(
@@ -119,6 +123,55 @@ fn one_of_three_catches_up_after_snapshot() {
         cluster.restart(1).await;
         cluster.wait_for_status(1, &cid, "pinned", 3).await;
         write(&cluster, 1, 3).await;
+    });
+}
+
+#[test]
+fn operator_removes_the_pins_that_a_snapshot_brings_back() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let (kept, ended) = (write(&cluster, 1, 3).await, write(&cluster, 1, 3).await);
+        let snapshot = take_snapshot(&mut cluster, 1).await;
+        run(&cluster.peers[1], 0, &format!("pin rm --wait {ended}"));
+        // The peer must not see the order to unpin again.
+        cluster.peers[1].stop().await;
+        let dir = cluster.peers[1].dir.join("ipfs");
+        fs::remove_dir_all(&dir).unwrap();
+        copy(&snapshot.path().join("ipfs"), &dir);
+        cluster.restart(1).await;
+        let peer = &cluster.peers[1];
+        let listed = peer.wait_for_ctl(&["ipfs", "extra-pins"], &ended).await;
+        assert_eq!(listed.trim(), ended);
+        assert_prints(
+            peer,
+            1,
+            "ipfs extra-pins --unpin",
+            &["may be the only copy", "--yes"],
+        );
+        assert_prints(
+            peer,
+            1,
+            &format!("ipfs extra-pins --unpin --yes {kept}"),
+            &["is no extra pin"],
+        );
+        let refused = peer
+            .request("DELETE", &format!("/ipfs/extra-pins/{kept}"))
+            .await;
+        assert_eq!(refused.unwrap().status, 400);
+        assert_prints(
+            peer,
+            0,
+            "ipfs extra-pins --unpin --yes",
+            &["Removed 1 extra pin"],
+        );
+        assert_prints(peer, 0, "ipfs extra-pins", &["0 extra pins"]);
+        assert_prints(
+            peer,
+            0,
+            "ipfs gc --local",
+            &["blocks that were in the trash: 1"],
+        );
+        cluster.wait_for_status(1, &kept, "pinned", 3).await;
     });
 }
 

@@ -46,11 +46,58 @@ fn content_stays_until_its_last_name_is_unpinned() {
             );
             assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
             assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
-            assert_prints(peer, 0, &rm("b file"), &["2 kept", "is not in the trash"]);
+            assert_prints(peer, 0, &rm("b file"), &["2 kept", "undo for 2 names"]);
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
             assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
             assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
         }
+    });
+}
+
+#[test]
+fn printed_undo_brings_back_names_of_pins_that_stay() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "tenant create acme");
+        let cid = add(peer, "name=a&replication=1&expire-in=9h&meta-k=v", b"same").await;
+        add(peer, "name=single", b"other").await;
+        for (owner, flags) in [("", "--replication 1 "), ("--tenant acme ", "")] {
+            for name in ["a", "b", "c"] {
+                let flags = format!("{flags}--expire-in 9h --metadata k=v --name {name}");
+                run(
+                    peer,
+                    0,
+                    &format!("{owner}pin add --no-status {flags} {cid}"),
+                );
+            }
+            let options = || {
+                let pin = run(peer, 0, &format!("{owner}--json pin ls {cid}"));
+                let pin: serde_json::Value = serde_json::from_str(&pin).unwrap();
+                ["replication_factor_max", "expire_at", "metadata"].map(|key| pin[key].clone())
+            };
+            let before = options();
+            for names in ["a", "b c"] {
+                let printed = run(peer, 0, &format!("{owner}pin rm {names}"));
+                let undo = printed
+                    .lines()
+                    .find_map(|line| line.split_once("stay: ipfs-cluster-ctl "));
+                run(peer, 0, &undo.expect(&printed).1.replace('\'', ""));
+                for name in ["a", "b", "c"] {
+                    assert_eq!(run(peer, 0, &format!("{owner}cat {name}")), "same");
+                }
+                assert_eq!(options(), before);
+            }
+        }
+        assert_prints(
+            peer,
+            0,
+            "pin rm a single",
+            &["trash restore", "undo for 1 name "],
+        );
+        // The tenant keeps the pin, but the trash has these names.
+        let printed = run(peer, 0, "pin rm b c");
+        assert!(!printed.contains("undo for"), "{printed}");
     });
 }
 
@@ -209,6 +256,7 @@ fn name_in_a_synced_list_counts_as_another_name() {
         let (listed, synced) = (add(peer, "", b"listed").await, peer.dir.join("synced.txt"));
         fs::write(&synced, format!("{listed} keep\n")).unwrap();
         run(peer, 0, &format!("pin sync --yes {}", synced.display()));
+        assert_prints(peer, 0, &format!("pin ls {listed}"), &[r#"under "keep""#]);
         run(peer, 0, &format!("pin set --metadata k=v {listed}"));
         let expire = "pin set --where-metadata k=v --expire-in 1h --yes";
         assert_prints(peer, 2, expire, &["would get an expiry"]);

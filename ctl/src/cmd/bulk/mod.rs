@@ -22,7 +22,6 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::NAME_CHARS_MAX,
-    trash::Removal,
 };
 
 use self::{
@@ -93,16 +92,18 @@ impl CommandContext {
         job: BulkJob,
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
-        let sent = self.send_changes(&job, input).await;
+        let mut progress = Progress::new(&job);
+        let is_sent = self.send_batches(&job, input, &mut progress).await;
+        let report = progress.report;
         if job.action == BulkAction::Unpin
             && !job.mode.dry_run
-            && !matches!(&sent, Ok(Some(report)) if report.sum.applied == 0)
+            && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
-            self.print_undo(Removal::Unpin, None).await;
+            self.print_undo_of_unpin(None, progress.removed_names).await;
         }
-        let Some(report) = sent? else {
+        if !is_sent? {
             return Ok(ExitReason::Cancelled);
-        };
+        }
         for kept in &report.sum.kept {
             if let Some(name) = &kept.unknown_name {
                 eprintln!(
@@ -111,17 +112,6 @@ impl CommandContext {
                 );
             }
             eprintln!("{}", describe_kept(&kept.cid, &kept.claim));
-        }
-        let is_kept_by = |kind: &str| {
-            let mut kept = report.sum.kept.iter();
-            kept.any(|line| line.unknown_name.is_none() && line.claim.owner.kind == kind)
-        };
-        if !job.mode.dry_run
-            && (is_kept_by("operator") || is_kept_by("tenant") && self.is_tenant().await)
-        {
-            eprintln!(
-                "note: a name is not in the trash if its pin keeps another one; add it again with `pin add --name NAME CID`"
-            );
         }
         for version in &report.sum.deleted_versions {
             eprintln!(
@@ -152,12 +142,23 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
+        let mut progress = Progress::new(job);
+        let is_sent = self.send_batches(job, input, &mut progress).await?;
+        Ok(is_sent.then_some(progress.report))
+    }
+
+    /// Returns `false` after an interruption.
+    async fn send_batches(
+        &self,
+        job: &BulkJob,
+        input: BulkInput,
+        progress: &mut Progress,
+    ) -> Result<bool, CommandError> {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
         }
         let mut batches = Box::pin(self.batches(job.action, input)?);
         let started_at = Instant::now();
-        let mut progress = Progress::new(job);
         let interrupted = tokio::signal::ctrl_c();
         tokio::pin!(interrupted);
         let mut in_flight = FuturesOrdered::new();
@@ -173,7 +174,7 @@ impl CommandContext {
                 biased;
                 Ok(()) = &mut interrupted => {
                     progress.print_stop();
-                    return Ok(None);
+                    return Ok(false);
                 }
                 Some(sent) = in_flight.next() => match sent {
                     Ok(sent) => progress.add(sent),
@@ -201,9 +202,8 @@ impl CommandContext {
             }
         }
         progress.bar.finish_and_clear();
-        let mut report = progress.report;
-        report.elapsed = started_at.elapsed();
-        Ok(Some(report))
+        progress.report.elapsed = started_at.elapsed();
+        Ok(true)
     }
 
     /// Returns the requests for an input.

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{BulkAction, BulkJob};
 use crate::{
-    cmd::{repin::print_replaced, status::progress_bar},
+    cmd::{removed_names::RemovedNames, repin::print_replaced, status::progress_bar},
     output::{Text, table::printable, units::counted},
 };
 
@@ -114,6 +114,7 @@ pub(super) struct SentBatch {
 /// Progress of a command.
 pub(super) struct Progress {
     pub(super) report: BulkReport,
+    pub(super) removed_names: RemovedNames,
     /// Line of the file up to which all lines have a result.
     last_line: u64,
     pub(super) bar: ProgressBar,
@@ -133,6 +134,7 @@ impl Progress {
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
+            removed_names: RemovedNames::default(),
             last_line: 0,
             bar: progress_bar(match job.action {
                 BulkAction::Import => {
@@ -158,6 +160,11 @@ impl Progress {
         sum.applied += result.applied;
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
+        for line in &result.kept {
+            if let (Ok(cid), Some(name)) = (line.cid.parse(), line.removed_name.clone()) {
+                self.removed_names.add(cid, name, (&line.claim).into());
+            }
+        }
         let kept = result
             .kept
             .iter()

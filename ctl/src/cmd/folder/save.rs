@@ -1,7 +1,7 @@
 //! `folder save`: uploads the changes of a directory, and keeps the cache of its files.
 
 use std::{
-    env, fs, io,
+    fs, io,
     os::unix::{ffi::OsStrExt, fs::DirBuilderExt},
     path::{Path, PathBuf},
 };
@@ -137,17 +137,11 @@ impl SaveArgs {
 
     /// Returns the directory with the caches of the folder. Each file has the CID of its version as its name.
     fn cache_directory(&self) -> io::Result<PathBuf> {
-        let of_user = env::var_os("XDG_CACHE_HOME")
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from);
-        let of_user = of_user
-            .or_else(|| Some(env::home_dir()?.join(".cache")))
-            .ok_or_else(|| io::Error::other("no home directory"))?;
         // The parent stays the same for snapshots with a date in their names.
         let parent = fs::canonicalize(self.directory.join(".."))?;
         let place = hex::encode(&Sha256::digest(parent.as_os_str().as_bytes())[..4]);
-        Ok(of_user
-            .join("ipfs-cluster/folders")
+        Ok(crate::cmd::cache_directory()?
+            .join("folders")
             .join(format!("{}-{place}", self.name)))
     }
 }

@@ -14,6 +14,7 @@ mod announcements;
 #[doc(hidden)]
 pub mod collection;
 pub(crate) mod extension;
+mod extra_pins;
 #[doc(hidden)]
 pub mod files;
 pub mod forward;

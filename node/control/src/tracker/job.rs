@@ -530,7 +530,7 @@ impl JobContext {
 
     async fn unpin(&self, cid: Cid, report: RemovalReport) -> JobResult {
         if self.parts.unpin_disable {
-            let error = "unpinning is disabled on this peer".into();
+            let error = super::UNPIN_DISABLED.into();
             return JobResult::failed(PinPhase::UnpinError, error);
         }
         self.show_attempt(report.seq, PinPhase::Unpinning);

@@ -43,7 +43,7 @@ use std::{
 };
 
 use ipfs_cluster_consensus::storage::StateStore;
-use ipfs_cluster_ipfs::{SharedIpfs, embedded::OriginGateways};
+use ipfs_cluster_ipfs::{IpfsError, SharedIpfs, embedded::OriginGateways};
 use ipfs_cluster_protocol::{
     id::{Cid, ClusterId, PeerId, PinSeq, Rev},
     pin::PinPhase,
@@ -69,6 +69,8 @@ const QUEUED_REQUESTS_MAX: usize = 64;
 const RESULT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum number of such queries. Each one takes a place among the requests of other peers.
 const WAITING_QUERIES_MAX: usize = 64;
+/// Error of an unpin with the setting `unpin_disable`.
+const UNPIN_DISABLED: &str = "unpinning is disabled on this peer";
 /// Number of unread results after which a query stops to wait.
 const UNREAD_RESULTS_MAX: usize = 256;
 
@@ -83,6 +85,8 @@ enum TrackerRequest {
     Attempts(PinSeq, oneshot::Sender<PinAttempts>),
     /// Compares the pins with the IPFS node now.
     Compare,
+    /// Removes a pin from the IPFS node, unless this peer has to hold it.
+    UnpinExtra(Cid, oneshot::Sender<Result<(), IpfsError>>),
 }
 
 /// Number of waiting and running jobs.
@@ -153,6 +157,14 @@ impl Tracker {
         let (tx, rx) = oneshot::channel();
         let sent = self.requests.send(TrackerRequest::Recover(cid, tx)).await;
         sent.is_ok() && rx.await.unwrap_or(false)
+    }
+
+    /// Removes a pin that the state does not assign to this peer. Returns `None` if the tracker has stopped.
+    pub(crate) async fn unpin_extra(&self, cid: Cid) -> Option<Result<(), IpfsError>> {
+        let (tx, rx) = oneshot::channel();
+        let request = TrackerRequest::UnpinExtra(cid, tx);
+        self.requests.send(request).await.ok()?;
+        rx.await.ok()
     }
 
     /// Retries all failed pins of this peer immediately, and returns their CIDs.

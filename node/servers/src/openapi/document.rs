@@ -354,7 +354,7 @@ mod tests {
                  peerAdd peerRemove peerCordon peerUncordon peerDrain tokens tokenCreate \
                  tokenRevoke verifyStart verifyCancel siteRemove nameKeep nameRemove keyAdd \
                  keyExport keyRename keyRemove backupNames restoreName denyAdd denyRemove \
-                 backup repoGc token repairPause repairResume balanceStart balanceCancel",
+                 backup repoGc extraPins extraPinRemove token repairPause repairResume balanceStart balanceCancel",
             ),
         ] {
             for id in ids.split(' ') {

@@ -173,11 +173,12 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         let unknown_name = unknown_names
             .contains(&position)
             .then(|| truncate_for_error(&name));
+        let removed_name = (!name.is_empty() && unknown_name.is_none()).then(|| name.clone());
         if (effect == ChangeEffect::Kept || unknown_name.is_some())
             && let Some(keeper) = keepers.find(cluster, cid, name, list).await
         {
             let mut kept = KeptLine::new(number, text, keeper.into());
-            kept.unknown_name = unknown_name;
+            (kept.unknown_name, kept.removed_name) = (unknown_name, removed_name);
             result.kept.push(kept);
         }
     }

@@ -50,7 +50,7 @@ use ipfs_cluster_protocol::{
             ExportedName, NameInfo, PrivateKey, PublishRequest, RenameKeyRequest, ResolvedName,
         },
         overview::{ClusterHealth, Overview, OverviewPeer, OverviewSample, PeerHealth},
-        peers::{AddPeerRequest, Bandwidth, ConnectGraph, PeerInfo, RepoGc, Version},
+        peers::{AddPeerRequest, Bandwidth, ConnectGraph, ExtraPin, PeerInfo, RepoGc, Version},
         pin::Pin,
         selection::ListedPin,
         site::{PreviewInfo, SetSiteRequest, SiteInfo, VersionInfo},
@@ -341,6 +341,11 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/ipfs/gc" Admin, like_go => pins::collect_garbage(r).await;
         "repoGc", "Collect garbage on the IPFS nodes",
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);
+    GET "/ipfs/extra-pins" Admin => pins::list_extra(r).await;
+        "extraPins", "List the pins of the peer's IPFS node that the cluster does not assign to it",
+        lines::<ExtraPin>(), errors(&[400, 500, 503]);
+    DELETE "/ipfs/extra-pins/{hash}" Admin => pins::unpin_extra(r).await;
+        "extraPinRemove", "Remove such a pin from the IPFS node", errors(&[400, 500, 503]);
     GET "/ipfs/stat" Read, tenants => content::stat(r).await;
         "contentStat", "Describe a file or directory",
         parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);

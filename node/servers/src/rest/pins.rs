@@ -1,10 +1,11 @@
-//! Handlers of `/pins`, `/allocations` and `/ipfs/gc`.
+//! Handlers of `/pins`, `/allocations`, `/ipfs/gc` and `/ipfs/extra-pins`.
 //!
 //! `/pins` returns the status of the pins on the peers, `/allocations` the pins in the state.
 
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use http::StatusCode;
 use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
@@ -217,6 +218,15 @@ pub(super) async fn recover_all(request: ApiRequest) -> Result<Response, ApiErro
 
 pub(super) async fn collect_garbage(request: ApiRequest) -> Result<Response, ApiError> {
     ok(&request.cluster.repo_gc(request.is_local()).await?)
+}
+
+pub(super) async fn list_extra(request: ApiRequest) -> Result<Response, ApiError> {
+    Ok(response::json_lines(request.cluster.extra_pins().await?).await)
+}
+
+pub(super) async fn unpin_extra(request: ApiRequest) -> Result<Response, ApiError> {
+    request.cluster.unpin_extra(request.cid().await?).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 pub(super) async fn list_allocations(request: ApiRequest) -> Result<Response, ApiError> {

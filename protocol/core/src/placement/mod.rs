@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::families::Families;
 pub use self::{
     obstacle::Obstacle,
-    options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY},
+    options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY, rules_in},
     rules::{Rule, RuleError, Rules, Tags, UnmetRule},
 };
 use crate::{

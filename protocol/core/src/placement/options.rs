@@ -43,6 +43,14 @@ pub struct PlacementOptions {
     pub max_size: Option<u64>,
 }
 
+/// Returns the text of the rules in metadata, unless it is empty.
+#[doc(hidden)]
+#[must_use]
+pub fn rules_in(metadata: &BTreeMap<String, String>) -> Option<&str> {
+    let rules = metadata.get(RULES_KEY).map(String::as_str);
+    rules.filter(|rules| !rules.is_empty())
+}
+
 impl PlacementOptions {
     /// Reads the options from the metadata of a pin.
     pub fn parse(metadata: &BTreeMap<String, String>) -> Result<Self, OptionError> {

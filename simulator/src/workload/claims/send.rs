@@ -130,6 +130,7 @@ impl ClaimClient {
             }
             Action::RemoveKey => (REST_PORT, format!("DELETE /keys/{key}")),
             Action::CollectGarbage => return self.collect_garbage().await,
+            Action::UnpinExtra => return self.unpin_extra().await,
         };
         self.send(port, &request, Body::empty()).await.map(drop)
     }
@@ -142,6 +143,19 @@ impl ClaimClient {
             send("POST /trash/empty?all=true&reason=interrupted").await?;
         }
         collected.map(drop)
+    }
+
+    async fn unpin_extra(&self) -> Result<(), Failed> {
+        let list = self.send(REST_PORT, "GET /ipfs/extra-pins", Body::empty());
+        let list = list.await?;
+        let pins = list.body().lines().flat_map(serde_json::from_str::<Value>);
+        for pin in pins {
+            if let Some(cid) = pin["cid"].as_str() {
+                let request = format!("DELETE /ipfs/extra-pins/{cid}");
+                self.send(REST_PORT, &request, Body::empty()).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn host(&self, site: u64) -> String {

@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
+    api::peers::ExtraPin,
     id::{Cid, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::PinPhase,
@@ -14,7 +16,7 @@ use ipfs_cluster_protocol::{
 use tokio::time::Instant;
 
 use super::Reconciler;
-use crate::tracker::{TrackerRequest, queue::Place};
+use crate::tracker::{TrackerRequest, UNPIN_DISABLED, queue::Place};
 
 /// Maximum number of pins that one request to recover all pins retries.
 const RECOVERED_PINS_MAX: usize = 65_536;
@@ -47,6 +49,10 @@ impl Reconciler {
                 self.content_checks.request();
             }
             TrackerRequest::Compare => self.comparison.next_at = Instant::now(),
+            TrackerRequest::UnpinExtra(cid, reply) => {
+                let _ = reply.send(self.unpin_extra(cid).await);
+                return;
+            }
             TrackerRequest::Attempts(seq, reply) => {
                 let mut attempts = self.attempts(seq);
                 if let Some(StoredPin::Live(pin)) = self.stored_pin(seq).await {
@@ -58,6 +64,22 @@ impl Reconciler {
         }
         // The user expects an attempt, even if the IPFS node did not respond recently.
         self.ipfs_retry_at = Instant::now();
+    }
+
+    /// No job starts meanwhile, so none can count on the pin after the state has assigned it again.
+    async fn unpin_extra(&self, cid: Cid) -> Result<(), IpfsError> {
+        let parts = &self.context.parts;
+        if parts.unpin_disable {
+            return Err(IpfsError::rejected(UNPIN_DISABLED));
+        }
+        let pin = parts
+            .state
+            .read(move |state| query::pin_by_cid(state, &cid));
+        let pin = pin.await.map_err(IpfsError::rejected)?;
+        match ExtraPin::of(cid, &parts.local_peer, pin.as_ref()) {
+            Some(_) => parts.ipfs.unpin(cid).await,
+            None => Err(IpfsError::rejected("the cluster pins it on this peer")),
+        }
     }
 
     /// Returns the progress with a pin.

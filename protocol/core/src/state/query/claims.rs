@@ -116,7 +116,10 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
             unpin,
         ),
         Owner::List(name, _) => (
-            format!("a pin of the list {name}"),
+            match claim.spec.name.is_empty() {
+                true => format!("a pin of the list {name}"),
+                false => format!("a pin of the list {name}{}", listed_names(&claim.spec)),
+            },
             format!("prune it from the list or {unpin}"),
         ),
         Owner::Tenant(tenant, _) => (

@@ -4,7 +4,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     list::ListId,
     pin::PinSpec,
-    placement::RULES_KEY,
+    placement::rules_in,
     request::{PinRequest, PinRequestKey},
     rpc::{ClaimRequest, WriteRequest},
     state::{StateRead, StoreError, query, restore::RestoredPin},
@@ -207,7 +207,7 @@ pub(super) fn known_pins(state: &dyn StateRead, cids: &[Cid]) -> Result<Vec<Know
             continue;
         };
         let requests = query::unclaimed_requests(state, pin.seq)?;
-        let rules = pin.spec.metadata.get(RULES_KEY).cloned();
+        let rules = rules_in(&pin.spec.metadata).map(str::to_owned);
         let spec = pin.claims.map_or(Some(pin.spec), |claims| claims.operator);
         let submitted_at = pin.submitted_at;
         known.push(

@@ -1,0 +1,81 @@
+//! `ipfs extra-pins`: lists and removes the pins of an IPFS node that the cluster does not assign to its peer.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_protocol::{api::peers::ExtraPin, id::Cid, units::format_count};
+
+use super::{CommandContext, bulk::CONCURRENT_LOOKUPS, flags::confirm, item_counter};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::{Text, units::counted},
+};
+
+/// Arguments of `ipfs extra-pins`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ExtraPinsArgs {
+    /// Select only these CIDs
+    #[arg(value_name = "CID")]
+    cids: Vec<Cid>,
+    /// Remove the pins from the IPFS node, without undo
+    #[arg(long)]
+    unpin: bool,
+    /// Do not ask
+    #[arg(short, long, requires = "unpin")]
+    yes: bool,
+}
+
+impl Text for ExtraPin {
+    fn text(&self) -> String {
+        format!("{}\n", self.cid)
+    }
+}
+
+impl CommandContext {
+    pub(super) async fn extra_pins(&self, args: ExtraPinsArgs) -> Result<ExitReason, CommandError> {
+        let (mut pins, mut selected) = (self.client.extra_pins().await?, Vec::new());
+        let (mut missing, mut elsewhere) = (BTreeSet::from_iter(&args.cids), 0);
+        while let Some(pin) = pins.try_next().await? {
+            if args.cids.is_empty() || missing.remove(&pin.cid) {
+                self.encoding.print(&pin)?;
+                elsewhere += u64::from(pin.pinned_elsewhere);
+                selected.push(pin.cid);
+            }
+        }
+        if let Some(cid) = missing.first() {
+            let error = CommandError::local(
+                "selecting the pins",
+                format!("{cid} is no extra pin of this peer"),
+            );
+            return Err(error.with_hint("list them with `ipfs-cluster-ctl ipfs extra-pins`"));
+        }
+        let count = selected.len() as u64;
+        let all = counted(count, "extra pin");
+        match count - elsewhere {
+            0 => eprintln!("The peer has {all}."),
+            unknown => eprintln!(
+                "The peer has {all}. The cluster does not pin {} of them, so this may be the only copy; \
+                 keep what you need with `ipfs-cluster-ctl pin add CID`.",
+                format_count(unknown)
+            ),
+        }
+        if count == 0 {
+            return Ok(ExitReason::Success);
+        }
+        if !args.unpin {
+            eprintln!("next: to remove them from this peer, repeat the command with --unpin");
+            return Ok(ExitReason::Success);
+        }
+        if !(args.yes || confirm()?) {
+            return Ok(ExitReason::Cancelled);
+        }
+        let bar = item_counter();
+        let unpins = stream::iter(selected).map(|cid| self.client.unpin_extra(cid));
+        let unpins = unpins.buffer_unordered(CONCURRENT_LOOKUPS);
+        let unpinned: Result<(), _> = unpins.inspect_ok(|()| bar.inc(1)).try_collect().await;
+        bar.finish_and_clear();
+        unpinned?;
+        eprintln!("Removed {all}. A collection deletes the content that nothing else needs.");
+        Ok(ExitReason::Success)
+    }
+}
