@@ -13,10 +13,10 @@ use std::{
 };
 
 use ipfs_cluster_protocol::{
-    api::{claim::ClaimInfo, pin::Pin, time::Time, trash::TrashEntry},
+    api::{bulk::KeptLine, claim::OwnerInfo, pin::Pin, time::Time},
     id::Cid,
-    other_names::names_in,
     pin::PinMode,
+    placement::PlacementOptions,
 };
 use serde::Serialize;
 
@@ -26,73 +26,82 @@ use crate::output::{table::printable, units::counted};
 /// Age from which a later command deletes a list.
 const LIST_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Options of a pin. An import with these raises nothing.
+/// Name with the options of its pin, so that an import changes nothing else.
 #[derive(Debug, Serialize)]
-pub(super) struct KeptOptions {
+struct Line {
+    cid: Cid,
+    name: String,
     replication_factor_min: i32,
     replication_factor_max: i32,
     mode: PinMode,
     expire_at: Time,
+    metadata: BTreeMap<String, String>,
 }
 
-impl From<&ClaimInfo> for KeptOptions {
-    fn from(claim: &ClaimInfo) -> Self {
-        Self {
-            replication_factor_min: claim.replication_factor_min,
-            replication_factor_max: claim.replication_factor_max,
-            mode: claim.mode,
-            expire_at: claim.expire_at.unwrap_or_default(),
-        }
-    }
-}
-
-impl From<&Pin> for KeptOptions {
-    fn from(pin: &Pin) -> Self {
-        Self {
-            replication_factor_min: pin.replication_factor_min,
-            replication_factor_max: pin.replication_factor_max,
-            mode: pin.mode,
-            expire_at: pin.expire_at,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct Line<'a> {
-    cid: &'a Cid,
-    name: &'a str,
-    #[serde(flatten)]
-    options: &'a KeptOptions,
-}
-
-/// Names with their CIDs.
 #[derive(Debug, Default)]
-pub(super) struct RemovedNames(BTreeMap<(Cid, String), KeptOptions>);
+pub(super) struct RemovedNames {
+    is_of_tenant: bool,
+    lines: Vec<Line>,
+}
 
 impl RemovedNames {
-    pub(super) fn add(&mut self, cid: Cid, name: String, options: KeptOptions) {
-        self.0.insert((cid, name), options);
+    pub(super) fn new(is_of_tenant: bool) -> Self {
+        let lines = Vec::new();
+        Self { is_of_tenant, lines }
     }
 
-    /// Leaves out the names that the trash brings back.
-    pub(super) fn leave_out(&mut self, TrashEntry { cid, claim, .. }: &TrashEntry) {
-        for name in names_in(&claim.metadata).chain([claim.name.as_str()]) {
-            self.0.remove(&(*cid, name.to_owned()));
+    /// Returns whether the user's own pin stays. Otherwise, the trash has the name.
+    fn is_own(&self, keeper: &OwnerInfo) -> bool {
+        keeper.kind == if self.is_of_tenant { "tenant" } else { "operator" }
+    }
+
+    fn placement(&self, of_pin: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let mut metadata = BTreeMap::new();
+        if !self.is_of_tenant {
+            PlacementOptions::inherit(&mut metadata, of_pin);
+        }
+        metadata
+    }
+
+    /// Adds the name in a line of a bulk request.
+    pub(super) fn add_line(&mut self, KeptLine { cid, claim, removed_name, .. }: &KeptLine) {
+        if let (Ok(cid), Some(name), true) = (cid.parse(), removed_name, self.is_own(&claim.owner)) {
+            self.lines.push(Line {
+                cid,
+                name: name.clone(),
+                replication_factor_min: claim.replication_factor_min,
+                replication_factor_max: claim.replication_factor_max,
+                mode: claim.mode,
+                expire_at: claim.expire_at.unwrap_or_default(),
+                metadata: self.placement(&claim.metadata),
+            });
+        }
+    }
+
+    /// Adds a name, given the pin after its unpin.
+    pub(super) fn add(&mut self, name: &str, pin: &Pin) {
+        let keeper = pin.claims.as_ref().and_then(|claims| claims.owners.first());
+        if keeper.is_some_and(|keeper| self.is_own(keeper)) {
+            self.lines.push(Line {
+                cid: pin.cid,
+                name: name.to_owned(),
+                replication_factor_min: pin.replication_factor_min,
+                replication_factor_max: pin.replication_factor_max,
+                mode: pin.mode,
+                expire_at: pin.expire_at,
+                metadata: self.placement(&pin.metadata.clone().unwrap_or_default()),
+            });
         }
     }
 
     /// Writes the list, and prints the command that imports it. `program` is its start.
     pub(super) fn print_undo(&self, program: &str) {
-        if self.0.is_empty() {
+        if self.lines.is_empty() {
             return;
         }
-        let lines = self.0.iter().flat_map(|((cid, name), options)| {
-            serde_json::to_string(&Line { cid, name, options }).map(|line| line + "\n")
-        });
-        let (lines, names) = (
-            String::from_iter(lines),
-            counted(self.0.len() as u64, "name"),
-        );
+        let lines = self.lines.iter().flat_map(serde_json::to_string);
+        let lines = String::from_iter(lines.map(|line| line + "\n"));
+        let names = counted(self.lines.len() as u64, "name");
         match write_list(&lines) {
             Ok(path) => {
                 let path = printable(&path.to_string_lossy()).replace('\'', r"'\''");

@@ -19,7 +19,6 @@ use super::{
     CommandContext,
     flags::confirm,
     parse_link,
-    removed_names::RemovedNames,
     selection::{name_conditions, parse_pair},
     status::progress_bar,
 };
@@ -404,32 +403,16 @@ impl CommandContext {
         rows > 0
     }
 
-    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
-    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
-        self.print_restore(reason, cid, |_| ()).await;
-    }
-
-    /// Like [`Self::print_undo`], for an unpin that may have taken names from pins that stay.
-    pub(super) async fn print_undo_of_unpin(&self, cid: Option<Cid>, mut names: RemovedNames) {
-        self.print_restore(Removal::Unpin, cid, |row| names.leave_out(row))
-            .await;
-        names.print_undo(&self.program());
-    }
-
     /// Returns the start of a command for the same owner.
-    fn program(&self) -> String {
+    pub(super) fn program(&self) -> String {
         match &self.tenant {
             Some(name) => format!("ipfs-cluster-ctl --tenant {name}"),
             None => "ipfs-cluster-ctl".to_owned(),
         }
     }
 
-    async fn print_restore(
-        &self,
-        reason: Removal,
-        cid: Option<Cid>,
-        mut each: impl FnMut(&TrashEntry),
-    ) {
+    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
+    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
         let (now, has_quota) = match self.client.trash_info().await {
             Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
             Ok(_) => {
@@ -468,7 +451,6 @@ impl CommandContext {
             let mut found = self.client.trash(&query).await?;
             while let Some(row) = found.try_next().await? {
                 is_empty = false;
-                each(&row);
                 let owner = &row.claim.owner;
                 if let Some(number) = owner.version.filter(|_| is_unpin) {
                     let (kind, name) = (printable(&owner.kind), printable(&owner.id));

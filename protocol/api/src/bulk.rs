@@ -206,7 +206,7 @@ pub struct KeptLine {
     /// Name in the line, if the pin lacks it. The line then counts as unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_name: Option<String>,
-    /// Name that the line takes from the pin.
+    /// Name in the line, if the pin had it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed_name: Option<String>,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
-    pin::{Holders, Pin},
+    pin::{Holders, Pin, PinMode},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
@@ -246,13 +246,11 @@ impl ExtraPin {
     /// Describes a pin of the IPFS node of `peer`, given that of the cluster. Returns `None` if the peer has to hold it.
     #[doc(hidden)]
     #[must_use]
-    pub fn of(cid: Cid, peer: &PeerId, pin: Option<&Pin>) -> Option<Self> {
-        let pinned_elsewhere = pin.is_some_and(|pin| pin.spec.holders() != Holders::NoPeer);
+    pub fn of((cid, mode): (Cid, PinMode), peer: &PeerId, pin: Option<&Pin>) -> Option<Self> {
+        let covers = |pin: &Pin| pin.spec.holders() != Holders::NoPeer && pin.spec.mode.covers(mode);
+        let pinned_elsewhere = pin.is_some_and(covers);
         let is_held = pin.is_some_and(|pin| pin.is_held_by(peer));
-        (!is_held).then_some(Self {
-            cid,
-            pinned_elsewhere,
-        })
+        (!is_held).then_some(Self { cid, pinned_elsewhere })
     }
 }
 

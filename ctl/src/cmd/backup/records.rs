@@ -240,9 +240,7 @@ impl CommandContext {
             .get(Version::NOUN)
             .is_some_and(|count| *count > 0)
         {
-            let planned = options.dry_run.then(|| backup.of_kind());
-            self.warn_of_excess_versions(planned.unwrap_or_default())
-                .await;
+            self.warn_of_excess_versions(backup, options.dry_run).await;
         }
         if !options.dry_run
             && result
@@ -257,27 +255,24 @@ impl CommandContext {
         Ok(result)
     }
 
-    /// Names the folders whose next save can end restored versions. A dry run has not restored the `planned` ones.
-    async fn warn_of_excess_versions(&self, planned: Vec<Folder>) {
-        let mut folders = BTreeMap::new();
+    /// Names the folders of a backup whose next save can end restored versions.
+    async fn warn_of_excess_versions(&self, backup: &RecordBackup, dry_run: bool) {
         // An older peer has no folders.
-        for folder in self.client.folders().await.unwrap_or_default() {
-            folders.insert(
-                (folder.tenant, folder.name),
-                (folder.retention, folder.versions),
-            );
-        }
-        for Folder(saved) in planned {
+        let present = self.client.folders().await.unwrap_or_default().into_iter();
+        let present = present.map(|own| ((own.tenant, own.name), (own.retention, own.versions)));
+        let present = BTreeMap::from_iter(present);
+        for Folder(saved) in backup.of_kind() {
             let key = (saved.tenant, label(&saved.host).to_owned());
+            let own = present.get(&key).copied();
+            let (Retention { count, seconds, .. }, own) = own.unwrap_or((saved.history.retention, 0));
             // Both may have the same versions, so the sum is an upper limit.
-            folders.entry(key).or_insert((saved.history.retention, 0)).1 += saved.history.count;
-        }
-        for ((tenant, name), (Retention { count, seconds, .. }, versions)) in folders {
+            let versions = own + if dry_run { saved.history.count } else { 0 };
+            let (tenant, name) = key;
             if count.or(seconds).is_some() && versions > count.map_or(1, u64::from) {
                 let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
                 let flag = flag.unwrap_or_default();
                 let note = format!(
-                    "note: the next save of {name} ends the restored versions that its retention does not keep; \
+                    "note: the next save of {name} may end restored versions that its retention does not keep; \
                      to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}` after the restore"
                 );
                 eprintln!("{}", printable(&note));

@@ -22,6 +22,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::NAME_CHARS_MAX,
+    trash::Removal,
 };
 
 use self::{
@@ -36,6 +37,7 @@ pub(super) use self::{
 use super::{
     CommandContext,
     list::{Columns, Unread},
+    removed_names::RemovedNames,
     tenant::{remove_factors, select_line},
 };
 use crate::{
@@ -93,13 +95,17 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
         let mut progress = Progress::new(&job);
+        if job.action == BulkAction::Unpin {
+            progress.removed_names = RemovedNames::new(self.is_tenant().await);
+        }
         let is_sent = self.send_batches(&job, input, &mut progress).await;
         let report = progress.report;
         if job.action == BulkAction::Unpin
             && !job.mode.dry_run
             && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
-            self.print_undo_of_unpin(None, progress.removed_names).await;
+            self.print_undo(Removal::Unpin, None).await;
+            progress.removed_names.print_undo(&self.program());
         }
         if !is_sent? {
             return Ok(ExitReason::Cancelled);

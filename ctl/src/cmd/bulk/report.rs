@@ -161,9 +161,7 @@ impl Progress {
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
         for line in &result.kept {
-            if let (Ok(cid), Some(name)) = (line.cid.parse(), line.removed_name.clone()) {
-                self.removed_names.add(cid, name, (&line.claim).into());
-            }
+            self.removed_names.add_line(line);
         }
         let kept = result
             .kept

@@ -97,7 +97,8 @@ pub(super) async fn list_requests(
         let problem = format!("{name} counts {count} pins, but lists {listed}");
         let next = format!("repeat the command while the pins do not change, or {export}");
         intake.account.add_gap(unread, problem, next);
-    } else if listing.rests_on_count {
+    } else if listing.rests_on_count && !service.has_paging_note {
+        service.has_paging_note = true;
         let pins = counted(listed, "pin");
         eprintln!("note: {name} cannot list further pages; check that the account has {pins}");
     }

@@ -148,6 +148,8 @@ pub(super) struct Service {
     name: String,
     /// Whether the service has responded, so that its address is valid.
     has_responded: bool,
+    /// Whether the user knows that the service has no pages. A command may list it several times.
+    pub(super) has_paging_note: bool,
 }
 
 impl Service {
@@ -180,6 +182,7 @@ impl Service {
             server: client,
             name,
             has_responded: false,
+            has_paging_note: false,
         })
     }
 

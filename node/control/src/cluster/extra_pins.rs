@@ -16,16 +16,17 @@ impl Cluster {
     pub async fn extra_pins(&self) -> Result<ItemStream<ExtraPin>, ClusterError> {
         self.prepare_extra_pins().await?;
         let (cluster, pins) = (self.clone(), self.0.ipfs.pins().await?);
-        let pages = pins.map_ok(|(cid, _)| cid).try_chunks(LIST_PAGE_PINS_MAX);
+        let pages = pins.try_chunks(LIST_PAGE_PINS_MAX);
         let pages = pages.map_err(|failed| ClusterError::from(failed.1));
-        let extra = pages.and_then(move |cids| {
+        let extra = pages.and_then(move |page| {
             let cluster = cluster.clone();
             async move {
                 let peer = cluster.0.local_peer.clone();
                 let read = cluster.read_state(move |state| {
-                    let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(cids);
+                    let cids = Vec::from_iter(page.iter().map(|(cid, _)| *cid));
+let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(page);
                     let extra =
-                        pins.filter_map(|(pin, cid)| ExtraPin::of(cid, &peer, pin.as_ref()));
+                        pins.filter_map(|(pin, own)| ExtraPin::of(own, &peer, pin.as_ref()));
                     Ok(Vec::from_iter(extra))
                 });
                 Ok(futures::stream::iter(read.await?).map(Ok))

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
-    api::peers::ExtraPin,
     id::{Cid, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::PinPhase,
@@ -76,9 +75,9 @@ impl Reconciler {
             .state
             .read(move |state| query::pin_by_cid(state, &cid));
         let pin = pin.await.map_err(IpfsError::rejected)?;
-        match ExtraPin::of(cid, &parts.local_peer, pin.as_ref()) {
-            Some(_) => parts.ipfs.unpin(cid).await,
-            None => Err(IpfsError::rejected("the cluster pins it on this peer")),
+        match pin.is_some_and(|pin| pin.is_held_by(&parts.local_peer)) {
+            true => Err(IpfsError::rejected("the cluster pins it on this peer")),
+            false => parts.ipfs.unpin(cid).await,
         }
     }
 

@@ -512,6 +512,8 @@ impl Packs {
                 tracing::warn!(%error, path = %path.display(), "failed to remove empty pack");
             }
             Ok(()) | Err(_) => {
+                // A pack that returns after a power loss only contains garbage and duplicates.
+                let _ = self.disk.sync_dir(&self.dir);
                 self.index.write().drop_pack(number);
             }
         }
