@@ -47,12 +47,20 @@ pub(super) struct RemovedNames {
 impl RemovedNames {
     pub(super) fn new(is_of_tenant: bool) -> Self {
         let lines = Vec::new();
-        Self { is_of_tenant, lines }
+        Self {
+            is_of_tenant,
+            lines,
+        }
     }
 
     /// Returns whether the user's own pin stays. Otherwise, the trash has the name.
     fn is_own(&self, keeper: &OwnerInfo) -> bool {
-        keeper.kind == if self.is_of_tenant { "tenant" } else { "operator" }
+        keeper.kind
+            == if self.is_of_tenant {
+                "tenant"
+            } else {
+                "operator"
+            }
     }
 
     fn placement(&self, of_pin: &BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -64,8 +72,17 @@ impl RemovedNames {
     }
 
     /// Adds the name in a line of a bulk request.
-    pub(super) fn add_line(&mut self, KeptLine { cid, claim, removed_name, .. }: &KeptLine) {
-        if let (Ok(cid), Some(name), true) = (cid.parse(), removed_name, self.is_own(&claim.owner)) {
+    pub(super) fn add_line(
+        &mut self,
+        KeptLine {
+            cid,
+            claim,
+            removed_name,
+            ..
+        }: &KeptLine,
+    ) {
+        if let (Ok(cid), Some(name), true) = (cid.parse(), removed_name, self.is_own(&claim.owner))
+        {
             self.lines.push(Line {
                 cid,
                 name: name.clone(),

@@ -247,10 +247,14 @@ impl ExtraPin {
     #[doc(hidden)]
     #[must_use]
     pub fn of((cid, mode): (Cid, PinMode), peer: &PeerId, pin: Option<&Pin>) -> Option<Self> {
-        let covers = |pin: &Pin| pin.spec.holders() != Holders::NoPeer && pin.spec.mode.covers(mode);
+        let covers =
+            |pin: &Pin| pin.spec.holders() != Holders::NoPeer && pin.spec.mode.covers(mode);
         let pinned_elsewhere = pin.is_some_and(covers);
         let is_held = pin.is_some_and(|pin| pin.is_held_by(peer));
-        (!is_held).then_some(Self { cid, pinned_elsewhere })
+        (!is_held).then_some(Self {
+            cid,
+            pinned_elsewhere,
+        })
     }
 }
 

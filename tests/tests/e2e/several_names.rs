@@ -60,11 +60,19 @@ fn printed_undo_brings_back_names_of_pins_that_stay() {
         let cluster = Cluster::start(Setup::with_peers(2)).await;
         let peer = &cluster.peers[0];
         run(peer, 0, "tenant create acme");
-        let cid = add(peer, "name=a&replication=1&max-size=1GB&expire-in=9h&meta-k=v", b"same").await;
+        let cid = add(
+            peer,
+            "name=a&replication=1&max-size=1GB&expire-in=9h&meta-k=v",
+            b"same",
+        )
+        .await;
         add(peer, "name=single", b"other").await;
-        for (owner, flags) in [("", "--replication 1 --max-size 1GB "), ("--tenant acme ", "")] {
+        for (owner, flags) in [
+            ("", "--replication 1 --max-size 1GB --expire-in 9h "),
+            ("--tenant acme ", ""),
+        ] {
             for name in ["a", "b", "c"] {
-                let flags = format!("{flags}--expire-in 9h --metadata k=v --name {name}");
+                let flags = format!("{flags}--metadata k=v --name {name}");
                 run(
                     peer,
                     0,

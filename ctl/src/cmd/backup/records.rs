@@ -264,7 +264,8 @@ impl CommandContext {
         for Folder(saved) in backup.of_kind() {
             let key = (saved.tenant, label(&saved.host).to_owned());
             let own = present.get(&key).copied();
-            let (Retention { count, seconds, .. }, own) = own.unwrap_or((saved.history.retention, 0));
+            let (Retention { count, seconds, .. }, own) =
+                own.unwrap_or((saved.history.retention, 0));
             // Both may have the same versions, so the sum is an upper limit.
             let versions = own + if dry_run { saved.history.count } else { 0 };
             let (tenant, name) = key;

@@ -98,9 +98,9 @@ pub(super) async fn list_requests(
         let next = format!("repeat the command while the pins do not change, or {export}");
         intake.account.add_gap(unread, problem, next);
     } else if listing.rests_on_count && !service.has_paging_note {
-        service.has_paging_note = true;
         let pins = counted(listed, "pin");
         eprintln!("note: {name} cannot list further pages; check that the account has {pins}");
+        service.has_paging_note = true;
     }
     if let failed @ 1.. = count_failed(service).await {
         *intake.account.left_out.entry(LeftOut::Failed).or_default() += failed;

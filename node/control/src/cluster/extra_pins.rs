@@ -24,7 +24,7 @@ impl Cluster {
                 let peer = cluster.0.local_peer.clone();
                 let read = cluster.read_state(move |state| {
                     let cids = Vec::from_iter(page.iter().map(|(cid, _)| *cid));
-let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(page);
+                    let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(page);
                     let extra =
                         pins.filter_map(|(pin, own)| ExtraPin::of(own, &peer, pin.as_ref()));
                     Ok(Vec::from_iter(extra))
