@@ -397,6 +397,33 @@ async fn until_output(cluster: &Cluster, args: &[&str], templates: &[&str]) -> S
     .await
 }
 
+/// Creates a pin on exactly these peers. The cluster passes over a peer whose metrics are late.
+async fn pin_on(cluster: &Cluster, numbers: [usize; 2], has_content: bool) -> String {
+    let (peer, mut wanted) = (&cluster.peers[0], numbers.map(|number| id(cluster, number)));
+    wanted.sort();
+    let query = format!("replication=2&user-allocations={}", wanted.join(","));
+    let cid = wait_until("a pin on the wanted peers", LIMIT, || async {
+        let response = if has_content {
+            http::upload(peer.rest_port(), &format!("/add?{query}"), &random_bytes(1000)).await
+        } else {
+            let path = format!("/pins/{}?name=lost&{query}", random_cid());
+            peer.request("POST", &path).await
+        };
+        let cid = http::ok(response)?.last("cid");
+        let found = allocations(cluster, 0, &cid).await;
+        if found == wanted {
+            return Ok(cid);
+        }
+        http::ok(peer.request("DELETE", &format!("/pins/{cid}")).await)?;
+        Err(format!("{found:?}"))
+    })
+    .await;
+    if has_content {
+        cluster.wait_for_status(0, &cid, "pinned", 2).await;
+    }
+    cid
+}
+
 /// Starts five peers: `peer2` is dead, the disk of `peer3` is full, and `peer5` is cordoned.
 /// Returns the CIDs of a pin with a dead replica and of a pin without content.
 async fn start_troubled_cluster() -> (Cluster, String, String) {
@@ -409,19 +436,9 @@ async fn start_troubled_cluster() -> (Cluster, String, String) {
             }
         });
     let mut cluster = Cluster::start(setup).await;
-    let on = |numbers: [usize; 2]| {
-        let ids = numbers.map(|number| id(&cluster, number)).join(",");
-        format!("replication=2&user-allocations={ids}")
-    };
-    let (weak, safe) = (on([0, 1]), on([0, 3]));
-    let weak = add(&cluster.peers[0], &weak, &random_bytes(1000)).await;
-    cluster.wait_for_status(0, &weak, "pinned", 2).await;
-    let lost = random_cid();
-    let path = format!("/pins/{lost}?name=lost&{safe}");
-    let response = cluster.peers[0].request("POST", &path).await.unwrap();
-    assert_eq!(response.status, 200, "{response:?}");
-    let safe = add(&cluster.peers[0], &safe, &random_bytes(1000)).await;
-    cluster.wait_for_status(0, &safe, "pinned", 2).await;
+    let weak = pin_on(&cluster, [0, 1], true).await;
+    let lost = pin_on(&cluster, [0, 3], false).await;
+    pin_on(&cluster, [0, 3], true).await;
     cluster.peers[1].kill();
     (cluster, weak, lost)
 }
@@ -538,11 +555,16 @@ async fn check_bulk_and_backup(cluster: &Cluster) {
     let text = format!("# comment\n{one}\n{two} two words\n\n{two} {long}\n");
     fs::write(file, text).unwrap();
     let add = ["pin", "add", "--from", file, "--rmin", "2", "--rmax", "2"];
-    let (code, out, err) = cluster.peers[0].ctl(&[&add[..], &["--if-absent"]].concat());
-    assert_eq!(code, 2, "{out}{err}");
+    // Only three peers can take these pins, so two late pings suffice for a refusal.
+    let (code, err) = wait_until("the valid lines", LIMIT, || {
+        let (code, out, err) = cluster.peers[0].ctl(&[&add[..], &["--if-absent"]].concat());
+        let checked = check_output(&out, "3 lines: * accepted, * unchanged, 1 failed (*)");
+        std::future::ready(checked.map_err(|missing| missing + &err).map(|()| (code, err)))
+    })
+    .await;
+    assert_eq!(code, 2, "{err}");
     let invalid = format!("line 5: {two}: the name is longer than 255 characters");
     check_output(&err, &invalid).unwrap();
-    check_output(&out, "3 lines: 2 accepted, *1 failed (*)").unwrap();
     until_output(
         cluster,
         &["backup", backup],

@@ -90,7 +90,8 @@ fn printed_undo_brings_back_names_of_pins_that_stay() {
                 let undo = printed
                     .lines()
                     .find_map(|line| line.split_once("stay: ipfs-cluster-ctl "));
-                run(peer, 0, &undo.expect(&printed).1.replace('\'', ""));
+                let undo = undo.expect(&printed).1.replace('\'', "");
+                assert_prints(peer, 0, &undo, &["also named: "]);
                 for name in ["a", "b", "c"] {
                     assert_eq!(run(peer, 0, &format!("{owner}cat {name}")), "same");
                 }

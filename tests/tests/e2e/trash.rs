@@ -99,6 +99,22 @@ fn printed_command_restores_pins_with_all_options() {
 }
 
 #[test]
+fn collection_follows_earlier_unpins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, mut cids) = (&cluster.peers[0], Vec::new());
+        for number in 0..600u32 {
+            cids.push(add(peer, "", &number.to_be_bytes()).await);
+        }
+        let lines = cids.iter().map(|cid| format!("{{\"cid\":\"{cid}\",\"unpin\":true}}\n"));
+        let lines = String::from_iter(lines);
+        let unpinned = http::send(peer.rest_port(), "POST", "/pins", "", lines.as_bytes()).await;
+        assert_eq!(unpinned.unwrap().status, 200);
+        assert_prints(peer, 0, "ipfs gc", &["blocks that were in the trash: 600"]);
+    });
+}
+
+#[test]
 fn tenant_restores_its_own_pins_within_quota() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

@@ -68,6 +68,8 @@ pub(super) struct Account {
     pub(super) labels: Labels,
     /// Number of pins that lack a name or metadata of the sources.
     pub(super) other_labels: u64,
+    /// Number of names in the sources that are further names of their pins.
+    pub(super) further_names: u64,
     /// Number of CIDs outside the columns that the user selected.
     pub(super) other_cids: u64,
     /// Whether the command takes only some pins of its source.

@@ -44,10 +44,10 @@ impl Labels {
         self.0.extend(labels.map(|label| (hash(cid), label)));
     }
 
-    /// Returns the number of pins that lack a label.
-    pub(super) async fn count_others(&self, client: &Client) -> Result<u64, Error> {
+    /// Returns the number of pins that lack a label, and that of the labels that are further names.
+    pub(super) async fn count_others(&self, client: &Client) -> Result<(u64, u64), Error> {
         if self.0.is_empty() {
-            return Ok(0);
+            return Ok((0, 0));
         }
         let pins = client.allocations("all").await?;
         let checks = pins.map_ok(async |pin| {
@@ -57,14 +57,17 @@ impl Labels {
             let wanted = self.0.range((cid, 0)..=(cid, u64::MAX));
             let mut lacking = BTreeSet::from_iter(wanted.map(|(_, label)| *label));
             lacking.retain(|label| !own.contains(label));
+            let mut further = 0;
             if !lacking.is_empty() {
                 for name in client.other_names(pin.cid).await? {
-                    lacking.remove(&hash(name.as_str()));
+                    further += u64::from(lacking.remove(&hash(name.as_str())));
                 }
             }
-            Ok(u64::from(!lacking.is_empty()))
+            Ok((u64::from(!lacking.is_empty()), further))
         });
         let checks = checks.try_buffer_unordered(CONCURRENT_LOOKUPS);
-        checks.try_fold(0, async |sum, one| Ok(sum + one)).await
+        checks
+            .try_fold((0, 0), async |sum, one| Ok((sum.0 + one.0, sum.1 + one.1)))
+            .await
     }
 }

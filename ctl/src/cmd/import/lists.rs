@@ -56,7 +56,7 @@ impl Lists {
 }
 
 impl CommandContext {
-    /// Returns the first name that the import of the lists will give to each selected CID. That import reports invalid entries.
+    /// Returns the first name that the import of the lists will give to each selected CID, or else an empty one. That import reports invalid entries.
     pub(super) async fn listed_names(
         &self,
         lists: &mut Lists,
@@ -85,11 +85,12 @@ impl CommandContext {
             while let Some(ServicePins::Page { pins, .. }) = pages.recv().await {
                 for (_, entry) in pins {
                     if let Ok(Entry::Link(ContentLink::Cid(cid), keys)) = entry
-                        && let Some(name) = keys.get("name").and_then(Value::as_str)
-                        && (1..=NAME_CHARS_MAX).contains(&name.chars().count())
                         && is_selected(&cid)
                     {
-                        names.entry(cid).or_insert_with(|| name.to_owned());
+                        let name = keys.get("name").and_then(Value::as_str);
+                        let name = name.filter(|name| name.chars().count() <= NAME_CHARS_MAX);
+                        let first: &mut String = names.entry(cid).or_default();
+                        first.extend(name.filter(|_| first.is_empty()));
                     }
                 }
             }

@@ -41,6 +41,8 @@ pub(super) struct ImportReport {
     gaps: Vec<Gap>,
     /// Number of pins that keep another name or other metadata than an entry has.
     other_labels: u64,
+    /// Number of names in the sources that are further names of their pins.
+    further_names: u64,
     /// Number of CIDs outside the columns that the user selected.
     other_cids: u64,
     #[serde(skip)]
@@ -73,6 +75,7 @@ impl ImportReport {
             left_out: account.left_out,
             gaps: account.gaps,
             other_labels: account.other_labels,
+            further_names: account.further_names,
             other_cids: account.other_cids,
             is_selection: account.is_selection,
             copies,
@@ -142,6 +145,13 @@ impl ImportReport {
         if let Some(reasons) = reasons.collect::<String>().strip_prefix(", ") {
             let _ = writeln!(text, "left out: {reasons}");
         }
+        if self.further_names > 0 {
+            let names = counted(self.further_names, "name");
+            let _ = writeln!(
+                text,
+                "also named: {names} stored with pins that show another one"
+            );
+        }
         if self.other_labels > 0 {
             let pins = counted(self.other_labels, "pin");
             let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
@@ -162,7 +172,7 @@ impl ImportReport {
             Some(true) if self.other_cids > 0 => {
                 "Each pin of the selected column has all copies; the other columns are unchecked."
             }
-            Some(true) if self.other_labels > 0 => {
+            Some(true) if self.other_labels + self.further_names > 0 => {
                 "No content of the source would be lost: each of its pins has all copies."
             }
             Some(true) => "Nothing of the source would be lost: each of its pins has all copies.",

@@ -121,14 +121,6 @@ fn stem_of(paths: &[PathBuf], file: usize) -> Option<String> {
     Some(paths.get(file)?.file_stem()?.to_string_lossy().into_owned())
 }
 
-/// Source of the names of the roots.
-pub(super) enum Naming<'a> {
-    Flag,
-    Files,
-    /// Lists that the command imports next.
-    Lists(&'a mut Lists),
-}
-
 /// Uploads roots. An upload that pins them has their name, because a pin without one would outlast the unpin of the name.
 async fn upload_roots(
     uploader: &Uploader<'_>,
@@ -174,21 +166,20 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         paths: &[PathBuf],
-        naming: Naming<'_>,
+        lists: &mut Lists,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
         let (archives, roots) = scan(paths, account).await;
-        let has_names_of_files = matches!(naming, Naming::Files);
-        let listed = match naming {
-            Naming::Lists(lists) if !roots.is_empty() => {
-                let is_root = |cid: &Cid| roots.contains_key(&cid.to_bytes()[..]);
-                self.listed_names(lists, &job.options, is_root).await?
-            }
-            _ => BTreeMap::new(),
-        };
-        let name_of = |cid: &Cid| match has_names_of_files {
-            true => stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?),
-            false => listed.get(cid).cloned(),
+        let (has_flag, mut listed) = (!job.options.name.is_empty(), BTreeMap::new());
+        if !has_flag && !roots.is_empty() {
+            let is_root = |cid: &Cid| roots.contains_key(&cid.to_bytes()[..]);
+            listed = self.listed_names(lists, &job.options, is_root).await?;
+        }
+        // Lists have better names than files.
+        let name_of = |cid: &Cid| match listed.get(cid) {
+            _ if has_flag => None,
+            Some(name) => Some(name.clone()).filter(|name| !name.is_empty()),
+            None => stem_of(paths, (*roots.get(&cid.to_bytes()[..])?)?),
         };
         let mut uploader = Uploader::new(&self.client, archives);
         uploader.pins_roots = self.is_tenant().await;

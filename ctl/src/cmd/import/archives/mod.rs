@@ -21,7 +21,6 @@ use ipfs_cluster_ctl::files::{
     },
 };
 
-use self::car_files::Naming;
 pub(super) use self::only::OnlyFlags;
 use super::{account::Account, lists::Lists};
 use crate::{
@@ -171,15 +170,9 @@ impl CommandContext {
         check_not_of_export(&cars, account)?;
         let has_others = !lists.is_empty() || !cars.is_empty();
         let selections = only.select(self, &exports, has_others).await?;
-        // Lists have better names than files.
-        let naming = match job.options.name.is_empty() {
-            true if lists.is_empty() => Naming::Files,
-            true => Naming::Lists(lists),
-            false => Naming::Flag,
-        };
         let imported = async {
             // The rules of an export could reject other content.
-            let mut goes_on = self.import_car_files(job, &cars, naming, account).await?;
+            let mut goes_on = self.import_car_files(job, &cars, lists, account).await?;
             for (export, only) in selections {
                 goes_on = goes_on && self.import_export(job, export, only, account).await?;
             }

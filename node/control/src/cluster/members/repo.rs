@@ -5,15 +5,21 @@ use ipfs_cluster_ipfs::{GcEvent, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
-    limits::FRAME_BYTES_MAX,
+    id::PinSeq,
+    limits::{FRAME_BYTES_MAX, LIST_PAGE_PINS_MAX},
     rpc::{RpcRequest, RpcResponse},
+    state::query,
 };
+use tokio::time::{Duration, Instant, sleep};
 
 use crate::cluster::{Cluster, ClusterError, rpc::call_error};
 
 /// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
 /// removes further blocks without naming them, so that the response fits into a frame.
 const GC_KEYS_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+/// Time without progress after which a collection starts before the IPFS node has followed all unpins.
+const UNPINS_STALLED_AFTER: Duration = Duration::from_secs(3);
+const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
     /// Collects the garbage of this peer's IPFS node, or of all IPFS nodes one after the other.
@@ -69,8 +75,43 @@ impl Cluster {
         Some(ipfs.repo_stat().await.ok()?.repo_size)
     }
 
+    /// Waits until the IPFS node has followed the earlier unpins, as long as it makes progress.
+    async fn wait_for_unpins(&self) -> Result<(), ClusterError> {
+        self.wait_briefly_for_writes().await;
+        let members = self.member_watch().borrow().clone();
+        let Some(own) = members
+            .members
+            .get(&self.0.local_peer)
+            .map(|own| own.number)
+        else {
+            return Ok(());
+        };
+        let page = |from| {
+            self.read_state(move |state| query::seqs_to_unpin(state, own, from, LIST_PAGE_PINS_MAX))
+        };
+        let mut next = Some(PinSeq(0));
+        while let Some(from) = next {
+            let first = page(from).await?;
+            let (mut pending, mut changed_at) = (first.items, Instant::now());
+            while !pending.is_empty() {
+                if changed_at.elapsed() > UNPINS_STALLED_AFTER {
+                    return Ok(());
+                }
+                sleep(UNPINS_CHECK_INTERVAL).await;
+                let (left, before) = (page(from).await?.items, pending.len());
+                pending.retain(|seq| left.contains(seq));
+                if pending.len() < before {
+                    changed_at = Instant::now();
+                }
+            }
+            next = first.next;
+        }
+        Ok(())
+    }
+
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
+        self.wait_for_unpins().await?;
         // The embedded node spares such blocks itself.
         if !self.0.ipfs.has_member_source()
             && let Some(content) = self.needed_content().await?
