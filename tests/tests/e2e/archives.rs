@@ -241,7 +241,11 @@ fn root_of_an_archive_has_only_its_name_in_the_list() {
         remove();
         let other = self::dag();
         let unlisted = write_car(&peer.dir, "y.car", &[other.root], &other.blocks);
-        expect(peer, 0, &format!("import {archive} {unlisted} {}", list.display()));
+        expect(
+            peer,
+            0,
+            &format!("import {archive} {unlisted} {}", list.display()),
+        );
         expect(peer, 0, "pin rm y");
         remove();
         let piped = Command::new(binary::ctl())

@@ -404,7 +404,12 @@ async fn pin_on(cluster: &Cluster, numbers: [usize; 2], has_content: bool) -> St
     let query = format!("replication=2&user-allocations={}", wanted.join(","));
     let cid = wait_until("a pin on the wanted peers", LIMIT, || async {
         let response = if has_content {
-            http::upload(peer.rest_port(), &format!("/add?{query}"), &random_bytes(1000)).await
+            http::upload(
+                peer.rest_port(),
+                &format!("/add?{query}"),
+                &random_bytes(1000),
+            )
+            .await
         } else {
             let path = format!("/pins/{}?name=lost&{query}", random_cid());
             peer.request("POST", &path).await
@@ -559,7 +564,11 @@ async fn check_bulk_and_backup(cluster: &Cluster) {
     let (code, err) = wait_until("the valid lines", LIMIT, || {
         let (code, out, err) = cluster.peers[0].ctl(&[&add[..], &["--if-absent"]].concat());
         let checked = check_output(&out, "3 lines: * accepted, * unchanged, 1 failed (*)");
-        std::future::ready(checked.map_err(|missing| missing + &err).map(|()| (code, err)))
+        std::future::ready(
+            checked
+                .map_err(|missing| missing + &err)
+                .map(|()| (code, err)),
+        )
     })
     .await;
     assert_eq!(code, 2, "{err}");

@@ -106,7 +106,9 @@ fn collection_follows_earlier_unpins() {
         for number in 0..600u32 {
             cids.push(add(peer, "", &number.to_be_bytes()).await);
         }
-        let lines = cids.iter().map(|cid| format!("{{\"cid\":\"{cid}\",\"unpin\":true}}\n"));
+        let lines = cids
+            .iter()
+            .map(|cid| format!("{{\"cid\":\"{cid}\",\"unpin\":true}}\n"));
         let lines = String::from_iter(lines);
         let unpinned = http::send(peer.rest_port(), "POST", "/pins", "", lines.as_bytes()).await;
         assert_eq!(unpinned.unwrap().status, 200);

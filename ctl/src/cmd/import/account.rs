@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::api::bulk::BulkResult;
 use serde::Serialize;
 
-use super::labels::Labels;
+use super::labels::{Labels, OtherLabels};
 use crate::cmd::bulk::BulkReport;
 
 /// Maximum number of failed lines in the JSON output.
@@ -66,10 +66,7 @@ pub(super) struct Account {
     /// Number of entries that the sources have, but that the command could not read.
     pub(super) unread: u64,
     pub(super) labels: Labels,
-    /// Number of pins that lack a name or metadata of the sources.
-    pub(super) other_labels: u64,
-    /// Number of names in the sources that are further names of their pins.
-    pub(super) further_names: u64,
+    pub(super) other_labels: OtherLabels,
     /// Number of CIDs outside the columns that the user selected.
     pub(super) other_cids: u64,
     /// Whether the command takes only some pins of its source.

@@ -18,6 +18,17 @@ use crate::cmd::bulk::CONCURRENT_LOOKUPS;
 #[derive(Debug, Default)]
 pub(super) struct Labels(BTreeSet<(u64, u64)>);
 
+/// Labels of the sources that lists of pins do not show.
+#[derive(Debug, Default)]
+pub(super) struct OtherLabels {
+    /// Number of pins that show another name or other metadata.
+    pub(super) pins: u64,
+    /// Number of names that their pins have as further ones.
+    pub(super) further_names: u64,
+    /// Whether the cluster has not stored a label.
+    pub(super) is_any_lacking: bool,
+}
+
 fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -44,10 +55,10 @@ impl Labels {
         self.0.extend(labels.map(|label| (hash(cid), label)));
     }
 
-    /// Returns the number of pins that lack a label, and that of the labels that are further names.
-    pub(super) async fn count_others(&self, client: &Client) -> Result<(u64, u64), Error> {
+    /// Compares the labels with those of the pins.
+    pub(super) async fn compare(&self, client: &Client) -> Result<OtherLabels, Error> {
         if self.0.is_empty() {
-            return Ok((0, 0));
+            return Ok(OtherLabels::default());
         }
         let pins = client.allocations("all").await?;
         let checks = pins.map_ok(async |pin| {
@@ -57,17 +68,24 @@ impl Labels {
             let wanted = self.0.range((cid, 0)..=(cid, u64::MAX));
             let mut lacking = BTreeSet::from_iter(wanted.map(|(_, label)| *label));
             lacking.retain(|label| !own.contains(label));
-            let mut further = 0;
-            if !lacking.is_empty() {
-                for name in client.other_names(pin.cid).await? {
-                    further += u64::from(lacking.remove(&hash(name.as_str())));
-                }
-            }
-            Ok((u64::from(!lacking.is_empty()), further))
+            let names = match lacking.is_empty() {
+                true => return Ok(None),
+                false => client.other_names(pin.cid).await?,
+            };
+            let names = names
+                .iter()
+                .filter(|name| lacking.remove(&hash(name.as_str())));
+            Ok(Some((names.count() as u64, !lacking.is_empty())))
         });
         let checks = checks.try_buffer_unordered(CONCURRENT_LOOKUPS);
-        checks
-            .try_fold((0, 0), async |sum, one| Ok((sum.0 + one.0, sum.1 + one.1)))
-            .await
+        let (mut checks, mut others) = (std::pin::pin!(checks), OtherLabels::default());
+        while let Some(check) = checks.try_next().await? {
+            if let Some((further_names, is_lacking)) = check {
+                others.pins += 1;
+                others.further_names += further_names;
+                others.is_any_lacking |= is_lacking;
+            }
+        }
+        Ok(others)
     }
 }

@@ -206,8 +206,7 @@ impl CommandContext {
         if account.sent.unchanged + account.sent.raised > 0
             || account.left_out.contains_key(&LeftOut::Duplicate)
         {
-            (account.other_labels, account.further_names) =
-                account.labels.count_others(&self.client).await?;
+            account.other_labels = account.labels.compare(&self.client).await?;
         }
         let until = match (args.wait, timeout) {
             (false, _) => Some(Instant::now()),

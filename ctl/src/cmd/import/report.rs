@@ -43,6 +43,8 @@ pub(super) struct ImportReport {
     other_labels: u64,
     /// Number of names in the sources that are further names of their pins.
     further_names: u64,
+    #[serde(skip)]
+    lacks_labels: bool,
     /// Number of CIDs outside the columns that the user selected.
     other_cids: u64,
     #[serde(skip)]
@@ -74,8 +76,9 @@ impl ImportReport {
             taken: account.sent.lines.saturating_sub(account.failures),
             left_out: account.left_out,
             gaps: account.gaps,
-            other_labels: account.other_labels,
-            further_names: account.further_names,
+            other_labels: account.other_labels.pins,
+            further_names: account.other_labels.further_names,
+            lacks_labels: account.other_labels.is_any_lacking,
             other_cids: account.other_cids,
             is_selection: account.is_selection,
             copies,
@@ -106,7 +109,7 @@ impl ImportReport {
         let Some(copies) = &self.copies else {
             return steps;
         };
-        if self.other_labels > 0 {
+        if self.lacks_labels {
             steps.push("keep a list of the source for the other names and metadata");
         }
         if copies.fetching > 0 {
@@ -145,16 +148,13 @@ impl ImportReport {
         if let Some(reasons) = reasons.collect::<String>().strip_prefix(", ") {
             let _ = writeln!(text, "left out: {reasons}");
         }
-        if self.further_names > 0 {
-            let names = counted(self.further_names, "name");
-            let _ = writeln!(
-                text,
-                "also named: {names} stored with pins that show another one"
-            );
-        }
         if self.other_labels > 0 {
             let pins = counted(self.other_labels, "pin");
-            let _ = writeln!(text, "not taken: another name or other metadata for {pins}");
+            let _ = writeln!(text, "not shown: another name or other metadata for {pins}");
+        }
+        if self.further_names > 0 {
+            let names = counted(self.further_names, "further name");
+            let _ = writeln!(text, "also named: these pins have {names} from the source");
         }
         if self.other_cids > 0 {
             let cids = counted(self.other_cids, "CID");
@@ -172,7 +172,7 @@ impl ImportReport {
             Some(true) if self.other_cids > 0 => {
                 "Each pin of the selected column has all copies; the other columns are unchecked."
             }
-            Some(true) if self.other_labels + self.further_names > 0 => {
+            Some(true) if self.other_labels > 0 => {
                 "No content of the source would be lost: each of its pins has all copies."
             }
             Some(true) => "Nothing of the source would be lost: each of its pins has all copies.",

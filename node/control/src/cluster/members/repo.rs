@@ -5,10 +5,9 @@ use ipfs_cluster_ipfs::{GcEvent, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
-    id::PinSeq,
-    limits::{FRAME_BYTES_MAX, LIST_PAGE_PINS_MAX},
+    limits::FRAME_BYTES_MAX,
     rpc::{RpcRequest, RpcResponse},
-    state::query,
+    state::{PinSet, query},
 };
 use tokio::time::{Duration, Instant, sleep};
 
@@ -19,7 +18,7 @@ use crate::cluster::{Cluster, ClusterError, rpc::call_error};
 const GC_KEYS_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 /// Time without progress after which a collection starts before the IPFS node has followed all unpins.
 const UNPINS_STALLED_AFTER: Duration = Duration::from_secs(3);
-const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Collects the garbage of this peer's IPFS node, or of all IPFS nodes one after the other.
@@ -78,35 +77,25 @@ impl Cluster {
     /// Waits until the IPFS node has followed the earlier unpins, as long as it makes progress.
     async fn wait_for_unpins(&self) -> Result<(), ClusterError> {
         self.wait_briefly_for_writes().await;
-        let members = self.member_watch().borrow().clone();
-        let Some(own) = members
-            .members
-            .get(&self.0.local_peer)
-            .map(|own| own.number)
-        else {
-            return Ok(());
-        };
-        let page = |from| {
-            self.read_state(move |state| query::seqs_to_unpin(state, own, from, LIST_PAGE_PINS_MAX))
-        };
-        let mut next = Some(PinSeq(0));
-        while let Some(from) = next {
-            let first = page(from).await?;
-            let (mut pending, mut changed_at) = (first.items, Instant::now());
-            while !pending.is_empty() {
-                if changed_at.elapsed() > UNPINS_STALLED_AFTER {
-                    return Ok(());
-                }
-                sleep(UNPINS_CHECK_INTERVAL).await;
-                let (left, before) = (page(from).await?.items, pending.len());
-                pending.retain(|seq| left.contains(seq));
-                if pending.len() < before {
-                    changed_at = Instant::now();
-                }
+        let (mut fewest, mut progress_at) = (u64::MAX, Instant::now());
+        loop {
+            let peer = self.0.local_peer.clone();
+            let pending = self.read_state(move |state| {
+                let own = query::member(state, &peer)?
+                    .map(|own| own.number)
+                    .into_iter();
+                let sets = own.flat_map(|no| [PinSet::Tombstones(no), PinSet::PendingUnpin(no)]);
+                sets.map(|set| query::set_len(state, set)).sum()
+            });
+            let pending: u64 = pending.await?;
+            if pending < fewest {
+                (fewest, progress_at) = (pending, Instant::now());
             }
-            next = first.next;
+            if pending == 0 || progress_at.elapsed() > UNPINS_STALLED_AFTER {
+                return Ok(());
+            }
+            sleep(UNPINS_CHECK_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Collects the garbage of this peer's IPFS node.

@@ -522,7 +522,9 @@ pub fn tenant_keeper(
         &store::payer_prefix(seq, tenant),
         crate::limits::PAGE_MAX,
     )?;
-    let keeper = claims.into_iter().find(stays);
+    // The tenant's own pin comes first, as that of the operator does.
+    let staying = claims.into_iter().filter(stays);
+    let keeper = staying.min_by_key(|claim| !matches!(claim.owner, Owner::Tenant(..)));
     keeper
         .map(|claim| describe_keeper(read, claim, scope))
         .transpose()
