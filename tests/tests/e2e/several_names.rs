@@ -300,7 +300,14 @@ fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
         let remove = format!("--tenant acme pin rm --from {}", file.display());
         assert_prints(peer, 0, &remove, &["1 unchanged", "stays pinned"]);
         for name in ["a", "b", "c", "d"] {
-            run(peer, 0, &format!("--tenant acme pin add --no-status --name {name} {}", version.trim()));
+            run(
+                peer,
+                0,
+                &format!(
+                    "--tenant acme pin add --no-status --name {name} {}",
+                    version.trim()
+                ),
+            );
         }
         assert_prints(peer, 0, "--tenant acme pin rm a", &["undo for 1 name "]);
         assert_prints(peer, 0, "--tenant acme pin rm b c", &["undo for 2 names "]);
@@ -327,7 +334,10 @@ fn names_of_backups_and_lists_join_those_of_a_pin() {
         run(peer, 0, "--tenant acme pin rm y");
         fs::write(&list, format!("{cid} a\n{cid} b\n")).unwrap();
         let report = run(peer, 0, &format!("import {}", list.display()));
-        assert!(!report.contains("not taken") && !report.contains("keep a list"), "{report}");
+        assert!(
+            !report.contains("not taken") && !report.contains("keep a list"),
+            "{report}"
+        );
         run(peer, 0, &format!("restore {}", file.display()));
         let named = get(peer, &format!("/allocations/{cid}?names=true")).await;
         assert_eq!(named["metadata"]["also-named:b"], "1");

@@ -68,7 +68,7 @@ impl CommandContext {
 }
 
 impl<'a> Intake<'a> {
-    /// Also returns the receiver of the selected entries.
+    /// Returns an intake, and the receiver of the selected entries.
     pub(super) fn new(
         account: &'a mut Account,
         options: &'a PinOptions,

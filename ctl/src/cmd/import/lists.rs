@@ -35,7 +35,7 @@ const PIPED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 pub(super) struct Lists {
     pub(super) services: Vec<(Service, ServerKind)>,
-    /// Also contains the archives and backups until their import.
+    /// Files with lists, and the archives and backups until their import.
     pub(super) paths: Vec<PathBuf>,
     pub(super) columns: Option<Columns>,
     /// Contents of the pipes that have been read.
