@@ -414,7 +414,8 @@ async fn pin_on(cluster: &Cluster, numbers: [usize; 2], has_content: bool) -> St
             let path = format!("/pins/{}?name=lost&{query}", random_cid());
             peer.request("POST", &path).await
         };
-        let cid = http::ok(response)?.last("cid");
+        let last = http::ok(response)?.items().unwrap().pop().unwrap();
+        let cid = last["cid"].as_str().unwrap().to_owned();
         let found = allocations(cluster, 0, &cid).await;
         if found == wanted {
             return Ok(cid);
