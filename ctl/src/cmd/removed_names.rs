@@ -20,7 +20,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use super::cache_directory;
+use super::{CommandContext, cache_directory};
 use crate::output::{table::printable, units::counted};
 
 /// Age from which a later command deletes a list.
@@ -111,18 +111,26 @@ impl RemovedNames {
         }
     }
 
-    /// Writes the list, and prints the command that imports it. `program` is its start.
-    pub(super) fn print_undo(&self, program: &str) {
+    /// Writes the list, and prints the command that imports it.
+    pub(super) fn print_undo(&self, context: &CommandContext) {
         if self.lines.is_empty() {
             return;
         }
+        let mut program = context.program();
+        // Another cluster would accept the list, too.
+        program.extend(
+            context
+                .host
+                .as_deref()
+                .map(|host| format!(" --host {}", quoted(host))),
+        );
         let lines = self.lines.iter().flat_map(serde_json::to_string);
         let lines = String::from_iter(lines.map(|line| line + "\n"));
         let names = counted(self.lines.len() as u64, "name");
         match write_list(&lines) {
             Ok(path) => {
-                let path = printable(&path.to_string_lossy()).replace('\'', r"'\''");
-                eprintln!("undo for {names} of pins that stay: {program} import '{path}'");
+                let path = quoted(&path.to_string_lossy());
+                eprintln!("undo for {names} of pins that stay: {program} import {path}");
             }
             Err(error) => {
                 eprintln!(
@@ -137,6 +145,11 @@ impl RemovedNames {
             }
         }
     }
+}
+
+/// Returns a text as one word for a shell.
+fn quoted(text: &str) -> String {
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
 }
 
 fn write_list(lines: &str) -> io::Result<PathBuf> {

@@ -46,7 +46,12 @@ fn content_stays_until_its_last_name_is_unpinned() {
             );
             assert_prints(peer, 0, &rm("c"), &["stays pinned: it also has the name"]);
             assert_prints(peer, 1, &rm("c"), &["no pin is named"]);
-            assert_prints(peer, 0, &rm("b file"), &["2 kept", "undo for 2 names"]);
+            assert_prints(
+                peer,
+                0,
+                &rm("b file"),
+                &["2 kept by other owners or names", "undo for 2 names"],
+            );
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
             assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
             assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
@@ -91,7 +96,9 @@ fn printed_undo_brings_back_names_of_pins_that_stay() {
                     .lines()
                     .find_map(|line| line.split_once("stay: ipfs-cluster-ctl "));
                 let undo = undo.expect(&printed).1.replace('\'', "");
-                assert_prints(peer, 0, &undo, &["also named: "]);
+                let host = format!("--host {} ", peer.addresses().rest[0]);
+                assert!(undo.contains(&host), "{undo}");
+                assert_prints(peer, 0, &undo.replace(&host, ""), &["also named: "]);
                 for name in ["a", "b", "c"] {
                     assert_eq!(run(peer, 0, &format!("{owner}cat {name}")), "same");
                 }

@@ -105,7 +105,7 @@ impl CommandContext {
             && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
             self.print_undo(Removal::Unpin, None).await;
-            progress.removed_names.print_undo(&self.program());
+            progress.removed_names.print_undo(self);
         }
         if !is_sent? {
             return Ok(ExitReason::Cancelled);

@@ -80,7 +80,11 @@ impl Text for BulkReport {
         let would = if self.mode.dry_run { "would be " } else { "" };
         let elapsed = format_span(self.elapsed);
         let raised = count_if_any(*raised, &format!("{would}raised"));
-        let kept = count_if_any(self.kept, &format!("{would}kept by other owners"));
+        let keepers = match self.sum.kept.iter().any(|line| line.removed_name.is_some()) {
+            true => "owners or names",
+            false => "owners",
+        };
+        let kept = count_if_any(self.kept, &format!("{would}kept by other {keepers}"));
         format!(
             "{lines} lines: {applied} {would}{verb}{raised}{kept}, {unchanged} unchanged, \
              {failed} failed ({elapsed})\n"
