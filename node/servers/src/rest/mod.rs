@@ -335,17 +335,17 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     DELETE "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result", parameters(&[ONLY_NAME, UNPINNED_NAME]),
         json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
+    GET "/ipfs/extra-pins" Admin => pins::list_extra(r).await;
+        "extraPins", "List the pins of the peer's IPFS node that the cluster does not assign to it",
+        lines::<ExtraPin>(), errors(&[400, 500, 503]);
+    DELETE "/ipfs/extra-pins/{hash}" Admin => pins::unpin_extra(r).await;
+        "extraPinRemove", "Remove such a pin from the IPFS node", errors(&[400, 500, 503]);
     GET "/copies" Read, tenants, sites => pins::copies(r).await;
         "copies", "Wait until pins have enough copies", parameters(&[COPIES, READ]),
         lines::<PinCopies>(), position(), errors(&[400, 404, 409, 500, 503]);
     POST "/ipfs/gc" Admin, like_go => pins::collect_garbage(r).await;
         "repoGc", "Collect garbage on the IPFS nodes",
         parameters(&[LOCAL]), json::<RepoGc>(), errors(&[500, 503]);
-    GET "/ipfs/extra-pins" Admin => pins::list_extra(r).await;
-        "extraPins", "List the pins of the peer's IPFS node that the cluster does not assign to it",
-        lines::<ExtraPin>(), errors(&[400, 500, 503]);
-    DELETE "/ipfs/extra-pins/{hash}" Admin => pins::unpin_extra(r).await;
-        "extraPinRemove", "Remove such a pin from the IPFS node", errors(&[400, 500, 503]);
     GET "/ipfs/stat" Read, tenants => content::stat(r).await;
         "contentStat", "Describe a file or directory",
         parameters(&[CONTENT]), json::<ContentEntry>(), errors(&[400, 404, 410, 500, 503]);
