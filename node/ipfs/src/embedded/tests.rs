@@ -500,11 +500,15 @@ async fn corrupt_block_is_replaced_after_read() {
     pin(&a, root, PinMode::Recursive).await.unwrap();
     connect(&b, &a).await;
     pin(&b, root, PinMode::Recursive).await.unwrap();
+    // A pack may end with a footer, so this changes the first bytes of the content.
     let corrupt = || {
-        let file = &block_files(&there)[0];
-        let mut bytes = std::fs::read(file).unwrap();
-        *bytes.last_mut().unwrap() ^= 1;
-        std::fs::write(file, bytes).unwrap();
+        for file in block_files(&there) {
+            let mut bytes = std::fs::read(&file).unwrap();
+            if let Some(at) = bytes.windows(64).position(|part| *part == data[..64]) {
+                bytes[at] ^= 1;
+                std::fs::write(file, bytes).unwrap();
+            }
+        }
     };
     let reports = *b.damage_reports().borrow();
     corrupt();
