@@ -10,6 +10,8 @@
 //! | 11 for each pack | number, and the fields of [`Pack`] |
 //! | 1 | CRC-32 |
 //!
+//! From the first removal in one of these packs until the next checkpoint, the file is named `outdated`.
+//!
 //! The index only grows in memory while it cannot be written, so a full disk fails nothing.
 
 use std::{
@@ -29,6 +31,7 @@ use super::{
 };
 
 const FILE_NAME: &str = "checkpoint";
+const OUTDATED_FILE_NAME: &str = "outdated";
 /// Maximum size of the file, which suffices for 400 TB in a store.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// Space that an entry takes on the disk, in bytes.
@@ -166,9 +169,11 @@ fn take_words<const N: usize>(rest: &mut &[[u8; 4]]) -> io::Result<[u32; N]> {
 
 impl Packs {
     pub(super) fn read_checkpoint(&self, files: &mut IndexFiles) -> io::Result<Index> {
-        let bytes = self
-            .disk
-            .read(&self.index_dir.join(FILE_NAME), FILE_BYTES_MAX)?;
+        let name = match self.has_outdated_checkpoint() {
+            true => OUTDATED_FILE_NAME,
+            false => FILE_NAME,
+        };
+        let bytes = self.disk.read(&self.index_dir.join(name), FILE_BYTES_MAX)?;
         let is_whole =
             |(body, sum): &(&[u8], &[u8; 4])| crc32fast::hash(body).to_be_bytes() == **sum;
         let mut rest = bytes
@@ -212,13 +217,29 @@ impl Packs {
         Ok(index)
     }
 
+    /// Returns whether the checkpoint may have entries of removed blocks.
+    pub(super) fn has_outdated_checkpoint(&self) -> bool {
+        let exists = |name| self.disk.exists(&self.index_dir.join(name));
+        exists(OUTDATED_FILE_NAME) && !exists(FILE_NAME)
+    }
+
+    /// Precedes a removal from a footer. Unlike a new checkpoint, this needs no space.
+    pub(super) fn outdate_checkpoint(&self) {
+        let [from, to] = [FILE_NAME, OUTDATED_FILE_NAME].map(|name| self.index_dir.join(name));
+        let renamed = self.disk.rename(&from, &to);
+        match renamed.and_then(|()| self.disk.sync_dir(&self.index_dir)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(%error, path = %from.display(), "failed to rename index");
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn discard_checkpoint(&self) {
-        if self
-            .disk
-            .remove_file(&self.index_dir.join(FILE_NAME))
-            .is_ok()
-        {
-            let _ = self.disk.sync_dir(&self.index_dir);
+        for name in [OUTDATED_FILE_NAME, FILE_NAME] {
+            if self.disk.remove_file(&self.index_dir.join(name)).is_ok() {
+                let _ = self.disk.sync_dir(&self.index_dir);
+            }
         }
         self.remove_segments(&BTreeSet::new());
     }
@@ -318,6 +339,9 @@ impl Packs {
         self.disk.sync_dir(&self.index_dir)?;
         self.disk
             .write_atomic(&self.index_dir.join(FILE_NAME), &bytes)?;
+        let _ = self
+            .disk
+            .remove_file(&self.index_dir.join(OUTDATED_FILE_NAME));
         (self.index.write().unsaved, files.may_merge) = (0, true);
         kept.extend(
             files

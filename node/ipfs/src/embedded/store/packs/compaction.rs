@@ -118,6 +118,7 @@ impl Packs {
             .disk
             .open(&path, OpenMode::ReadWrite)
             .map_err(|e| StoreError::io(&path, &e))?;
+        self.outdate_checkpoint();
         self.seal(number, &*file, &found)
     }
 

@@ -22,8 +22,8 @@ impl Packs {
             .collect())
     }
 
-    /// Returns the packs that the checkpoint lacks, and makes all file names durable. The caller passes each of
-    /// them to [`Self::index_pack`], and then sets [`Self::loaded`].
+    /// Returns the packs that the checkpoint lacks or that have lost blocks since, and makes all file names durable.
+    /// The caller passes each of them to [`Self::index_pack`], and then sets [`Self::loaded`].
     pub(in super::super) fn list(&self) -> Result<Vec<u32>, StoreError> {
         let failed = |e| StoreError::io(&self.dir, &e);
         // An earlier process may have died before it synced a new file name.
@@ -48,6 +48,13 @@ impl Packs {
         }
         *self.open.lock() = Default::default();
         *self.index.write() = index;
+        if self.has_outdated_checkpoint() {
+            // The next checkpoint may come before the caller has read them.
+            for number in self.changed()? {
+                self.index.write().drop_pack(number);
+                numbers.insert(number);
+            }
+        }
         Ok(numbers.into_iter().collect())
     }
 

@@ -460,13 +460,36 @@ fn start_merges_only_after_many_short_runs() {
 }
 
 #[test]
-fn block_removed_after_checkpoint_is_stored_again() {
-    let (dir, all) = (tempfile::tempdir().unwrap(), numbered(0..9000));
+fn blocks_collected_after_checkpoint_stay_removed_after_crashes() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), numbered(0..20_000));
     let packs = load(dir.path());
     write(&packs, &all).unwrap();
     packs.close().unwrap();
     forget(&packs, &all[..3]);
     packs.compact_if_needed(1).unwrap();
+    for is_saved in [false, false, true] {
+        if is_saved {
+            load(dir.path()).close().unwrap();
+        }
+        let packs = load(dir.path());
+        assert_eq!(packs.find(&all[0].0), Ok(None));
+        assert_eq!(packs.has_outdated_checkpoint(), !is_saved);
+        assert!(!packs.index.read().segments.is_empty() && packs.damage.is_resolved());
+        has(&packs, &all[3..]);
+    }
+}
+
+#[test]
+fn block_removed_after_checkpoint_is_stored_again() {
+    let (dir, all) = (tempfile::tempdir().unwrap(), numbered(0..9000));
+    let packs = load(dir.path());
+    write(&packs, &all).unwrap();
+    packs.close().unwrap();
+    let checkpoint = packs.index_dir.join("checkpoint");
+    let saved = fs::read(&checkpoint).unwrap();
+    forget(&packs, &all[..3]);
+    packs.compact_if_needed(1).unwrap();
+    fs::write(checkpoint, saved).unwrap();
     let packs = load(dir.path());
     assert_eq!(packs.changed(), Ok(vec![1]));
     assert_eq!(write(&packs, &all), Ok(12));
