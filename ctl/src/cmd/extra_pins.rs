@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{api::peers::ExtraPin, id::Cid, units::format_count};
+use ipfs_cluster_protocol::{api::peers::ExtraPin, id::Cid};
 
 use super::{CommandContext, bulk::CONCURRENT_LOOKUPS, flags::confirm, item_counter};
 use crate::{
@@ -34,11 +34,10 @@ impl Text for ExtraPin {
 impl CommandContext {
     pub(super) async fn extra_pins(&self, args: ExtraPinsArgs) -> Result<ExitReason, CommandError> {
         let (mut pins, mut selected) = (self.client.extra_pins().await?, Vec::new());
-        let (mut missing, mut elsewhere) = (BTreeSet::from_iter(&args.cids), 0);
+        let mut missing = BTreeSet::from_iter(&args.cids);
         while let Some(pin) = pins.try_next().await? {
             if args.cids.is_empty() || missing.remove(&pin.cid) {
                 self.encoding.print(&pin)?;
-                elsewhere += u64::from(pin.pinned_elsewhere);
                 selected.push(pin.cid);
             }
         }
@@ -51,17 +50,14 @@ impl CommandContext {
         }
         let count = selected.len() as u64;
         let all = counted(count, "extra pin");
-        match count - elsewhere {
-            0 => eprintln!("The peer has {all}."),
-            unknown => eprintln!(
-                "The peer has {all}. The cluster does not pin {} of them, so this may be the only copy; \
-                 keep what you need with `ipfs-cluster-ctl pin add CID`.",
-                format_count(unknown)
-            ),
-        }
+        eprintln!("The peer has {all}.");
         if count == 0 {
             return Ok(ExitReason::Success);
         }
+        eprintln!(
+            "warning: an extra pin may be the only copy of its content; check with `ipfs-cluster-ctl status CID`, \
+             and keep what you need with `ipfs-cluster-ctl pin add CID`"
+        );
         if !args.unpin {
             eprintln!("next: to remove them from this peer, repeat the command with --unpin");
             return Ok(ExitReason::Success);

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_core::{
-    id::{Cid, PeerId},
-    pin::{Holders, Pin, PinMode},
-};
+use ipfs_cluster_core::id::{Cid, PeerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -232,29 +229,19 @@ impl SparedBlocks {
     }
 }
 
-/// Pin of an IPFS node that the cluster does not assign to its peer.
+/// Pin of an IPFS node that the cluster does not assign to its peer. It may be the only copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ExtraPin {
     /// CID of the content.
     pub cid: Cid,
-    /// Whether the cluster pins the content on other peers.
-    pub pinned_elsewhere: bool,
 }
 
 impl ExtraPin {
-    /// Describes a pin of the IPFS node of `peer`, given that of the cluster. Returns `None` if the peer has to hold it.
     #[doc(hidden)]
     #[must_use]
-    pub fn of((cid, mode): (Cid, PinMode), peer: &PeerId, pin: Option<&Pin>) -> Option<Self> {
-        let covers =
-            |pin: &Pin| pin.spec.holders() != Holders::NoPeer && pin.spec.mode.covers(mode);
-        let pinned_elsewhere = pin.is_some_and(covers);
-        let is_held = pin.is_some_and(|pin| pin.is_held_by(peer));
-        (!is_held).then_some(Self {
-            cid,
-            pinned_elsewhere,
-        })
+    pub fn new(cid: Cid) -> Self {
+        Self { cid }
     }
 }
 

@@ -5,11 +5,10 @@
 
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ipfs::IpfsError;
-use ipfs_cluster_protocol::{
-    api::peers::ExtraPin, id::Cid, limits::LIST_PAGE_PINS_MAX, state::query,
-};
+use ipfs_cluster_protocol::{api::peers::ExtraPin, id::Cid, limits::LIST_PAGE_PINS_MAX};
 
 use super::{Cluster, ClusterError, ItemStream};
+use crate::tracker::select_extra;
 
 impl Cluster {
     /// Lists the extra pins of this peer. Needs a quorum.
@@ -22,14 +21,9 @@ impl Cluster {
             let cluster = cluster.clone();
             async move {
                 let peer = cluster.0.local_peer.clone();
-                let read = cluster.read_state(move |state| {
-                    let cids = Vec::from_iter(page.iter().map(|(cid, _)| *cid));
-                    let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(page);
-                    let extra =
-                        pins.filter_map(|(pin, own)| ExtraPin::of(own, &peer, pin.as_ref()));
-                    Ok(Vec::from_iter(extra))
-                });
-                Ok(futures::stream::iter(read.await?).map(Ok))
+                let cids = Vec::from_iter(page.into_iter().map(|(cid, _)| cid));
+                let read = cluster.read_state(move |state| select_extra(state, &peer, cids));
+                Ok(futures::stream::iter(read.await?).map(|cid| Ok(ExtraPin::new(cid))))
             }
         });
         Ok(extra.try_flatten().boxed())

@@ -48,6 +48,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, ClusterId, PeerId, PinSeq, Rev},
     pin::PinPhase,
     rpc::PinAttempts,
+    state::{StateRead, StoreError, query},
 };
 use ipfs_cluster_runtime::env::Env;
 use tokio::{
@@ -127,6 +128,17 @@ pub struct Inbox {
     counters: Arc<PinCounters>,
     results: broadcast::Sender<PinSeq>,
     ledger: Arc<CopyLedger>,
+}
+
+/// Keeps the CIDs that the state does not assign to a peer.
+pub(crate) fn select_extra(
+    state: &dyn StateRead,
+    peer: &PeerId,
+    cids: Vec<Cid>,
+) -> Result<Vec<Cid>, StoreError> {
+    let pins = query::pins_by_cid(state, &cids)?.into_iter().zip(cids);
+    let extra = pins.filter(|(pin, _)| !pin.as_ref().is_some_and(|pin| pin.is_held_by(peer)));
+    Ok(extra.map(|(_, cid)| cid).collect())
 }
 
 impl Tracker {

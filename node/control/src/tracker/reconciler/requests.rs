@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
 use tokio::time::Instant;
 
 use super::Reconciler;
-use crate::tracker::{TrackerRequest, UNPIN_DISABLED, queue::Place};
+use crate::tracker::{TrackerRequest, UNPIN_DISABLED, queue::Place, select_extra};
 
 /// Maximum number of pins that one request to recover all pins retries.
 const RECOVERED_PINS_MAX: usize = 65_536;
@@ -71,11 +71,11 @@ impl Reconciler {
         if parts.unpin_disable {
             return Err(IpfsError::rejected(UNPIN_DISABLED));
         }
-        let pin = parts
+        let peer = parts.local_peer.clone();
+        let extra = parts
             .state
-            .read(move |state| query::pin_by_cid(state, &cid));
-        let pin = pin.await.map_err(IpfsError::rejected)?;
-        match pin.is_some_and(|pin| pin.is_held_by(&parts.local_peer)) {
+            .read(move |state| select_extra(state, &peer, vec![cid]));
+        match extra.await.map_err(IpfsError::rejected)?.is_empty() {
             true => Err(IpfsError::rejected("the cluster pins it on this peer")),
             false => parts.ipfs.unpin(cid).await,
         }
