@@ -100,6 +100,9 @@ impl Client {
             for (kind, count) in result.restored {
                 *total.restored.entry(kind).or_default() += count;
             }
+            for (key, count) in result.folders {
+                *total.folders.entry(key).or_default() += count;
+            }
             total.revoked_tokens.extend(result.revoked_tokens);
             total.errors.extend(result.errors);
         }

@@ -242,6 +242,9 @@ pub struct RestoreResult {
     pub revoked_tokens: Vec<String>,
     /// Records that the cluster has rejected, with causes and next steps.
     pub errors: Vec<String>,
+    /// Keys of the folders that get versions. In a dry run, each has the number of the versions that it lacks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<String, u64>,
 }
 
 #[cfg(test)]

@@ -235,12 +235,8 @@ impl CommandContext {
             );
         }
         warn_of_catalogs(&result.restored);
-        if result
-            .restored
-            .get(Version::NOUN)
-            .is_some_and(|count| *count > 0)
-        {
-            self.warn_of_excess_versions(backup, options.dry_run).await;
+        if !result.folders.is_empty() {
+            self.warn_of_excess_versions(backup, &result.folders).await;
         }
         if !options.dry_run
             && result
@@ -255,20 +251,27 @@ impl CommandContext {
         Ok(result)
     }
 
-    /// Names the folders of a backup whose next save can end restored versions.
-    async fn warn_of_excess_versions(&self, backup: &RecordBackup, dry_run: bool) {
-        // An older peer has no folders.
+    /// Names the folders whose next save can end restored versions. `lacking` is [`RestoreResult::folders`].
+    async fn warn_of_excess_versions(
+        &self,
+        backup: &RecordBackup,
+        lacking: &BTreeMap<String, u64>,
+    ) {
         let present = self.client.folders().await.unwrap_or_default().into_iter();
-        let present = present.map(|own| ((own.tenant, own.name), (own.retention, own.versions)));
-        let present = BTreeMap::from_iter(present);
+        let present =
+            BTreeMap::from_iter(present.map(|own| ((own.tenant.clone(), own.name.clone()), own)));
         for Folder(saved) in backup.of_kind() {
+            let Some(mut versions) = lacking.get(&saved.host).copied() else {
+                continue;
+            };
             let key = (saved.tenant, label(&saved.host).to_owned());
-            let own = present.get(&key).copied();
-            let (Retention { count, seconds, .. }, own) =
-                own.unwrap_or((saved.history.retention, 0));
-            // Both may have the same versions, so the sum is an upper limit.
-            let versions = own + if dry_run { saved.history.count } else { 0 };
-            let (tenant, name) = key;
+            let mut history = saved.history.clone();
+            if let Some(own) = present.get(&key) {
+                versions += own.versions;
+                (history.live, history.retention) = (own.newest.number, own.retention);
+                history = history.continued_by(saved.history.live, &saved.history.saved_options());
+            }
+            let (Retention { count, seconds, .. }, (tenant, name)) = (history.retention, key);
             if count.or(seconds).is_some() && versions > count.map_or(1, u64::from) {
                 let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
                 let flag = flag.unwrap_or_default();

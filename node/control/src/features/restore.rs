@@ -107,10 +107,16 @@ async fn restore_all(
             .push(async move { (record, restore_one(cluster, record, request, folders).await) });
     }
     let mut restores = stream::iter(restores).buffer_unordered(concurrent);
+    let mut versions = Vec::new();
     while let Some((record, restored)) = restores.next().await {
         match restored {
             Ok(changed) => {
-                *result.restored.entry(record.kind.clone()).or_default() += u64::from(changed)
+                *result.restored.entry(record.kind.clone()).or_default() += u64::from(changed);
+                versions.extend(
+                    record
+                        .decode::<Version>()
+                        .filter(|saved| changed && split_key(&saved.host).is_some()),
+                );
             }
             Err(error @ RequestError::Cluster(_)) => return Err(error),
             Err(
@@ -131,6 +137,12 @@ async fn restore_all(
                     .push(format!("{kind} {about}: {}{hint}", reason.message));
             }
         }
+    }
+    for Version { host, number, .. } in versions {
+        let key = host.clone();
+        let present = cluster.read_state(move |state| query::version(state, &key, number));
+        let is_lacking = request.options.dry_run && present.await?.is_none();
+        *result.folders.entry(host).or_default() += u64::from(is_lacking);
     }
     Ok(())
 }

@@ -494,14 +494,16 @@ fn restore_and_its_dry_run_name_a_retention_that_ends_versions() {
             save(&user, peer, "");
         }
         user.ctl(peer, "backup pins.ndjson");
-        user.ctl(peer, "folder rm photos@1");
-        user.ctl(peer, "folder set --keep 2 photos");
-        for flag in ["--dry-run ", ""] {
-            let printed = user.ctl(peer, &format!("restore {flag}pins.ndjson"));
-            assert!(
-                printed.contains("folder set --keep all photos"),
-                "{printed}"
-            );
+        for (removed, keep, is_named) in [("@1", 3, false), ("@1", 2, true), ("", 0, false)] {
+            user.ctl(peer, &format!("folder rm photos{removed}"));
+            if keep > 0 {
+                user.ctl(peer, &format!("folder set --keep {keep} photos"));
+            }
+            for flag in ["--dry-run ", ""] {
+                let printed = user.ctl(peer, &format!("restore {flag}pins.ndjson"));
+                let has_note = printed.contains("folder set --keep all photos");
+                assert_eq!(has_note, is_named, "{printed}");
+            }
         }
     });
 }
