@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Number of pins that change at a time.
-const CONCURRENT_EDITS: usize = 32;
+pub(super) const CONCURRENT_EDITS: usize = 32;
 const ACTION: &str = "changing pins";
 /// Arguments of `pin set`.
 #[derive(Debug, clap::Args)]

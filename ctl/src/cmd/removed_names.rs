@@ -1,143 +1,161 @@
 //! Undo for the names that an unpin takes from pins that stay.
 //!
-//! The trash has no rows for them, because these would push out removed content. They go into a list for `import`.
+//! The trash has no rows for them, because these would push out removed content. They go into a list for `trash restore --names`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     hash::{BuildHasher, RandomState},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
+use futures::{StreamExt, stream};
+use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
-    api::{bulk::KeptLine, claim::OwnerInfo, pin::Pin, time::Time},
+    api::{edit::PinChanges, input::decode_file, link::ContentLink, pin::PinOptions},
     id::Cid,
-    pin::PinMode,
-    placement::PlacementOptions,
+    other_names::RemovedName,
+    units::format_count,
 };
 use serde::Serialize;
 
-use super::{CommandContext, cache_directory};
-use crate::output::{table::printable, units::counted};
+use super::{CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input};
+use crate::{
+    exit::{CommandError, ExitReason},
+    output::{Text, table::printable, units::counted},
+};
 
+const READING: &str = "reading the names";
+/// Maximum size of a list in bytes.
+const LIST_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Age from which a later command deletes a list.
 const LIST_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Name with the options of its pin, so that an import changes nothing else.
+/// Result of `trash restore --names`.
 #[derive(Debug, Serialize)]
-struct Line {
-    cid: Cid,
-    name: String,
-    replication_factor_min: i32,
-    replication_factor_max: i32,
-    mode: PinMode,
-    expire_at: Time,
-    metadata: BTreeMap<String, String>,
+struct NamesReport {
+    restored: u64,
+    failed: u64,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct RemovedNames {
-    is_of_tenant: bool,
-    lines: Vec<Line>,
+impl Text for NamesReport {
+    fn text(&self) -> String {
+        let (restored, failed) = (counted(self.restored, "name"), format_count(self.failed));
+        format!("{restored} restored, {failed} failed\n")
+    }
 }
 
-impl RemovedNames {
-    pub(super) fn new(is_of_tenant: bool) -> Self {
-        let lines = Vec::new();
-        Self {
-            is_of_tenant,
-            lines,
-        }
+/// Counts a name once if several claims of its pin had it.
+fn count_names<'a>(names: impl IntoIterator<Item = &'a RemovedName>) -> u64 {
+    BTreeSet::from_iter(
+        names
+            .into_iter()
+            .map(|removed| (removed.cid, &removed.name)),
+    )
+    .len() as u64
+}
+
+impl CommandContext {
+    /// Returns what the unpin of one name would take from claims that stay. The response to the unpin lacks that.
+    pub(super) async fn names_to_remove(
+        &self,
+        link: &ContentLink,
+        name: &str,
+    ) -> Result<Vec<RemovedName>, Error> {
+        let line = serde_json::json!({"cid": link.to_string(), "unpin": true, "name": name});
+        let mode = BulkMode {
+            dry_run: true,
+            ..BulkMode::default()
+        };
+        let options = PinOptions::default();
+        let plan = self
+            .client
+            .change_pins(line.to_string().into(), &options, mode);
+        let kept = plan.await?.kept.into_iter();
+        Ok(kept.flat_map(|line| line.removed_names).collect())
     }
 
-    /// Returns whether the user's own pin stays. Otherwise, the trash has the name.
-    fn is_own(&self, keeper: &OwnerInfo) -> bool {
-        keeper.kind
-            == if self.is_of_tenant {
-                "tenant"
-            } else {
-                "operator"
+    /// Gives the names in a list back to their claims.
+    pub(super) async fn restore_removed_names(
+        &self,
+        path: &Path,
+    ) -> Result<ExitReason, CommandError> {
+        let names = read_list(path)?;
+        let mut pins = BTreeMap::<Cid, Vec<_>>::new();
+        for removed in &names {
+            pins.entry(removed.cid).or_default().push(removed);
+        }
+        // Concurrent edits of one pin would have to be repeated.
+        let edits = stream::iter(pins).map(async |(cid, names)| {
+            let mut refused = Vec::new();
+            for removed in names {
+                let changes = PinChanges {
+                    restored_name: Some(removed.clone()),
+                    ..PinChanges::default()
+                };
+                match self.client.edit_pin(cid, None, &changes).await {
+                    Ok(_) => {}
+                    Err(
+                        error @ Error::Api {
+                            code: 400 | 404..500,
+                            ..
+                        },
+                    ) => refused.push((removed, error)),
+                    Err(error) => return Err(error),
+                }
             }
-    }
-
-    fn placement(&self, of_pin: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let mut metadata = BTreeMap::new();
-        if !self.is_of_tenant {
-            PlacementOptions::inherit(&mut metadata, of_pin);
+            Ok(refused)
+        });
+        let (bar, mut failed) = (item_counter(), Vec::new());
+        let mut edits = std::pin::pin!(edits.buffer_unordered(CONCURRENT_EDITS));
+        while let Some(refused) = edits.next().await {
+            for (removed, error) in refused? {
+                bar.suspend(|| eprintln!("{}", printable(&format!("{}: {error}", removed.name))));
+                failed.push(removed);
+            }
+            bar.inc(1);
         }
-        metadata
+        bar.finish_and_clear();
+        let failed = count_names(failed);
+        let restored = count_names(&names) - failed;
+        self.encoding.print(&NamesReport { restored, failed })?;
+        Ok(match failed {
+            0 => ExitReason::Success,
+            _ => ExitReason::ServerError,
+        })
     }
 
-    /// Adds the name in a line of a bulk request.
-    pub(super) fn add_line(
-        &mut self,
-        KeptLine {
-            cid,
-            claim,
-            removed_name,
-            ..
-        }: &KeptLine,
-    ) {
-        if let (Ok(cid), Some(name), true) = (cid.parse(), removed_name, self.is_own(&claim.owner))
-        {
-            self.lines.push(Line {
-                cid,
-                name: name.clone(),
-                replication_factor_min: claim.replication_factor_min,
-                replication_factor_max: claim.replication_factor_max,
-                mode: claim.mode,
-                expire_at: claim.expire_at.unwrap_or_default(),
-                metadata: self.placement(&claim.metadata),
-            });
-        }
-    }
-
-    /// Adds a name, given the pin after its unpin.
-    pub(super) fn add(&mut self, name: &str, pin: &Pin) {
-        let keeper = pin.claims.as_ref().and_then(|claims| claims.owners.first());
-        if keeper.is_some_and(|keeper| self.is_own(keeper)) {
-            self.lines.push(Line {
-                cid: pin.cid,
-                name: name.to_owned(),
-                replication_factor_min: pin.replication_factor_min,
-                replication_factor_max: pin.replication_factor_max,
-                mode: pin.mode,
-                expire_at: pin.expire_at,
-                metadata: self.placement(&pin.metadata.clone().unwrap_or_default()),
-            });
-        }
-    }
-
-    /// Writes the list, and prints the command that imports it.
-    pub(super) fn print_undo(&self, context: &CommandContext) {
-        if self.lines.is_empty() {
+    /// Writes a list, and prints the command that restores it.
+    pub(super) fn print_undo_of_names(&self, names: &[RemovedName]) {
+        if names.is_empty() {
             return;
         }
-        let mut program = context.program();
+        let mut program = self.program();
         // Another cluster would accept the list, too.
         program.extend(
-            context
-                .host
+            self.host
                 .as_deref()
                 .map(|host| format!(" --host {}", quoted(host))),
         );
-        let lines = self.lines.iter().flat_map(serde_json::to_string);
+        let lines = names.iter().flat_map(serde_json::to_string);
         let lines = String::from_iter(lines.map(|line| line + "\n"));
-        let names = counted(self.lines.len() as u64, "name");
+        let names = counted(count_names(names), "name");
         match write_list(&lines) {
             Ok(path) => {
                 let path = quoted(&path.to_string_lossy());
-                eprintln!("undo for {names} of pins that stay: {program} import {path}");
+                eprintln!(
+                    "undo for {names} of pins that stay: {program} trash restore --names {path}"
+                );
             }
             Err(error) => {
                 eprintln!(
                     "warning: the list for the undo was not written: {error}; set XDG_CACHE_HOME"
                 );
                 eprintln!(
-                    "undo for {names} of pins that stay: pass these lines to `{program} import -`"
+                    "undo for {names} of pins that stay: save these lines, and run `{program} trash restore --names FILE`"
                 );
                 lines
                     .lines()
@@ -150,6 +168,22 @@ impl RemovedNames {
 /// Returns a text as one word for a shell.
 fn quoted(text: &str) -> String {
     format!("'{}'", printable(text).replace('\'', r"'\''"))
+}
+
+fn read_list(path: &Path) -> Result<Vec<RemovedName>, CommandError> {
+    let text = read_input(READING, path, LIST_BYTES_MAX)?;
+    let text = decode_file(&text);
+    let names: Result<Vec<_>, _> = serde_json::Deserializer::from_slice(&text)
+        .into_iter()
+        .collect();
+    let cause = match names {
+        Ok(names) if !names.is_empty() => return Ok(names),
+        Ok(_) => "it is empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let text = format!("{} is no list of removed names: {cause}", path.display());
+    Err(CommandError::local(READING, printable(&text))
+        .with_hint("use the file that `pin rm` has printed"))
 }
 
 fn write_list(lines: &str) -> io::Result<PathBuf> {

@@ -1,5 +1,7 @@
 //! `trash`: lists, restores and gives up removed pins.
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 use futures::{Stream, TryStreamExt};
 use ipfs_cluster_ctl::client::Error;
@@ -60,6 +62,9 @@ pub(crate) enum TrashArgs {
         /// Restore the whole trash
         #[arg(long)]
         all: bool,
+        /// Restore the names that `pin rm` has taken from pins that stay, and has written to this file
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["all", "RowFlags"])]
+        names: Option<PathBuf>,
     },
     /// Give up all or some removed pins, so that the peers can delete their content
     Empty {
@@ -219,7 +224,10 @@ impl CommandContext {
     ) -> Result<ExitReason, CommandError> {
         match command {
             None => return Ok(help(&["trash"])),
-            Some(TrashArgs::Restore { rows, all }) => {
+            Some(TrashArgs::Restore {
+                names: Some(path), ..
+            }) => return self.restore_removed_names(&path).await,
+            Some(TrashArgs::Restore { rows, all, .. }) => {
                 if !all && rows == RowFlags::default() {
                     return Err(CommandError::local("restoring pins", "no pin is selected").with_hint("name a CID from `ipfs-cluster-ctl trash ls`, or use --since 1h, --name or --all"));
                 }

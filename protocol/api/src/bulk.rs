@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
+    other_names::RemovedName,
     pin::{PinMode, PinType},
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     time::Timestamp,
@@ -206,9 +207,9 @@ pub struct KeptLine {
     /// Name in the line, if the pin lacks it. The line then counts as unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_name: Option<String>,
-    /// Name in the line, if the pin had it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removed_name: Option<String>,
+    /// Name in the line, once for each claim that stays without it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_names: Vec<RemovedName>,
 }
 
 impl KeptLine {
@@ -220,7 +221,7 @@ impl KeptLine {
             cid,
             claim,
             unknown_name: None,
-            removed_name: None,
+            removed_names: Vec::new(),
         }
     }
 }

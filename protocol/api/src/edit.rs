@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     edit::{PinEdit, Weakening},
     id::{Cid, PeerId},
-    other_names::{is_name_key, without_names},
+    other_names::{RemovedName, is_name_key, without_names},
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     time::{Timestamp, millis},
@@ -40,11 +40,21 @@ pub struct PinChanges {
     pub user_allocations: Option<Vec<PeerId>>,
     /// Whether sites, names and requests get the factors and rules even if the operator has a claim.
     pub all_owners: bool,
+    /// Entry of `removed_names` in the result of `POST /pins`, which the pin gets back. Excludes the other keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_name: Option<RemovedName>,
 }
 
 impl PinChanges {
     /// Checks the changes. `expire_in` counts from `now`.
     pub fn into_edit(self, now: Timestamp) -> Result<PinEdit, String> {
+        let others = Self {
+            restored_name: None,
+            ..self.clone()
+        };
+        if self.restored_name.is_some() && others != Self::default() {
+            return Err("use restored_name without other keys".to_owned());
+        }
         let expire_at = match (self.expire_at, self.expire_in, self.no_expiry) {
             (None, None, _) => None,
             (Some(at), None, false) => Some(at.timestamp().unwrap_or_default()),
@@ -74,6 +84,7 @@ impl PinChanges {
             user_allocations: self.user_allocations,
             all_owners: self.all_owners,
             only_name: None,
+            restored_name: self.restored_name,
         })
     }
 }

@@ -464,6 +464,7 @@ impl ClaimCommand {
             }) if !options.branches.is_empty() => LEVEL_VERSIONS,
             Self::Deploy(deployment) if !deployment.message.is_empty() => LEVEL_LINKS,
             Self::EndVersion(..) => LEVEL_VERSIONS,
+            Self::Edit(_, edit, ..) if edit.restored_name.is_some() => LEVEL_VERSIONS,
             Self::Tree(..) => LEVEL_FILES,
             Self::Deploy(Deployment {
                 folder: Some(_), ..

@@ -8,6 +8,7 @@ use crate::{
     id::PeerId,
     limits::MEMBERS_MAX,
     list::{FILE_KEY, LIST_KEY},
+    other_names::RemovedName,
     pin::{PinSpec, PinType, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     time::Timestamp,
@@ -41,6 +42,9 @@ pub struct PinEdit {
     /// Name through which the client has selected the pin. The edit fails if it would weaken another one.
     #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
     pub only_name: Option<String>,
+    /// Name that returns to its claim. The edit then changes nothing else.
+    #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
+    pub restored_name: Option<RemovedName>,
 }
 
 /// Option in which a claim keeps its content less well than before.

@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use crate::{
     claim::{Claim, Owner},
     command::Rejection,
@@ -42,6 +45,21 @@ pub fn without_names(metadata: &BTreeMap<String, String>) -> BTreeMap<String, St
     let mut metadata = metadata.clone();
     metadata.retain(|key, _| !is_name_key(key));
     metadata
+}
+
+/// Name that an unpin has taken from a claim that stays. The trash has no row for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RemovedName {
+    /// CID of the pin.
+    pub cid: Cid,
+    /// The name.
+    pub name: String,
+    /// Opaque key of the claim.
+    pub owner: String,
+    /// Whether lists have shown the claim under this name.
+    pub was_shown: bool,
 }
 
 #[doc(hidden)]
@@ -131,6 +149,26 @@ impl PinSpec {
         }
     }
 
+    /// Reverts [`Self::remove_name`]. Fails if the names no longer fit, or if no claim can have this one.
+    pub(crate) fn restore_name(&mut self, removed: &RemovedName) -> Result<(), String> {
+        let mut shown = Self {
+            name: removed.name.clone(),
+            ..self.clone()
+        };
+        shown.keep_names(self);
+        shown.check_restored_limits().map_err(|e| e.to_string())?;
+        let mut restored = self.clone();
+        match removed.was_shown {
+            true => restored = shown,
+            false => restored.add_name(&removed.name),
+        }
+        if !(restored.has_name(&removed.name) && restored.has_names_of(self)) {
+            return Err("the pin has too many names; remove some with \"pin rm NAME\"".to_owned());
+        }
+        *self = restored;
+        Ok(())
+    }
+
     /// Removes one of several names.
     pub(crate) fn remove_name(&mut self, name: &str) {
         self.metadata.remove(&name_entry(name).0);
@@ -204,6 +242,32 @@ mod tests {
             spec.add_name("old");
             spec.check_limits().unwrap();
             assert_eq!(Vec::from_iter(spec.names()), names);
+        }
+    }
+
+    #[test]
+    fn restored_name_returns_to_its_place_or_is_refused() {
+        let mut full = PinSpec::new("bafkqaaa".parse().unwrap(), Replication::Everywhere);
+        full.name = "a name that is longer than the others".to_owned();
+        for n in 0..NAMES_BYTES_MAX / (KEY_PREFIX.len() + 5) {
+            full.add_name(&format!("{n:05}"));
+        }
+        let removed = |name: &str| RemovedName {
+            cid: full.cid,
+            name: name.to_owned(),
+            owner: String::new(),
+            was_shown: name == full.name,
+        };
+        for name in [&full.name, "00007"] {
+            let mut spec = full.clone();
+            spec.remove_name(name);
+            let mut refilled = spec.clone();
+            spec.restore_name(&removed(name)).unwrap();
+            assert_eq!(spec, full);
+            refilled.add_name("later");
+            let before = refilled.clone();
+            refilled.restore_name(&removed(name)).unwrap_err();
+            assert_eq!(refilled, before);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ipfs_cluster_tests::{Cluster, Setup, random_cid};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid};
 
 use crate::{
     add,
@@ -59,6 +59,53 @@ fn content_stays_until_its_last_name_is_unpinned() {
     });
 }
 
+/// Runs an unpin, and returns the command that it prints for the names of pins that stay.
+fn undo_of_names(peer: &Peer, unpin: &str) -> String {
+    let printed = run(peer, 0, unpin);
+    let undo = printed
+        .lines()
+        .find_map(|line| line.split_once("stay: ipfs-cluster-ctl "));
+    let undo = undo.expect(&printed).1.replace('\'', "");
+    let host = format!("--host {} ", peer.addresses().rest[0]);
+    assert!(undo.contains(&host), "{undo}");
+    undo.replace(&host, "")
+}
+
+#[test]
+fn name_returns_only_to_the_claim_that_had_it() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "tenant create acme");
+        let (cid, other) = (add(peer, "name=own", b"same").await, random_cid());
+        let list = peer.dir.join("list.txt");
+        fs::write(&list, format!("{cid} listed\n")).unwrap();
+        for names in ["listed", &format!("listed {other}")] {
+            run(peer, 0, &format!("pin sync --yes {}", list.display()));
+            let printed = run(peer, 0, &format!("pin rm {names}"));
+            assert!(
+                printed.contains("undo within") && !printed.contains("undo for"),
+                "{printed}"
+            );
+        }
+        add(peer, "name=second", b"same").await;
+        let undo = undo_of_names(peer, "pin rm second");
+        assert_prints(peer, 2, &format!("--tenant acme {undo}"), &["1 failed"]);
+        run(peer, 0, "pin rm own");
+        assert_prints(
+            peer,
+            2,
+            &undo,
+            &["no longer pin", "0 names restored, 1 failed"],
+        );
+        run(peer, 0, "trash restore own");
+        run(peer, 0, &undo);
+        assert_prints(peer, 0, "--json pin ls own", &[r#""name":"second""#]);
+        let wrong = format!("trash restore --names {}", list.display());
+        assert_prints(peer, 1, &wrong, &["is no list of removed names"]);
+    });
+}
+
 #[test]
 fn printed_undo_brings_back_names_of_pins_that_stay() {
     run_test(async {
@@ -87,18 +134,15 @@ fn printed_undo_brings_back_names_of_pins_that_stay() {
             let options = || {
                 let pin = run(peer, 0, &format!("{owner}--json pin ls {cid}"));
                 let pin: serde_json::Value = serde_json::from_str(&pin).unwrap();
-                ["replication_factor_max", "expire_at", "metadata"].map(|key| pin[key].clone())
+                ["name", "replication_factor_max", "expire_at", "metadata"]
+                    .map(|key| pin[key].clone())
             };
             let before = options();
-            for names in ["a", "b c"] {
-                let printed = run(peer, 0, &format!("{owner}pin rm {names}"));
-                let undo = printed
-                    .lines()
-                    .find_map(|line| line.split_once("stay: ipfs-cluster-ctl "));
-                let undo = undo.expect(&printed).1.replace('\'', "");
-                let host = format!("--host {} ", peer.addresses().rest[0]);
-                assert!(undo.contains(&host), "{undo}");
-                assert_prints(peer, 0, &undo.replace(&host, ""), &["also named: "]);
+            for (names, count) in [("a", "1 name"), ("c", "1 name"), ("b c", "2 names")] {
+                let undo = undo_of_names(peer, &format!("{owner}pin rm {names}"));
+                for _ in 0..2 {
+                    assert_prints(peer, 0, &undo, &[&format!("{count} restored, 0 failed")]);
+                }
                 for name in ["a", "b", "c"] {
                     assert_eq!(run(peer, 0, &format!("{owner}cat {name}")), "same");
                 }

@@ -37,7 +37,6 @@ pub(super) use self::{
 use super::{
     CommandContext,
     list::{Columns, Unread},
-    removed_names::RemovedNames,
     tenant::{remove_factors, select_line},
 };
 use crate::{
@@ -95,9 +94,6 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
         let mut progress = Progress::new(&job);
-        if job.action == BulkAction::Unpin {
-            progress.removed_names = RemovedNames::new(self.is_tenant().await);
-        }
         let is_sent = self.send_batches(&job, input, &mut progress).await;
         let report = progress.report;
         if job.action == BulkAction::Unpin
@@ -105,7 +101,7 @@ impl CommandContext {
             && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
             self.print_undo(Removal::Unpin, None).await;
-            progress.removed_names.print_undo(self);
+            self.print_undo_of_names(&progress.removed_names);
         }
         if !is_sent? {
             return Ok(ExitReason::Cancelled);

@@ -7,13 +7,14 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::{
     api::bulk::{BulkResult, FailedLine},
     id::Cid,
+    other_names::RemovedName,
     units::{format_count, format_span},
 };
 use serde::Serialize;
 
 use super::{BulkAction, BulkJob};
 use crate::{
-    cmd::{removed_names::RemovedNames, repin::print_replaced, status::progress_bar},
+    cmd::{repin::print_replaced, status::progress_bar},
     output::{Text, table::printable, units::counted},
 };
 
@@ -80,7 +81,12 @@ impl Text for BulkReport {
         let would = if self.mode.dry_run { "would be " } else { "" };
         let elapsed = format_span(self.elapsed);
         let raised = count_if_any(*raised, &format!("{would}raised"));
-        let keepers = match self.sum.kept.iter().any(|line| line.removed_name.is_some()) {
+        let keepers = match self
+            .sum
+            .kept
+            .iter()
+            .any(|line| !line.removed_names.is_empty())
+        {
             true => "owners or names",
             false => "owners",
         };
@@ -118,7 +124,7 @@ pub(super) struct SentBatch {
 /// Progress of a command.
 pub(super) struct Progress {
     pub(super) report: BulkReport,
-    pub(super) removed_names: RemovedNames,
+    pub(super) removed_names: Vec<RemovedName>,
     /// Line of the file up to which all lines have a result.
     last_line: u64,
     pub(super) bar: ProgressBar,
@@ -138,7 +144,7 @@ impl Progress {
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
-            removed_names: RemovedNames::default(),
+            removed_names: Vec::new(),
             last_line: 0,
             bar: progress_bar(match job.action {
                 BulkAction::Import => {
@@ -165,7 +171,7 @@ impl Progress {
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
         for line in &result.kept {
-            self.removed_names.add_line(line);
+            self.removed_names.extend_from_slice(&line.removed_names);
         }
         let kept = result
             .kept

@@ -58,7 +58,7 @@ use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net, scratch::Scratch
 use tokio::sync::{Notify, watch};
 
 #[doc(hidden)]
-pub use self::pins::bulk::BulkChange;
+pub use self::pins::bulk::{BulkChange, BulkDetails};
 pub use self::{
     add::{UploadRoot, UploadSession},
     health::overview::HealthCheck,

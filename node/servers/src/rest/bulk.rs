@@ -146,8 +146,8 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             Err(e) => failures.add(line.number, line.cid, e).await,
         }
     }
-    let (outcome, unknown_names);
-    (outcome, result.replaced, unknown_names) = cluster.apply_bulk(changes, bulk).await?;
+    let (outcome, mut details) = cluster.apply_bulk(changes, bulk).await?;
+    result.replaced.extend(details.replaced.into_values());
     let unpins = changed_lines
         .iter()
         .filter_map(|(.., unpin)| unpin.as_ref());
@@ -170,15 +170,16 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);
         }
-        let unknown_name = unknown_names
+        let unknown_name = details
+            .unknown_names
             .contains(&position)
             .then(|| truncate_for_error(&name));
-        let removed_name = (!name.is_empty() && unknown_name.is_none()).then(|| name.clone());
         if (effect == ChangeEffect::Kept || unknown_name.is_some())
             && let Some(keeper) = keepers.find(cluster, cid, name, list).await
         {
             let mut kept = KeptLine::new(number, text, keeper.into());
-            (kept.unknown_name, kept.removed_name) = (unknown_name, removed_name);
+            kept.unknown_name = unknown_name;
+            kept.removed_names = details.removed_names.remove(&position).unwrap_or_default();
             result.kept.push(kept);
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{
     TryStreamExt as _,
-    future::{join, join3},
+    future::{join, join_all, join3},
 };
 use ipfs_cluster_ctl::client::{BulkMode, Client, Consistency, Error, UploadEntry};
 use ipfs_cluster_protocol::{
@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
         query::Query,
     },
     id::Cid,
+    other_names::RemovedName,
     tenant::TenantSettings,
     time::Timestamp,
 };
@@ -165,6 +166,7 @@ impl TrashClient {
         )
         .await;
         ensure!(raced == (true, true), "a write has failed");
+        self.undo_unpin(&a.name).await?;
         let is_bulk = self.draw(1) == 0;
         for (name, left) in [("c", Some("b")), ("b", None)] {
             if is_bulk {
@@ -182,6 +184,52 @@ impl TrashClient {
             )?;
         }
         Ok(())
+    }
+
+    /// Adds a name, unpins it together with `c`, and restores both at once. That must leave the pin as it was.
+    async fn undo_unpin(&self, further: &str) -> Result<()> {
+        let labels = |pin: Pin| {
+            (
+                pin.name,
+                pin.metadata,
+                pin.expire_at,
+                pin.replication_factor_max,
+            )
+        };
+        let options = PinOptions {
+            name: further.to_owned(),
+            ..PinOptions::default()
+        };
+        self.once(|api| self.upload(api, &options)).await?;
+        let before = self.pin().await.map(labels);
+        let removed = self
+            .once(|api| self.unpin_together(api, [further, "c"]))
+            .await?;
+        let removed = <[_; 2]>::try_from(removed);
+        self.require("other-names-kept", removed.is_ok(), &format!("{removed:?}"))?;
+        let restores = removed.into_iter().flatten().map(async |removed| {
+            let changes = &PinChanges {
+                restored_name: Some(removed),
+                ..PinChanges::default()
+            };
+            self.soon(|api| async move { Ok(api.edit_pin(self.cid, None, changes).await?) })
+                .await
+        });
+        ensure!(
+            !join_all(restores).await.contains(&false),
+            "a restore has failed"
+        );
+        let after = self.pin().await.map(labels);
+        let found = format!("{after:?} instead of {before:?}");
+        self.require("other-names-kept", after == before, &found)?;
+        let removed = self
+            .once(|api| self.unpin_together(api, [further, "unknown"]))
+            .await?;
+        self.require(
+            "other-names-kept",
+            removed.len() == 1,
+            &format!("{removed:?}"),
+        )
     }
 
     /// Gives the only name an expiry during the upload under another one. In each order, the pin must last.
@@ -204,7 +252,7 @@ impl TrashClient {
         )
     }
 
-    async fn unpin_together(&self, api: Client, names: [&str; 2]) -> Result<()> {
+    async fn unpin_together(&self, api: Client, names: [&str; 2]) -> Result<Vec<RemovedName>> {
         let line =
             |name| json!({"cid": self.cid.to_string(), "unpin": true, "name": name}).to_string();
         let api = api.pinning_with(&Query::parse("only-name=true"));
@@ -213,7 +261,11 @@ impl TrashClient {
             .change_pins(lines.into(), &options, BulkMode::default())
             .await?;
         ensure!(result.failed.is_empty(), "{result:?}");
-        Ok(())
+        Ok(result
+            .kept
+            .into_iter()
+            .flat_map(|line| line.removed_names)
+            .collect())
     }
 
     /// Puts the file into two lists, and prunes it from one or both.

@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, LogIndex, PinSeq},
     limits::PIN_BYTES_MAX,
     list::ListId,
+    other_names::RemovedName,
     pin::{PinSpec, PinType},
     rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
     state::{
@@ -124,6 +125,19 @@ pub struct BulkOutcome {
     pub commit: Option<Commit>,
 }
 
+/// Effects that only the REST API reports, by the positions of their changes.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct BulkDetails {
+    /// Effects on existing pins.
+    pub replaced: BTreeMap<usize, ReplacedPin>,
+    /// Unpins whose pin lacks their name.
+    pub unknown_names: BTreeSet<usize>,
+    /// Names that unpins have taken from claims that stay.
+    pub removed_names: BTreeMap<usize, Vec<RemovedName>>,
+}
+
 /// Changes of one CID with their positions in the request.
 #[derive(Debug)]
 struct CidChanges {
@@ -212,18 +226,18 @@ impl Cluster {
             .0)
     }
 
-    /// Like [`Self::change_pins`]. Also returns what the replaced pins have lost, and the positions of the names that their pins lack.
+    /// Like [`Self::change_pins`]. Also returns the details.
     #[doc(hidden)]
     pub async fn apply_bulk(
         &self,
         changes: Vec<BulkChange>,
         options: BulkOptions,
-    ) -> Result<(BulkOutcome, Vec<ReplacedPin>, BTreeSet<usize>), ClusterError> {
+    ) -> Result<(BulkOutcome, BulkDetails), ClusterError> {
         let mut results = Vec::new();
         results.resize_with(changes.len(), || Ok(ChangeEffect::Unchanged));
         if changes.is_empty() {
             let commit = None;
-            return Ok((BulkOutcome { results, commit }, Vec::new(), BTreeSet::new()));
+            return Ok((BulkOutcome { results, commit }, BulkDetails::default()));
         }
         self.wait_for_current_pins(options).await?;
         let mut groups = group_by_cid(changes).into_iter();
@@ -237,8 +251,7 @@ impl Cluster {
             now: self.0.monitor.expiry_time(),
             last_index: AtomicU64::new(0),
             unavailable: OnceLock::new(),
-            replaced: Mutex::default(),
-            unknown_names: Mutex::default(),
+            details: Mutex::default(),
         });
         let reader = run.clone();
         let loaded = stream::iter(batches.collect::<Vec<_>>()).then(move |batch| {
@@ -259,9 +272,9 @@ impl Cluster {
             }
         }
         let index = run.last_index.load(Ordering::Relaxed);
-        let unknown_names = std::mem::take(&mut *run.unknown_names.lock());
+        let details = std::mem::take(&mut *run.details.lock());
         let is_kept = |effect: &Result<_, _>| matches!(effect, Ok(ChangeEffect::Kept));
-        if index > 0 && (!unknown_names.is_empty() || results.iter().any(is_kept)) {
+        if index > 0 && (!details.unknown_names.is_empty() || results.iter().any(is_kept)) {
             // The caller then finds the remaining owners in the state of this peer.
             self.wait_for_events(LogIndex(index)).await;
         }
@@ -269,12 +282,7 @@ impl Cluster {
             index: LogIndex(index),
             epoch: self.epoch(),
         });
-        let replaced = std::mem::take(&mut *run.replaced.lock());
-        Ok((
-            BulkOutcome { results, commit },
-            replaced.into_values().collect(),
-            unknown_names,
-        ))
+        Ok((BulkOutcome { results, commit }, details))
     }
 
     /// Waits for the latest writes if there is a quorum. Commands that only read also work without one.
@@ -316,10 +324,7 @@ struct BulkRun {
     /// Error after which the remaining writes fail without an attempt. Otherwise, each of them
     /// would wait for a leader.
     unavailable: OnceLock<ClusterError>,
-    /// Effects on existing pins, by the positions of their changes.
-    replaced: Mutex<BTreeMap<usize, ReplacedPin>>,
-    /// Positions of the unpins whose pin lacks their name.
-    unknown_names: Mutex<BTreeSet<usize>>,
+    details: Mutex<BulkDetails>,
 }
 
 impl BulkRun {
@@ -396,7 +401,7 @@ impl BulkRun {
                 change => self.apply(change, intent, &pin).await,
             };
             if let (Some(replaced), Ok(_)) = (replaced, &result) {
-                self.replaced.lock().insert(position, replaced);
+                self.details.lock().replaced.insert(position, replaced);
             }
             match result {
                 Ok(ChangeEffect::Applied) => pin = changed,

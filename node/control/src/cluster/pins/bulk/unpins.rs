@@ -1,6 +1,6 @@
 //! Unpins of names in a bulk request, and the plans of its dry run.
 
-use std::iter::Peekable;
+use std::{collections::BTreeMap, iter::Peekable};
 
 use ipfs_cluster_protocol::{
     command::Rejection,
@@ -57,7 +57,8 @@ impl BulkRun {
         lines: Vec<(usize, String)>,
         planned: &mut Vec<String>,
     ) -> LineResults {
-        let (mut results, mut positions, mut names) = (Vec::new(), Vec::new(), planned.clone());
+        let (mut results, mut positions, mut names) =
+            (Vec::new(), BTreeMap::new(), planned.clone());
         for (position, name) in lines {
             // The repetition of a list finds names that are already gone.
             let has_name = match names.contains(&name) {
@@ -66,11 +67,11 @@ impl BulkRun {
             };
             match has_name {
                 Ok(true) => {
-                    positions.push(position);
+                    positions.insert(name.clone(), position);
                     names.push(name);
                 }
                 Ok(false) => {
-                    self.unknown_names.lock().insert(position);
+                    self.details.lock().unknown_names.insert(position);
                     results.push((position, Ok(ChangeEffect::Unchanged)));
                 }
                 Err(error) => results.push((position, Err(error))),
@@ -85,20 +86,39 @@ impl BulkRun {
                 .clone()
                 .unpinning_name(name)
                 .unpinning_further_names(names);
-            let result = match self.options.dry_run {
-                true => Self::planned_unpin(&cluster, cid).await,
-                false => {
-                    self.write_through(&cluster, WriteRequest::Unpin { cid })
-                        .await
-                }
-            };
+            let result = self.take_names(&cluster, cid, &positions).await;
             results.extend(
                 positions
-                    .into_iter()
+                    .into_values()
                     .map(|position| (position, result.clone())),
             );
         }
         results
+    }
+
+    /// Unpins the names of `cluster`, and notes those that no row of the trash will have.
+    async fn take_names(
+        &self,
+        cluster: &Cluster,
+        cid: Cid,
+        positions: &BTreeMap<String, usize>,
+    ) -> Result<ChangeEffect, ClusterError> {
+        let (scope, tenant) = (cluster.2.scope.clone(), cluster.tenant().map(str::to_owned));
+        let read = cluster
+            .read_state(move |state| query::removed_names(state, tenant.as_deref(), &cid, &scope));
+        for removed in read.await? {
+            if let Some(position) = positions.get(&removed.name) {
+                let names = &mut self.details.lock().removed_names;
+                names.entry(*position).or_default().push(removed);
+            }
+        }
+        match self.options.dry_run {
+            true => Self::planned_unpin(cluster, cid).await,
+            false => {
+                self.write_through(cluster, WriteRequest::Unpin { cid })
+                    .await
+            }
+        }
     }
 
     /// Fails if the owner of the name refuses its unpin.
