@@ -100,8 +100,9 @@ impl Client {
             for (kind, count) in result.restored {
                 *total.restored.entry(kind).or_default() += count;
             }
-            for (key, count) in result.folders {
-                *total.folders.entry(key).or_default() += count;
+            for (key, mut folder) in result.folders {
+                folder.planned += total.folders.get(&key).map_or(0, |earlier| earlier.planned);
+                total.folders.insert(key, folder);
             }
             total.revoked_tokens.extend(result.revoked_tokens);
             total.errors.extend(result.errors);

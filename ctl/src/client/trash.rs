@@ -3,7 +3,7 @@
 use http::Method;
 use ipfs_cluster_protocol::{
     api::{
-        edit::PinChanges,
+        edit::{PinChanges, UnpinnedName},
         pin::Pin,
         query::{Query, escape_component},
         trash::{TrashEntry, TrashInfo, TrashReport},
@@ -58,6 +58,12 @@ impl Client {
         .await?
         .json()
         .await
+    }
+
+    /// Like [`Self::unpin`], for a client with `only-name=true`.
+    pub async fn unpin_name(&self, cid: Cid) -> Result<UnpinnedName, Error> {
+        self.get_object(Method::DELETE, &format!("/pins/ipfs/{cid}"))
+            .await
     }
 
     pub async fn synced_pins(&self, list: &str) -> Result<ItemStream<Pin>, Error> {

@@ -13,9 +13,9 @@ use std::{
 };
 
 use futures::{StreamExt, stream};
-use ipfs_cluster_ctl::client::{BulkMode, Error};
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{edit::PinChanges, input::decode_file, link::ContentLink, pin::PinOptions},
+    api::{edit::PinChanges, input::decode_file},
     id::Cid,
     other_names::RemovedName,
     units::format_count,
@@ -59,25 +59,6 @@ fn count_names<'a>(names: impl IntoIterator<Item = &'a RemovedName>) -> u64 {
 }
 
 impl CommandContext {
-    /// Returns what the unpin of one name would take from claims that stay. The response to the unpin lacks that.
-    pub(super) async fn names_to_remove(
-        &self,
-        link: &ContentLink,
-        name: &str,
-    ) -> Result<Vec<RemovedName>, Error> {
-        let line = serde_json::json!({"cid": link.to_string(), "unpin": true, "name": name});
-        let mode = BulkMode {
-            dry_run: true,
-            ..BulkMode::default()
-        };
-        let options = PinOptions::default();
-        let plan = self
-            .client
-            .change_pins(line.to_string().into(), &options, mode);
-        let kept = plan.await?.kept.into_iter();
-        Ok(kept.flat_map(|line| line.removed_names).collect())
-    }
-
     /// Gives the names in a list back to their claims.
     pub(super) async fn restore_removed_names(
         &self,

@@ -10,7 +10,7 @@ use ipfs_cluster_core::{
     codec::DecodeError,
     limited_token::LimitedToken,
     limits::ROW_BYTES_MAX,
-    records::{Kind, Record},
+    records::{Kind, Record, folder::Retention},
     stable_hash::StableHasher,
     state::ROW_FORMAT,
     tenant::Tenant,
@@ -242,9 +242,21 @@ pub struct RestoreResult {
     pub revoked_tokens: Vec<String>,
     /// Records that the cluster has rejected, with causes and next steps.
     pub errors: Vec<String>,
-    /// Keys of the folders that get versions. In a dry run, each has the number of the versions that it lacks.
+    /// Folders that get versions, by their keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub folders: BTreeMap<String, u64>,
+    pub folders: BTreeMap<String, RestoredFolder>,
+}
+
+/// Folder that gets versions from a restore.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RestoredFolder {
+    /// Retention after the restore.
+    pub retention: Retention,
+    /// Number of the versions that the folder has.
+    pub versions: u64,
+    /// Number of the further versions that it would get, after a dry run.
+    pub planned: u64,
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     error::truncate_for_error,
+    pin::Pin,
     time::{Time, parse_go_duration},
 };
 
@@ -40,7 +41,7 @@ pub struct PinChanges {
     pub user_allocations: Option<Vec<PeerId>>,
     /// Whether sites, names and requests get the factors and rules even if the operator has a claim.
     pub all_owners: bool,
-    /// Entry of `removed_names` in the result of `POST /pins`, which the pin gets back. Excludes the other keys.
+    /// Entry of `removed_names` in the response to an unpin with `only-name=true`, which the pin gets back. Excludes the other keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_name: Option<RemovedName>,
 }
@@ -86,6 +87,26 @@ impl PinChanges {
             only_name: None,
             restored_name: self.restored_name,
         })
+    }
+}
+
+/// Response to the unpin of a name.
+#[doc(hidden)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnpinnedName {
+    /// Response to other unpins.
+    #[serde(flatten)]
+    pub pin: Pin,
+    /// The name, once for each claim that stays without it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_names: Vec<RemovedName>,
+}
+
+impl UnpinnedName {
+    #[must_use]
+    pub fn new(pin: Pin, removed_names: Vec<RemovedName>) -> Self {
+        Self { pin, removed_names }
     }
 }
 

@@ -10,13 +10,13 @@ use std::{
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordBackup, RestoreOptions, RestoreResult, SavedRecord},
+        backup::{RecordBackup, RestoreOptions, RestoreResult, RestoredFolder, SavedRecord},
         export,
         input::decode_file,
     },
     records::{
         Record,
-        folder::{Folder, Retention, label},
+        folder::{Folder, Retention, split_key},
         share::Share,
         version::Version,
     },
@@ -190,6 +190,25 @@ fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
     }
 }
 
+/// Names the folders whose next save can end restored versions.
+fn warn_of_excess_versions(folders: &BTreeMap<String, RestoredFolder>) {
+    for (key, folder) in folders {
+        let Retention { count, seconds, .. } = folder.retention;
+        if count.or(seconds).is_some()
+            && folder.versions + folder.planned > count.map_or(1, u64::from)
+        {
+            let (tenant, name) = split_key(key).unwrap_or_default();
+            let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
+            let flag = flag.unwrap_or_default();
+            let note = format!(
+                "note: the next save of {name} may end restored versions that its retention does not keep; \
+                 to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}` after the restore"
+            );
+            eprintln!("{}", printable(&note));
+        }
+    }
+}
+
 /// Returns the end of a summary for the records that a restore leaves as they are.
 pub(super) fn existing(count: u64) -> String {
     match count {
@@ -235,9 +254,7 @@ impl CommandContext {
             );
         }
         warn_of_catalogs(&result.restored);
-        if !result.folders.is_empty() {
-            self.warn_of_excess_versions(backup, &result.folders).await;
-        }
+        warn_of_excess_versions(&result.folders);
         if !options.dry_run
             && result
                 .restored
@@ -249,39 +266,6 @@ impl CommandContext {
             );
         }
         Ok(result)
-    }
-
-    /// Names the folders whose next save can end restored versions. `lacking` is [`RestoreResult::folders`].
-    async fn warn_of_excess_versions(
-        &self,
-        backup: &RecordBackup,
-        lacking: &BTreeMap<String, u64>,
-    ) {
-        let present = self.client.folders().await.unwrap_or_default().into_iter();
-        let present =
-            BTreeMap::from_iter(present.map(|own| ((own.tenant.clone(), own.name.clone()), own)));
-        for Folder(saved) in backup.of_kind() {
-            let Some(mut versions) = lacking.get(&saved.host).copied() else {
-                continue;
-            };
-            let key = (saved.tenant, label(&saved.host).to_owned());
-            let mut history = saved.history.clone();
-            if let Some(own) = present.get(&key) {
-                versions += own.versions;
-                (history.live, history.retention) = (own.newest.number, own.retention);
-                history = history.continued_by(saved.history.live, &saved.history.saved_options());
-            }
-            let (Retention { count, seconds, .. }, (tenant, name)) = (history.retention, key);
-            if count.or(seconds).is_some() && versions > count.map_or(1, u64::from) {
-                let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
-                let flag = flag.unwrap_or_default();
-                let note = format!(
-                    "note: the next save of {name} may end restored versions that its retention does not keep; \
-                     to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}` after the restore"
-                );
-                eprintln!("{}", printable(&note));
-            }
-        }
     }
 
     /// Restores prepared records, and fails if the cluster rejects one.

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RECORDS_PER_REQUEST_MAX, RestoreRequest, RestoreResult, SavedRecord},
+        backup::{
+            RECORDS_PER_REQUEST_MAX, RestoreRequest, RestoreResult, RestoredFolder, SavedRecord,
+        },
         error::truncate_for_error,
         hint::Reason,
         site::{parse_host, parse_target},
@@ -23,7 +25,7 @@ use ipfs_cluster_protocol::{
         version::Version,
     },
     site::Site,
-    state::{StateHeader, query},
+    state::{StateHeader, StateRead, StoreError, query},
     tenant,
     token::AccessToken,
     tree::is_tree,
@@ -107,16 +109,17 @@ async fn restore_all(
             .push(async move { (record, restore_one(cluster, record, request, folders).await) });
     }
     let mut restores = stream::iter(restores).buffer_unordered(concurrent);
-    let mut versions = Vec::new();
+    let mut versions = BTreeMap::<_, Vec<_>>::new();
     while let Some((record, restored)) = restores.next().await {
         match restored {
             Ok(changed) => {
                 *result.restored.entry(record.kind.clone()).or_default() += u64::from(changed);
-                versions.extend(
-                    record
-                        .decode::<Version>()
-                        .filter(|saved| changed && split_key(&saved.host).is_some()),
-                );
+                if let Some(Version { host, number, .. }) = record.decode()
+                    && changed
+                    && split_key(&host).is_some()
+                {
+                    versions.entry(host).or_default().push(number);
+                }
             }
             Err(error @ RequestError::Cluster(_)) => return Err(error),
             Err(
@@ -138,13 +141,43 @@ async fn restore_all(
             }
         }
     }
-    for Version { host, number, .. } in versions {
-        let key = host.clone();
-        let present = cluster.read_state(move |state| query::version(state, &key, number));
-        let is_lacking = request.options.dry_run && present.await?.is_none();
-        *result.folders.entry(host).or_default() += u64::from(is_lacking);
+    for (key, numbers) in versions {
+        let (host, record) = (key.clone(), folders.get(&key).cloned());
+        let read = cluster.read_state(move |state| restored_folder(state, &host, record, &numbers));
+        result.folders.insert(key, read.await?);
     }
     Ok(())
+}
+
+/// Describes a folder after the restore of some versions, or after its dry run. `record` is the folder in the backup.
+fn restored_folder(
+    state: &dyn StateRead,
+    key: &str,
+    record: Option<Site>,
+    numbers: &[u64],
+) -> Result<RestoredFolder, StoreError> {
+    let mut restored = RestoredFolder::default();
+    for number in numbers {
+        restored.planned += u64::from(query::version(state, key, *number)?.is_none());
+    }
+    let Some(folder) = query::site(state, key)? else {
+        restored.retention = record.unwrap_or_default().history.retention;
+        return Ok(restored);
+    };
+    (restored.retention, restored.versions) = (folder.history.retention, folder.history.count);
+    if let Some(Site {
+        history, target, ..
+    }) = &record
+        && let Ok(history) = query::restored_history(
+            state,
+            &folder,
+            (history.live, target),
+            &history.saved_options(),
+        )?
+    {
+        restored.retention = history.retention;
+    }
+    Ok(restored)
 }
 
 async fn restore_one(

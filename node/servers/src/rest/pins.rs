@@ -10,7 +10,7 @@ use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, WAIT_MAX},
-        edit::PinChanges,
+        edit::{PinChanges, UnpinnedName},
         pin::{Pin, PinOptions},
         selection::is_selection,
         status::{PinTypeFilter, StatusFilter},
@@ -181,25 +181,29 @@ fn only_name(request: &ApiRequest) -> Result<Option<String>, ApiError> {
     }
 }
 
-/// Returns the handle for the unpin of a request.
-fn unpinner(request: &ApiRequest) -> Result<Cluster, ApiError> {
-    match only_name(request)? {
-        Some(name) if name.is_empty() => Err(ApiError::bad_request(MISSING_NAME)),
-        name => Ok(request
-            .cluster
-            .clone()
-            .unpinning_name(name.unwrap_or_default())),
-    }
-}
-
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {
-    let (pin, commit) = unpinner(&request)?.unpin(request.cid().await?).await?;
-    written(&Pin::from(&pin), commit)
+    unpin_cid(&request, request.cid().await?).await
 }
 
 pub(super) async fn unpin_path(request: ApiRequest) -> Result<Response, ApiError> {
-    let (pin, commit) = unpinner(&request)?.unpin_path(request.ipfs_path()?).await?;
-    written(&Pin::from(&pin), commit)
+    let cid = request.cluster.resolve(request.ipfs_path()?).await?;
+    unpin_cid(&request, cid).await
+}
+
+async fn unpin_cid(request: &ApiRequest, cid: Cid) -> Result<Response, ApiError> {
+    match only_name(request)? {
+        None => {
+            let (pin, commit) = request.cluster.unpin(cid).await?;
+            written(&Pin::from(&pin), commit)
+        }
+        Some(name) if name.is_empty() => Err(ApiError::bad_request(MISSING_NAME)),
+        Some(name) => {
+            let cluster = request.cluster.clone().unpinning_name(name);
+            let (pin, commit, names) = cluster.unpin_name(cid).await?;
+            let unpinned = UnpinnedName::new(Pin::from(&pin), names);
+            Ok(with_position(ok(&unpinned)?, Some(commit)))
+        }
+    }
 }
 
 fn written(pin: &Pin, commit: Commit) -> Result<Response, ApiError> {

@@ -85,9 +85,7 @@ impl History {
 
     /// Returns this history after the restore of its backup with the version `newest`.
     /// From a later backup, it gets the branches, and keeps what one of the two retentions keeps.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn continued_by(&self, newest: u64, saved: &VersionOptions) -> Self {
+    pub(crate) fn continued_by(&self, newest: u64, saved: &VersionOptions) -> Self {
         if newest <= self.live {
             return self.clone();
         }

@@ -509,6 +509,32 @@ fn restore_and_its_dry_run_name_a_retention_that_ends_versions() {
 }
 
 #[test]
+fn restore_of_another_history_names_the_retention_that_stays() {
+    run_test(async {
+        let (first, user) = start_with_login(Setup::with_peers(1)).await;
+        let (second, other) = start_with_login(Setup::with_peers(1)).await;
+        let (source, peer) = (&first.peers[0], &second.peers[0]);
+        for (texts, file) in [(["1", "2"], "early"), (["3", "4"], "late")] {
+            for text in texts {
+                write(source, "data/log", text);
+                save(&user, source, "");
+            }
+            user.ctl(source, &format!("backup {}", peer.dir.join(file).display()));
+        }
+        other.ctl(peer, "restore early");
+        write(peer, "data/log", "own");
+        save(&other, peer, "--keep 2 ");
+        for flag in ["--dry-run ", ""] {
+            let printed = other.run(peer, &format!("restore {flag}late")).1;
+            assert!(
+                printed.contains("folder set --keep all photos"),
+                "{printed}"
+            );
+        }
+    });
+}
+
+#[test]
 fn full_peer_accepts_unchanged_save() {
     run_test(async {
         let setup = Setup::with_peers(1)

@@ -4,12 +4,13 @@ use ipfs_cluster_protocol::{
     api::pin::PinOptions,
     claim::{ClaimCommand, Owner},
     command::LEVEL_CLAIMS,
-    id::Cid,
+    id::{Cid, LogIndex},
+    other_names::RemovedName,
     pin::Pin,
     rpc::{ClaimRequest, WriteRequest, Written},
     state::{
         StateHeader, StateRead,
-        query::{self, DescribedClaim, UnpinPlan},
+        query::{self, DescribedClaim, NamePlan, UnpinPlan},
     },
 };
 
@@ -65,6 +66,41 @@ impl Cluster {
     pub fn unpinning_further_names(mut self, names: Vec<String>) -> Self {
         self.2.scope.further_names = names;
         self
+    }
+
+    /// Like [`Self::unpin`] for a handle with a name. Also returns what claims that stay have lost.
+    #[doc(hidden)]
+    pub async fn unpin_name(
+        &self,
+        cid: Cid,
+    ) -> Result<(Pin, Commit, Vec<RemovedName>), ClusterError> {
+        self.wait_briefly_for_writes().await;
+        let plan = self.name_plan(cid).await?;
+        let (pin, commit) = self.unpin(cid).await?;
+        let kept_at = pin.claims.is_some().then_some(commit.index);
+        Ok((pin, commit, self.removed_names(cid, plan, kept_at).await))
+    }
+
+    pub(super) async fn name_plan(&self, cid: Cid) -> Result<NamePlan, ClusterError> {
+        let (scope, tenant) = (self.2.scope.clone(), self.tenant().map(str::to_owned));
+        self.read_state(move |state| NamePlan::new(state, tenant.as_deref(), &cid, &scope))
+            .await
+    }
+
+    /// Returns the names of a plan that the trash lacks. `kept_at` is the index of an unpin after which the pin has stayed.
+    pub(super) async fn removed_names(
+        &self,
+        cid: Cid,
+        plan: NamePlan,
+        kept_at: Option<LogIndex>,
+    ) -> Vec<RemovedName> {
+        let mut after = NamePlan::default();
+        if let Some(index) = kept_at {
+            self.wait_for_events(index).await;
+            // The unpin has succeeded.
+            after = self.name_plan(cid).await.unwrap_or_default();
+        }
+        plan.into_removed(&after)
     }
 
     /// Returns the result that an unpin would have in the local state.

@@ -43,7 +43,7 @@ pub fn edited_claims(
     edit: &PinEdit,
 ) -> Result<Vec<Claim>, CommandError> {
     if let Some(removed) = &edit.restored_name {
-        return super::unpins::claims_with_name(read, tenant, cid, removed);
+        return super::removed_names::claims_with_name(read, tenant, cid, removed);
     }
     if tenant.is_some() && !edit.has_only_labels() {
         return Err(Refusal::Option("tenants change only the name and the metadata".into()).into());

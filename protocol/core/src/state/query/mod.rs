@@ -12,6 +12,7 @@ pub(crate) mod members;
 pub(crate) mod ordered;
 pub(crate) mod pins;
 mod records;
+mod removed_names;
 pub(crate) mod requests;
 pub(crate) mod sets;
 mod shares;
@@ -29,7 +30,6 @@ pub use claims::{
     pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests, version,
     version_claim,
 };
-#[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
@@ -43,6 +43,8 @@ pub use pins::{
     pins, pins_by_cid, pins_in_set, pins_or_tombstones, seqs_by_meta, seqs_by_name, stored,
 };
 pub use records::{denied_hashes, deny_rules, names, records, sites, tokens};
+#[doc(hidden)]
+pub use removed_names::NamePlan;
 pub use requests::{exported_pins, request, request_ids, requests, requests_of_pin};
 pub use sets::{allocated_seqs, filtered_seqs, seqs, seqs_in_union, seqs_to_unpin, set_len};
 pub use tenants::{
@@ -50,8 +52,7 @@ pub use tenants::{
     tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 pub use unpins::{
-    UnpinPlan, plan_unpin, planned_refusal, removed_names, unpin_plan, unpinned_names,
-    unpinned_versions,
+    UnpinPlan, plan_unpin, planned_refusal, unpin_plan, unpinned_names, unpinned_versions,
 };
 
 pub(crate) use records::sites_and_folders;

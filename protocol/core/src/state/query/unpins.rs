@@ -1,4 +1,4 @@
-//! Decides which claims an unpin ends, and which ones only lose a name.
+//! Decides which claims an unpin ends.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,10 @@ use crate::{
     command::{LEVEL_VERSIONS, Rejection},
     id::{Cid, PinSeq},
     limits::PAGE_MAX,
-    list::ListId,
-    other_names::{RemovedName, UnpinScope},
+    other_names::UnpinScope,
     records::folder::split_key,
     state::{
         StateHeader,
-        apply::CommandError,
         claims::store::{self, ClaimCounts, kind},
         rows::{self, LiveRow},
         tx::{StateRead, StoreError},
@@ -120,7 +118,7 @@ pub fn planned_refusal(
 }
 
 /// Returns the claims that an unpin of the CID by the operator or a tenant would end.
-fn unpinned_claims(
+pub(super) fn unpinned_claims(
     read: &dyn StateRead,
     tenant: Option<&str>,
     cid: &Cid,
@@ -130,67 +128,6 @@ fn unpinned_claims(
         (Some((seq, _)), Some(tenant)) => super::tenants::requests_on(read, tenant, seq),
         (Some((seq, row)), None) => affected_by_unpin(read, seq, &row, &UnpinScope::default()),
     }
-}
-
-fn opaque_key(claim: &Claim) -> String {
-    hex::encode(store::owner_key(&claim.owner))
-}
-
-/// Returns the names that an unpin by the operator or a tenant would take from claims that stay.
-#[doc(hidden)]
-pub fn removed_names(
-    read: &dyn StateRead,
-    tenant: Option<&str>,
-    cid: &Cid,
-    scope: &UnpinScope,
-) -> Result<Vec<RemovedName>, StoreError> {
-    let mut removed = Vec::new();
-    for claim in unpinned_claims(read, tenant, cid)? {
-        if scope.includes(&claim) && !scope.ends(&claim) {
-            let names = scope.names().filter(|name| claim.spec.has_name(name));
-            removed.extend(names.map(|name| RemovedName {
-                cid: *cid,
-                name: name.to_owned(),
-                owner: opaque_key(&claim),
-                was_shown: claim.spec.name == name,
-            }));
-        }
-    }
-    Ok(removed)
-}
-
-/// Returns the claim that gets a removed name back, with this name. Returns none if nothing changes.
-pub(super) fn claims_with_name(
-    read: &dyn StateRead,
-    tenant: Option<&str>,
-    cid: &Cid,
-    removed: &RemovedName,
-) -> Result<Vec<Claim>, CommandError> {
-    if removed.cid != *cid || removed.name.is_empty() {
-        return Err(
-            Rejection::LimitExceeded(format!("the name is not a removed one of {cid}")).into(),
-        );
-    }
-    let mut claims = unpinned_claims(read, tenant, cid)?;
-    claims.retain(|claim| !matches!(claim.owner, Owner::Version(..)));
-    let former = claims
-        .iter()
-        .find(|claim| opaque_key(claim) == removed.owner);
-    // A later write, or the trash, may have passed the names to another claim.
-    let is_own = |claim: &&Claim| {
-        matches!(claim.owner, Owner::Operator | Owner::Tenant(..))
-            && ListId::of(&claim.spec.metadata).is_none()
-    };
-    let Some(before) = former.or_else(|| claims.iter().rfind(is_own)) else {
-        let text = format!("you no longer pin {cid}; run \"trash restore {cid}\" first");
-        return Err(Rejection::UnknownRecord(text).into());
-    };
-    let mut claim = before.clone();
-    claim
-        .spec
-        .restore_name(removed)
-        .map_err(Rejection::LimitExceeded)?;
-    Ok(Vec::from_iter((claim != *before).then_some(claim)))
 }
 
 /// Returns the names that an unpin by the operator or a tenant would remove, except for the empty one.

@@ -1,10 +1,10 @@
 //! Unpins of names in a bulk request, and the plans of its dry run.
 
-use std::{collections::BTreeMap, iter::Peekable};
+use std::{collections::BTreeMap, iter::Peekable, sync::atomic::Ordering};
 
 use ipfs_cluster_protocol::{
     command::Rejection,
-    id::Cid,
+    id::{Cid, LogIndex},
     rpc::{WriteError, WriteRequest},
     state::query::{self, UnpinPlan},
 };
@@ -103,22 +103,23 @@ impl BulkRun {
         cid: Cid,
         positions: &BTreeMap<String, usize>,
     ) -> Result<ChangeEffect, ClusterError> {
-        let (scope, tenant) = (cluster.2.scope.clone(), cluster.tenant().map(str::to_owned));
-        let read = cluster
-            .read_state(move |state| query::removed_names(state, tenant.as_deref(), &cid, &scope));
-        for removed in read.await? {
+        let plan = cluster.name_plan(cid).await?;
+        let effect = match self.options.dry_run {
+            true => Self::planned_unpin(cluster, cid).await?,
+            false => {
+                self.write_through(cluster, WriteRequest::Unpin { cid })
+                    .await?
+            }
+        };
+        let is_kept = effect == ChangeEffect::Kept && !self.options.dry_run;
+        let kept_at = is_kept.then(|| LogIndex(self.last_index.load(Ordering::Relaxed)));
+        for removed in cluster.removed_names(cid, plan, kept_at).await {
             if let Some(position) = positions.get(&removed.name) {
                 let names = &mut self.details.lock().removed_names;
                 names.entry(*position).or_default().push(removed);
             }
         }
-        match self.options.dry_run {
-            true => Self::planned_unpin(cluster, cid).await,
-            false => {
-                self.write_through(cluster, WriteRequest::Unpin { cid })
-                    .await
-            }
-        }
+        Ok(effect)
     }
 
     /// Fails if the owner of the name refuses its unpin.

@@ -154,6 +154,32 @@ fn edit_of(only_name: Option<&str>, edit: PinEdit) -> Command {
 }
 
 #[test]
+fn name_returns_after_a_concurrent_write_has_kept_its_claim() {
+    let mut state = at_level(3, LEVEL_VERSIONS);
+    state.pin(named(spec(1, 1, 1), "a", &[]), &[1]);
+    let scope = UnpinScope {
+        name: "a".to_owned(),
+        ..UnpinScope::default()
+    };
+    let plan = |model| query::NamePlan::new(model, None, &cid(1), &scope).unwrap();
+    let earlier = state.model.clone();
+    assert_eq!(plan(&earlier).into_removed(&query::NamePlan::default()), []);
+    state.pin(named(spec(1, 1, 1), "b", &["a"]), &[1]);
+    state.apply_ok(by_name("a", unpin(1)));
+    let later = state.model.clone();
+    let restored_name = plan(&earlier).into_removed(&plan(&later)).pop();
+    state.apply_ok(edit_of(
+        None,
+        PinEdit {
+            restored_name,
+            ..PinEdit::default()
+        },
+    ));
+    let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap().unwrap();
+    assert_eq!(Vec::from_iter(pin.spec.names()), ["a", "b"]);
+}
+
+#[test]
 fn rename_replaces_exactly_one_name() {
     let mut state = at_level(3, LEVEL_VERSIONS);
     state.pin(named(spec(1, 1, 1), "c", &["a", "b"]), &[1]);
